@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use bifrust_mqtt_codec::Qos;
 use tokio::sync::watch;
 
 pub(crate) use self::intake::{Admission, Intake, Pending};
@@ -25,9 +26,12 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// No further messages are taken from the source while the unacknowledged ones have this size, or fill two batches.
 const WINDOW_BYTES: usize = 8 << 20;
 
-/// With this many held messages, the source may send no further one that could get through: Mosquitto stops at 20. So the
+/// With this many unacknowledged messages, the source may send no further one that could get through: Mosquitto stops at 20. So the
 /// flow then tries a message again that the target has accepted before, although that can leave a duplicate.
 pub(crate) const REHEARSE_FROM: usize = 20;
+
+/// A rehearsal that has left a duplicate counts for this long, so that a flood of bad messages causes few duplicates.
+const REHEARSAL_LASTS: Duration = Duration::from_secs(60);
 
 /// Where the messages of a flow come from.
 pub(crate) trait Source {
@@ -69,6 +73,8 @@ impl<S: Source> Flow<S> {
             target,
             window: Window::default(),
             accepted: None,
+            rehearsed: None,
+            has_sent: false,
             held_since: None,
         };
         let (mut backoff, mut retry_at) = (Backoff::default(), None);
@@ -108,6 +114,10 @@ struct Running<S, T> {
     window: Window<Pending>,
     /// The message that the target has accepted last.
     accepted: Option<Pending>,
+    /// When the target accepted that message a second time.
+    rehearsed: Option<Instant>,
+    /// Whether a message has gone out with QoS 0 since this was last taken for a sign that the target works.
+    has_sent: bool,
     /// Since when the target has refused messages without accepting one.
     held_since: Option<Instant>,
 }
@@ -125,11 +135,11 @@ impl<S: Source, T: Target> Running<S, T> {
             from.acknowledge(&[copy.message]);
         }
         for message in batch {
-            let (pending, mut admission) = intake.admit(message);
+            let (mut pending, mut admission) = intake.admit(message);
             if let (Admission::Deliver, Some(side)) = (&admission, retained)
-                && let Some(fate) = side.screen(&pending).await
+                && side.screen(&mut pending.message).await
             {
-                admission = Admission::Skip(fate);
+                admission = Admission::Skip(Fate::Own);
             }
             let weight = pending.message.weight();
             let at = self.window.push(pending, weight);
@@ -149,23 +159,35 @@ impl<S: Source, T: Target> Running<S, T> {
     async fn retry(&mut self) {
         self.window.retry();
         self.deliver_open().await;
-        let Some((held, _)) = self.window.held() else {
+        if self.window.held().is_none() {
             return;
-        };
-        let is_source_stalled = held >= REHEARSE_FROM || self.window.bytes() >= WINDOW_BYTES;
-        if let Some(accepted) = self
-            .accepted
-            .as_mut()
-            .filter(|_| T::HAS_ROLLBACK || is_source_stalled)
-        {
-            // A bridge must not set a retained topic back.
-            accepted.message.retain &= T::HAS_ROLLBACK;
-            if self.target.rehearse(accepted.mapped()).await {
-                self.window.note_acceptance();
-            }
-        } else if self.has_held_for(PATIENCE) {
+        }
+        let is_source_stalled =
+            self.window.len() >= REHEARSE_FROM || self.window.bytes() >= WINDOW_BYTES;
+        if (T::HAS_ROLLBACK || is_source_stalled) && self.does_target_work().await {
+            self.window.note_acceptance();
+        } else if self.has_held_for(PATIENCE) && !(T::HAS_ROLLBACK && self.accepted.is_some()) {
             self.window.condemn_lone();
         }
+    }
+
+    async fn does_target_work(&mut self) -> bool {
+        let Some(accepted) = &mut self.accepted else {
+            // A broker that has only got messages of QoS 0 will never give a better sign.
+            let is_qos_0 = self.window.item(0).message.qos == Qos::AtMostOnce;
+            return std::mem::take(&mut self.has_sent) && is_qos_0;
+        };
+        if self
+            .rehearsed
+            .is_some_and(|at| at.elapsed() < REHEARSAL_LASTS)
+        {
+            return true;
+        }
+        // A bridge must not set a retained topic back.
+        accepted.message.retain &= T::HAS_ROLLBACK;
+        let works = self.target.rehearse(accepted.mapped()).await;
+        self.rehearsed = (works && !T::HAS_ROLLBACK).then(Instant::now);
+        works
     }
 
     fn has_held_for(&self, time: Duration) -> bool {
@@ -222,6 +244,7 @@ impl<S: Source, T: Target> Running<S, T> {
             match verdict {
                 Verdict::Accepted | Verdict::Sent => {
                     counts[0].1 += 1;
+                    self.has_sent |= *verdict == Verdict::Sent;
                     if *verdict == Verdict::Accepted {
                         (last_accepted, self.held_since) = (Some(at), None);
                     }
@@ -241,7 +264,7 @@ impl<S: Source, T: Target> Running<S, T> {
             self.flow.status.count(fate, count);
         }
         if let Some(at) = last_accepted {
-            self.accepted = Some(self.window.item(at).clone());
+            (self.accepted, self.rehearsed) = (Some(self.window.item(at).clone()), None);
         }
     }
 

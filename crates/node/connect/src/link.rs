@@ -96,6 +96,15 @@ impl Link {
         self.session.borrow().is_session_present()
     }
 
+    pub(crate) fn connected_at(&self) -> Option<Instant> {
+        self.session.borrow().connected_at()
+    }
+
+    /// When the present connection got all retained messages without being asked to, as a new session of MQTT 3 does.
+    pub(crate) fn copied_at(&self) -> Option<Instant> {
+        self.session.borrow().copied_at()
+    }
+
     /// Makes the broker send the retained messages of these filters of the link.
     pub(crate) fn request_retained(&self, filters: &[String]) {
         self.session
@@ -108,7 +117,7 @@ impl Link {
     /// Publishes up to [`BATCH_MAX`] messages in order, and waits for however long it takes until each has an outcome.
     pub(crate) async fn publish(&self, batch: Vec<Outgoing>) -> Vec<Outcome> {
         let _turn = self.publishing.lock().await;
-        self.session.borrow_mut().publish(batch, Instant::now());
+        self.session.borrow_mut().publish(batch);
         self.has_work.notify_one();
         loop {
             if let Some(outcomes) = self.session.borrow_mut().outbound.finish() {

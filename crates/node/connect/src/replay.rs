@@ -32,6 +32,9 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(15);
 /// Maximum number of different reasons that are printed.
 const REASONS_MAX: usize = 10;
 
+/// BifRust sends no message that is this many places behind the oldest unacknowledged one.
+const SPAN_MAX: usize = u16::MAX as usize - 1;
+
 /// The weight of the messages that are taken from the session at once.
 const BATCH_BYTES: usize = 500_000;
 
@@ -235,6 +238,8 @@ impl Replay<'_> {
             mappings.iter_mut().for_each(|it| it.is_qos_0 = false);
             Intake::new(&patient, &mappings)
         });
+        // The number of packets since the batch that has left the first one in the session.
+        let mut span = 0;
         while let Ok(batch) = tokio::time::timeout(
             QUIET_FOR,
             from.receive(self.route.batch_messages, BATCH_BYTES),
@@ -243,6 +248,7 @@ impl Replay<'_> {
         {
             let (mut jobs, mut finished) = ([Vec::new(), Vec::new()], Vec::new());
             let places: HashMap<_, _> = batch.iter().map(|it| it.receipt).zip(0..).collect();
+            let received = batch.len();
             for packet in batch {
                 let (message, packets, is_inward) = match restorer.restore(packet) {
                     Restored::Whole {
@@ -277,7 +283,16 @@ impl Replay<'_> {
             // In the order of their arrival (MQTT-4.6.0-2).
             finished.sort_by_key(|it| places.get(&it.receipt));
             from.acknowledge(&finished);
+            if span > 0 || finished.len() < received {
+                span += received;
+            }
         }
+        anyhow::ensure!(
+            span < SPAN_MAX
+                || self.foreign == 0 && (self.left.is_empty() || self.options.discard_refused),
+            "the messages that stay hide those that are more than {SPAN_MAX} places behind them; replay the other routes of this \
+             session, correct the target or add --discard-refused, and replay again"
+        );
         anyhow::ensure!(
             !connection.has_changed()?,
             "the connection to the source was interrupted; replay again"

@@ -4,10 +4,13 @@
 //! retained messages. Topics that go both ways take turns, so that two values never cross:
 //!
 //! 1. The winner's queue is passed on.
-//! 2. The loser's queue is passed on, without the retained messages of topics that the winner has changed too.
+//! 2. The loser's queue is passed on, without RETAIN for the topics that the winner has changed too.
 //! 3. The winner's retained messages replace those of the loser.
 //! 4. The loser's retained messages are copied. By now they differ only where the winner has none, or has got its value
 //!    from the loser: such a value has the route's mark, and is not sent back.
+//!
+//! A new session of MQTT 3 gets all retained messages with its first SUBSCRIBE, and has no queue. If it is the loser's, step 3
+//! comes before step 2.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -19,7 +22,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::flow::Pending;
 use crate::link::Link;
-use crate::status::{Fate, Health};
+use crate::message::Message;
+use crate::status::Health;
 use crate::topics::{Mapping, overlap};
 
 /// A link that has delivered nothing for this long has no more queued or retained messages.
@@ -29,8 +33,9 @@ const QUIET_FOR: Duration = Duration::from_millis(500);
 /// otherwise after the longer one.
 const BUSY_FOR: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(15));
 
-/// Maximum time for which the loser waits for the winner's queue. That queue may in turn wait for room in a full session.
-const QUEUE_WITHIN: Duration = Duration::from_secs(30);
+/// The loser stops waiting for the winner's queue when that has stood still for this long. It may in turn be waiting for
+/// room in a full session.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 /// After this time the route is ready although it still copies: it works, and only has a long backlog.
 const READY_WITHIN: Duration = Duration::from_secs(10);
@@ -55,6 +60,23 @@ impl Direction {
             .any(|it| overlap(&mapping.produced(), it.filter.as_str()))
     }
 
+    /// Passes the retained messages of these filters on, unless the link has just got them with a new session.
+    async fn copy(&self, filters: &[String]) {
+        // A route that keeps nothing during an outage has dropped what came before the receiving link was connected.
+        let is_done = self
+            .from
+            .copied_at()
+            .is_some_and(|at| Some(at) >= self.to.connected_at());
+        if !is_done {
+            self.copy_again(filters).await;
+        }
+    }
+
+    async fn copy_again(&self, filters: &[String]) {
+        self.from.request_retained(filters);
+        catch_up(&self.from, BUSY_FOR.0).await;
+    }
+
     /// The filters whose topics also go the other way, and the rest.
     fn filters(&self, back: &[Mapping]) -> [Vec<String>; 2] {
         let (both, one_way): (Vec<_>, Vec<_>) =
@@ -67,6 +89,8 @@ impl Direction {
 enum Step {
     WinnersQueue,
     LosersQueue,
+    /// In place of the queue of a new session.
+    LosersFirstCopies,
     Copies,
     Done,
 }
@@ -76,6 +100,8 @@ pub(crate) struct Agreement {
     step: watch::Sender<Step>,
     /// The hashes of the retained topics, as the loser names them, and payloads that the winner has sent since step 1.
     of_winner: RefCell<HashMap<u64, u64>>,
+    /// Whether a message of the loser has lost its RETAIN flag.
+    has_overruled: Cell<bool>,
     /// The loser's mappings whose topics also go the other way.
     contested: Vec<Mapping>,
 }
@@ -93,20 +119,43 @@ impl Agreement {
         let agreement = Self {
             step: watch::Sender::new(Step::WinnersQueue),
             of_winner: RefCell::default(),
+            has_overruled: Cell::new(false),
             contested: contested.cloned().collect(),
         };
         (!agreement.contested.is_empty()).then(|| Rc::new(agreement))
     }
 
     async fn reach(&self, winner: &Direction, loser: &Direction) {
-        let _ = tokio::time::timeout(QUEUE_WITHIN, pass_queue(&winner.from)).await; // The steps go on in either case.
-        self.step.send_replace(Step::LosersQueue);
-        pass_queue(&loser.from).await;
+        let [[of_winner, _], [of_loser, _]] = [
+            winner.filters(&loser.mappings),
+            loser.filters(&winner.mappings),
+        ];
+        let is_new = loser.from.copied_at().is_some();
+        let first = async {
+            pass_queue(&winner.from, BUSY_FOR.0).await;
+            if is_new {
+                winner.copy(&of_winner).await;
+            }
+        };
+        tokio::select! {
+            () = first => {}
+            () = stand_still(&winner.from) => {}
+        }
+        self.step.send_replace(if is_new {
+            Step::LosersFirstCopies
+        } else {
+            Step::LosersQueue
+        });
+        // A broker that sends few messages ahead makes a backlog look like steady traffic.
+        pass_queue(&loser.from, BUSY_FOR.1).await;
         self.step.send_replace(Step::Copies);
-        for (one, other) in [(winner, loser), (loser, winner)] {
-            let [both, _] = one.filters(&other.mappings);
-            one.from.request_retained(&both);
-            catch_up(&one.from).await;
+        if !is_new {
+            winner.copy(&of_winner).await;
+        }
+        if self.has_overruled.take() {
+            loser.copy_again(&of_loser).await;
+        } else {
+            loser.copy(&of_loser).await;
         }
         self.step.send_replace(Step::Done);
         self.of_winner.take();
@@ -114,12 +163,28 @@ impl Agreement {
 }
 
 impl Side {
-    /// Why a message must not be passed on, if so. A retained message of the loser waits for the winner's queue.
-    pub(crate) async fn screen(&self, Pending { message, .. }: &Pending) -> Option<Fate> {
+    /// Clears RETAIN in a message that must not replace the winner's. Returns whether the message is a copy of the winner's,
+    /// and need not be passed on. A retained message of the loser waits for the winner's queue.
+    pub(crate) async fn screen(&self, message: &mut Message) -> bool {
+        let Some((step, payload)) = self.rival_of(message).await else {
+            return false;
+        };
+        // MQTT 3 has no marks.
+        let is_copy = step != Step::LosersQueue && payload == xxh3_64(&message.payload);
+        if !is_copy && step != Step::Copies {
+            message.retain = false;
+            self.agreement.has_overruled.set(true);
+        }
+        is_copy
+    }
+
+    /// The present step, and the hash of what the winner has sent for the topic of a retained message of the loser.
+    async fn rival_of(&self, message: &Message) -> Option<(Step, u64)> {
         let Agreement {
             step,
             of_winner,
             contested,
+            ..
         } = &*self.agreement;
         if self.is_winner || !message.retain || *step.borrow() == Step::Done {
             return None;
@@ -133,12 +198,7 @@ impl Side {
             .await
             .ok()?;
         let payload = *of_winner.borrow().get(&xxh3_64(message.topic.as_bytes()))?;
-        match step {
-            Step::LosersQueue => Some(Fate::Superseded),
-            // MQTT 3 has no marks.
-            Step::Copies if payload == xxh3_64(&message.payload) => Some(Fate::Own),
-            _ => None,
-        }
+        Some((step, payload))
     }
 
     /// A retained message of this side has reached the other broker.
@@ -174,17 +234,19 @@ pub(crate) async fn copy(
             return;
         }
         let copy = async || {
-            pass_queue(&direction.from).await;
-            direction.from.request_retained(&filters);
-            catch_up(&direction.from).await;
+            pass_queue(&direction.from, BUSY_FOR.0).await;
+            direction.copy(&filters).await;
         };
         after_each_connect([direction; 2], &readiness, || {}, copy).await;
     };
     let both_ways = async {
         if let (Some(agreement), [winner, loser]) = (agreement, &directions[..]) {
             let begin = || {
-                // The winner's copies are no changes, and must not supersede what the loser queues next.
-                if agreement.step.send_replace(Step::WinnersQueue) == Step::Copies {
+                // The winner's copies are no changes, and must not overrule what the loser queues next.
+                if matches!(
+                    agreement.step.send_replace(Step::WinnersQueue),
+                    Step::LosersFirstCopies | Step::Copies
+                ) {
                     agreement.of_winner.take();
                 }
             };
@@ -262,14 +324,25 @@ async fn after_each_connect(
     }
 }
 
-async fn pass_queue(link: &Link) {
-    if link.is_session_present() {
-        catch_up(link).await;
+async fn pass_queue(link: &Link, busy_for: Duration) {
+    if link.is_session_present() || link.copied_at().is_some() {
+        catch_up(link, busy_for).await;
+    }
+}
+
+/// Returns when the flow has acknowledged no message of the link for a long time.
+async fn stand_still(link: &Link) {
+    loop {
+        let before = link.progress().acknowledged;
+        tokio::time::sleep(STALLED_AFTER).await;
+        if link.progress().acknowledged == before {
+            return;
+        }
     }
 }
 
 /// Returns when the flow has passed on what the broker had for the link, as far as the traffic shows that.
-async fn catch_up(link: &Link) {
+async fn catch_up(link: &Link, busy_for: Duration) {
     while link.progress().is_subscribing {
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -284,7 +357,7 @@ async fn catch_up(link: &Link) {
         let patience = if since(progress.retained) < BUSY_FOR.0 / 2 {
             BUSY_FOR.1
         } else {
-            BUSY_FOR.0
+            busy_for
         };
         if is_quiet || keeps_up && start.elapsed() >= patience {
             return;

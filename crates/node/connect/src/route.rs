@@ -93,6 +93,9 @@ impl Assembly {
         let role = Role {
             client_id: route.dead_letters_id(),
             is_lazy: true,
+            // Mosquitto reports that a topic with `$` has no subscriber only if something else below its first level has one.
+            idle_filter: (route.dead_letter_topic.starts_with('$') && !route.may_discard)
+                .then(|| format!("{}/none", route.dead_letter_topic)),
             ..Role::default()
         };
         let dead_letters = self.link(&broker, role, Part::DeadLetterLink);

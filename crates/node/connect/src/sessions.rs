@@ -198,6 +198,7 @@ impl<W: Write> Command<'_, W> {
                 if client["persistent"] == true
                     && client["user"].as_str() == self.user
                     && !wanted.contains_key(id)
+                    && !id.ends_with(".dead")
                 {
                     found.insert(id.to_owned(), client["connected"] == true);
                 }

@@ -81,19 +81,16 @@ pub(crate) enum Fate {
     DeadLetterUnreceived,
     /// A route that keeps nothing during an outage has dropped it, or a blocked link has skipped it for good.
     Dropped,
-    /// It was retained, and the other broker of the bridge has changed the same topic during an outage.
-    Superseded,
 }
 
 impl Fate {
-    const NAMES: [&str; 7] = [
+    const NAMES: [&str; 6] = [
         "delivered",
         "own",
         "expired",
         "dead_letter",
         "dead_letter_unreceived",
         "dropped",
-        "superseded",
     ];
 }
 

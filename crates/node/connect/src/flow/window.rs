@@ -197,7 +197,7 @@ impl<T> Window<T> {
     /// Condemns a message that is held alone, so that one bad message does not keep a quiet route from being ready. A
     /// mistake that hits every message causes at most one such dead letter.
     pub(super) fn condemn_lone(&mut self) {
-        if self.len() == 1 && self.has_credit && self.held().is_some() {
+        if self.has_credit && self.held_indexes().count() == 1 {
             self.has_credit = false;
             self.condemn_held();
         }

@@ -13,6 +13,7 @@ use bifrust_mqtt_codec::{Ack, PacketId, PublishHead, Qos, ReasonCode, Version, e
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 
+use super::echoes::Echoes;
 use super::session::{Failure, explained};
 use crate::backoff::Backoff;
 
@@ -125,6 +126,8 @@ pub(super) struct Outbound {
     is_repeating: bool,
     /// When a message was last sent or answered.
     progress: Option<Instant>,
+    /// Set if the broker sends published messages back.
+    pub(super) echoes: Option<Echoes>,
     /// When the rate limit allows the next message.
     paced_until: Option<Instant>,
     finished: u64,
@@ -170,6 +173,7 @@ impl Outbound {
             first_id,
             finished: self.finished,
             paced_until: self.paced_until,
+            echoes: self.echoes.take(),
             ..Self::default()
         };
         let items = std::mem::replace(self, next).items;
@@ -240,6 +244,18 @@ impl Outbound {
                 self.progress = Some(now);
                 let start = out.len();
                 let outcome = self.encode(self.next, allowed, now, out);
+                let Item {
+                    message,
+                    is_duplicate,
+                    ..
+                } = &self.items[self.next];
+                if let Some(echoes) = self
+                    .echoes
+                    .as_mut()
+                    .filter(|_| out.len() > start && !is_duplicate)
+                {
+                    echoes.expect(&message.topic, &message.payload, now);
+                }
                 if out.len() > start && !allowed.interval.is_zero() {
                     let due = self.paced_until.filter(|at| now - *at < PACE_SLACK);
                     self.paced_until = Some(due.unwrap_or(now) + allowed.interval);

@@ -18,7 +18,6 @@ use bifrust_mqtt_codec::{
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use super::echoes::Echoes;
 use super::inbound::Inbound;
 use super::outbound::{Allowed, Outbound, Outgoing, is_about_message};
 use super::subscriptions::Subscriptions;
@@ -53,8 +52,10 @@ pub(crate) struct Role {
     pub(crate) is_clean: bool,
     /// Whether the session outlives its connections without limit, although the link subscribes to nothing.
     pub(crate) reads_queue: bool,
-    /// Whether the route asks for retained messages itself. Over MQTT 3, the link then makes no other SUBSCRIBE.
+    /// Whether the route asks for retained messages itself. Over MQTT 3, the link then subscribes only for a new session.
     pub(crate) copies_retained: bool,
+    /// A filter that matches no message, and that the broker may refuse.
+    pub(crate) idle_filter: Option<String>,
 }
 
 /// Why a connection has ended.
@@ -94,6 +95,8 @@ struct Accepted {
     allowed: Allowed,
     has_origin: bool,
     is_session_present: bool,
+    /// Whether its first SUBSCRIBE has made the broker send all retained messages.
+    has_copies: bool,
     /// Whether the first subscriptions of this connection have yet to be granted.
     awaits_suback: bool,
     /// A PINGRESP shows that the connection lasts. Before it, its end says nothing about a message.
@@ -124,7 +127,8 @@ pub(super) struct Session {
     accepts_qos_0: bool,
     publish_interval: Duration,
     pub(super) subscriptions: Subscriptions,
-    echoes: Echoes,
+    /// Whether a broker of MQTT 3 has granted only QoS 0, which is its only way to tell its maximum.
+    is_downgraded: bool,
     pub(super) inbound: Inbound,
     pub(super) outbound: Outbound,
     /// What the operator should know.
@@ -168,11 +172,11 @@ impl Session {
         connect.properties.receive_maximum = NonZeroU16::new(role.receive_max);
         Self {
             connect,
-            subscriptions: Subscriptions::new(role.subscriptions.clone()),
+            subscriptions: Subscriptions::new(role.subscriptions.clone(), role.idle_filter.clone()),
             role,
             accepts_qos_0: broker.accepts_qos_0,
             publish_interval: broker.publish_interval,
-            echoes: Echoes::default(),
+            is_downgraded: false,
             bridge_users: broker.bridge_users.clone(),
             inbound: Inbound::default(),
             outbound: Outbound::default(),
@@ -224,6 +228,16 @@ impl Session {
             .is_some_and(|it| it.is_session_present)
     }
 
+    pub(super) fn connected_at(&self) -> Option<Instant> {
+        self.accepted.as_ref().map(|it| it.allowed.since)
+    }
+
+    /// When the present connection got all retained messages without being asked to.
+    pub(super) fn copied_at(&self) -> Option<Instant> {
+        let accepted = self.accepted.as_ref()?;
+        accepted.has_copies.then_some(accepted.allowed.since)
+    }
+
     /// Whether a later connection has resumed the session of the one that delivered this message.
     pub(super) fn delivers_again(&self, message: &Message) -> bool {
         let resumed = self.session_since.filter(|_| self.accepted.is_some());
@@ -232,12 +246,7 @@ impl Session {
     }
 
     /// Begins to publish a batch.
-    pub(super) fn publish(&mut self, batch: Vec<Outgoing>, now: Instant) {
-        if self.has_echoes() {
-            batch
-                .iter()
-                .for_each(|it| self.echoes.expect(&it.topic, &it.payload, now));
-        }
+    pub(super) fn publish(&mut self, batch: Vec<Outgoing>) {
         self.outbound.begin(batch);
         if self.accepted.is_none() {
             self.outbound.drop_perishable();
@@ -262,7 +271,10 @@ impl Session {
     }
 
     fn watch_reading(&mut self, now: Instant) {
-        let is_blocked = !self.inbound.has_room() && self.outbound.has_batch();
+        // The flow of a bridge may also wait for this link's SUBACK, before it passes a retained message on.
+        let needs_answer =
+            self.outbound.has_batch() || self.role.copies_retained && self.working().is_none();
+        let is_blocked = !self.inbound.has_room() && needs_answer;
         let Some(accepted) = self.accepted.as_mut().filter(|it| !it.skips()) else {
             return;
         };
@@ -427,8 +439,9 @@ impl Session {
                 if let Some(users) = &self.bridge_users {
                     message.keep_first_origin_from(users);
                 }
+                let echoes = self.outbound.echoes.as_mut();
                 message.is_echo =
-                    self.has_echoes() && self.echoes.take(&message.topic, &message.payload, now);
+                    echoes.is_some_and(|it| it.take(&message.topic, &message.payload, now));
                 self.receive(message);
             }
             (Packet::Puback(ack), Some(_)) => self.outbound.acknowledge(&ack, now),
@@ -439,8 +452,8 @@ impl Session {
             (Packet::Suback(suback), Some(accepted)) => {
                 let is_downgraded = self.subscriptions.answer(&suback, now)?;
                 accepted.awaits_suback &= self.subscriptions.is_busy();
-                // MQTT 3 has no other way to tell its maximum QoS.
-                accepted.allowed.has_qos_1 &= !is_downgraded || self.connect.version == Version::V5;
+                self.is_downgraded |= is_downgraded && self.connect.version != Version::V5;
+                accepted.allowed.has_qos_1 &= !self.is_downgraded;
                 if is_downgraded {
                     self.fall_back_to_qos_0()?;
                 }
@@ -492,9 +505,14 @@ impl Session {
             });
         }
         // MQTT 3 sends all retained messages again after each SUBSCRIBE.
-        let is_subscribed = connack.session_present && self.subscriptions.answered().is_some();
-        if version == Version::V5 || !(is_subscribed || self.role.copies_retained) {
+        let is_known = self.subscriptions.answered().is_some() || self.role.copies_retained;
+        let subscribes = version == Version::V5 || !(connack.session_present && is_known);
+        if subscribes {
             self.subscriptions.request_all();
+            self.is_downgraded = false;
+        }
+        if self.has_echoes() {
+            self.outbound.echoes.get_or_insert_default();
         }
         let unlimited = if version == Version::V5 {
             usize::from(u16::MAX)
@@ -510,7 +528,7 @@ impl Session {
                 .maximum_packet_size
                 .map_or(usize::MAX, |max| max.get() as usize),
             retain: told.retain_available,
-            has_qos_1,
+            has_qos_1: has_qos_1 && !self.is_downgraded,
             since: now,
             interval: self.publish_interval,
         };
@@ -518,6 +536,7 @@ impl Session {
             allowed,
             has_origin,
             is_session_present: connack.session_present,
+            has_copies: subscribes && version != Version::V5,
             awaits_suback: self.subscriptions.is_busy(),
             awaits_pingresp: true,
             reading: Reading::Normal,

@@ -26,15 +26,17 @@ pub(super) struct Subscriptions {
     /// The filters of the SUBSCRIBE that has no answer yet.
     sent: Vec<Subscription>,
     needs_probe: bool,
+    idle_filter: Option<String>,
     /// When the latest SUBACK arrived.
     answered: Option<Instant>,
 }
 
 impl Subscriptions {
-    pub(super) fn new(all: Vec<Subscription>) -> Self {
+    pub(super) fn new(all: Vec<Subscription>, idle_filter: Option<String>) -> Self {
         Self {
             needs_probe: all.iter().any(|it| it.filter.starts_with("$oshare/")),
             all,
+            idle_filter,
             ..Self::default()
         }
     }
@@ -59,12 +61,12 @@ impl Subscriptions {
 
     /// Subscribes to all filters.
     pub(super) fn request_all(&mut self) {
-        if self.needs_probe {
-            self.waiting.push_back(Subscription {
-                filter: PROBE.into(),
-                options: SubscriptionOptions::with_qos(Qos::AtLeastOnce),
-            });
-        }
+        let probe = self.needs_probe.then_some(PROBE);
+        let others = probe.into_iter().chain(self.idle_filter.as_deref());
+        self.waiting.extend(others.map(|filter| Subscription {
+            filter: filter.into(),
+            options: SubscriptionOptions::with_qos(Qos::AtLeastOnce),
+        }));
         self.waiting.extend(self.all.iter().cloned());
     }
 
@@ -83,7 +85,7 @@ impl Subscriptions {
     /// The filters of the next SUBSCRIBE. MQTT 3 renews nothing, because it would send all retained messages again.
     pub(super) fn next(&mut self, version: Version, now: Instant) -> Option<Vec<Subscription>> {
         let is_due = self.answered.is_some_and(|at| now - at >= RENEW_EVERY);
-        if is_due && version == Version::V5 && !self.is_busy() {
+        if is_due && version == Version::V5 && !self.is_busy() && !self.is_empty() {
             self.request_all();
         }
         if !self.sent.is_empty() || self.waiting.is_empty() {
@@ -111,6 +113,7 @@ impl Subscriptions {
                 .copied()
                 .unwrap_or(ReasonCode::UNSPECIFIED_ERROR);
             match (filter == PROBE, reason.is_error()) {
+                _ if self.idle_filter.as_deref() == Some(filter) => {}
                 (true, true) => self.needs_probe = false,
                 (true, false) => {
                     return Err(Failure::new(

@@ -98,6 +98,29 @@ fn a_message_above_the_size_limit_of_mosquitto_becomes_a_dead_letter() {
 }
 
 #[test]
+fn a_refused_message_does_not_block_the_messages_of_qos_0_behind_it() {
+    let (edge, mosquitto) = (source(), Mosquitto::with("max_packet_size 500"));
+    let mut device = dead_letters(&edge);
+    let connector = Connector::ready(
+        edge.tcp(),
+        &bridge("\"t/#\"\nbatch_messages = 5", mosquitto.address, ""),
+    );
+    for bytes in [1000; 3].into_iter().chain([1; 60]) {
+        device.publish(&Publish::new("t/a", vec![0; bytes]));
+    }
+    connector.wait_for("delivered", 60);
+    connector.wait_for("dead_letter", 3);
+}
+
+#[test]
+fn a_route_notices_that_mosquitto_does_not_keep_its_dead_letter() {
+    let (edge, cloud) = (Mosquitto::start(), Mosquitto::with("max_packet_size 500"));
+    let connector = Connector::ready(edge.address, &bridge("\"t/#\"", cloud.address, ""));
+    subscriber(edge.address, "device", "other").publish(&Publish::new("t/a", vec![0; 1000]).qos(1));
+    connector.wait_trouble("no session keeps the dead letters");
+}
+
+#[test]
 fn a_route_with_oshare_is_not_ready_at_a_broker_without_it() {
     let (mosquitto, cloud) = (Mosquitto::start(), source());
     let route = bridge("\"t/#\"\nshare = \"$oshare\"", cloud.tcp(), "");
