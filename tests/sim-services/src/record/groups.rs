@@ -179,11 +179,7 @@ impl Record {
         } else if group.is_mixed() {
             share.got.insert(client);
             let is_again = keeps && !share.keepers.insert(client) && !is_repeated;
-            let is_single = if share.is_in_doubt {
-                is_exact && !was_given_up
-            } else {
-                is_exact || attempts == 1
-            };
+            let is_single = (is_exact && !was_given_up) || (attempts == 1 && !share.is_in_doubt);
             if (is_again || share.keepers.len() > 1) && is_single {
                 let what = format!("clients {:?} got {message:?} from {group:?}", share.keepers);
                 return Err(("one member gets it", what));
