@@ -240,8 +240,8 @@ impl Link {
         if let Some(number) = session.working() {
             self.connection
                 .send_if_modified(|it| it.replace(number) != Some(number));
-            match session.outbound.refusal() {
-                Some(why) => self.health.fail_once(why),
+            match session.refusal() {
+                Some(why) => self.health.fail_once(&why),
                 // A broker that cannot refuse a message leaves it unanswered on every connection.
                 None if session.outbound.is_repeating() => {}
                 None => self.health.recover(),

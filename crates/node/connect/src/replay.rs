@@ -3,6 +3,7 @@
 //! What it cannot deliver it does not acknowledge, so the session keeps that. A replay can be stopped and repeated at any time.
 
 mod letters;
+mod queue_end;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Write as _;
@@ -15,6 +16,7 @@ use bifrust_text::escape::printable;
 use tokio::task::{JoinSet, LocalSet};
 
 use self::letters::{Restored, Restorer};
+use self::queue_end::QueueEnd;
 use crate::config::{Broker, Config, Route, TargetConfig};
 use crate::flow::{Admission, Intake, Pending, Source as _};
 use crate::link::{Link, Role};
@@ -22,9 +24,6 @@ use crate::message::Message;
 use crate::sessions::letters_id;
 use crate::status::{self, Health, Part};
 use crate::targets::{Http, Kafka, Mqtt, Postgres, Retrying, Target, Verdict};
-
-/// MQTT does not mark the end of a queue. The replay ends when nothing has arrived for this long.
-const QUIET_FOR: Duration = Duration::from_secs(2);
 
 /// The replay fails if a broker or the target cannot be used for this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(15);
@@ -34,9 +33,6 @@ const REASONS_MAX: usize = 10;
 
 /// BifRust sends no message that is this many places behind the oldest unacknowledged one.
 const SPAN_MAX: usize = u16::MAX as usize - 1;
-
-/// The weight of the messages that are taken from the session at once.
-const BATCH_BYTES: usize = 500_000;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Options {
@@ -69,8 +65,14 @@ pub(crate) fn run(config: Config, options: &Options) -> anyhow::Result<()> {
         .clone()
         .unwrap_or_else(|| letters_id(route, &config.routes));
     anyhow::ensure!(
-        config.routes.iter().all(|it| it.client_id != session),
-        "{session} is the session of a route, which delivers its messages itself"
+        config.routes.iter().all(|it| ![
+            it.client_id.clone(),
+            it.dead_letters_id(),
+            it.state_id(),
+            it.inward_id()
+        ]
+        .contains(&session)),
+        "{session} is a client id that a route uses itself"
     );
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -111,7 +113,7 @@ pub(crate) fn run(config: Config, options: &Options) -> anyhow::Result<()> {
 async fn lasting_trouble(status: Arc<status::Route>) -> String {
     let mut worked = Instant::now();
     loop {
-        tokio::time::sleep(QUIET_FOR / 10).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
         let troubles = status::troubles(std::slice::from_ref(&status));
         if troubles.is_empty() {
             worked = Instant::now();
@@ -240,12 +242,20 @@ impl Replay<'_> {
         });
         // The number of packets since the batch that has left the first one in the session.
         let mut span = 0;
-        while let Ok(batch) = tokio::time::timeout(
-            QUIET_FOR,
-            from.receive(self.route.batch_messages, BATCH_BYTES),
-        )
-        .await
-        {
+        let mut end = QueueEnd::new();
+        loop {
+            let batch = tokio::select! {
+                biased;
+                _ = connection.changed() => anyhow::bail!(
+                    "the source has ended the connection; is another replay running, or does a topic rule forbid the session's \
+                     subscription? {}",
+                    status::troubles(std::slice::from_ref(&self.status)).trim_end()
+                ),
+                batch = end.receive(&from, self.route.batch_messages) => batch,
+            };
+            if batch.is_empty() {
+                break;
+            }
             let (mut jobs, mut finished) = ([Vec::new(), Vec::new()], Vec::new());
             let places: HashMap<_, _> = batch.iter().map(|it| it.receipt).zip(0..).collect();
             let received = batch.len();
@@ -292,10 +302,6 @@ impl Replay<'_> {
                 || self.foreign == 0 && (self.left.is_empty() || self.options.discard_refused),
             "the messages that stay hide those that are more than {SPAN_MAX} places behind them; replay the other routes of this \
              session, correct the target or add --discard-refused, and replay again"
-        );
-        anyhow::ensure!(
-            !connection.has_changed()?,
-            "the connection to the source was interrupted; replay again"
         );
         let mut finished = Vec::new();
         for packets in restorer.into_incomplete() {

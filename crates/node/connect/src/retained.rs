@@ -132,7 +132,7 @@ impl Agreement {
         ];
         let is_new = loser.from.copied_at().is_some();
         let first = async {
-            pass_queue(&winner.from, BUSY_FOR.0).await;
+            catch_up(&winner.from, BUSY_FOR.0).await;
             if is_new {
                 winner.copy(&of_winner).await;
             }
@@ -147,7 +147,7 @@ impl Agreement {
             Step::LosersQueue
         });
         // A broker that sends few messages ahead makes a backlog look like steady traffic.
-        pass_queue(&loser.from, BUSY_FOR.1).await;
+        catch_up(&loser.from, BUSY_FOR.1).await;
         self.step.send_replace(Step::Copies);
         if !is_new {
             winner.copy(&of_winner).await;
@@ -234,7 +234,7 @@ pub(crate) async fn copy(
             return;
         }
         let copy = async || {
-            pass_queue(&direction.from, BUSY_FOR.0).await;
+            catch_up(&direction.from, BUSY_FOR.0).await;
             direction.copy(&filters).await;
         };
         after_each_connect([direction; 2], &readiness, || {}, copy).await;
@@ -321,12 +321,6 @@ async fn after_each_connect(
             _ = d.changed() => {}
             () = work => {}
         }
-    }
-}
-
-async fn pass_queue(link: &Link, busy_for: Duration) {
-    if link.is_session_present() || link.copied_at().is_some() {
-        catch_up(link, busy_for).await;
     }
 }
 

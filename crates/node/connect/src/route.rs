@@ -93,6 +93,10 @@ impl Assembly {
         let role = Role {
             client_id: route.dead_letters_id(),
             is_lazy: true,
+            advice: format!(
+                "; if the session of the dead letters is full, run `bifrust-connect replay {}`",
+                route.name
+            ),
             // Mosquitto reports that a topic with `$` has no subscriber only if something else below its first level has one.
             idle_filter: (route.dead_letter_topic.starts_with('$') && !route.may_discard)
                 .then(|| format!("{}/none", route.dead_letter_topic)),
@@ -103,7 +107,12 @@ impl Assembly {
             let role = self.subscriber(&route.client_id, &route.outward, &route.name, false);
             self.link(&broker, role, Part::Source)
         });
-        if let Some(api) = self.source.api.clone().filter(|_| source.is_some()) {
+        if let Some(api) = self
+            .source
+            .api
+            .clone()
+            .filter(|api| source.is_some() && !api.headers.is_empty())
+        {
             spawn_local(status::watch_backlog(
                 api,
                 route.client_id.clone(),

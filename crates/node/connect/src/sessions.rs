@@ -101,7 +101,7 @@ pub(crate) fn run(file: &Path, instances: &[String], options: &Options) -> anyho
         "{failed} of {} sessions could not be set up",
         wanted.len()
     );
-    command.report_left_over(&config.routes, &wanted)
+    command.report_left_over(file, &config.routes, &wanted)
 }
 
 struct Command<'a, W> {
@@ -184,7 +184,12 @@ impl<W: Write> Command<'_, W> {
     }
 
     /// Finds the sessions with subscriptions that look like the connector's, and that no route of the config needs.
-    fn report_left_over(&mut self, routes: &[Route], wanted: &Wanted) -> anyhow::Result<()> {
+    fn report_left_over(
+        &mut self,
+        file: &Path,
+        routes: &[Route],
+        wanted: &Wanted,
+    ) -> anyhow::Result<()> {
         let own = routes
             .iter()
             .map(|it| &*it.common_id)
@@ -211,36 +216,44 @@ impl<W: Write> Command<'_, W> {
             let queued = ["queued_messages", "in_flight_messages"]
                 .map(|key| client[key].as_u64().unwrap_or_default());
             let queued: u64 = queued.iter().sum();
-            // The sessions of a shared route have replaced the one that it had before, which would fill up.
-            let replaced = routes
-                .iter()
-                .find(|it| it.share.is_some() && it.common_id == id);
-            if is_connected && replaced.is_none()
-                || queued == 0 && filters(&client).next().is_none() && replaced.is_none()
-            {
-                continue;
-            }
-            if is_connected {
-                self.say(&format!("{id}: a process without --instance still uses this session; stop it, and run this command again"))?;
-                continue;
-            }
-            if replaced.is_some() {
-                filters(&client)
-                    .try_for_each(|filter| self.api.remove_subscription(&id, filter))?;
-                self.say(&format!("{id}: left over, with {queued} messages; it gets no new ones, because the route is shared now"))?;
-            } else {
-                self.say(&format!("{id}: left over, with {queued} messages, unless another config or --instance uses it"))?;
+            let has_filters = filters(&client).next().is_some();
+            // Turning `share` on or off gives a route new sessions. Those that it had before would fill up.
+            let is_replaced_by = |route: &&Route| match route.share {
+                Some(_) => route.common_id == id,
+                None => {
+                    id.starts_with(&format!("{}-", route.common_id))
+                        && filters(&client).any(|it| group_of(it) == Some(&route.name))
+                }
+            };
+            let replaced = routes.iter().find(is_replaced_by);
+            match replaced {
+                Some(_) if is_connected => {
+                    self.say(&format!("{id}: a process with the earlier config still uses this session; stop it, and run this command again"))?;
+                    continue;
+                }
+                Some(_) => {
+                    filters(&client)
+                        .try_for_each(|filter| self.api.remove_subscription(&id, filter))?;
+                    self.say(&format!("{id}: left over, with {queued} messages; it gets no new ones, because the route has other sessions now"))?;
+                }
+                None if is_connected || queued == 0 && !has_filters => continue,
+                None => {
+                    let danger = if has_filters {
+                        "; it still gets messages, and may refuse publishers when it is full"
+                    } else {
+                        ""
+                    };
+                    self.say(&format!("{id}: left over, with {queued} messages, unless another config or --instance uses it{danger}"))?;
+                }
             }
             if queued > 0 {
-                let route = replaced.map_or("ROUTE", |it| &it.name);
-                self.say(&format!(
-                    "    deliver its messages: bifrust-connect replay {route} --session {id}"
-                ))?;
+                let owner =
+                    replaced.or_else(|| routes.iter().rfind(|it| id.starts_with(&it.common_id)));
+                let (route, file) = (owner.map_or("ROUTE", |it| &it.name), file.display());
+                self.say(&format!("    deliver its messages: bifrust-connect replay {route} --session {id} --config {file}"))?;
             }
             let tenant = self.api.tenant().to_owned();
-            self.say(&format!(
-                "    end it: bifrust client kick {id} --tenant {tenant} --end-session"
-            ))?;
+            self.say(&format!("    end it, which deletes the messages that it still has: bifrust client kick {id} --tenant {tenant} --end-session"))?;
         }
         Ok(())
     }
@@ -250,4 +263,12 @@ impl<W: Write> Command<'_, W> {
 fn filters(client: &Value) -> impl Iterator<Item = &str> {
     let all = client["subscriptions"].as_array().into_iter().flatten();
     all.filter_map(|it| it["filter"].as_str())
+}
+
+/// The group of a shared subscription.
+fn group_of(filter: &str) -> Option<&str> {
+    let rest = ["$share/", "$oshare/"]
+        .iter()
+        .find_map(|it| filter.strip_prefix(it))?;
+    rest.split('/').next()
 }

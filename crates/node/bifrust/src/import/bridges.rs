@@ -140,13 +140,25 @@ fn report_differences(bridge: &Section, topics: &[Pattern<'_>], report: &mut Rep
         ),
         (
             has(|it| it.direction == "both"),
-            "if both brokers change a retained topic during an outage, the value of BifRust wins (retained_winner); a \
-             retained message that came from the other broker is not sent back when that broker loses its data",
+            "if both brokers change a retained topic during an outage, or the other broker changes one and queues nothing for \
+             the route (QoS 0, cleansession), the value of BifRust wins (retained_winner); a retained message that came from \
+             the other broker may not be sent back when that broker loses its data",
         ),
         (
             has(|it| it.direction == "both") && !is_v5 && is_off(bridge, "try_private"),
             "without try_private, Mosquitto passes a message that the other broker sends back to its own clients a second \
-             time; the route does not",
+             time, and the route does not; the other broker's changes arrive without RETAIN, so after the next connect the \
+             retained value of BifRust wins",
+        ),
+        (
+            true,
+            "after each connect, retained messages are copied behind the queued ones, and a deletion that was not queued is \
+             not undone; subscribers get fewer repeated retained messages",
+        ),
+        (
+            has(|it| it.direction != "in" && it.qos > 0) && !is_on(bridge, "cleansession"),
+            "outgoing messages of QoS 0 on a topic line with a higher QoS also wait while the link is down; set \
+             max_age_seconds if they must not arrive late",
         ),
         (
             is_v5

@@ -204,8 +204,24 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             output.done(&answer, &format!("the session of client {id} is stored"))?;
         }
         Command::Limit { client_id, limits } => {
-            let path = format!("{}/limits", path_of(&client, tenant, client_id)?);
-            let answer: Unread = client.send(Method::PUT, &path, &[], &limits.of_session())?;
+            let path = path_of(&client, tenant, client_id)?;
+            let before: Option<ClientDetails> = client.get(&path, &[]).ok(); // The next request reports any error.
+            let answer: Unread = client.send(
+                Method::PUT,
+                &format!("{path}/limits"),
+                &[],
+                &limits.of_session(),
+            )?;
+            if !limits.refuse_publishers
+                && before
+                    .and_then(|it| it.limits)
+                    .is_some_and(|it| it.refuse_publishers)
+            {
+                eprintln!(
+                    "warning: the session no longer refuses publishers, so it drops messages when it is full; to undo that, \
+                     repeat the command with --refuse-publishers"
+                );
+            }
             output.done(&answer, &format!("set the limits of client {client_id}"))?;
         }
         Command::Kick(flags) => {

@@ -54,6 +54,8 @@ pub(crate) struct Role {
     pub(crate) reads_queue: bool,
     /// Whether the route asks for retained messages itself. Over MQTT 3, the link then subscribes only for a new session.
     pub(crate) copies_retained: bool,
+    /// Follows the reason in the log and in readiness while the broker takes no messages.
+    pub(crate) advice: String,
     /// A filter that matches no message, and that the broker may refuse.
     pub(crate) idle_filter: Option<String>,
 }
@@ -226,6 +228,11 @@ impl Session {
         self.accepted
             .as_ref()
             .is_some_and(|it| it.is_session_present)
+    }
+
+    /// Why the broker takes no messages at present.
+    pub(super) fn refusal(&self) -> Option<String> {
+        Some(format!("{}{}", self.outbound.refusal()?, self.role.advice))
     }
 
     pub(super) fn connected_at(&self) -> Option<Instant> {
@@ -505,7 +512,10 @@ impl Session {
             });
         }
         // MQTT 3 sends all retained messages again after each SUBSCRIBE.
-        let is_known = self.subscriptions.answered().is_some() || self.role.copies_retained;
+        // A broker that has only QoS 0 may have closed the last connection, and tells its maximum only in SUBACK.
+        let may_wait =
+            self.role.copies_retained && !(self.accepts_qos_0 && self.outbound.is_repeating());
+        let is_known = self.subscriptions.answered().is_some() || may_wait;
         let subscribes = version == Version::V5 || !(connack.session_present && is_known);
         if subscribes {
             self.subscriptions.request_all();

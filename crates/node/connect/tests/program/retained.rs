@@ -70,6 +70,18 @@ fn both_brokers_agree_after_outages(more: &str, winner: &str) {
         &format!("both/far=1 both/near=1 both/twice={winner} down/a=1 up/a=1"),
     );
 
+    // The connector holds the edge's change in memory, and its session at the edge is still the first one.
+    connector.wait_ready();
+    gate.cut();
+    connector.wait_trouble("route far, target");
+    publish(near, "both/twice=near1", 1, true);
+    publish(far, "both/twice=far1", 1, true);
+    gate.mend();
+    agree(
+        far,
+        &format!("both/far=1 both/near=1 both/twice={winner}1 down/a=1 up/a=1"),
+    );
+
     // The sessions keep the messages of QoS 1, and none of QoS 0.
     connector.wait_ready();
     assert!(connector.process.terminate().success());
@@ -97,6 +109,11 @@ fn both_brokers_agree_after_outages(more: &str, winner: &str) {
 #[test]
 fn both_brokers_agree_on_retained_messages_over_mqtt_3() {
     both_brokers_agree_after_outages("version = \"3.1.1\"", "near");
+}
+
+#[test]
+fn both_brokers_agree_on_retained_messages_over_mqtt_5() {
+    both_brokers_agree_after_outages("", "near");
 }
 
 #[test]

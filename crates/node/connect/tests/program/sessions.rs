@@ -126,3 +126,31 @@ fn the_queue_of_a_route_that_becomes_shared_is_reported_and_can_be_delivered() {
     );
     assert_eq!(accepted.lock().unwrap()[1]["payload"], "old");
 }
+
+#[test]
+fn the_queues_of_a_route_that_is_no_longer_shared_stop_growing() {
+    let (broker, (server, ..)) = (source(), service());
+    let (api, _key) = api_keys(&broker, "dev");
+    manage(
+        &broker,
+        "client create connect-web-a --subscribe $oshare/web/t/# --max-messages 1 --refuse-publishers",
+    );
+    let mut device = broker.connect(&Connect::v5("device"));
+    assert_eq!(device.publish(&Publish::new("t/a", "old").qos(1)), 0);
+    let connector = Connector::ready(broker.tcp(), &(api + &http::route(&server)));
+
+    let output = connector.run("sessions");
+    assert!(
+        output
+            .stdout
+            .contains("replay web --session connect-web-a --config /"),
+        "{output:?}"
+    );
+    crate::until("the old session refuses no publisher", || {
+        device.publish(&Publish::new("t/a", "new").qos(1)) == 0
+    });
+    assert_eq!(
+        connector.run("replay web --session connect-web-a").stdout,
+        "1 delivered\n"
+    );
+}
