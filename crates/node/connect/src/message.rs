@@ -195,7 +195,7 @@ impl Message {
             [time, client_id, user].map(|value| Some(range_in(&self.properties, value?)));
         self.index.is_mixed = time.is_none();
         let [id, time_at_source, ..] = self.index.origin.clone();
-        // A publisher without a user must not get that of the bridge, but any time is better than none.
+        // A publisher without a user must not get the bridge's user, but any time is better than none.
         self.index.origin = [id, time.or(time_at_source), client_id, user];
     }
 

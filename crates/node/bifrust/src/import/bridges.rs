@@ -309,7 +309,7 @@ fn connection(
     if addresses.value.contains(".amazonaws.com") {
         set("publishes_per_second", AWS_PUBLISHES_PER_SECOND.into());
     }
-    // Mosquitto lowers its QoS to that of the other broker.
+    // Mosquitto lowers its QoS to the other broker's maximum.
     set("accept_qos_0", true.into());
     if is_off(bridge, "bridge_outgoing_retain") {
         set("keep_retain", false.into());

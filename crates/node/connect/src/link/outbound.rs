@@ -28,7 +28,7 @@ const ENDS_UNTIL_REFUSED: u8 = 3;
 /// 0x80 and 0x83 do not say whether the message or the broker is at fault. This many attempts take about 80 s.
 const UNEXPLAINED_MAX: u8 = 20;
 
-/// The highest packet identifier is that of SUBSCRIBE.
+/// The highest packet identifier is reserved for SUBSCRIBE.
 const IDS: usize = u16::MAX as usize - 1;
 
 /// A link with a rate limit makes up for this much delay of its timer, and for no longer pause.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::config::Source;
 
 pub(super) struct Api {
-    /// Its URL is that of the tenant's list of clients.
+    /// The request for the tenant's list of clients.
     clients: Config,
 }
 

@@ -36,7 +36,7 @@ fn may_be_about_row(error: &DbError) -> bool {
     let is_among = |states: &[&str]| states.iter().any(|it| error.code().code().starts_with(it));
     match error.routine() {
         _ if error.parsed_severity() != Some(Severity::Error) => false,
-        // RAISE can name any SQLSTATE, and row-level security has that of a missing right.
+        // RAISE can name any SQLSTATE, and row-level security reports the SQLSTATE of a missing right.
         Some("exec_stmt_raise" | "ExecWithCheckOptions") => true,
         _ if is_among(&STATES_OF_SERVER) => false,
         _ => error.where_().is_some() || !is_among(&STATES_OF_STATEMENT),

@@ -21,7 +21,7 @@ use crate::{manage, until};
 /// Enough for all partitions to get some.
 const TOPICS: u64 = 12;
 
-/// Each round kills the leader of one of these partitions. That of the last one coordinates the group.
+/// Each round kills the leader of one of these partitions. The leader of the last partition coordinates the group.
 const VICTIMS: [(&str, usize); 4] = [
     ("numbers", 0),
     ("numbers", 1),

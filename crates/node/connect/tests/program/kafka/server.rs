@@ -25,7 +25,7 @@ pub(crate) struct Record {
 pub(super) struct Batch {
     pub(super) size: usize,
     pub(super) codec: u8,
-    /// That of its first record.
+    /// The timestamp of the batch's first record.
     pub(super) timestamp: u64,
 }
 
@@ -34,7 +34,7 @@ fn jars() -> PathBuf {
 }
 
 impl Kafka {
-    /// Starts it without waiting. `more` gets its folder and two addresses, that of clients and that of its controller, and
+    /// Starts Kafka without waiting. `more` gets Kafka's folder, its client address and its controller address, and
     /// returns further lines of its config.
     pub(crate) fn start(more: impl FnOnce(&Path, SocketAddr, SocketAddr) -> String) -> Self {
         Self::start_with(localhost::reserve(), more)
