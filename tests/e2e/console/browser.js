@@ -31,9 +31,8 @@ export const PAGES = [
 export async function assertAccessible(tab, what) {
   await tab.evaluate(`window.axe || (() => { ${axe.source} })()`);
   const { violations } = await tab.evaluate(() => window.axe.run({ resultTypes: ["violations"] }));
-  const serious = violations.filter((it) => ["serious", "critical"].includes(it.impact));
   assert.deepEqual(
-    serious.map((it) => `${what}: ${it.id} at ${it.nodes[0].html}`),
+    violations.map((it) => `${what}: ${it.id} at ${it.nodes[0].html}`),
     [],
   );
 }
