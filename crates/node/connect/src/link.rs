@@ -1,8 +1,10 @@
 //! An MQTT client that connects again and again. `session` has its rules; this file moves the bytes and wakes who waits.
 
 mod echoes;
+mod failure;
 mod inbound;
 mod outbound;
+mod salvage;
 mod session;
 mod socket;
 mod subscriptions;
@@ -13,9 +15,10 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, Notify, watch};
 
+use self::failure::Failure;
 pub(crate) use self::outbound::{Outcome, Outgoing};
 pub(crate) use self::session::Role;
-use self::session::{Failure, Session};
+use self::session::Session;
 use self::socket::Socket;
 use crate::backoff::Backoff;
 use crate::config::Broker;

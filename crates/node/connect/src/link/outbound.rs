@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 
 use super::echoes::Echoes;
-use super::session::{Failure, explained};
+use super::failure::{Failure, explained};
 use crate::backoff::Backoff;
 
 /// No further message is encoded while this many bytes wait for the socket.

@@ -4,6 +4,7 @@
 //! link publishes: it makes room in a full session. So a link that has a batch reads on after a while, and skips the
 //! messages. It has not acknowledged them, so the next connection gets them again.
 
+mod connack;
 #[cfg(test)]
 mod tests;
 
@@ -12,14 +13,15 @@ use std::time::{Duration, Instant};
 
 use bifrust_mqtt_codec::origin::REQUEST;
 use bifrust_mqtt_codec::{
-    Ack, Connack, Connect, DecodeError, Disconnect, Frame, Packet, PacketId, PacketType, Publish,
-    Qos, ReasonCode, Subscribe, Subscription, UserProperties, Version, Will, decode_owned, encode,
-    peek,
+    Ack, Connect, DecodeError, Disconnect, Packet, PacketId, PacketType, Qos, ReasonCode,
+    Subscribe, Subscription, UserProperties, Version, Will, decode_owned, encode, peek,
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 
+use super::failure::{Failure, disconnected};
 use super::inbound::Inbound;
-use super::outbound::{Allowed, Outbound, Outgoing, is_about_message};
+use super::outbound::{Allowed, Outbound, Outgoing};
+use super::salvage::{salvage, salvage_puback};
 use super::subscriptions::Subscriptions;
 use crate::config::Broker;
 use crate::message::Message;
@@ -34,9 +36,6 @@ const SKIP_AFTER: Duration = Duration::from_secs(5);
 /// The session of a link that only publishes has to outlive a reconnect: BifRust keeps the order of repeated messages for
 /// persistent sessions.
 const PUBLISHER_EXPIRY_SECONDS: u32 = 300;
-
-/// Messages in flight to a broker of MQTT 3, which announces no limit. Some end the connection above 100.
-const IN_FLIGHT_V3: usize = 100;
 
 /// What a link is for.
 #[derive(Clone, Debug, Default)]
@@ -58,38 +57,6 @@ pub(crate) struct Role {
     pub(crate) advice: String,
     /// A filter that matches no message, and that the broker may refuse.
     pub(crate) idle_filter: Option<String>,
-}
-
-/// Why a connection has ended.
-#[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) why: String,
-    /// Whether this is how a broker may refuse a message.
-    pub(super) may_be_refusal: bool,
-}
-
-impl Failure {
-    pub(super) fn new(why: impl Into<String>) -> Self {
-        Self {
-            why: why.into(),
-            may_be_refusal: false,
-        }
-    }
-
-    pub(super) fn closed() -> Self {
-        Self {
-            why: "the broker closed the connection".to_owned(),
-            may_be_refusal: true,
-        }
-    }
-}
-
-/// A reason code with its name, and the beginning of the broker's explanation.
-pub(super) fn explained(reason: ReasonCode, text: Option<&str>) -> String {
-    let text = text
-        .map(|text| format!(": {text:.200}"))
-        .unwrap_or_default();
-    format!("{} ({:#04X}){text}", reason.name(), reason.0)
 }
 
 /// The state of a connection whose CONNECT was accepted.
@@ -476,116 +443,6 @@ impl Session {
         Ok(())
     }
 
-    fn accept(&mut self, connack: Connack, now: Instant) -> Result<(), Failure> {
-        let version = self.connect.version;
-        let told = connack.properties.unwrap_or_default();
-        if connack.reason.is_error() {
-            let why = explained(connack.reason, told.reason_string.as_deref());
-            let advice = match connack.reason {
-                ReasonCode::UNSUPPORTED_PROTOCOL_VERSION if self.connect.is_bridge => {
-                    self.connect.is_bridge = false;
-                    "; the next attempt is without bridge_protocol"
-                }
-                ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => "; check the key version",
-                ReasonCode::QOS_NOT_SUPPORTED => "; set accept_qos_0 = true",
-                _ => "",
-            };
-            return Err(Failure::new(format!(
-                "the broker refused the client {:?}: {why}{advice}",
-                self.role.client_id
-            )));
-        }
-        let has_qos_1 = told.maximum_qos > Qos::AtMostOnce;
-        if !has_qos_1 {
-            self.fall_back_to_qos_0()?;
-        }
-        if let Some(seconds) = told.server_keep_alive.filter(|seconds| *seconds > 0) {
-            self.keep_alive = Duration::from_secs(seconds.into());
-        }
-        let has_origin = told.user_properties.iter().any(|it| it == REQUEST);
-        self.inbound.reconnect(connack.session_present);
-        self.note_session(connack.session_present);
-        if !self.subscriptions.is_empty() {
-            self.notices.push(Notice::Subscribing {
-                has_origin,
-                expiry_seconds: told.session_expiry,
-            });
-        }
-        // MQTT 3 sends all retained messages again after each SUBSCRIBE.
-        // A broker that has only QoS 0 may have closed the last connection, and tells its maximum only in SUBACK.
-        let may_wait =
-            self.role.copies_retained && !(self.accepts_qos_0 && self.outbound.is_repeating());
-        let is_known = self.subscriptions.answered().is_some() || may_wait;
-        let subscribes = version == Version::V5 || !(connack.session_present && is_known);
-        if subscribes {
-            self.subscriptions.request_all();
-            self.is_downgraded = false;
-        }
-        if self.has_echoes() {
-            self.outbound.echoes.get_or_insert_default();
-        }
-        let unlimited = if version == Version::V5 {
-            usize::from(u16::MAX)
-        } else {
-            IN_FLIGHT_V3
-        };
-        let allowed = Allowed {
-            version,
-            in_flight: told
-                .receive_maximum
-                .map_or(unlimited, |max| max.get().into()),
-            packet_bytes: told
-                .maximum_packet_size
-                .map_or(usize::MAX, |max| max.get() as usize),
-            retain: told.retain_available,
-            has_qos_1: has_qos_1 && !self.is_downgraded,
-            since: now,
-            interval: self.publish_interval,
-        };
-        self.accepted = Some(Accepted {
-            allowed,
-            has_origin,
-            is_session_present: connack.session_present,
-            has_copies: subscribes && version != Version::V5,
-            awaits_suback: self.subscriptions.is_busy(),
-            awaits_pingresp: true,
-            reading: Reading::Normal,
-        });
-        self.subscribe(now);
-        self.write(&Packet::Pingreq);
-        Ok(())
-    }
-
-    /// Reports what was lost if the broker has no session.
-    fn note_session(&mut self, is_present: bool) {
-        let skipped = std::mem::take(&mut self.skipped);
-        if is_present {
-            self.session_since.get_or_insert(self.connection);
-            return;
-        }
-        let had_session = self.session_since.replace(self.connection).is_some();
-        if skipped > 0 {
-            self.notices.push(Notice::MessagesLost(skipped));
-        }
-        if !self.role.is_clean && !self.subscriptions.is_empty() {
-            self.notices.push(if had_session {
-                Notice::SessionLost
-            } else {
-                Notice::SessionMissing
-            });
-        }
-    }
-
-    fn fall_back_to_qos_0(&mut self) -> Result<(), Failure> {
-        const WHY: &str = "the broker allows only QoS 0, with which messages can get lost";
-        if !self.accepts_qos_0 {
-            let advice = "a bridge does with that if it has accept_qos_0 = true";
-            return Err(Failure::new(format!("{WHY}; {advice}")));
-        }
-        self.notices.push(Notice::Fallback(WHY));
-        Ok(())
-    }
-
     /// Writes the next SUBSCRIBE, if one is due.
     fn subscribe(&mut self, now: Instant) {
         let Some(accepted) = &self.accepted else {
@@ -601,56 +458,4 @@ impl Session {
             }));
         }
     }
-}
-
-fn disconnected(disconnect: &Disconnect) -> Failure {
-    let text = disconnect
-        .properties
-        .as_ref()
-        .and_then(|it| it.reason_string.as_deref());
-    let advice = match disconnect.reason {
-        ReasonCode::SESSION_TAKEN_OVER => {
-            "; if two processes run this route, set its key share and give each an --instance"
-        }
-        _ => "",
-    };
-    Failure {
-        why: format!(
-            "the broker ended the connection: {}{advice}",
-            explained(disconnect.reason, text)
-        ),
-        may_be_refusal: is_about_message(disconnect.reason),
-    }
-}
-
-/// Enough of an invalid PUBLISH to acknowledge it, with its body as the payload. Otherwise it would come again for ever.
-fn salvage(frame: Frame, body: Bytes) -> Option<Publish> {
-    let qos = Qos::from_u8(frame.first >> 1 & 3)
-        .filter(|_| frame.packet_type() == Some(PacketType::Publish))?;
-    let (len, rest) = body.split_first_chunk()?;
-    let (topic, rest) = rest.split_at_checked(u16::from_be_bytes(*len).into())?;
-    let packet_id = match qos {
-        Qos::AtMostOnce => None,
-        _ => Some(PacketId::new(u16::from_be_bytes(*rest.first_chunk()?))?),
-    };
-    let topic = String::from_utf8_lossy(topic).into_owned().into();
-    Some(Publish {
-        dup: false,
-        qos,
-        retain: false,
-        topic,
-        packet_id,
-        payload: body,
-        properties: Default::default(),
-    })
-}
-
-/// A PUBACK with an error code that MQTT does not allow there. Mosquitto sends 0x95 for its `message_size_limit`.
-fn salvage_puback(body: &[u8]) -> Option<Ack> {
-    let [high, low, reason] = *body.first_chunk()?;
-    let reason = Some(ReasonCode(reason)).filter(|it| it.is_error())?;
-    Some(Ack::with_reason(
-        PacketId::new(u16::from_be_bytes([high, low]))?,
-        reason,
-    ))
 }

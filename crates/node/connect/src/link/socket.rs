@@ -8,7 +8,7 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::TcpStream;
 
-use super::session::Failure;
+use super::failure::Failure;
 use crate::config::Endpoint;
 
 /// Maximum time for finding and reaching the broker, and the same again for the handshakes of TLS and WebSocket.

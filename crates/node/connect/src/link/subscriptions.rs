@@ -7,7 +7,7 @@ use bifrust_mqtt_codec::{
     Qos, ReasonCode, RetainHandling, Suback, Subscription, SubscriptionOptions, Version,
 };
 
-use super::session::{Failure, explained};
+use super::failure::{Failure, explained};
 
 /// Maximum number of filters in one SUBSCRIBE. AWS IoT takes no more.
 const FILTERS_MAX: usize = 8;

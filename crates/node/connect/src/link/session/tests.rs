@@ -1,4 +1,4 @@
-use bifrust_mqtt_codec::{Suback, SubscriptionOptions, decode};
+use bifrust_mqtt_codec::{Connack, Publish, Suback, SubscriptionOptions, decode};
 use proptest::prelude::*;
 
 use super::*;
