@@ -110,6 +110,22 @@ impl<'a> ForwardProperties<'a> {
     }
 }
 
+/// For each encoded property, its name and value if it is a user property. Unlike [`ForwardProperties`], this does not
+/// check the texts of user properties again, which is most of the cost of reading them.
+pub fn user_property_bytes(forward: &[u8]) -> impl Iterator<Item = Option<(&[u8], &[u8])>> {
+    let mut properties = ForwardProperties::new(forward);
+    std::iter::from_fn(move || {
+        if forward.get(properties.reader.at()) != Some(&USER_PROPERTY) {
+            return properties.next().map(|_| None);
+        }
+        let reader = &mut properties.reader;
+        reader.u8("property identifier").ok()?;
+        let name = reader.block("user property name").ok()?;
+        let value = reader.block("user property value").ok()?;
+        Some(Some((reader.bytes(name), reader.bytes(value))))
+    })
+}
+
 impl<'a> Iterator for ForwardProperties<'a> {
     type Item = ForwardProperty<'a>;
 

@@ -58,7 +58,9 @@ pub use connect::{
 pub use disconnect::{Auth, AuthProperties, Disconnect, DisconnectProperties};
 pub use encode::{encode, encode_within};
 pub use error::{ConnectError, DecodeError, EncodeError};
-pub use forward::{ForwardBuilder, ForwardProperties, ForwardProperty, validate_forward};
+pub use forward::{
+    ForwardBuilder, ForwardProperties, ForwardProperty, user_property_bytes, validate_forward,
+};
 pub use frame::{Frame, PacketType, REMAINING_LENGTH_MAX, peek};
 pub use packet::{Packet, PacketId, Qos, Version, decode, decode_owned, decode_publish};
 pub use plain::{PlainPublish, decode_plain_publish};

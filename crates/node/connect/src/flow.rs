@@ -39,7 +39,7 @@ pub(crate) trait Source {
     async fn receive(&self, messages_max: usize, bytes_max: usize) -> Vec<Message>;
 
     /// Lets the source forget these messages. The flow acknowledges messages in the order in which it has received them.
-    fn acknowledge(&self, batch: &[Message]);
+    fn acknowledge<'a>(&self, batch: impl IntoIterator<Item = &'a Message>);
 
     /// Whether `receive` would return at once.
     fn has_waiting(&self) -> bool;
@@ -132,7 +132,7 @@ impl<S: Source, T: Target> Running<S, T> {
             ..
         } = &self.flow;
         for copy in self.window.forget(|it| from.delivers_again(&it.message)) {
-            from.acknowledge(&[copy.message]);
+            from.acknowledge([&copy.message]);
         }
         for message in batch {
             let (mut pending, mut admission) = intake.admit(message);
@@ -309,10 +309,10 @@ impl<S: Source, T: Target> Running<S, T> {
     }
 
     fn acknowledge_done(&mut self) {
-        let done = self.window.take_done().into_iter().map(|it| it.message);
-        let done: Vec<_> = done.collect();
-        if !done.is_empty() {
-            self.flow.from.acknowledge(&done);
+        if self.window.done().next().is_some() {
+            let done = self.window.done().map(|it| &it.message);
+            self.flow.from.acknowledge(done);
+            self.window.remove_done();
         }
         if self.window.len() == 0 {
             self.held_since = None;

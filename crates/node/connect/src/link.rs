@@ -283,7 +283,7 @@ impl Source for Link {
         batch
     }
 
-    fn acknowledge(&self, batch: &[Message]) {
+    fn acknowledge<'a>(&self, batch: impl IntoIterator<Item = &'a Message>) {
         self.session.borrow_mut().acknowledge(batch);
         self.progress.set(Progress {
             acknowledged: Some(Instant::now()),

@@ -6,7 +6,9 @@ use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
 use bifrust_mqtt_codec::origin::NAMES;
-use bifrust_mqtt_codec::{ForwardProperties, ForwardProperty, PacketId, Publish, Qos};
+use bifrust_mqtt_codec::{
+    ForwardProperties, ForwardProperty, PacketId, Publish, Qos, user_property_bytes,
+};
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 
@@ -75,16 +77,16 @@ impl Index {
     fn of(properties: &[u8], has_origin: bool) -> Self {
         let (mut index, mut first_id) = (Self::default(), None);
         let range = |value| range_in(properties, value);
-        for property in ForwardProperties::new(properties) {
-            let ForwardProperty::UserProperty(name, value) = property else {
+        for property in user_property_bytes(properties) {
+            let Some((name, value)) = property else {
                 index.has_own = true;
                 continue;
             };
-            let at = NAMES.iter().position(|it| *it == name);
+            let at = NAMES.iter().position(|it| it.as_bytes() == name);
             index.has_own |= at.is_none();
             if let Some(at) = at.filter(|_| has_origin) {
                 index.origin[at].get_or_insert_with(|| range(value));
-            } else if name == FIRST_ID && is_first_id(value) {
+            } else if name == FIRST_ID.as_bytes() && is_first_id(value) {
                 first_id.get_or_insert_with(|| range(value));
             }
         }
@@ -187,12 +189,12 @@ impl Message {
             }
         }
         let [id, time, client_id, user] = first;
-        if !id.is_some_and(is_first_id) {
+        if !id.map(str::as_bytes).is_some_and(is_first_id) {
             return;
         }
         let time = time.filter(|it| humantime::parse_rfc3339(it).is_ok());
-        let [time, client_id, user] =
-            [time, client_id, user].map(|value| Some(range_in(&self.properties, value?)));
+        let [time, client_id, user] = [time, client_id, user]
+            .map(|value| Some(range_in(&self.properties, value?.as_bytes())));
         self.index.is_mixed = time.is_none();
         let [id, time_at_source, ..] = self.index.origin.clone();
         // A publisher without a user must not get the bridge's user, but any time is better than none.
@@ -258,12 +260,12 @@ impl Message {
 }
 
 /// Where `value`, a slice of `properties`, is in them.
-fn range_in(properties: &[u8], value: &str) -> Range<u32> {
+fn range_in(properties: &[u8], value: &[u8]) -> Range<u32> {
     let start = value.as_ptr().addr() - properties.as_ptr().addr();
     start as u32..(start + value.len()) as u32
 }
 
-fn is_first_id(value: &str) -> bool {
+fn is_first_id(value: &[u8]) -> bool {
     (1..=FIRST_ID_BYTES_MAX).contains(&value.len())
 }
 

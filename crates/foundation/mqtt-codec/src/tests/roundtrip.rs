@@ -111,7 +111,12 @@ proptest! {
         for property in ForwardProperties::new(&forward) {
             rebuilt.extend_from_slice(&rebuild(property));
         }
-        prop_assert_eq!(rebuilt.freeze(), forward);
+        prop_assert_eq!(rebuilt.freeze(), &forward);
+        let pairs = ForwardProperties::new(&forward).map(|property| match property {
+            crate::ForwardProperty::UserProperty(name, value) => Some((name.as_bytes(), value.as_bytes())),
+            _ => None,
+        });
+        prop_assert!(pairs.eq(crate::user_property_bytes(&forward)));
     }
 }
 

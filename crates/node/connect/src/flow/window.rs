@@ -229,19 +229,21 @@ impl<T> Window<T> {
         earlier.map(|it| &mut it.item).for_each(visit);
     }
 
-    /// Removes the messages that may be acknowledged. MQTT demands acknowledgements in order (MQTT-4.6.0-2).
-    pub(super) fn take_done(&mut self) -> Vec<T> {
-        let count = self
+    /// The messages that may be acknowledged. MQTT demands acknowledgements in order (MQTT-4.6.0-2).
+    pub(super) fn done(&self) -> impl Iterator<Item = &T> {
+        let done = self.entries.iter().take_while(|it| it.state == State::Done);
+        done.map(|it| &it.item)
+    }
+
+    /// Drops the messages of [`Self::done`] in place, because moving them out costs a few percent of a route's CPU time.
+    pub(super) fn remove_done(&mut self) {
+        let count = self.done().count();
+        self.bytes -= self
             .entries
-            .iter()
-            .take_while(|it| it.state == State::Done)
-            .count();
-        let done = self.entries.drain(..count);
-        done.map(|entry| {
-            self.bytes -= entry.weight;
-            entry.item
-        })
-        .collect()
+            .range(..count)
+            .map(|it| it.weight)
+            .sum::<usize>();
+        self.entries.drain(..count);
     }
 
     /// Removes the chosen messages, whatever their state.

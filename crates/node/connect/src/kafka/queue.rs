@@ -107,9 +107,10 @@ impl Source for Queue {
         }
     }
 
-    fn acknowledge(&self, batch: &[Message]) {
+    fn acknowledge<'a>(&self, batch: impl IntoIterator<Item = &'a Message>) {
         let mut acknowledged = self.acknowledged.borrow_mut();
-        for next in self.taken.borrow_mut().drain(..batch.len()).flatten() {
+        let count = batch.into_iter().count();
+        for next in self.taken.borrow_mut().drain(..count).flatten() {
             acknowledged.insert(next.partition, next);
         }
         self.has_work.notify_one();

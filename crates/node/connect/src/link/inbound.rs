@@ -30,9 +30,9 @@ impl Inbound {
         self.is_empty() && self.taken == 0
     }
 
-    /// The flow has finished this many of the messages that it has taken.
-    pub(super) fn finish(&mut self, count: usize) {
-        self.taken = self.taken.saturating_sub(count);
+    /// The flow has finished one of the messages that it has taken.
+    pub(super) fn finish(&mut self) {
+        self.taken = self.taken.saturating_sub(1);
     }
 
     pub(super) fn has_room(&self) -> bool {

@@ -319,9 +319,9 @@ impl Session {
     }
 
     /// Acknowledges the messages that this connection has delivered. The broker sends the others again.
-    pub(super) fn acknowledge(&mut self, batch: &[Message]) {
-        self.inbound.finish(batch.len());
+    pub(super) fn acknowledge<'a>(&mut self, batch: impl IntoIterator<Item = &'a Message>) {
         for message in batch {
+            self.inbound.finish();
             if let Some((connection, id)) = message.receipt
                 && connection == self.connection
                 && self.accepted.is_some()

@@ -52,8 +52,8 @@ impl Test {
             self.dead.push(self.window.item(at).0);
             self.window.finish(at);
         }
-        self.acknowledged
-            .extend(self.window.take_done().iter().map(|it| it.0));
+        self.acknowledged.extend(self.window.done().map(|it| it.0));
+        self.window.remove_done();
     }
 
     fn retry(&mut self) {
