@@ -1,0 +1,10 @@
+<!-- The library of examples/clients/Client.java. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>bifrust</groupId>
+  <artifactId>paho-for-tests</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency><groupId>org.eclipse.paho</groupId><artifactId>org.eclipse.paho.mqttv5.client</artifactId><version>1.2.5</version></dependency>
+  </dependencies>
+</project>
