@@ -34,6 +34,10 @@ nav:
       - docs/getting-started/postgresql.md
       - docs/getting-started/install.md
       - docs/getting-started/containers.md
+      - docs/getting-started/clients.md
+      - docs/getting-started/lets-encrypt.md
+      - docs/getting-started/home-assistant.md
+      - docs/getting-started/node-red.md
       - docs/getting-started/from-mosquitto.md
       - docs/getting-started/from-emqx.md
       - docs/getting-started/from-bifromq.md
