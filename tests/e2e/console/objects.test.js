@@ -199,6 +199,19 @@ describe("objects and plans in the console", () => {
     await inspect(operator, "settings");
   });
 
+  it("takes sizes and durations with a unit", async () => {
+    await cluster.api("POST", "/v1/tenants", { name: "units" });
+    await operator.visit("t/units/settings", "such as 4MB or 30d");
+    const [setting, quota] = ["Value for this tenant", "Limit (bytes, or a size such as 4MB)"];
+    await act(operator, "Edit MaxSessionExpirySeconds", { [setting]: "4MB" }, "is not a duration");
+    await submit(operator, { [setting]: "30d" });
+    await seesRow(operator, /^MaxSessionExpirySeconds2592000/);
+    await act(operator, "Edit TotalRetainMessageSpaceBytes", { [quota]: "4MB" });
+    await seesRow(operator, /^TotalRetainMessageSpaceBytes4(\.0+)?\sMiB/);
+    await inspect(operator, "units");
+    await cluster.api("DELETE", "/v1/tenants/units");
+  });
+
   it("lets a tenant's admin adjust what the plan allows, and read its audit log", async () => {
     await admin.visit("t/acme/settings", "1 to 64");
     assert.deepEqual(await buttons(admin), ["Edit", "Edit"]);

@@ -15,6 +15,12 @@ const FILE_BYTES_MAX = 256 * 1024;
 /** Not `type: "number"`: such a field drops letters, so that 10k would be saved as 10. */
 export const WHOLE = { inputmode: "numeric", pattern: "[0-9]{1,15}", title: "a whole number, in digits only" };
 
+/** A size or a duration. The API checks the unit. */
+export const WITH_UNIT = { pattern: "[0-9][0-9A-Za-z. ]{0,30}", title: "a whole number, or one with a unit" };
+
+/** A number, or the text if it has a unit. @param {string} text */
+export const numberOrText = (text) => (/^\d{1,15}$/.test(text) ? Number(text) : text);
+
 /** The number, truth value or word that a text stands for. The API checks whether it fits. @param {string} text */
 export const scalar = (text) =>
   /^\d{1,15}$/.test(text) ? Number(text) : text === "true" || (text !== "false" && text);
@@ -217,10 +223,11 @@ export const LABELS = pairs(String, (text) => text);
 export const VALUES = pairs(String, scalar);
 
 export const BOUNDS = pairs(
-  (/** @type {Schemas["Bounds"]} */ { min, max }) => (typeof min === "number" ? `${min}..${max}` : ""),
+  (/** @type {Schemas["WrittenBounds"]} */ { min, max }) => (typeof min === "number" ? `${min}..${max}` : ""),
   (text) => {
-    const [, min, max] = /^(\d{1,15})\.\.(\d{1,15})$/.exec(text) ?? [];
-    if (text && !min) throw new Error(`write the bounds as in 1..64, not as ${text}`);
-    return text ? { min: Number(min), max: Number(max) } : {};
+    const [, min, max] = /^(\d.*?)\.\.(\d.*)$/.exec(text) ?? [];
+    if (min && max) return { min: numberOrText(min), max: numberOrText(max) };
+    if (text) throw new Error(`write the bounds as in 1..64 or 1KB..4MB, not as ${text}`);
+    return {};
   },
 );

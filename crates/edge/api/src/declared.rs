@@ -1,5 +1,6 @@
 //! What the operations on tenants, users, keys and placement rules share: changing the registry, and listing it.
 
+mod amounts;
 pub(crate) mod fields;
 pub(crate) mod plans;
 #[cfg(test)]

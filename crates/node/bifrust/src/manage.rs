@@ -34,6 +34,7 @@ mod wire;
 use std::time::Duration;
 
 use bifrust_api::types::{CallerInfo, MissingNode};
+use bifrust_text::units::Unit;
 use clap::Args;
 
 pub(crate) use self::answer::{Answer, Unread};
@@ -88,6 +89,16 @@ fn whole_seconds(text: &str) -> Result<Duration, String> {
     } else {
         Err("expected whole seconds and less than 136 years, such as 30s, 10m or 7d".to_owned())
     }
+}
+
+/// Parses a number of bytes, or a size such as `4MB`.
+fn bytes(text: &str) -> Result<u64, String> {
+    Unit::Bytes.parse_argument(text)
+}
+
+/// Parses a number of seconds, or a duration such as `30d`.
+fn seconds<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+    Unit::Seconds.parse_argument(text)
 }
 
 /// Prints a warning for each of an answer's `missing_nodes`. Returns whether there are any.

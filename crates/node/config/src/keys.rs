@@ -62,7 +62,7 @@ pub(crate) fn known() -> Vec<Key> {
 fn below(prefix: &str, tables: &[&[Row]]) -> Vec<Key> {
     let key = |row: &Row| Key {
         path: format!("{prefix}{}", row.name),
-        value_kind: row.value_kind.clone(),
+        value_kind: row.value_kind.clone().with_unit_of(row.name),
         help: row.help,
         default: row.default,
         restricts: row.restricts,
@@ -76,7 +76,7 @@ fn settings(section: &'static str) -> impl Iterator<Item = Key> {
         path: join(section, setting.name),
         value_kind: match setting.takes {
             SettingTakes::Switch => ValueKind::Switch,
-            SettingTakes::Number(range) => ValueKind::Number(range),
+            SettingTakes::Number(range) => ValueKind::Number(range).with_unit_of(setting.name),
             SettingTakes::Limit(range) => ValueKind::Limit(range),
             SettingTakes::Word(words) => ValueKind::Word(words),
         },

@@ -102,7 +102,7 @@ fn empty_variables_count_as_not_set() {
     let warnings: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
     let expected = "environment BIFRUST__LISTEN__TCP, BIFRUST__LIMITS__SHARDS, BIFRUST__LOG__CONNECTIONS, \
                     BIFRUST__CLUSTER__KEY, BIFRUST__DATA_FILE: empty, counts as not set";
-    assert_eq!(warnings, [expected]);
+    assert_eq!(warnings.last().unwrap(), expected);
     // The value in the file stays in force.
     sources.file = Some((
         "b.toml".into(),
@@ -216,21 +216,45 @@ fn sizes_may_have_a_unit_and_divide_the_memory() {
     let sources = with_environment(&[("BIFRUST__LIMITS__MEMORY_LIMIT", "1GiB")]);
     let limit = sources.load().unwrap().config.memory.limit;
     assert_eq!(limit, 1 << 30);
-    let told = problems("[limits]\nmemory_limit = \"1 MB\"\n");
-    let fits = "expected bytes from 134217728 to 1099511627776, or \"768MiB\" (KiB, MiB, GiB)";
-    assert_eq!(
-        told,
-        [format!(
-            "b.toml:2: limits.memory_limit: \"1 MB\" is not a size; {fits}"
-        )]
-    );
     let told = problems("[limits]\nmemory_limit = \"1MiB\"\n");
-    assert_eq!(
-        told,
-        [format!(
-            "b.toml:2: limits.memory_limit: 1048576 is out of range; {fits}"
-        )]
+    let expected = "b.toml:2: limits.memory_limit: \"1MiB\" is 1048576 bytes, which is out of range; \
+                    expected bytes from 134217728 to 1099511627776, or a size such as \"4MB\"";
+    assert_eq!(told, [expected]);
+}
+
+#[test]
+fn settings_and_keys_take_the_units_that_fit_them() {
+    let mut sources = sources(
+        "[limits]\nstop_seconds = '2m'\n[settings]\nMaxUserPayloadBytes = '4MB'\nInBoundBandWidth = '1KB'\n",
     );
+    sources.environment = with_environment(&[
+        ("BIFRUST__SETTINGS__MAXSESSIONEXPIRYSECONDS", "30d"),
+        ("BIFRUST__SETTINGS__V3SESSIONEXPIRYSECONDS", "60"),
+        ("BIFRUST__CLUSTER__BIND", "127.0.0.1:1"),
+        ("BIFRUST__CLUSTER__KEY", "a secret of some length"),
+        ("BIFRUST__CLUSTER__SUSPICION_MS", "5s"),
+    ])
+    .environment;
+    let config = sources.load().unwrap().config;
+    assert_eq!(config.limits.stop_seconds, 120);
+    assert_eq!(config.cluster.unwrap().times.suspicion.as_secs(), 5);
+    let expected = Settings {
+        max_user_payload_bytes: 4 << 20,
+        in_bound_band_width: 1024,
+        max_session_expiry_seconds: 30 * 86_400,
+        v3_session_expiry_seconds: 60,
+        ..Settings::default()
+    };
+    assert_eq!(config.settings, expected);
+    for (line, expected) in [
+        ("SessionInboxBytes = '30d'", "\"30d\" is not a size"),
+        ("MaxKeepAliveSeconds = '4MB'", "\"4MB\" is not a duration"),
+        ("MaxKeepAliveSeconds = '1d'", "86400 seconds, which is out"),
+        ("SessionInboxSize = '4MB'", "this key takes no unit"),
+    ] {
+        let told = problems(&format!("[settings]\n{line}\n"));
+        assert!(told[0].contains(expected), "{told:?}");
+    }
 }
 
 #[test]

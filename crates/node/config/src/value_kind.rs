@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use bifrust_model::TenantName;
 use bifrust_mqtt::Network;
 use bifrust_plugin_api::AuthMethod;
+use bifrust_text::units::Unit;
 
 use crate::assemble::cluster::STORES;
 use crate::values::Value;
@@ -17,9 +18,6 @@ pub(crate) const GIB: u64 = 1 << 30;
 /// Maximum number of methods in a chain.
 const CHAIN_MAX: usize = 32;
 
-/// Units accepted after a size.
-const UNITS: [(&str, u64); 4] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", GIB), ("B", 1)];
-
 /// The values that a key accepts.
 #[derive(Clone, Debug)]
 pub(crate) enum ValueKind {
@@ -27,6 +25,8 @@ pub(crate) enum ValueKind {
     Number(RangeInclusive<u64>),
     /// A number of bytes, with or without a unit.
     Bytes(RangeInclusive<u64>),
+    /// A number of seconds or milliseconds, or a duration with its own unit.
+    Duration(Unit, RangeInclusive<u64>),
     /// A number or "none".
     Limit(RangeInclusive<u64>),
     Word(&'static [&'static str]),
@@ -86,7 +86,14 @@ impl fmt::Display for ValueKind {
             }
             Self::Bytes(range) => write!(
                 f,
-                "bytes from {} to {}, or \"768MiB\" (KiB, MiB, GiB)",
+                "bytes from {} to {}, or a size such as \"4MB\"",
+                range.start(),
+                range.end()
+            ),
+            Self::Duration(unit, range) => write!(
+                f,
+                "{} from {} to {}, or a duration such as \"5s\"",
+                unit.name(),
                 range.start(),
                 range.end()
             ),
@@ -144,6 +151,15 @@ impl fmt::Display for ValueKind {
 }
 
 impl ValueKind {
+    /// Lets a number take a unit, if the name of its key says that it is a size or a duration.
+    pub(crate) fn with_unit_of(self, name: &str) -> Self {
+        match (self, Unit::of_name(name)) {
+            (Self::Number(range), Some(Unit::Bytes)) => Self::Bytes(range),
+            (Self::Number(range), Some(unit)) => Self::Duration(unit, range),
+            (other, _) => other,
+        }
+    }
+
     /// Parses a value from the environment or a flag, without TOML's quotes.
     pub(crate) fn parse(&self, text: &str) -> Result<Value, String> {
         match self {
@@ -156,7 +172,7 @@ impl ValueKind {
                 Ok(number) => self.number(number),
                 Err(_) => Err(format!("{text:?} is not {self}")),
             },
-            Self::Bytes(_) => match text.parse() {
+            Self::Bytes(_) | Self::Duration(..) => match text.parse() {
                 Ok(number) => self.number(number),
                 Err(_) => self.text(text),
             },
@@ -191,7 +207,11 @@ impl ValueKind {
         if matches!(self, Self::Secret) {
             return Err(format!("is a number; expected {self}"));
         }
-        let (Self::Number(range) | Self::Bytes(range) | Self::Limit(range)) = self else {
+        let (Self::Number(range)
+        | Self::Bytes(range)
+        | Self::Duration(_, range)
+        | Self::Limit(range)) = self
+        else {
             return Err(format!("{number} is a number; expected {self}"));
         };
         u64::try_from(number)
@@ -201,17 +221,27 @@ impl ValueKind {
             .ok_or_else(|| format!("{number} is out of range; expected {self}"))
     }
 
+    /// Checks a size or a duration that is written with a unit.
+    fn amount(&self, unit: Unit, text: &str) -> Result<Value, String> {
+        let number = (unit.parse(text)).map_err(|error| format!("{text:?} {error}"))?;
+        self.number(number.into()).map_err(|_| {
+            let unit = unit.name();
+            format!("{text:?} is {number} {unit}, which is out of range; expected {self}")
+        })
+    }
+
     /// Checks a text.
     pub(crate) fn text(&self, text: &str) -> Result<Value, String> {
         let taken = || Ok(Value::Text(text.to_owned()));
         match self {
+            Self::Number(_) if text.ends_with(char::is_alphabetic) => {
+                Err(format!("{text:?} is not {self}; this key takes no unit"))
+            }
             Self::Switch | Self::Number(_) => Err(format!(
                 "{text:?} is a text; expected {self}, without quotes"
             )),
-            Self::Bytes(_) => match bytes(text) {
-                Some(bytes) => self.number(bytes.into()),
-                None => Err(format!("{text:?} is not a size; expected {self}")),
-            },
+            Self::Bytes(_) => self.amount(Unit::Bytes, text),
+            Self::Duration(unit, _) => self.amount(*unit, text),
             Self::Limit(_) if text == "none" => taken(),
             Self::Limit(_) => Err(format!("{text:?} is not valid; expected {self}")),
             Self::Word(words) if words.contains(&text) => taken(),
@@ -349,14 +379,6 @@ fn is_node(text: &str) -> bool {
     };
     let is_port = port.parse::<u16>().is_ok_and(|port| port > 0);
     is_port && (is_host(host) || text.parse::<SocketAddr>().is_ok())
-}
-
-/// Parses a size: a number and its unit.
-fn bytes(text: &str) -> Option<u64> {
-    let (number, unit) = UNITS
-        .iter()
-        .find_map(|(name, unit)| Some((text.strip_suffix(name)?, unit)))?;
-    number.trim_end().parse::<u64>().ok()?.checked_mul(*unit)
 }
 
 /// Suggests the address that was probably meant.

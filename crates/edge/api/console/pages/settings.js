@@ -3,7 +3,7 @@
 import { call } from "../api.js";
 import { ask, button, buttonFor, field, input, select, toast } from "../controls.js";
 import { h } from "../dom.js";
-import { LABELS, WHOLE, scalar } from "../fields.js";
+import { LABELS, WHOLE, WITH_UNIT, numberOrText, scalar } from "../fields.js";
 import { amount } from "../format.js";
 import { live } from "../live.js";
 import { badge, card, facts, header, muted, row, table, withCode } from "../parts.js";
@@ -15,8 +15,8 @@ import { href } from "../routes.js";
 /** @type {Record<Schemas["SettingLayer"], string>} */
 const LAYERS = { default: "default", config: "config", plan: "plan", tenant: "tenant's admin", registry: "operator" };
 
-/** Some settings take `none` for no limit. */
-const WHOLE_OR_NONE = { pattern: `${WHOLE.pattern}|none`, title: WHOLE.title };
+/** Some settings take a unit, and some take `none` for no limit. */
+const NUMBER_OR_NONE = { pattern: `${WITH_UNIT.pattern}|none`, title: WITH_UNIT.title };
 
 /** @param {Schemas["SettingLayer"]} layer */
 const source = (layer) => (layer === "default" ? muted(LAYERS[layer]) : badge("good", LAYERS[layer]));
@@ -49,10 +49,12 @@ function quotaCard({ state, quotas }, change) {
     return typeof it.default_limit === "number" && source("default");
   };
   const edit = (/** @type {Schemas["QuotaLimit"]} */ { name, unit, description }) => {
-    const value = input(String(state.quotas[name] ?? ""), { ...WHOLE, placeholder: "as in the plan, or the default" });
-    ask(
-      { title: name, text: withCode(description), fields: field(`Limit (${unit})`, value), label: "Save" },
-      async () => change?.({ quotas: { [name]: value.value ? Number(value.value) : null } }),
+    const isSize = unit.startsWith("bytes");
+    const placeholder = "as in the plan, or the default";
+    const value = input(String(state.quotas[name] ?? ""), { ...(isSize ? WITH_UNIT : WHOLE), placeholder });
+    const label = `Limit (${unit}${isSize ? ", or a size such as 4MB" : ""})`;
+    ask({ title: name, text: withCode(description), fields: field(label, value), label: "Save" }, async () =>
+      change?.({ quotas: { [name]: value.value ? numberOrText(value.value) : null } }),
     );
   };
   const rows = table(quotas, [
@@ -78,7 +80,7 @@ function settingCard(settings, change, own) {
     const control =
       typeof value === "boolean"
         ? select({ "": inherited, true: "true", false: "false" }, shown)
-        : input(shown, { ...(typeof value === "number" && WHOLE_OR_NONE), placeholder: inherited });
+        : input(shown, { ...(typeof value === "number" && NUMBER_OR_NONE), placeholder: inherited });
     const label = own === "tenant" && adjustable ? `Value (${range(adjustable)})` : "Value for this tenant";
     ask({ title: name, text: withCode(description), fields: field(label, control), label: "Save" }, async () =>
       change?.({ settings: { [name]: control.value ? scalar(control.value) : null } }),
@@ -96,7 +98,11 @@ function settingCard(settings, change, own) {
       "actions",
     ],
   ]);
-  return card("Settings", rows);
+  return card(
+    "Settings",
+    h("p", {}, muted("You can enter sizes and durations with a unit, such as 4MB or 30d.")),
+    rows,
+  );
 }
 
 /**

@@ -13,6 +13,8 @@ use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+use super::amounts;
+
 /// Maximum number of a tenant's labels, and length of their texts.
 const LABELS_MAX: usize = 32;
 const LABEL_BYTES_MAX: usize = 256;
@@ -197,6 +199,14 @@ impl Serialize for Time {
 
 /// A key of a [`Table`].
 pub(crate) trait Key<V>: Ord {
+    /// Reads the value that the key has.
+    fn read<'de, D: Deserializer<'de>>(&self, deserializer: D) -> Result<V, D::Error>
+    where
+        V: Deserialize<'de>,
+    {
+        V::deserialize(deserializer)
+    }
+
     /// Checks the value that the key has.
     fn check(&self, _value: &V) -> Result<(), String> {
         Ok(())
@@ -220,12 +230,20 @@ impl Key<Option<String>> for LabelName {
 }
 
 impl Key<Value> for SettingName {
+    fn read<'de, D: Deserializer<'de>>(&self, deserializer: D) -> Result<Value, D::Error> {
+        amounts::of_setting(self, Value::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+
     fn check(&self, value: &Value) -> Result<(), String> {
         (Overrides::default().set(&self.0, value)).map_err(|error| error.to_string())
     }
 }
 
 impl Key<Value> for QuotaName {
+    fn read<'de, D: Deserializer<'de>>(&self, deserializer: D) -> Result<Value, D::Error> {
+        amounts::of_quota(self, Value::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+
     fn check(&self, value: &Value) -> Result<(), String> {
         // TOML has no larger numbers.
         let is_valid = value.is_null() || value.as_i64().is_some_and(|limit| limit >= 0);
@@ -297,7 +315,7 @@ impl<'de, K: Key<V>, V: Deserialize<'de>> DeserializeSeed<'de> for ValueOf<'_, K
         if self.is_repeated {
             return Err(D::Error::custom("appears a second time; keep only one"));
         }
-        let value = V::deserialize(deserializer)?;
+        let value = self.key.read(deserializer)?;
         self.key.check(&value).map_err(D::Error::custom)?;
         Ok(value)
     }

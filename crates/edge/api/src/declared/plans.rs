@@ -2,11 +2,30 @@
 
 use bifrust_model::{DEFAULT_TENANT, SettingTakes, TenantName};
 use bifrust_registry::{Adjustable, DEFAULT_PLAN, Overrides, Plan, Registry, TenantState};
+use serde::de::Error as _;
+use serde::{Deserialize as _, Deserializer};
 
+use super::amounts;
 use super::fields::{Key, PlanName, Quotas, SettingName, Settings};
-use crate::types::{Bounds, PlanFields};
+use crate::types::{Amount, Bounds, PlanFields, WrittenBounds};
 
 impl Key<Option<Bounds>> for SettingName {
+    fn read<'de, D: Deserializer<'de>>(&self, deserializer: D) -> Result<Option<Bounds>, D::Error> {
+        let Some(WrittenBounds { min, max }) = Option::deserialize(deserializer)? else {
+            return Ok(None);
+        };
+        let number = |bound: Amount| match bound {
+            Amount::Number(number) => Ok(number),
+            Amount::WithUnit(text) => (amounts::of_setting(self, text.into())?.as_u64())
+                .ok_or_else(|| format!("the bounds of {} must be whole numbers", self.0)),
+        };
+        let [min, max] = [min, max].map(|it| it.map(number).transpose().map_err(D::Error::custom));
+        Ok(Some(Bounds {
+            min: min?,
+            max: max?,
+        }))
+    }
+
     fn check(&self, bounds: &Option<Bounds>) -> Result<(), String> {
         let mut known = Overrides::known().iter().filter(|it| it.name == self.0);
         let is_number =

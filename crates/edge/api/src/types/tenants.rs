@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use std::collections::BTreeMap;
 
+use super::WrittenLimit;
 use crate::declared::fields::{self, Labels, PlanName, Quotas, Settings, Table, Weight};
 use serde_json::Value;
 
@@ -49,7 +50,7 @@ pub struct NewTenant {
     pub settings: Settings,
     /// Limits by the name of their quota.
     #[serde(default)]
-    #[schema(value_type = BTreeMap<String, Option<u64>>, example = json!({"TotalConnections": 1000}))]
+    #[schema(value_type = BTreeMap<String, WrittenLimit>, example = json!({"TotalConnections": 1000}))]
     pub quotas: Quotas,
     /// The name of its plan; `default` for the plan of all tenants without another one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,7 +77,7 @@ pub struct TenantChanges {
     pub settings: Settings,
     /// Limits by the name of their quota. Null removes one.
     #[serde(default)]
-    #[schema(value_type = BTreeMap<String, Option<u64>>, example = json!({"TotalConnections": 1000}))]
+    #[schema(value_type = BTreeMap<String, WrittenLimit>, example = json!({"TotalConnections": 1000}))]
     pub quotas: Quotas,
     /// The name of its plan; `default` for the plan of all tenants without another one.
     #[serde(skip_serializing_if = "Option::is_none")]

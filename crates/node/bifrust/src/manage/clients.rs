@@ -75,8 +75,8 @@ struct Create {
     /// Send each message with its origin; needs the tenant's setting MessageOrigin
     #[arg(long, requires = "subscribe")]
     origin: bool,
-    /// How long the session waits for its client [default: the tenant's MaxSessionExpirySeconds]
-    #[arg(long, value_name = "SECONDS")]
+    /// How long the session waits for its client, such as 3600 or 30d [default: the tenant's MaxSessionExpirySeconds]
+    #[arg(long, value_name = "SECONDS", value_parser = super::seconds::<u32>)]
     expiry: Option<u32>,
     #[command(flatten)]
     limits: Limits,
@@ -110,8 +110,8 @@ struct Limits {
     /// Messages that the queue holds [default: the tenant's SessionInboxSize]
     #[arg(long, value_name = "N")]
     max_messages: Option<u32>,
-    /// Bytes that the queue holds [default: the tenant's SessionInboxBytes]
-    #[arg(long, value_name = "N")]
+    /// Bytes that the queue holds, such as 65536 or 4MB [default: the tenant's SessionInboxBytes]
+    #[arg(long, value_name = "N", value_parser = super::bytes)]
     max_bytes: Option<u64>,
     /// While the queue is full, refuse publishers instead of dropping their messages for this session
     #[arg(long)]

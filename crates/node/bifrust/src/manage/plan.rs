@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use bifrust_api::types::{Bounds, Plan, PlanFields};
+use bifrust_api::types::{Bounds, Plan, PlanFields, SettingName};
+use bifrust_text::units::Unit;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use ureq::http::Method;
@@ -33,7 +34,8 @@ enum Command {
     /// What is left out stays as it is; `NAME=` removes an entry. Each flag may be given more than once.
     #[command(after_help = "Examples:
   bifrust plan set default --quota TotalConnections=10
-  bifrust plan set pro --quota TotalConnections=5000 --adjustable MaxInflight=1..64 --adjustable RetainEnabled")]
+  bifrust plan set pro --quota TotalConnections=5000 --adjustable MaxInflight=1..64 --adjustable RetainEnabled
+  bifrust plan set pro --setting MaxSessionExpirySeconds=30d --adjustable MaxUserPayloadBytes=64KB..4MB")]
     Set {
         /// The name of the plan; `default` applies to each tenant without another one
         name: String,
@@ -54,7 +56,7 @@ enum Command {
     },
 }
 
-fn adjustable(text: &str) -> Result<(String, Option<Bounds>), &'static str> {
+fn adjustable(text: &str) -> Result<(String, Option<Bounds>), String> {
     let (name, bounds) = match text.split_once('=') {
         None => (
             text,
@@ -65,9 +67,15 @@ fn adjustable(text: &str) -> Result<(String, Option<Bounds>), &'static str> {
         ),
         Some((name, "")) => (name, None),
         Some((name, range)) => {
-            let bounds = range
-                .split_once("..")
-                .and_then(|(min, max)| min.parse().ok().zip(max.parse().ok()));
+            let setting = SettingName::try_from(name.to_owned()).ok();
+            let bound = |text: &str| match setting.as_ref().and_then(|it| Unit::of_name(&it.0)) {
+                Some(unit) => unit.parse_argument::<u64>(text).map(Some),
+                None => Ok(text.parse().ok()),
+            };
+            let bounds = match range.split_once("..") {
+                Some((min, max)) => bound(min)?.zip(bound(max)?),
+                None => None,
+            };
             let (min, max) = bounds.filter(|(min, max)| min <= max).ok_or(
                 "write NAME, NAME=MIN..MAX with the lower number first, or NAME= to remove it",
             )?;

@@ -57,6 +57,7 @@ enum Command {
     #[command(group(ArgGroup::new("change").args(["setting", "quota", "weight", "plan", "label"]).required(true).multiple(true)))]
     #[command(after_help = "Examples:
   bifrust tenant set acme --setting RetainEnabled=false --quota TotalConnections=5000
+  bifrust tenant set acme --setting MaxSessionExpirySeconds=30d --quota TotalRetainMessageSpaceBytes=4MB
   bifrust tenant set acme --setting RetainEnabled=     the config applies again
   bifrust tenant set acme --quota TotalConnections=    no limit")]
     Set {

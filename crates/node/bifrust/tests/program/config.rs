@@ -51,7 +51,7 @@ fn a_config_with_mistakes_is_told_all_of_them() {
     let told = text(&output.stderr);
     for expected in [
         ":2: listen.tcp: \"localhost:1883\" is not an address; did you mean \"127.0.0.1:1883\"?",
-        ":5: settings.MaxClientIdLength: 5 is out of range; expected a whole number from 23",
+        ":5: settings.MaxClientIdLength: 5 is out of range; expected bytes from 23",
         ":6: settings.MaxTopicLenght: is not a known key; did you mean MaxTopicLength?",
         ":7: settings.MaxLastWillBytes: MaxLastWillBytes is 2000000 and must not be above",
         ":9: log.level: 3 is a number; expected \"error\", \"warn\"",

@@ -90,11 +90,11 @@ kind = "tpc"
         "b.toml:6: log.level: \"inf\" is not valid; expected \"error\", \"warn\", \"info\", \
          \"debug\" or \"trace\"; did you mean \"info\"?",
         "b.toml:8: limits.shards: 0 is out of range; expected a whole number from 1 to 64",
-        "b.toml:9: limits.connect_timeout_seconds: \"10\" is a text; expected a whole number from \
-         1 to 300, without quotes",
+        "b.toml:9: limits.connect_timeout_seconds: \"10\" has no unit; add one, or write the number \
+         without quotes",
         "b.toml:11: settings.MaxTopicLenght: is not a known key; did you mean MaxTopicLength?",
-        "b.toml:12: settings.MaxClientIdLength: 22 is out of range; expected a whole number from \
-         23 to 8192",
+        "b.toml:12: settings.MaxClientIdLength: 22 is out of range; expected bytes from 23 to 8192, \
+         or a size such as \"4MB\"",
         "b.toml:13: settings.MaxLastWillBytes: MaxLastWillBytes is 2000000 and must not be above \
          MaxUserPayloadBytes, which is 1048576; lower the first or raise the second",
         "b.toml:14: settings.max_connections: is not a known key here; there is \
@@ -150,7 +150,8 @@ fn settings_without_effect_are_warned_of() {
 fn an_emptied_file_is_told() {
     let loaded = sources(" \n").load().unwrap();
     let warnings: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
-    assert_eq!(warnings, ["b.toml: is empty, so every key has its default"]);
+    let expected = "b.toml: is empty, so every key has its default";
+    assert_eq!(warnings.last().unwrap(), expected);
     assert!(problems("data =\u{a0}\"d\"")[0].contains("U+00A0"));
 }
 

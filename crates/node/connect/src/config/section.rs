@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use bifrust_text::problem::{Place, Problem, Problems};
 use bifrust_text::suggest;
 use bifrust_text::text_file::{decode_text, explain_lookalike};
+use bifrust_text::units::Unit;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -253,6 +254,19 @@ impl<'a> Section<'a> {
     }
 
     pub(super) fn large_number(&self, key: &str, range: RangeInclusive<u32>) -> Option<u32> {
+        if let (Some(unit), Some(text)) = (Unit::of_name(key), self.value(key)?.get_ref().as_str())
+        {
+            let number = unit
+                .parse(text)
+                .map_err(|error| format!("{text:?} {error}"));
+            let number = u32::try_from(self.check(key, number)?).ok();
+            let (min, max, unit) = (range.start(), range.end(), unit.name());
+            let outside = || format!("{text:?} is out of range; expected {min} to {max} {unit}");
+            return self.check(
+                key,
+                number.filter(|it| range.contains(it)).ok_or_else(outside),
+            );
+        }
         self.typed(
             key,
             format_args!("a whole number from {} to {}", range.start(), range.end()),

@@ -102,7 +102,7 @@ fn a_wrong_config_and_a_taken_port_have_their_exit_codes() {
         WebServer::start(|_| Reply::empty(200)),
     );
     let route = format!(
-        "[routes.r]\ntopics = \"a\"\nhttp.url = \"{}\"\n",
+        "[routes.r]\ntopics = \"a\"\nhttp.url = \"{}\"\nhttp.timeout_seconds = \"2m\"\n",
         taken.url("/")
     );
     let good = format!(

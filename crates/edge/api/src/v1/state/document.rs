@@ -16,7 +16,7 @@ use crate::declared::fields::{
     Scram, Settings, Table, Tenant, Time, UserName, Weight,
 };
 use crate::declared::plans::fields_of;
-use crate::types::{PlanFields, Role};
+use crate::types::{PlanFields, Role, WrittenLimit};
 use crate::v1::placement::{self, PlacementRoles};
 use crate::v1::plans;
 
@@ -71,7 +71,7 @@ pub(super) struct DeclaredTenant {
     pub(super) settings: Settings,
     /// Limits by the name of their quota.
     #[serde(skip_serializing_if = "Table::is_empty")]
-    #[schema(value_type = BTreeMap<String, Option<u64>>)]
+    #[schema(value_type = BTreeMap<String, WrittenLimit>)]
     pub(super) quotas: Quotas,
     /// Users by name.
     #[serde(skip_serializing_if = "Table::is_empty")]

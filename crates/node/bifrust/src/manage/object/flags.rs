@@ -122,7 +122,7 @@ pub(crate) struct Method {
     #[arg(long, value_name = "TEXT")]
     audience: Option<String>,
     /// jwt: the tolerance for the claims exp and nbf
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::manage::seconds::<u16>)]
     leeway_seconds: Option<u16>,
     /// jwt: claims that a token must have [default: exp]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
