@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod export;
 mod listeners;
 pub(crate) mod options;
+mod plain_passwords;
 mod self_service;
 
 use std::collections::{BTreeSet, HashMap};
@@ -92,6 +93,9 @@ impl Assembly<'_> {
         let machine = Machine::of_process();
         let threads = size(values.number(keys::AUTH_THREADS, machine.hashing_threads()));
         let chains = self.chains(&listeners, threads);
+        if !is_dev {
+            self.warn_of_plain_passwords(&listeners, &chains);
+        }
         let (keys, listeners) = listeners.into_iter().unzip();
         let limit = values.number(keys::LIMITS_MEMORY_LIMIT, machine.limit());
         let shards = size(values.number(keys::LIMITS_SHARDS, machine.shards(limit)));

@@ -291,7 +291,7 @@ fn unresolved(name: &str, error: &std::io::Error) -> String {
 }
 
 /// Whether an address may be reachable from outside of private networks.
-fn is_public(ip: IpAddr) -> bool {
+pub(super) fn is_public(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
             let [a, b, ..] = ip.octets();
