@@ -324,7 +324,7 @@ impl UserFile {
     }
 
     /// The text of the file for these users.
-    pub(crate) fn format(&self, users: &[User]) -> Result<String, UserFileError> {
+    pub fn format(&self, users: &[User]) -> Result<String, UserFileError> {
         let body = toml::to_string(&NewBody { user: users })
             .map_err(|error| self.io(io::Error::other(error)))?;
         let (first, end) = (ending::FIRST_LINE, ending::END_LINE);

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod group;
+mod help;
 mod user;
 
 use std::net::Ipv4Addr;
@@ -26,8 +27,8 @@ use crate::{bench, publish, subscribe};
   bifrust start --dev                       a broker on this machine, open to all its users
   bifrust sub -t 'sensors/#' -v             see what is published
   bifrust pub -t sensors/1 -m 21.5          publish something
-  bifrust user add --file users.toml --tenant default --user alice < password.txt
-  bifrust start --config bifrust.toml       a broker for others
+  bifrust init --to etc --host HOST         write a config with TLS and a first user
+  bifrust start --config etc/bifrust.toml   a broker for others
 
 `bifrust COMMAND --help` explains each command."
 )]
@@ -38,6 +39,14 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
+    /// Write a secure config for one node or three, with keys, TLS and a first user
+    ///
+    /// Clients of that config can connect only with TLS and a password. Without --cert, the command creates a
+    /// certificate authority and signs a certificate for each node. It never replaces a file, and ends by printing the
+    /// commands that start the broker and send a message.
+    ///
+    /// Exit codes: 1 if a file exists or cannot be used, 2 for wrong arguments.
+    Init(crate::init::Arguments),
     /// Start a node
     ///
     /// Layers: built-in defaults < config file < environment (BIFRUST__SECTION__KEY, or

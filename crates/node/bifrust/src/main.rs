@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! main -> arguments -> start    node::start, signals, ready file, systemd
+//!                   -> init     writes a first config with its keys
 //!                   -> user     the users file, or `manage` for users in the registry
 //!                   -> publish, subscribe    over `client`, blocking sockets
 //!                   -> manage   tenants, clients and messages of a running node
@@ -28,6 +29,7 @@ mod endpoint;
 mod escape;
 mod exit;
 mod import;
+mod init;
 mod logging;
 mod manage;
 mod manual;
@@ -46,15 +48,14 @@ mod user;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
-
 use crate::arguments::{Arguments, Command, DemoCommand};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let outcome = match Arguments::parse().command {
+    let outcome = match Arguments::of_process().command {
+        Command::Init(arguments) => init::run(&arguments),
         Command::Start(arguments) => start::run(&arguments),
         Command::Pub(arguments) => publish::run(&arguments),
         Command::Sub(arguments) => subscribe::run(&arguments),

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 /// Commands that concern no running node, speak MQTT, or need no operation of the API.
 const LOCAL: &[&str] = &[
     "health",
+    "init",
     "start",
     "pub",
     "sub",
@@ -111,8 +112,12 @@ const CALLS: &[(&str, &str, i32)] = &[
 /// The commands without further subcommands, as the help lists them.
 fn commands(parent: &[&str]) -> BTreeSet<String> {
     let help = run_cli(&[parent, &["--help"]].concat(), "").stdout;
-    let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names = lines.map_while(|line| line.split_whitespace().next());
+    // The help of the program has a heading for each task instead of "Commands:".
+    let is_heading = |line: &str| line == "Commands:" || parent.is_empty() && line.ends_with(':');
+    let lines = help.lines().skip_while(|line| !is_heading(line));
+    let lines = lines.take_while(|line| !line.is_empty() || parent.is_empty());
+    let lines = lines.take_while(|line| *line != "Options:");
+    let names = lines.filter_map(|line| line.strip_prefix("  ")?.split_whitespace().next());
     let below = names.filter(|name| *name != "help");
     let all: BTreeSet<_> = below
         .flat_map(|name| commands(&[parent, &[name]].concat()))

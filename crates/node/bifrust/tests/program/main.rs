@@ -5,6 +5,7 @@ mod api;
 mod cluster;
 mod config;
 mod conformance;
+mod init;
 mod readme;
 mod restarts;
 mod subscribe;
