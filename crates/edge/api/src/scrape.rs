@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt::Durations;
-use bifrust_plugin_api::{BUCKET_BOUNDS, Events, Histogram};
+use bifrust_plugin_api::{BUCKET_BOUNDS, Events};
 
 use crate::broker::BrokerSlot;
 use crate::metric::{Distribution, Metric, Samples};
@@ -46,7 +46,7 @@ fn registered(registry: &MeterRegistry) -> Vec<Metric> {
                     all.push((labels, gauge.value() as f64));
                 }
                 (Samples::Histogram(all), Series::Histogram(histogram)) => {
-                    all.push((labels, distribution(name, histogram)));
+                    all.push((labels, distribution(name, histogram.values())));
                 }
                 // One name with two types is a programming error, which no format can show.
                 _ => {}
@@ -57,8 +57,11 @@ fn registered(registry: &MeterRegistry) -> Vec<Metric> {
     metrics.collect()
 }
 
-fn distribution(name: &str, histogram: &Histogram) -> Distribution {
-    let (counts, sum) = histogram.values();
+/// The buckets and the sum of the histogram with this name, in the unit that the name states.
+pub(crate) fn distribution(
+    name: &str,
+    (counts, sum): ([u64; BUCKET_BOUNDS.len() + 1], u64),
+) -> Distribution {
     let scale = if name.ends_with("_seconds") {
         Duration::from_secs(1).div_duration_f64(Durations::UNIT)
     } else {

@@ -1,5 +1,7 @@
 //! What tenants use on this node, as metrics and for other nodes.
 
+pub(crate) mod statistics;
+
 use std::time::Duration;
 
 use bifrust_registry::Metered;
@@ -95,6 +97,8 @@ pub(crate) fn metrics(ledger: &Ledger) -> Vec<Metric> {
         metrics.push(Metric::new(name, help, samples));
     }
     metrics.extend(of_tenants(&shown));
+    let labelled = Vec::from_iter(shown.iter().map(|it| (labels(it), &it.statistics)));
+    metrics.extend(statistics::metrics(&labelled));
     metrics
 }
 
@@ -114,9 +118,13 @@ pub(crate) fn of_tenants(shown: &[Shown]) -> Vec<Metric> {
 }
 
 fn by_tenant(shown: &[Shown], value: impl Fn(&Shown) -> f64) -> Vec<(Labels, f64)> {
-    let sample = |one: &Shown| {
-        let tenant = one.tenant.as_ref().map_or(OTHER_TENANTS, |it| it.as_str());
-        (vec![("tenant", tenant.to_owned())], value(one))
-    };
-    shown.iter().map(sample).collect()
+    shown.iter().map(|one| (labels(one), value(one))).collect()
+}
+
+fn labels(shown: &Shown) -> Labels {
+    let tenant = shown
+        .tenant
+        .as_ref()
+        .map_or(OTHER_TENANTS, |it| it.as_str());
+    vec![("tenant", tenant.to_owned())]
 }

@@ -112,9 +112,10 @@ pub fn serve_diagnosis(nodes: &Nodes, diagnosis: &Diagnosis, mailboxes: &Arc<Mai
     traces::serve(nodes, diagnosis, mailboxes);
 }
 
-/// Lets this node answer the requests of all nodes for its rates, queues, objects, users file and audit records.
+/// Lets this node answer the requests of all nodes for its rates, statistics, queues, objects, users file and audit records.
 pub fn serve_views(broker: &Broker, slot: &BrokerSlot) {
     activity::serve(&broker.nodes, &broker.ledger);
+    metrics::serve(&broker.nodes, &broker.ledger);
     queue::serve(&broker.nodes, &broker.mailboxes, &broker.services.clock);
     objects::showing::serve(&broker.nodes, broker.objects.clone());
     users::files::serve(&broker.nodes, broker.passwords.clone());

@@ -12,6 +12,7 @@ mod acl;
 mod close;
 mod connect;
 pub(crate) mod deliver;
+mod delivery_events;
 mod dispatch;
 mod events;
 mod explain;

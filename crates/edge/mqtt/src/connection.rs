@@ -146,8 +146,9 @@ pub(crate) struct Connection {
     pub(crate) packet_max: u32,
     /// Where the traffic is counted.
     pub(crate) counter: CounterId,
-    /// Number of PUBLISH packets in `out` that are not counted there yet.
-    pub(crate) uncounted: u32,
+    /// Number of PUBLISH packets in `out` that are not counted there yet, by QoS. Each write counts them, and `out` is full
+    /// long before it has 65,536 packets.
+    pub(crate) uncounted: [u16; 3],
     /// The negotiated keep alive in seconds; 0 turns it off.
     pub(crate) keep_alive: u16,
     /// When the client last sent a sign of life, on the shard's clock.
@@ -195,7 +196,7 @@ impl Connection {
             is_retrying: false,
             packet_max: u32::try_from(packet_max).unwrap_or(u32::MAX),
             counter: CounterId::default(),
-            uncounted: 0,
+            uncounted: [0; 3],
             keep_alive: 0,
             heard_ms: now_ms,
             paused_ms: now_ms,
@@ -261,6 +262,13 @@ impl Connection {
             .map_or(0, |session| buffers + session.held_bytes())
     }
 
+    /// Counts PUBLISH packets that were added to `out`.
+    #[inline]
+    pub(crate) fn count_deliveries(&mut self, qos: bifrust_model::Qos, count: usize) {
+        let uncounted = &mut self.uncounted[usize::from(qos.level())];
+        *uncounted = uncounted.wrapping_add(count as u16);
+    }
+
     /// Counts PUBLISH packets to a transient session. At QoS 1 and 2, they take places in its window. Returns their packet
     /// identifiers; none at QoS 0.
     #[inline]
@@ -269,7 +277,7 @@ impl Connection {
         qos: bifrust_model::Qos,
         count: usize,
     ) -> impl Iterator<Item = PacketId> + use<> {
-        self.uncounted = self.uncounted.wrapping_add(count as u32);
+        self.count_deliveries(qos, count);
         let mut seqs = 0..0;
         if qos != bifrust_model::Qos::AtMostOnce
             && let Some(session) = self.session()

@@ -15,6 +15,7 @@ pub(crate) mod spans;
 mod standstill;
 pub(crate) mod timer;
 mod times;
+mod unconfirmed;
 pub(crate) mod usage_counters;
 
 use std::collections::{HashMap, VecDeque};
@@ -53,6 +54,7 @@ use spans::Spans;
 use standstill::Standstill;
 use timer::{STEP_MS, Wheel};
 use times::Times;
+use unconfirmed::Unconfirmed;
 use usage_counters::UsageCounters;
 
 /// Size in bytes of the read buffer that all connections of a shard share.
@@ -160,11 +162,14 @@ pub(crate) struct Context {
     pub(crate) times: Times,
     /// Whether a trace runs on this node.
     pub(crate) is_tracing: bool,
-    /// Whether a trace runs or spans are exported. One flag for both keeps it at one branch per packet.
+    /// Whether a trace runs, or a sink wants events of deliveries.
+    pub(crate) observes_deliveries: bool,
+    /// Whether deliveries are observed or spans are exported. One flag for all of these keeps it at one branch per packet.
     pub(crate) is_observed: bool,
     /// `None` unless spans are exported.
     pub(crate) spans: Option<Spans>,
     pub(crate) exchanges: Exchanges,
+    pub(crate) unconfirmed: Unconfirmed,
 }
 
 impl Context {
@@ -177,6 +182,7 @@ impl Context {
             #[cfg(feature = "testing")]
             Host::Memory(_) => Recent::with_seed(rng.u64(..)),
         };
+        let observes_deliveries = !services.exports.deliveries.is_empty();
         let spans = services.exports.spans.clone();
         let spans = spans.map(|sink| Spans::new(sink, edge.time.clone(), rng.fork()));
         Self {
@@ -231,9 +237,11 @@ impl Context {
             metrics: Metrics::new(&*services.meters),
             times: Times::new(&*services.meters),
             is_tracing: false,
-            is_observed: spans.is_some(),
+            observes_deliveries,
+            is_observed: observes_deliveries || spans.is_some(),
             spans,
             exchanges: Exchanges::default(),
+            unconfirmed: Unconfirmed::default(),
             edge: Arc::new(edge),
         }
     }

@@ -3,7 +3,7 @@
 use bifrust_model::EventKind;
 use bifrust_plugin_api::EventSet;
 
-use crate::exports::Activity;
+use crate::exports::{Activity, DeliveryStep};
 
 /// The value of the field `type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub enum EventType {
     Subscribed,
     /// [`Activity::Unsubscribed`].
     Unsubscribed,
+    /// [`Activity::Delivery`].
+    Delivery(DeliveryStep),
 }
 
 /// The types of which a client causes a few per connection or subscription, and none per message.
@@ -59,6 +61,11 @@ impl EventType {
             .copied()
             .map(Self::Kind)
             .chain(activities)
+            .chain(DeliveryStep::ALL.map(Self::Delivery))
+    }
+
+    fn is_delivery(self) -> bool {
+        matches!(self, Self::Delivery(_))
     }
 
     /// The type of an activity.
@@ -69,6 +76,7 @@ impl EventType {
             Activity::Disconnected => Self::Disconnected,
             Activity::Subscribed(..) => Self::Subscribed,
             Activity::Unsubscribed(_) => Self::Unsubscribed,
+            Activity::Delivery(delivery) => Self::Delivery(delivery.step),
         }
     }
 
@@ -80,6 +88,7 @@ impl EventType {
             Self::Disconnected => "CLIENT_DISCONNECTED",
             Self::Subscribed => "SUBSCRIBED",
             Self::Unsubscribed => "UNSUBSCRIBED",
+            Self::Delivery(step) => step.name(),
         }
     }
 }
@@ -95,7 +104,7 @@ pub struct EventTypes {
 impl EventTypes {
     /// All names that [`parse`](Self::parse) accepts: those of groups and of single types.
     pub fn names() -> impl Iterator<Item = &'static str> {
-        let groups = ["default", "drops", "all"].into_iter();
+        let groups = ["default", "drops", "deliveries", "all"].into_iter();
         groups.chain(EventType::all().map(EventType::name))
     }
 
@@ -106,7 +115,9 @@ impl EventTypes {
             match name {
                 "default" => types.add(DEFAULT),
                 "drops" => types.add(DROPS.map(EventType::Kind)),
-                "all" => types.add(EventType::all()),
+                "deliveries" => types.add(DeliveryStep::ALL.map(EventType::Delivery)),
+                // Events of deliveries slow down each message, so a sink has to ask for them by name.
+                "all" => types.add(EventType::all().filter(|it| !it.is_delivery())),
                 _ => types.add([EventType::all().find(|it| it.name() == name).ok_or(name)?]),
             }
         }
@@ -138,6 +149,11 @@ impl EventTypes {
     /// The types in the set.
     pub fn iter(&self) -> impl Iterator<Item = EventType> {
         EventType::all().filter(|one| self.contains(*one))
+    }
+
+    /// Whether the set has a type that occurs for each delivered message.
+    pub fn has_deliveries(&self) -> bool {
+        self.activities.iter().any(|it| it.is_delivery())
     }
 
     /// Whether the set has this type.

@@ -1,16 +1,22 @@
 //! What the server reports for export to other systems, besides its events.
 
+mod deliveries;
+
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bifrust_model::{ClientInfo, Event, Qos, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 
+pub use self::deliveries::{Delivery, DeliveryStep, DeliveryTenants, Pushed};
+
 /// The receivers of reports. Nothing is made for one that is `None`.
 #[derive(Clone, Default)]
 pub struct Exports {
     /// Gets the activities of clients.
     pub activities: Option<Arc<dyn ActivitySink>>,
+    /// The tenants for which the activities include [`Activity::Delivery`].
+    pub deliveries: DeliveryTenants,
     /// Gets the spans of sampled requests.
     pub spans: Option<Arc<dyn SpanSink>>,
 }
@@ -32,6 +38,8 @@ pub enum Activity<'a> {
     Subscribed(&'a TopicFilter, Qos),
     /// An existing subscription was removed on request.
     Unsubscribed(&'a TopicFilter),
+    /// A message was pushed to the client, or the client has acknowledged one.
+    Delivery(Delivery<'a>),
 }
 
 /// Receives activities. Must not block.

@@ -81,7 +81,10 @@ pub use diagnosis::{
 pub use drain::Drain;
 pub use error::StartError;
 pub use event_type::{DROPS, EventType, EventTypes};
-pub use exports::{Activity, ActivitySink, Exports, Request, Span, SpanSink, TraceParent};
+pub use exports::{
+    Activity, ActivitySink, Delivery, DeliveryStep, DeliveryTenants, Exports, Pushed, Request,
+    Span, SpanSink, TraceParent,
+};
 pub use habits::{Habits, foreign_filter, foreign_topic};
 pub use hosts::{GrantedHosts, HostTenants};
 pub use mailbox::Mailboxes;

@@ -26,8 +26,13 @@ impl Durations {
 
     /// Adds a duration, rounded up to the unit.
     pub fn record(&self, duration: Duration) {
+        self.0.record(Self::units(duration));
+    }
+
+    /// A duration in [`Self::UNIT`], rounded up.
+    pub(crate) fn units(duration: Duration) -> u64 {
         let units = duration.as_micros().div_ceil(Self::UNIT.as_micros());
-        self.0.record(u64::try_from(units).unwrap_or(u64::MAX));
+        u64::try_from(units).unwrap_or(u64::MAX)
     }
 }
 

@@ -59,7 +59,8 @@ impl Inlets {
             inlet.offer(report);
             is_published |= inlet.is_topic;
         }
-        if let Some(sinks) = &self.of_tenants {
+        // Tenants cannot choose the events of deliveries, so these need no search for their sinks.
+        if let (Some(sinks), None) = (&self.of_tenants, report.delivery()) {
             sinks.offer(report, is_published);
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bifrust_model::{ClientId, ClientInfo, Event, EventKind, NodeRef, Protocol, Qos, TenantName};
-use bifrust_mqtt::{Activity, EventType};
+use bifrust_mqtt::{Activity, Delivery, EventType};
 use bifrust_mqtt_codec::ReasonCode;
 use serde::Serialize;
 
@@ -13,6 +13,9 @@ use crate::queue::Queued;
 
 /// Bytes that an event counts besides its texts. This covers the rest of it, both in memory and as JSON.
 const OVERHEAD_BYTES: usize = 512;
+
+/// Bytes that the event of a delivery counts in addition, for its further fields.
+const DELIVERY_BYTES: usize = 96;
 
 /// Maximum length of the client identifier and of the user name that a refused client has claimed, in bytes.
 const CLAIMED_NAME_MAX: usize = 256;
@@ -37,12 +40,20 @@ impl Report<'_> {
         (self.activity).map_or(EventType::Kind(self.event.kind), EventType::of)
     }
 
+    pub(crate) fn delivery(&self) -> Option<Delivery<'_>> {
+        match self.activity {
+            Some(Activity::Delivery(delivery)) => Some(delivery),
+            _ => None,
+        }
+    }
+
     /// The topic name or filter.
     pub(crate) fn topic(&self) -> Option<&str> {
         match self.activity {
             Some(Activity::Subscribed(filter, _) | Activity::Unsubscribed(filter)) => {
                 Some(filter.as_str())
             }
+            Some(Activity::Delivery(delivery)) => delivery.message.map(|it| &*it.topic),
             _ => self.event.topic.as_ref().map(|topic| topic.as_str()),
         }
     }
@@ -92,7 +103,13 @@ impl Report<'_> {
         ];
         let names = (names.into_iter().flatten()).map(|name| self.limited(name, CLAIMED_NAME_MAX));
         let texts = names.chain(self.topic()).chain([self.detail()]);
-        OVERHEAD_BYTES + texts.map(escaped_len).sum::<usize>()
+        let of_delivery = self.delivery().map_or(0, |delivery| {
+            DELIVERY_BYTES
+                + delivery
+                    .message
+                    .map_or(0, |it| escaped_len(it.publisher.as_str()))
+        });
+        OVERHEAD_BYTES + of_delivery + texts.map(escaped_len).sum::<usize>()
     }
 
     pub(crate) fn to_record(self) -> Record {
@@ -108,8 +125,10 @@ impl Report<'_> {
             topic: self.topic().map(Into::into),
             qos: match self.activity {
                 Some(Activity::Subscribed(_, qos)) => Some(qos),
+                Some(Activity::Delivery(delivery)) => Some(delivery.step.qos()),
                 _ => None,
             },
+            delivery: self.delivery().map(|it| Box::new(DeliveryFields::of(it))),
             reason: event.reason.map(ReasonCode),
             detail: self.detail().into(),
             sink: None,
@@ -141,6 +160,37 @@ pub(crate) fn version(protocol: Protocol) -> &'static str {
     }
 }
 
+/// The fields that only the events of deliveries have.
+#[derive(Serialize)]
+struct DeliveryFields {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    packet_id: Option<u16>,
+    #[serde(flatten)]
+    message: Option<MessageFields>,
+}
+
+#[derive(Serialize)]
+struct MessageFields {
+    publisher: Box<str>,
+    payload_bytes: usize,
+    retain: bool,
+    dup: bool,
+}
+
+impl DeliveryFields {
+    fn of(delivery: Delivery<'_>) -> Self {
+        Self {
+            packet_id: delivery.packet_id,
+            message: delivery.message.map(|it| MessageFields {
+                publisher: it.publisher.as_str().into(),
+                payload_bytes: it.payload_bytes,
+                retain: it.retain,
+                dup: it.dup,
+            }),
+        }
+    }
+}
+
 /// An event that waits in a queue.
 pub(crate) struct Record {
     pub(crate) event_type: EventType,
@@ -153,6 +203,7 @@ pub(crate) struct Record {
     /// A copy: a `Topic` shares its memory with the payload, and would keep all of it.
     topic: Option<Box<str>>,
     qos: Option<Qos>,
+    delivery: Option<Box<DeliveryFields>>,
     reason: Option<ReasonCode>,
     detail: Box<str>,
     /// The number of a tenant's sink, which has a stream of its own.
@@ -195,6 +246,8 @@ struct Json<'a> {
     topic: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     qos: Option<u8>,
+    #[serde(flatten)]
+    delivery: Option<&'a DeliveryFields>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -236,6 +289,7 @@ pub(crate) fn write_json(event: &Queued<Record>, node: NodeRef, out: &mut Vec<u8
             .map(|client| version(client.protocol)),
         topic: record.topic.as_deref(),
         qos: record.qos.map(Qos::level),
+        delivery: record.delivery.as_deref(),
         cause: has_cause.then(|| record.kind.name()),
         reason_code: record.reason.map(|reason| reason.0),
         reason: record.reason.map(ReasonCode::name),

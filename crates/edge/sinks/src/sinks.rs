@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use bifrust_api::Metric;
 use bifrust_fair_queue::Weights;
 use bifrust_http_client::Client;
-use bifrust_mqtt::{ActivitySink, Exports, Mailboxes, Services, SpanSink};
+use bifrust_mqtt::{ActivitySink, DeliveryTenants, Exports, Mailboxes, Services, SpanSink};
 use bifrust_objects::Objects;
 use bifrust_plugin_api::{EventSink, Meters};
 
@@ -109,7 +109,12 @@ impl Sinks {
     /// Receives the activities and spans of clients.
     pub fn exports(&self) -> Exports {
         let has_sinks = !self.inlets.configured.is_empty() || self.inlets.of_tenants.is_some();
+        let mut deliveries = DeliveryTenants::default();
+        for inlet in (self.inlets.configured.iter()).filter(|it| it.types.has_deliveries()) {
+            deliveries.add(inlet.tenants.as_ref());
+        }
         Exports {
+            deliveries,
             activities: has_sinks.then(|| Arc::new(self.inlets.clone()) as Arc<dyn ActivitySink>),
             spans: (self.spans.as_ref()).map(|(inlet, _)| inlet.clone() as Arc<dyn SpanSink>),
         }

@@ -33,10 +33,11 @@ const DEBT_MAX: Duration = Duration::from_secs(10);
 /// Whether the delivery of a message below `$events/` may have caused this event. Publishing it could cause the next
 /// one, without end. If such an event names no topic, it may be about one of those messages, too.
 pub(crate) fn may_loop(report: Report<'_>) -> bool {
-    let EventType::Kind(kind) = report.event_type() else {
-        return false;
+    let follows_deliveries = match report.event_type() {
+        EventType::Kind(kind) => DROPS.contains(&kind) || kind == EventKind::InboxTransientError,
+        EventType::Delivery(_) => true,
+        _ => false,
     };
-    let follows_deliveries = DROPS.contains(&kind) || kind == EventKind::InboxTransientError;
     follows_deliveries && report.topic().is_none_or(|topic| topic.starts_with(PREFIX))
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bifrust_registry::{Metered, Quota};
 
 use crate::rate::{Rate, Time, WAIT_MAX, WAVE_WAIT_MAX};
-use crate::{Churn, Level, Levels};
+use crate::{Churn, Level, Levels, Statistics};
 
 /// Maximum time that is metered at once. After a longer pause of this node, other nodes have taken over its clients
 /// and ranges, and meter them.
@@ -33,6 +33,8 @@ struct State {
     others: Option<Box<Levels>>,
     /// Use that the ledger has not collected yet.
     metered: Metered,
+    /// Statistics that the ledger has not collected yet. An idle tenant needs no memory for them.
+    statistics: Option<Box<Statistics>>,
     /// Connections and stored bytes are metered up to this time.
     metered_until: Instant,
     /// Whether other nodes need news.
@@ -77,6 +79,7 @@ pub struct Reservation {
 pub(crate) struct Collected {
     pub(crate) own: Levels,
     pub(crate) metered: Metered,
+    pub(crate) statistics: Option<Box<Statistics>>,
     pub(crate) is_changed: bool,
     pub(crate) is_used_elsewhere: bool,
     /// Whether the tenant has had traffic on this node. Pings are no traffic.
@@ -91,6 +94,7 @@ impl Account {
                 own: Levels::default(),
                 others: None,
                 metered: Metered::default(),
+                statistics: None,
                 metered_until: Instant::now(),
                 is_changed: false,
                 work: 0,
@@ -109,6 +113,11 @@ impl Account {
     /// Adds traffic.
     pub fn meter(&self, traffic: &Metered) {
         self.lock().metered.add(traffic);
+    }
+
+    /// Adds to the statistics.
+    pub fn count(&self, add: impl FnOnce(&mut Statistics)) {
+        add(self.lock().statistics.get_or_insert_default());
     }
 
     /// Counts work as traffic that is not metered: changed topic filters, and rows that still wait for the stores.
@@ -242,6 +251,7 @@ impl Account {
             is_active_elsewhere: std::mem::take(&mut state.is_active_elsewhere),
             own: state.own,
             metered: std::mem::take(&mut state.metered),
+            statistics: state.statistics.take(),
             is_changed: std::mem::take(&mut state.is_changed),
             is_used_elsewhere: state.others.is_some(),
         }
@@ -255,7 +265,8 @@ impl Account {
         let churn = state.limited.as_ref().and_then(|it| it.churn.as_ref());
         let is_paid = rates.all(|(_, rate)| rate.wait(now).is_zero())
             && churn.is_none_or(|churn| churn.is_paid(now));
-        is_paid && state.own.is_zero() && state.others.is_none() && state.metered.is_zero()
+        let is_collected = state.metered.is_zero() && state.statistics.is_none();
+        is_paid && state.own.is_zero() && state.others.is_none() && is_collected
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -8,8 +8,9 @@ use std::time::Instant;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::Metered;
 
+use crate::account::Collected;
 use crate::ledger::Entry;
-use crate::{Level, Levels};
+use crate::{Level, Levels, Statistics};
 
 /// The label of all tenants that are not shown by name. A tenant of this name is always one of them.
 pub const OTHER_TENANTS: &str = "other";
@@ -29,6 +30,17 @@ pub struct Shown {
     pub levels: Levels,
     /// The use while it was shown in this way.
     pub metered: Metered,
+    /// The statistics while it was shown in this way.
+    pub statistics: Statistics,
+}
+
+impl Shown {
+    fn add(&mut self, collected: &Collected) {
+        self.metered.add(&collected.metered);
+        if let Some(statistics) = &collected.statistics {
+            self.statistics.add(statistics);
+        }
+    }
 }
 
 #[derive(Default)]
@@ -70,22 +82,18 @@ impl Largest {
     }
 
     /// Adds what a tenant has used in this round.
-    pub(crate) fn add(
-        &mut self,
-        tenant: TenantNumber,
-        entry: &mut Entry,
-        levels: Levels,
-        metered: &Metered,
-    ) {
+    pub(crate) fn add(&mut self, tenant: TenantNumber, entry: &mut Entry, collected: &Collected) {
+        let (levels, metered) = (collected.own, &collected.metered);
         let bytes = metered.bytes().saturating_add(metered.http_bytes());
         entry.recent_bytes = entry.recent_bytes.saturating_add(bytes);
         if let Some(shown) = self.named.get_mut(&tenant) {
             let total = entry.shown.get_or_insert_default();
-            total.add(metered);
-            (shown.levels, shown.metered) = (levels, **total);
+            total.add(collected);
+            (shown.levels, shown.metered) = (levels, total.metered);
+            shown.statistics.clone_from(&total.statistics);
         } else {
             self.other.levels += levels;
-            self.other.metered.add(metered);
+            self.other.add(collected);
         }
     }
 

@@ -12,7 +12,8 @@ use bifrust_registry::{Metered, TenantUse};
 
 use crate::largest::Largest;
 use crate::last_hour::LastHour;
-use crate::{Account, Activity, Level, STEP, Shown, Usage};
+use crate::statistics::Totals;
+use crate::{Account, Activity, Level, STEP, Shown, Statistics, Usage};
 
 /// Time between two calls of [`Ledger::collect`].
 pub const ROUND: Duration = Duration::from_secs(1);
@@ -38,6 +39,7 @@ pub(crate) struct Book {
     pub(crate) entries: BTreeMap<TenantNumber, Entry>,
     largest: Largest,
     last_hour: LastHour,
+    statistics: Totals,
     /// The last tenant without traffic whose use was reported.
     quiet_after: TenantNumber,
     /// Up to two tenants that had traffic on this node in the last round. Other nodes need no more to know whether
@@ -54,7 +56,7 @@ pub(crate) struct Entry {
     /// Bytes in and out since the largest tenants were chosen.
     pub(crate) recent_bytes: u64,
     /// The use that metrics have shown under the tenant's name.
-    pub(crate) shown: Option<Box<Metered>>,
+    pub(crate) shown: Option<Box<Shown>>,
     unreported: Metered,
     /// The first round in which the tenant no longer competes with others.
     active_until: u64,
@@ -73,6 +75,7 @@ impl Ledger {
             round: 0,
             entries: BTreeMap::new(),
             largest: Largest::default(),
+            statistics: Totals::default(),
             quiet_after: TenantNumber(0),
             active: Vec::new(),
         })))
@@ -118,15 +121,23 @@ impl Ledger {
             entry.unreported.add(&collected.metered);
             let connections = collected.own.amount(Level::Connections);
             book.last_hour.add(*tenant, connections, &collected.metered);
-            largest.add(*tenant, entry, collected.own, &collected.metered);
-            let is_idle = round - entry.changed > ROUNDS_KEPT
+            largest.add(*tenant, entry, &collected);
+            if let Some(statistics) = &collected.statistics {
+                book.statistics.add(*tenant, round, statistics);
+            }
+            let is_old = |changed: u64| round - changed > ROUNDS_KEPT;
+            let is_idle = is_old(entry.changed)
                 && round >= entry.active_until
                 && collected.own.is_zero()
                 && !collected.is_used_elsewhere
-                && (entry.unreported.is_zero() || entry.name.is_none());
+                && (entry.unreported.is_zero() || entry.name.is_none())
+                && book.statistics.changed(*tenant).is_none_or(is_old);
             !(is_idle && usage.close(*tenant, &entry.account))
         });
         usage.set_contended(competing > 1);
+        if round.is_multiple_of(ROUNDS_KEPT) {
+            (book.statistics).forget_idle(round, |tenant| book.entries.contains_key(&tenant));
+        }
     }
 
     /// Takes the use that metering has not got yet. Tenants with traffic are always included. The others take turns if
@@ -167,6 +178,11 @@ impl Ledger {
     /// What a tenant did on this node in each of the last [`crate::STEPS`] steps, from old to new.
     pub fn last_hour(&self, tenant: TenantNumber) -> Vec<Activity> {
         self.lock().last_hour.of(tenant)
+    }
+
+    /// A tenant's statistics on this node. They begin at 0 again after an hour in which the tenant has used nothing.
+    pub fn statistics(&self, tenant: TenantNumber) -> Statistics {
+        self.lock().statistics.of(tenant)
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Book> {

@@ -19,6 +19,7 @@ mod last_hour;
 mod ledger;
 mod level;
 mod rate;
+mod statistics;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -31,5 +32,6 @@ pub use last_hour::{Activity, STEP, STEPS};
 pub use ledger::exchange::{Changes, ChangesWanted, Peers};
 pub use ledger::{Ledger, ROUND};
 pub use level::{Level, Levels};
+pub use statistics::{Latencies, Statistics};
 pub use stored::{Counts, RangeRows, Stored};
 pub use usage::{Exceeded, Usage};

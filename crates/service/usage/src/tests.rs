@@ -12,6 +12,7 @@ use crate::largest::{CHOOSE_EVERY, NAMED_MAX};
 use crate::ledger::ROUNDS_KEPT;
 use crate::ledger::exchange::PAGE;
 use crate::rate::Time;
+use crate::statistics::ROUNDS_REMEMBERED;
 use crate::*;
 
 const ONE: TenantNumber = TenantNumber(1);
@@ -226,4 +227,24 @@ fn the_cluster_is_contended_while_two_tenants_have_traffic_on_any_nodes() {
     assert!(!is_contended_after(1));
     other.note_work(100);
     assert!(is_contended_after(1));
+}
+
+#[test]
+fn each_tenant_has_statistics_which_outlast_its_account_by_an_hour() {
+    let tenants = NAMED_MAX as u64 + 3;
+    let (usage, ledger) = node(NAMED_MAX + 3);
+    for _ in 0..2 {
+        for tenant in 1..=tenants {
+            (usage.account(TenantNumber(tenant))).count(|it| it.failed_logins += 1);
+        }
+        rounds(&ledger, 1);
+    }
+    let shown = ledger.shown();
+    let failed = Vec::from_iter(shown.iter().map(|it| it.statistics.failed_logins));
+    assert_eq!(failed, [[2; NAMED_MAX].as_slice(), &[6]].concat());
+    rounds(&ledger, ROUNDS_REMEMBERED);
+    assert!(ledger.lock().entries.is_empty());
+    assert_eq!(ledger.statistics(TenantNumber(tenants)).failed_logins, 2);
+    rounds(&ledger, ROUNDS_KEPT);
+    assert_eq!(ledger.statistics(ONE), Statistics::default());
 }

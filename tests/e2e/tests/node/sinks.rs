@@ -1,6 +1,7 @@
 //! Event sinks and the export by OTLP, through real processes.
 
 mod config;
+mod deliveries;
 mod file;
 mod otlp;
 mod slow;

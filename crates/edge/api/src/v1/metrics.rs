@@ -1,11 +1,15 @@
 //! The metrics of one tenant, for its own Prometheus.
 
+use std::future::ready;
+
 use axum::http::header;
 use axum::response::IntoResponse;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_objects::Report;
 use bifrust_registry::{Metered, RECORDS_MAX, RecordsWanted, Registry};
-use bifrust_usage::Shown;
+use bifrust_usage::{Ledger, Shown, Statistics};
+use futures_util::future::join;
+use serde::{Deserialize, Serialize};
 
 use super::objects::showing::reports;
 use super::usage::{HOUR_SECONDS, number_of, read};
@@ -14,6 +18,7 @@ use crate::declared::fields::Time;
 use crate::extract::{OfTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::metric::{Metric, Samples};
+use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::{text, usage};
 
@@ -23,10 +28,24 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(get_tenant_metrics))
 }
 
+/// Asks a node for the statistics of the tenant with this number.
+#[derive(Serialize, Deserialize)]
+struct ReadStatistics(u64);
+
+impl NodeRequest for ReadStatistics {
+    const NAME: &'static str = "usage.statistics";
+    type Answer = Statistics;
+}
+
+pub(super) fn serve(nodes: &Nodes, ledger: &Ledger) {
+    let ledger = ledger.clone();
+    nodes.serve(move |ReadStatistics(tenant)| ready(ledger.statistics(TenantNumber(tenant))));
+}
+
 /// Scrape the metrics of a tenant
 ///
 /// Any node answers for the whole cluster, in the text format of Prometheus. The counters of traffic come from metering,
-/// and begin at 0 each midnight in UTC.
+/// and begin at 0 each midnight in UTC. Messages by QoS, failed logins and latencies have series for each node that answers.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/metrics", tag = "usage", security(("key" = ["viewer"])),
     responses((status = 200, description = "The metrics", content((String = "text/plain")))))]
 async fn get_tenant_metrics(
@@ -39,6 +58,7 @@ async fn get_tenant_metrics(
         tenant: Some(name.clone()),
         levels: broker.services.usage.total(number),
         metered: metered_today(registry, number).await?,
+        statistics: Statistics::default(),
     }]);
     let limits = registry.limits(number);
     let limits = (limits.iter()).map(|(quota, limit)| {
@@ -52,7 +72,13 @@ async fn get_tenant_metrics(
         "The limit of a quota.",
         Samples::Gauge(limits.collect()),
     ));
-    metrics.extend(of_objects(&broker, &name).await);
+    // Both wait for all nodes, so a node that hangs delays the scrape only once.
+    let (statistics, objects) = join(
+        of_statistics(&broker, &name, number),
+        of_objects(&broker, &name),
+    )
+    .await;
+    metrics.extend(statistics.into_iter().chain(objects));
     Ok((
         [(header::CONTENT_TYPE, text::MEDIA_TYPE)],
         text::render(&metrics),
@@ -73,6 +99,18 @@ async fn metered_today(registry: &Registry, tenant: TenantNumber) -> Result<Mete
         .iter()
         .for_each(|(_, used)| sum.add(&used.metered));
     Ok(sum)
+}
+
+/// Each node has series of its own, because a sum would fall when one of them restarts or does not answer.
+async fn of_statistics(broker: &Broker, name: &TenantName, tenant: TenantNumber) -> [Metric; 5] {
+    let answers = broker.nodes.ask_all(&ReadStatistics(tenant.0)).await;
+    let labelled = answers.answered.iter().map(|(node, statistics)| {
+        (
+            vec![("node", node.to_string()), ("tenant", name.to_string())],
+            statistics,
+        )
+    });
+    usage::statistics::metrics(&Vec::from_iter(labelled))
 }
 
 /// Each node has series of its own, because a sum would fall when one of them does not answer.

@@ -218,7 +218,9 @@ impl Publisher<'_> {
         self.services
             .record_origin(self.tenant.number, &mut message, None);
         self.admit(&message, is_sent).await?;
-        (self.services.usage.account(self.tenant.number)).meter(&Metered {
+        let account = self.services.usage.account(self.tenant.number);
+        account.count(|it| it.messages_in[usize::from(message.qos.level())] += 1);
+        account.meter(&Metered {
             messages_in: 1,
             bytes_in: message.weight() as u64,
             ..Metered::default()

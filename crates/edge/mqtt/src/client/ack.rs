@@ -1,7 +1,7 @@
 //! Acknowledgements in both directions.
 
 use bifrust_inbox::{InboxError, Settle};
-use bifrust_model::EventKind;
+use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::{Ack, Packet, PacketId, ReasonCode, Suback, Unsuback};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
@@ -11,6 +11,7 @@ use super::{Client, explain, patience};
 use crate::connection::Pause;
 use crate::connection::ending::{Ending, protocol_error};
 use crate::context::timer::Timer;
+use crate::exports::DeliveryStep;
 use crate::mailbox::Completion;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::inbound::Seen;
@@ -26,7 +27,7 @@ impl Client<'_> {
         };
         let id = ack.packet_id.get();
         if let Some(seq) = session.window.puback(id).map_err(wrong)? {
-            self.finish(seq);
+            self.finish(seq, Qos::AtLeastOnce, ack);
         }
         Ok(())
     }
@@ -38,11 +39,12 @@ impl Client<'_> {
         let id = ack.packet_id.get();
         if ack.reason.is_error() {
             if let Some(seq) = session.window.pubrec_failed(id).map_err(wrong)? {
-                self.finish(seq);
+                self.finish(seq, Qos::ExactlyOnce, ack);
             }
             return Ok(());
         }
-        match session.window.pubrec(id).map_err(wrong)? {
+        let pubrec = session.window.pubrec(id).map_err(wrong)?;
+        match pubrec {
             Pubrec::New(seq) => match &mut session.persistent {
                 // PUBREL waits until the receipt is durable.
                 Some(persistent) => {
@@ -62,6 +64,9 @@ impl Client<'_> {
             Pubrec::Pending => {}
             Pubrec::Unknown => self.send_pubrel(id, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND),
         }
+        if self.cx.is_observed && matches!(pubrec, Pubrec::New(_)) {
+            self.report_acknowledged(DeliveryStep::Qos2Received, ack);
+        }
         Ok(())
     }
 
@@ -71,16 +76,23 @@ impl Client<'_> {
         };
         let id = ack.packet_id.get();
         if let Some(seq) = session.window.pubcomp(id).map_err(wrong)? {
-            self.finish(seq);
+            self.finish(seq, Qos::ExactlyOnce, ack);
         }
         Ok(())
     }
 
     /// The client has acknowledged a message completely.
-    fn finish(&mut self, seq: u64) {
+    fn finish(&mut self, seq: u64, qos: Qos, ack: &Ack) {
+        if self.cx.is_observed {
+            self.report_acknowledged(DeliveryStep::confirmed(qos), ack);
+        }
+        let counter = self.connection.counter;
         let Some(session) = self.connection.session() else {
             return;
         };
+        if session.window.end_timing(ack.packet_id.get()) {
+            self.cx.time_confirmation(self.id, counter, qos);
+        }
         match &mut session.persistent {
             Some(persistent) => persistent.settle(Settle::Done(seq)),
             None => {
@@ -191,10 +203,12 @@ impl Client<'_> {
         }
         if has_sent {
             self.mark_dirty();
+            let counter = self.connection.counter;
             if self.cx.times.is_timing(self.id)
                 && let Some(session) = self.connection.session()
             {
-                self.cx.time_acknowledgements(self.id, &session.acks);
+                self.cx
+                    .time_acknowledgements(self.id, counter, &session.acks);
             }
         }
         self.limit_reading();

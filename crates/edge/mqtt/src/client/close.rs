@@ -187,6 +187,7 @@ impl Client<'_> {
         );
         self.cx.usage_counters.disconnect(self.connection.counter);
         self.cx.times.forget(self.id);
+        self.cx.unconfirmed.forget(self.id);
         if let Some(spans) = &mut self.cx.spans {
             spans.end_unanswered(self.id);
         }

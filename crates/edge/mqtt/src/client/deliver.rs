@@ -170,16 +170,16 @@ impl Delivering<'_> {
         if written.is_ok() {
             let _ = self.connection.number_deliveries(qos, 1); // It returns `id`.
             if self.cx.metrics.sent(qos) {
-                self.cx.time_delivery(message);
+                self.cx.time_delivery(self.id, self.connection, message, id);
             }
             if templates.is_broadcast {
                 self.client().mark_broadcast(qos);
             } else {
                 self.client().mark_dirty();
             }
-            if self.cx.is_tracing {
+            if self.cx.observes_deliveries {
                 self.client()
-                    .trace_delivery(message, (qos, retain, false), id);
+                    .observe_delivery(message, (qos, retain, false), id);
             }
         } else {
             self.oversize(message, qos);

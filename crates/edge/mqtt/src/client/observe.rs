@@ -1,7 +1,7 @@
 //! Reports what happens in a shard to the node's traces and history (`diagnosis`).
 //!
-//! Callers check `cx.is_tracing` before they call a `trace_` function, and `cx.is_observed` before an
-//! `observe_` function, so that a packet costs one branch while no trace runs and no spans are exported.
+//! Callers check `cx.is_tracing` before they call a `trace_` function, and `cx.is_observed` or `cx.observes_deliveries`
+//! before an `observe_` function. So a packet costs one branch while no trace runs and nothing is exported.
 
 use bifrust_model::{EventKind, Message, Qos, TopicFilter};
 use bifrust_mqtt_codec::{
@@ -42,6 +42,21 @@ impl Client<'_> {
         if let Some(spans) = &mut self.cx.spans {
             spans.end_answered(self.id, answer);
         }
+    }
+
+    /// Passes a message that was written to a connection to the traces and the event sinks, with the QoS, RETAIN and DUP of
+    /// its packet.
+    #[cold]
+    pub(super) fn observe_delivery(
+        &mut self,
+        message: &Message,
+        flags: (Qos, bool, bool),
+        id: Option<PacketId>,
+    ) {
+        if self.cx.is_tracing {
+            self.trace_delivery(message, flags, id);
+        }
+        self.report_pushed(message, flags, id);
     }
 
     /// Adds an entry about a connected client to the traces that want it. Returns whether there are any.
@@ -170,8 +185,7 @@ impl Client<'_> {
     }
 
     /// Traces a message that was written to a connection, with the QoS, RETAIN and DUP of its packet.
-    #[cold]
-    pub(super) fn trace_delivery(
+    fn trace_delivery(
         &mut self,
         message: &Message,
         (qos, retain, dup): (Qos, bool, bool),

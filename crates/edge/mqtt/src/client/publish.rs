@@ -111,11 +111,8 @@ impl Publishing<'_> {
     /// Counts a publish. Returns whether it is one of those that are timed.
     #[inline]
     fn count_publish(&mut self, qos: Qos) -> bool {
-        self.cx
-            .usage_counters
-            .get(self.connection.counter)
-            .traffic
-            .messages_in += 1;
+        let counter = self.cx.usage_counters.get(self.connection.counter);
+        counter.messages_in[usize::from(qos.level())] += 1;
         self.cx.metrics.received(qos)
     }
 
@@ -174,7 +171,7 @@ impl Publishing<'_> {
         }
         let token = await_answer(session, packet_id, qos, now_ms);
         if is_timed && let Some(token) = token {
-            self.cx.times.start(self.id, token, self.cx.edge.time.now());
+            self.cx.time_publish(self.id, token, qos);
         }
         if is_too_long {
             return Ok(Some((token, Verdict::Refused(Refusal::no_topic()))));

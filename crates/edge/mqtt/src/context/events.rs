@@ -68,7 +68,9 @@ impl Context {
     pub(crate) fn follow_traces(&mut self) {
         let was_tracing = self.is_tracing;
         self.is_tracing = self.edge.services.diagnosis.is_tracing();
-        self.is_observed = self.is_tracing || self.spans.is_some();
+        self.observes_deliveries =
+            self.is_tracing || !self.edge.services.exports.deliveries.is_empty();
+        self.is_observed = self.observes_deliveries || self.spans.is_some();
         if was_tracing && !self.is_tracing {
             self.exchanges = Exchanges::default();
         }

@@ -3,13 +3,14 @@
 //! A connection has the index of its tenant's counter, so counting traffic needs no lookup and no lock. Each tick moves
 //! the traffic to the tenant's account. Connections and subscriptions go there at once, because quotas check them.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Instant;
 
 use ahash::RandomState;
 use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_registry::{Limits, Metered, Quota};
-use bifrust_usage::{Account, Churn, Level, Levels, Usage};
+use bifrust_usage::{Account, Churn, Level, Levels, Statistics, Usage};
 use hashbrown::HashMap;
 
 use crate::connection::Connection;
@@ -30,8 +31,11 @@ const MEASURED_PER_TICK: usize = 8192;
 /// What one tenant uses in this shard.
 #[derive(Default)]
 pub(crate) struct UsageCounter {
-    /// Traffic since the last tick.
+    /// Traffic since the last tick, without the numbers of messages.
     pub(crate) traffic: Metered,
+    /// Messages from clients and to clients since the last tick, by QoS.
+    pub(crate) messages_in: [u64; 3],
+    messages_out: [u64; 3],
     /// Maximum number of bytes per read, if the tenant has a limit of inbound bytes. Short reads keep the pauses short.
     pub(crate) read_max: Option<usize>,
     account: Option<(TenantNumber, Arc<Account>)>,
@@ -85,11 +89,28 @@ impl UsageCounter {
         self.limits = limits;
     }
 
+    /// Adds to the tenant's statistics. This takes a lock, so it is only for samples and sums.
+    pub(crate) fn count(&self, add: impl FnOnce(&mut Statistics)) {
+        if let Some((_, account)) = &self.account {
+            account.count(add);
+        }
+    }
+
     fn publish(&mut self) {
-        if let Some((_, account)) = &self.account
-            && !self.traffic.is_zero()
-        {
-            account.meter(&std::mem::take(&mut self.traffic));
+        let Some((_, account)) = &self.account else {
+            return;
+        };
+        let (received, sent) = (take(&mut self.messages_in), take(&mut self.messages_out));
+        let traffic = Metered {
+            messages_in: received.iter().sum(),
+            messages_out: sent.iter().sum(),
+            ..take(&mut self.traffic)
+        };
+        if traffic.messages_in > 0 || traffic.messages_out > 0 {
+            account.count(|statistics| statistics.add_messages(&received, &sent));
+        }
+        if !traffic.is_zero() {
+            account.meter(&traffic);
         }
     }
 }
@@ -139,9 +160,15 @@ impl UsageCounters {
     /// Counts a write to a connection that had `unsent` bytes of MQTT before it.
     #[inline]
     pub(crate) fn count_write(&mut self, connection: &mut Connection, unsent: usize) {
-        let traffic = &mut self.get(connection.counter).traffic;
-        traffic.messages_out += u64::from(std::mem::take(&mut connection.uncounted));
-        traffic.bytes_out += unsent.saturating_sub(connection.out.len()) as u64;
+        let counter = self.get(connection.counter);
+        for (sum, written) in counter
+            .messages_out
+            .iter_mut()
+            .zip(take(&mut connection.uncounted))
+        {
+            *sum += u64::from(written);
+        }
+        counter.traffic.bytes_out += unsent.saturating_sub(connection.out.len()) as u64;
     }
 
     /// Counts a connection of a tenant.

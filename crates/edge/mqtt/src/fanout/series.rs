@@ -162,7 +162,7 @@ fn write_series(
     let qos = delivered_qos(publications[0].message.qos, target);
     let encoded = encodings[usize::from(version == Version::V5)][usize::from(qos.level())]
         .get_or_insert_with(|| Encoded::new(publications, version, qos));
-    if client.cx.is_tracing
+    if client.cx.observes_deliveries
         || !takes_at_once(client.connection, target, qos, count, encoded.longest)
     {
         return false;
@@ -178,7 +178,11 @@ fn write_series(
         .tail
         .extend_from_slice(&encoded.packets);
     if let Some(timed) = client.cx.metrics.sent_several(qos, count) {
-        client.cx.time_delivery(&publications[timed].message);
+        let id_at =
+            |at: &usize| u16::from_be_bytes([encoded.packets[*at], encoded.packets[at + 1]]);
+        let id = encoded.ids_at.get(timed).map(id_at).and_then(PacketId::new);
+        let message = &publications[timed].message;
+        (client.cx).time_delivery(client.id, client.connection, message, id);
     }
     client.mark_broadcast(qos);
     true

@@ -40,6 +40,8 @@ pub(crate) struct Window {
     entries: Fifo<(u64, Progress)>,
     in_flight: u32,
     limit: u16,
+    /// The packet identifier of the message whose acknowledgement is timed; 0 for none.
+    timed: u16,
 }
 
 /// An acknowledgement of the wrong type for its message.
@@ -70,6 +72,7 @@ impl Window {
             entries: Fifo::default(),
             in_flight: 0,
             limit,
+            timed: 0,
         }
     }
 
@@ -123,17 +126,36 @@ impl Window {
         self.entries.insert(at, (seq, progress));
     }
 
+    /// Marks the message with this identifier as timed. Returns false if another message is being timed.
+    pub(crate) fn begin_timing(&mut self, id: u16) -> bool {
+        let is_free = self.timed == 0;
+        if is_free {
+            self.timed = id;
+        }
+        is_free
+    }
+
+    /// Returns whether the message with this identifier was being timed.
+    #[inline]
+    pub(crate) fn end_timing(&mut self, id: u16) -> bool {
+        let was_timed = self.timed == id;
+        if was_timed {
+            self.timed = 0;
+        }
+        was_timed
+    }
+
     /// Handles PUBACK. Returns the message's sequence number, or `None` if there is no such
     /// message.
     pub(crate) fn puback(&mut self, id: u16) -> Result<Option<u64>, WrongAck> {
         self.step(id, Progress::AwaitPuback, Progress::Finishing)
     }
 
-    /// Like [`puback`](Self::puback) followed by [`done`](Self::done), if the PUBACK is for the oldest message. Otherwise
-    /// returns false and changes nothing.
+    /// Like [`puback`](Self::puback) followed by [`done`](Self::done), if the PUBACK is for the oldest message and that
+    /// is not timed. Otherwise returns false and changes nothing.
     #[inline]
     pub(crate) fn finish_oldest(&mut self, id: u16) -> bool {
-        let is_oldest = matches!(self.entries.front(), Some((seq, Progress::AwaitPuback)) if packet_id(*seq) == id);
+        let is_oldest = matches!(self.entries.front(), Some((seq, Progress::AwaitPuback)) if packet_id(*seq) == id && self.timed != id);
         if is_oldest {
             self.in_flight -= 1;
             self.entries.pop_front();

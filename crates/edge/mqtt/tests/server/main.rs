@@ -6,6 +6,7 @@
 mod client;
 mod connections;
 mod deliveries;
+mod delivery_events;
 mod events;
 mod fast_paths;
 mod groups;
@@ -36,6 +37,7 @@ mod series;
 mod sessions;
 mod shortcut;
 mod sockets;
+mod statistics;
 mod transient;
 mod turns;
 mod wills;

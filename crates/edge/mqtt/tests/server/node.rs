@@ -90,6 +90,7 @@ pub(crate) struct Setup {
     pub(crate) shards: usize,
     pub(crate) balancer: Arc<dyn Balancer>,
     pub(crate) meters: Arc<dyn Meters>,
+    pub(crate) exports: Exports,
     pub(crate) seed: u64,
 }
 
@@ -102,6 +103,7 @@ impl Default for Setup {
             shards: 2,
             balancer: Arc::new(NoRedirect),
             meters: Arc::new(NoMeters),
+            exports: Exports::default(),
             seed: 0,
         }
     }
@@ -178,7 +180,7 @@ impl Node {
             retain: bifrust_retain::sim::open(&node).unwrap(),
             clock,
             events: events.clone(),
-            exports: Exports::default(),
+            exports: setup.exports,
             meters: setup.meters,
             node: THIS,
             others: None,

@@ -111,7 +111,7 @@ impl Assembly<'_> {
         EventTypes::parse(names.iter().map(String::as_str)).unwrap_or_else(|unknown| {
             let hint = suggest::nearest(unknown, EventTypes::names()).map_or_else(
                 || {
-                    "use \"default\", \"drops\", \"all\" or a type such as \"CLIENT_CONNECTED\""
+                    "use \"default\", \"drops\", \"deliveries\", \"all\" or a type such as \"CLIENT_CONNECTED\""
                         .to_owned()
                 },
                 |meant| format!("did you mean \"{meant}\"?"),

@@ -16,8 +16,8 @@ keys! {
     KIND = "kind", Word(&["file", "stdout", "webhook", "topic"]),
         "where this event sink sends events; \"topic\" publishes them below $events/ in their tenant";
     NAME = "name", Text("a name in quotes"), "its name in metrics and log lines", default("its kind");
-    TYPES = "types", List("a list of event types, \"default\", \"drops\" and \"all\""),
-        "the events that it gets",
+    TYPES = "types", List("a list of event types, \"default\", \"drops\", \"deliveries\" and \"all\""),
+        "the events that it gets; \"all\" does not include \"deliveries\"",
         default("[\"default\"]");
     TENANTS = "tenants", List("a list of tenant names"), "the tenants whose events it gets; all events if left out";
     QUEUE_BYTES = "queue_bytes", Bytes(64 << 10..=16 * GIB),

@@ -17,6 +17,7 @@ use crate::convert::model_protocol;
 use crate::diagnosis::{Entry, Step};
 use crate::exports::Activity;
 use crate::refusals::Sender;
+use crate::services::Services;
 
 /// Why a CONNECT is refused.
 pub(super) struct Refused {
@@ -156,6 +157,7 @@ impl Handshake<'_> {
             spans.end_connect(self.id, refused.reason, || applicant.info().map(Arc::new));
         }
         if let Some(tenant) = &applicant.tenant {
+            count_failed_login(&edge.services, tenant, refused.event);
             let entry = Entry {
                 event: Some(refused.event),
                 client: Some(applicant.client_id.to_string()),
@@ -221,5 +223,17 @@ impl Handshake<'_> {
             }
         }
         applicant
+    }
+}
+
+/// Counts a refusal for wrong credentials or missing permissions. Anybody can claim any tenant, so only one that exists
+/// gets a counter.
+fn count_failed_login(services: &Services, tenant: &TenantName, cause: EventKind) {
+    let is_denied = matches!(
+        cause,
+        EventKind::UnauthenticatedClient | EventKind::NotAuthorizedClient
+    );
+    if is_denied && let Some(tenant) = services.registry.known(tenant) {
+        (services.usage.account(tenant.number)).count(|it| it.failed_logins += 1);
     }
 }

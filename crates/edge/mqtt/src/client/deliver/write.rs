@@ -59,14 +59,14 @@ impl Delivering<'_> {
         let written = write_publish(self.connection, head, message, dup, id, max);
         match written {
             Ok(()) => {
-                self.connection.uncounted = self.connection.uncounted.wrapping_add(1);
+                self.connection.count_deliveries(qos, 1);
                 if self.cx.metrics.sent(qos) {
-                    self.cx.time_delivery(message);
+                    self.cx.time_delivery(self.id, self.connection, message, id);
                 }
                 self.client().mark_dirty();
-                if self.cx.is_tracing {
+                if self.cx.observes_deliveries {
                     self.client()
-                        .trace_delivery(message, (qos, retain, dup), id);
+                        .observe_delivery(message, (qos, retain, dup), id);
                 }
             }
             Err(_) => self.oversize(message, qos),
