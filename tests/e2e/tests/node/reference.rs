@@ -32,6 +32,18 @@ Environment variables override the file: `BIFRUST__SECTION__NAME` for `section.n
 
 The keys below `settings` hold for every tenant. `[tenants.NAME.settings]` changes them for one tenant, and [the registry](../tenants-and-security/tenants.md#settings-and-quotas) wins over both. Their names are
 BifroMQ's where BifroMQ has them.
+
+## Sizes and durations
+
+A key that is a size or a duration takes a number in the unit of its description, or a text with a unit: `MaxUserPayloadBytes = \"4MB\"`, or
+`BIFRUST__SETTINGS__MAXSESSIONEXPIRYSECONDS=30d`. The keys of the connector take the same units.
+
+| Kind | Units | Examples |
+|---|---|---|
+| size, or bytes per second | `B`, `KB`, `MB`, `GB`, `TB`. Each is 1,024 times the one before, so `MB` is the same as `MiB` | `64KB`, `1.5GiB` |
+| duration | `ms`, `s`, `m`, `h`, `d`, `w` | `500ms`, `1h30m`, `30d` |
+
+A value is never rounded: `500ms` is an error for a key that counts seconds. Keys that count messages or clients take no unit.
 ";
 
 const METRICS_HEAD: &str = "\
@@ -50,7 +62,8 @@ this key. Other tenants find nothing there.
 
 Metrics with the label `tenant` show this node's part, and are up to a second old; add up all nodes. They name at most 20 tenants: those with the
 largest shares of the node's connections, traffic and stored bytes, chosen anew each minute. All others are added up as `other`. Use is counted in the
-series that shows the tenant at that moment, so `other` never falls. [Metering](../tenants-and-security/metering.md) has exact figures of every tenant.
+series that shows the tenant at that moment, so `other` never falls. [Metering](../tenants-and-security/metering.md) has exact figures of every tenant,
+and [each tenant has a scrape of its own](../tenants-and-security/tenant-metrics.md).
 
 Histograms have buckets from 0.1 ms to 3 s, and round each value up to 0.1 ms. Each connection shard times its first message of each QoS every 250 ms,
 and then one in 1,024. The delivery time includes the wait for a client that is away, and the difference between the clocks of two nodes.
@@ -78,7 +91,7 @@ const QUOTAS_HEAD: &str = "\
 A quota limits what one tenant may use. Tenants have no limits until an operator sets some, for one tenant or in a [plan](plans.md); changes reach connected clients within a second.
 
 ```console
-$ bifrust tenant set acme --quota TotalConnections=1000 --quota TotalInboundBytesPerSecond=1000000
+$ bifrust tenant set acme --quota TotalConnections=1000 --quota TotalInboundBytesPerSecond=1MB
 $ bifrust usage --tenant acme
 ```
 
@@ -160,7 +173,7 @@ A node reports what happens to its clients and their messages as events. They ha
 | Where | What it has |
 |---|---|
 | `bifrust_events_total{type=\"...\"}` in the [metrics](metrics.md) | the number of each type |
-| [event sinks](../integrating/event-sinks.md) | the chosen types as JSON: in a file, on standard output, by webhook or below `$events/`. Sinks add four types that sum up the others, such as `CLIENT_DISCONNECTED` |
+| [event sinks](../integrating/event-sinks.md) | the chosen types as JSON: in a file, on standard output, by webhook or below `$events/`. Sinks add four types that sum up the others, such as `CLIENT_DISCONNECTED`, and on request six [delivery events](../integrating/delivery-events.md) |
 | the log, with `log.connections = true` | each event with tenant, client, topic and reason code |
 | [`bifrust explain` and `bifrust trace`](../operating/troubleshooting.md) | the events of one client or topic, from all nodes |
 
