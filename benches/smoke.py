@@ -140,6 +140,8 @@ def runs_of(script: str, program: str) -> list[Run]:
             return [Run([*(f"| {name} | POSITIVE |" for name in nodes.LOADS), "persistent session | POSITIVE us"])]
         case "queues.py":
             return queues_runs()
+        case "roles.py":
+            return [Run(["users: POSITIVE s", "clients have ended: POSITIVE s"])]
         case "scale.py":
             return [Run(scale_lines(), needs="openssl")]
         case "sessions.py":

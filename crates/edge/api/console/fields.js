@@ -20,11 +20,11 @@ export const scalar = (text) =>
   /^\d{1,15}$/.test(text) ? Number(text) : text === "true" || (text !== "false" && text);
 
 /** @type {(value?: string, placeholder?: string) => HTMLTextAreaElement} */
-const area = (value = "", placeholder) =>
+export const area = (value = "", placeholder) =>
   Object.assign(h("textarea", { rows: 3, spellcheck: "false", autocapitalize: "off", placeholder }), { value });
 
 /** @param {string} text */
-const lines = (text) => text.split("\n").filter((it) => it.trim());
+export const lines = (text) => text.split("\n").filter((it) => it.trim());
 
 /** @param {string[]} items */
 const stacked = (items) => (items.length ? items.map((it) => h("div", {}, name(it))) : muted("none"));
@@ -36,7 +36,7 @@ const stacked = (items) => (items.length ? items.map((it) => h("div", {}, name(i
  * @param {HTMLElement & {value: string}} control
  * @param {(text: string) => T} parse
  */
-function editor(label, control, parse) {
+export function editor(label, control, parse) {
   const shown = control.value;
   return { element: field(label, control), read: () => (control.value === shown ? undefined : parse(control.value)) };
 }

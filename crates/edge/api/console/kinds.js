@@ -5,11 +5,12 @@ import { copyable } from "./controls.js";
 import * as types from "./fields.js";
 import { live } from "./live.js";
 import { card, muted } from "./parts.js";
+import { OF_ROLE, ROLE_NAMES } from "./roles.js";
 
 /** @import { Field, FieldsOf, Kind, Schemas, Store, View } from "./types.js" */
 
 /**
- * @param {`/v1/tenants/{tenant}/${"hosts" | "authorities" | "methods" | "sinks" | "bans"}` | "/v1/bans"} all
+ * @param {`/v1/tenants/{tenant}/${"hosts" | "authorities" | "methods" | "sinks" | "bans" | "roles"}` | "/v1/bans"} all
  * @returns {Store}
  */
 function storeAt(all) {
@@ -154,18 +155,39 @@ export const KINDS = {
     guide: proofCard,
     forms: [
       {
-        help: "The command on this page makes the proof. Rules are one topic filter per line, with %u for the user. A star allows all topics, an empty field none.",
+        help: "The command on this page makes the proof. Rules are one topic filter per line, with %u for the user. A star allows all topics, an empty field none. With roles, a star adds nothing to what the roles allow.",
         /** @type {FieldsOf<"AuthorityFields">} */
         fields: {
           certificate: ["Certificate", types.PEM],
           proof: ["Proof", types.PEM],
           publish: ["May publish to", types.RULES],
           subscribe: ["May subscribe to", types.RULES],
+          roles: ["Topic roles", ROLE_NAMES, "one name per line"],
           identity: ["User", IDENTITY],
           bind_client_id: ["Client id must be the user", types.NO_OR_YES],
           strict_certificates: ["Wrong key usage or common name", STRICTNESS],
           revocation_list: ["Revocation list", types.PEM],
           kept_revocations: ["Kept from earlier lists", types.REMOVABLE, "Drop all revocations that this list lacks"],
+        },
+      },
+    ],
+  },
+  roles: {
+    title: "Topic roles",
+    noun: "role",
+    about: "Named sets of topic rules for users and authorities. A change applies to connected clients too.",
+    onDelete: "A role that is in use, or that is a default role, cannot be deleted.",
+    store: storeAt("/v1/tenants/{tenant}/roles"),
+    hasState: true,
+    forms: [
+      {
+        help: "One topic filter per line, with %u for the user and %c for the client id. Ordered rules are checked first, and the first that matches decides. A default role applies to all users and authorities without rules or roles.",
+        /** @type {FieldsOf<"TopicRoleFields">} */
+        fields: {
+          rules: ["Ordered rules", OF_ROLE, "such as: deny publish firmware/#"],
+          publish: ["May publish to", OF_ROLE],
+          subscribe: ["May subscribe to", OF_ROLE],
+          default: ["Default role", types.NO_OR_YES],
         },
       },
     ],

@@ -23,6 +23,7 @@ export const OF_TENANT = [
   { name: "trace", title: "Trace", role: "operator", load: () => import("./pages/trace.js") },
   { name: "mqtt", title: "MQTT client", load: () => import("./pages/mqtt.js") },
   { name: "users", title: "Users", load: () => import("./pages/users.js") },
+  objects("roles", "Topic roles", "roles"),
   objects("authorities", "Authorities", "authorities"),
   objects("methods", "Methods", "methods", "chain"),
   objects("bans", "Bans", "bans"),

@@ -57,6 +57,7 @@ const FILES: &[(&str, &str)] = files![
     "parts.css"
     "parts.js"
     "payload.js"
+    "roles.js"
     "routes.js"
     "shell.js"
     "snippets.js"

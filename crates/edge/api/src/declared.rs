@@ -236,6 +236,7 @@ mod tests {
                 publish: Some(vec!["x".repeat(10_000)]),
                 subscribe: None,
                 acl: None,
+                roles: None,
             };
             let target = Target::user(&tenant, name);
             fixture.set(&target, Some(Item::User(user))).await;

@@ -39,6 +39,7 @@ pub(crate) mod restore;
 mod restore_items;
 mod retained;
 mod retained_tree;
+mod roles;
 mod selection;
 mod sessions;
 mod settings;

@@ -65,6 +65,15 @@ pub struct Grant {
     pub permissions: Box<dyn Permissions>,
 }
 
+/// What the topic roles of a client say about an action.
+#[derive(Clone, Debug)]
+pub struct RoleVerdict {
+    /// Whether the client may perform the action.
+    pub is_allowed: bool,
+    /// The role and the rule that decide, for people.
+    pub reason: String,
+}
+
 /// The permissions of one connection.
 pub trait Permissions: Send {
     /// Whether the client may perform the action. Must not block.
@@ -74,6 +83,11 @@ pub trait Permissions: Send {
     /// `DenyUnnamedDirection` denies such an action.
     fn is_unnamed(&self, _action: Action<'_>) -> bool {
         false
+    }
+
+    /// Explains [`access`](Self::access); `None` if no topic role applies to the client.
+    fn role_verdict(&self, _client: &ClientInfo, _action: Action<'_>) -> Option<RoleVerdict> {
+        None
     }
 
     /// Whether [`access`](Self::access) gives the same answer to the same question until a review has news.

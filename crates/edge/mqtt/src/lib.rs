@@ -73,7 +73,7 @@ pub use bifrust_transport::{
     ListenerKind, Network, NetworkError, Offered, Proxies, Tls, TlsError, TlsMaterial,
     WebSocketRules,
 };
-pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions};
+pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions, RoleVerdict};
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
 pub use diagnosis::{
     Audience, Cause, Diagnosis, Entry, Step, TooManyTraces, Trace, TracePage, Trouble, Watch,

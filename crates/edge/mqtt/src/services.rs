@@ -15,7 +15,7 @@ use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
 use bifrust_usage::{Exceeded, Level, Usage};
 
-use crate::chain::Grant;
+use crate::chain::{Grant, RoleVerdict};
 use crate::diagnosis::Diagnosis;
 use crate::drain::Drain;
 use crate::exports::{Activity, Exports};
@@ -33,6 +33,9 @@ pub trait Acls: Send + Sync {
 
     /// [`Permissions::is_unnamed`](crate::Permissions::is_unnamed) for the rules of the client's user.
     fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool;
+
+    /// [`Permissions::role_verdict`](crate::Permissions::role_verdict) for the roles of the client's user.
+    fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<RoleVerdict>;
 }
 
 /// The clients that are neither accepted nor kept connected. No method may block.
@@ -143,6 +146,19 @@ impl Services {
         match grant {
             Some(grant) => grant.permissions.is_unnamed(action),
             None => (self.acls.as_ref()).is_some_and(|acls| acls.is_unnamed(client, action)),
+        }
+    }
+
+    /// What the topic roles of the grant, or else of the client's user, say about an action; `None` if no role applies.
+    pub fn role_verdict(
+        &self,
+        client: &ClientInfo,
+        grant: Option<&Grant>,
+        action: Action<'_>,
+    ) -> Option<RoleVerdict> {
+        match grant {
+            Some(grant) => grant.permissions.role_verdict(client, action),
+            None => self.acls.as_ref()?.role_verdict(client, action),
         }
     }
 

@@ -5,7 +5,7 @@ pub(crate) mod overlap;
 
 use bifrust_model::TenantName;
 use bifrust_plugin_api::PeerCertificate;
-use bifrust_providers::Rules;
+use bifrust_providers::{Held, Rules};
 use bifrust_tls_files::{Authority, Lists, Revoked};
 
 use crate::fields::{AuthorityFields, IdentitySource};
@@ -26,7 +26,9 @@ pub(crate) struct DeviceAuthority {
     pub(crate) rules: Rules,
     /// The rules for publishing and for subscribing, as they were entered.
     filters: [Option<Vec<String>>; 2],
-    /// Equal for equal rules.
+    /// The names of its topic roles.
+    roles: Option<Box<[Box<str>]>>,
+    /// Equal for equal rules and names of roles.
     pub(crate) rules_hash: blake3::Hash,
 }
 
@@ -46,6 +48,7 @@ impl DeviceAuthority {
             ));
         }
         let (publish, subscribe) = (fields.publish.as_deref(), fields.subscribe.as_deref());
+        let roles = fields.roles.as_deref();
         Ok(Self {
             signer,
             revoked: Revoked::of(&lists, &[&kept]),
@@ -57,8 +60,22 @@ impl DeviceAuthority {
             flaw,
             rules: Rules::new(publish, subscribe)?,
             filters: [fields.publish.clone(), fields.subscribe.clone()],
-            rules_hash: blake3::hash(format!("{publish:?}{subscribe:?}").as_bytes()),
+            roles: roles.map(|names| names.iter().map(|it| it.as_str().into()).collect()),
+            rules_hash: blake3::hash(format!("{publish:?}{subscribe:?}{roles:?}").as_bytes()),
         })
+    }
+
+    /// The roles that apply to its devices, if any can.
+    pub(crate) fn held(&self) -> Option<Held<'_>> {
+        Held::of(
+            self.roles.as_deref(),
+            self.filters.iter().any(Option::is_some),
+        )
+    }
+
+    /// Whether it names topic roles.
+    pub(crate) fn has_roles(&self) -> bool {
+        self.roles.is_some()
     }
 
     /// The user of a device. The error says which name its certificate lacks.

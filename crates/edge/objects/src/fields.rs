@@ -40,6 +40,25 @@ pub struct AuthorityFields {
     pub(crate) publish: Option<Vec<String>>,
     /// Topic filters that its devices may subscribe to. Default: all topics.
     pub(crate) subscribe: Option<Vec<String>>,
+    /// The names of the topic roles of its devices. With this list, even an empty one, a device may use only what the roles,
+    /// `publish` or `subscribe` allow.
+    pub(crate) roles: Option<Vec<String>>,
+}
+
+/// A topic role: a named set of topic rules for users and for the devices of authorities. It is not the role of an API key.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TopicRoleFields {
+    /// Topic filters that its clients may publish to; `%c` is the client id and `%u` the user. Default: none.
+    pub(crate) publish: Option<Vec<String>>,
+    /// Topic filters that its clients may subscribe to. Default: none.
+    pub(crate) subscribe: Option<Vec<String>>,
+    /// Ordered rules, which are checked before both lists. The first that matches decides. A rule is `allow` or `deny`, then
+    /// `publish`, `subscribe` or `all`, then a topic filter, and optionally conditions such as `user=alice`.
+    #[schema(example = json!(["deny publish firmware/#"]))]
+    pub(crate) rules: Option<Vec<String>>,
+    /// Whether the role applies to all users and authorities of the tenant that have neither rules nor roles. Default: false.
+    pub(crate) default: Option<bool>,
 }
 
 /// The common name, or the first subject alternative name of a kind.

@@ -1,4 +1,4 @@
-//! The objects that tenants enter: hosts, authorities, methods with their chain, sinks and bans.
+//! The objects that tenants enter: hosts, authorities, methods with their chain, sinks, bans and topic roles.
 //!
 //! ```text
 //! API -> entering: merges, checks, encrypts secrets -> registry
@@ -15,6 +15,7 @@ pub mod fields;
 mod method;
 mod objects;
 mod opening;
+mod roles;
 mod secrets;
 mod sink;
 mod traffic;
@@ -28,10 +29,12 @@ pub use entry::{Entry, Report};
 pub use method::Asked;
 pub use objects::devices::{Device, Unidentified};
 pub use objects::entering::{
-    Entered, Fields, HIDDEN, SECRET_FIELDS, check_name, shown_fields, stored_fields,
+    Entered, Fields, HIDDEN, SECRET_FIELDS, check_name, needs_self_service, shown_fields,
+    stored_fields,
 };
 pub use objects::{Objects, Owned};
 pub use opening::{Config, Opener};
+pub use roles::{RoleChanges, is_default_role};
 pub use secrets::Keyring;
 pub use sink::{Sink, Webhook};
 pub use traffic::{Accounts, Traffic};

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bifrust_model::TenantName;
+use bifrust_providers::{RoleChange, Roles};
 use bifrust_registry::{Item, Kind, Object, Target};
 
 use self::devices::Issuers;
 use crate::bans::BanLists;
 use crate::entry::Opened;
 use crate::method::Method;
-use crate::{CERTIFICATE, Entry, Opener};
+use crate::{CERTIFICATE, Entry, Opener, RoleChanges};
 
 /// Follows the registry. Lookups never wait for an object that is being opened.
 pub struct Objects {
@@ -23,6 +24,7 @@ pub struct Objects {
     hosts: papaya::HashMap<Arc<str>, Arc<Entry>>,
     issuers: Issuers,
     bans: Arc<BanLists>,
+    pub(crate) roles: Roles,
     version: AtomicU64,
 }
 
@@ -32,7 +34,7 @@ impl std::fmt::Debug for Objects {
     }
 }
 
-/// The objects of one tenant at one moment, without its bans, in the order of kinds and names.
+/// The objects of one tenant at one moment, without its bans and roles, in the order of kinds and names.
 #[derive(Clone, Default)]
 pub struct Owned(Arc<[Arc<Entry>]>);
 
@@ -77,7 +79,7 @@ impl Owned {
 }
 
 impl Objects {
-    /// Without an opener, only bans are in force.
+    /// Without an opener, only bans and roles are in force.
     pub fn new(opener: Option<Opener>) -> Arc<Self> {
         Arc::new(Self {
             opener,
@@ -85,6 +87,7 @@ impl Objects {
             hosts: papaya::HashMap::new(),
             issuers: Issuers::default(),
             bans: Arc::default(),
+            roles: Roles::default(),
             version: AtomicU64::new(0),
         })
     }
@@ -134,11 +137,14 @@ impl Objects {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Takes over the objects among changes of the registry. Only one thread calls this.
-    pub fn follow(&self, changed: &[(Target, Option<Item>)]) {
+    /// Takes over the objects among changes of the registry. Only one thread calls this. Returns the changed roles, which
+    /// users need too.
+    pub fn follow(&self, changed: &[(Target, Option<Item>)]) -> RoleChanges {
+        let roles = self.role_changes(changed);
+        self.change_roles(&roles.first);
         for (target, item) in changed
             .iter()
-            .filter(|it| Kind::OBJECTS.contains(&it.0.kind))
+            .filter(|it| Kind::OBJECTS.contains(&it.0.kind) && it.0.kind != Kind::Role)
         {
             let object = item.as_ref().and_then(Item::object);
             match &target.tenant {
@@ -146,6 +152,14 @@ impl Objects {
                 _ => self.bans.replace(target, object),
             }
         }
+        self.change_roles(&roles.last);
+        roles
+    }
+
+    fn change_roles(&self, changes: &[RoleChange]) {
+        let version = self.version() + u64::from(!changes.is_empty());
+        self.roles.change(changes, version);
+        self.version.store(version, Ordering::Release);
     }
 
     fn replace(&self, tenant: &TenantName, target: &Target, object: Option<&Object>) {

@@ -18,6 +18,7 @@ pub mod fuzz;
 mod later;
 mod methods;
 mod password;
+mod roles;
 mod rules;
 mod scram;
 mod settings;
@@ -37,7 +38,11 @@ pub use password::{
     ListedUser, PasswordAuth, PasswordConfig, UserChange, check_acl, check_file_hash,
     check_password_hash, hash_password, is_password,
 };
-pub use rules::{AccessRule, AccessRuleError};
+pub use roles::{
+    Decision, Held, ROLE_RULES_MAX, RoleChange, RoleRule, Roles, TenantRoles, TopicRole,
+    quote_rule_word,
+};
+pub use rules::{AccessRule, AccessRuleError, placeholder_warning};
 pub use scram::{ScramVerifier, VerifierError};
 pub use settings::ConfigSettings;
 pub use user_file::{

@@ -42,6 +42,7 @@ pub use self::listing::ListedUser;
 use self::pool::Pool;
 use self::table::Account;
 use self::watch::Watch;
+use crate::roles::RoleChange;
 use crate::tenant_of;
 use crate::user_file::{ANONYMOUS, UserFile, UserFileError};
 
@@ -147,6 +148,26 @@ impl PasswordAuth {
     /// Applies changes of the registry's users. Each hides the user of the same name in the file.
     pub fn change_users(&self, changes: Vec<UserChange>) {
         self.inner.accounts.change_registry(changes);
+    }
+
+    /// Applies changes of topic roles to all users that have them.
+    pub fn change_roles(&self, changes: &[RoleChange]) {
+        self.inner.accounts.change_roles(changes);
+    }
+
+    /// Whether the client may perform the action, and why; `None` if no topic role applies to its user.
+    pub fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<(bool, String)> {
+        let accounts = &self.inner.accounts;
+        let account = accounts.with(&client.tenant, client.user.as_deref()?, Arc::clone)?;
+        let roles = accounts.roles.with(&client.tenant, Arc::clone);
+        let decision = account.decide(&roles, client, action)?;
+        if decision.is_allowed() && !account.acl_allows(client, action) {
+            return Some((
+                false,
+                format!("the user's acl denies it, although {decision}"),
+            ));
+        }
+        Some((decision.is_allowed(), decision.to_string()))
     }
 
     /// Equal on nodes with the same users, rules and password hashes.
@@ -306,7 +327,9 @@ impl Auth for PasswordAuth {
         let allowed = match action {
             // Clients may always remove their subscriptions.
             Action::Unsubscribe { .. } => true,
-            action => self.with_account(client, |account| account.allows(client, action)),
+            action => self.with_account(client, |account| {
+                account.allows(&self.inner.accounts.roles, client, action)
+            }),
         };
         Answer::Now(Ok(allowed))
     }

@@ -3,6 +3,7 @@
 //! A rule is compiled to its *code*: its text, with one byte for each wildcard and placeholder. A [`RuleSet`] keeps the
 //! codes of a list in order, and a search follows the topic through them.
 
+mod placeholders;
 #[cfg(test)]
 pub(crate) mod reference;
 mod search;
@@ -14,6 +15,7 @@ use std::str::FromStr;
 use bifrust_model::{ClientInfo, FilterError, TopicFilter};
 use bifrust_plugin_api::Action;
 
+pub use self::placeholders::placeholder_warning;
 use self::search::Codes;
 pub(crate) use self::set::RuleSet;
 

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use crate::acl::Acl;
-use crate::rules::AccessRule;
+use crate::rules::{AccessRule, placeholder_warning};
 use crate::scram::ScramVerifier;
 use crate::{decode_text, explain_lookalike};
 
@@ -122,7 +122,8 @@ pub enum UserFileError {
 pub struct UserFileContent {
     /// All users, in the order of the file.
     pub users: Vec<User>,
-    /// A warning that the last user may have lost its rules, if the file has no end line.
+    /// A warning that the last user may have lost its rules, if the file has no end line, or about the first user
+    /// with a placeholder of EMQX in its rules.
     pub warning: Option<String>,
 }
 
@@ -295,6 +296,7 @@ impl UserFile {
         })?;
         let mut seen = hashbrown::HashSet::new();
         let mut users = Vec::with_capacity(body.user.len());
+        let mut foreign = None;
         let last = body.user.last().map_or(0, |user| user.span().start);
         for user in body.user {
             // Lines are counted only for invalid users, because it is slow.
@@ -306,11 +308,18 @@ impl UserFile {
                 let message = format!("user {}/{} is listed twice", user.tenant, user.name);
                 return Err(invalid(message));
             }
+            if foreign.is_none() {
+                let lists = [&user.publish, &user.subscribe, &user.acl];
+                let rules = lists.into_iter().flatten().flatten().map(String::as_str);
+                foreign = placeholder_warning(rules).map(|told| invalid(told).to_string());
+            }
             users.push(user);
         }
         let has_end = text.get(last..).is_some_and(ending::is_in);
         let warning = users.last().filter(|_| !has_end).and_then(without_rules);
         let warning = warning.map(|told| self.invalid(line_of(text, last), told).to_string());
+        let warning = (warning.into_iter().chain(foreign))
+            .reduce(|one, other| format!("{one}. Also, {other}"));
         Ok(UserFileContent { users, warning })
     }
 

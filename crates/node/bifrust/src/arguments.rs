@@ -92,6 +92,8 @@ pub(crate) enum Command {
     Host(manage::object::Arguments<manage::object::Host>),
     /// Register the certificate authorities of a tenant's devices, and revoke certificates
     Authority(manage::object::Arguments<manage::object::Authority>),
+    /// Define topic roles: named sets of topic rules for users and devices
+    Role(manage::object::Arguments<manage::object::TopicRole>),
     /// Set up a tenant's own authentication by JWT or HTTP
     Method(manage::object::Arguments<manage::object::Method>),
     /// Send a tenant's events to a webhook or to $events topics

@@ -8,11 +8,12 @@
 //! ```
 //!
 //! Each step adds to one `report`. If the two brokers cannot behave alike, the import gives clients fewer rights. Where
-//! it cannot, it writes nothing until the operator accepts that.
+//! it cannot, it writes nothing until the operator accepts that. `bifrust import emqx` is in [`emqx`].
 
 mod acl;
 mod bridges;
 mod conf;
+mod emqx;
 mod files;
 mod listeners;
 mod login;
@@ -58,6 +59,17 @@ pub(crate) enum Command {
   bifrust import mosquitto --root copy-of-server --to new
   bifrust import mosquitto config/mosquitto.conf --volume config:/mosquitto/config --to new")]
     Mosquitto(Arguments),
+    /// Convert EMQX's acl.conf into a topic role
+    ///
+    /// Writes roles.toml for `bifrust apply`. Its role applies to all users without rules of their own, such as imported
+    /// ones, and never allows more than EMQX. Lists everything that has no counterpart or behaves differently, with its
+    /// line. EMQX's file stays unchanged.
+    ///
+    /// Exit codes: 1 if roles.toml exists, 2 for a mistake in acl.conf.
+    #[command(after_help = "Examples:
+  bifrust import emqx acl.conf --to new
+  bifrust apply --file new/roles.toml")]
+    Emqx(emqx::Arguments),
 }
 
 #[derive(Args, Debug)]
@@ -102,11 +114,18 @@ struct Imported {
     connector: Option<bridges::Connector>,
 }
 
-pub(crate) fn run(Command::Mosquitto(arguments): &Command) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Mosquitto(arguments) => mosquitto(arguments),
+        Command::Emqx(arguments) => emqx::run(arguments),
+    }
+}
+
+fn mosquitto(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let [config, users] = [CONFIG_NAME, USERS_NAME].map(|name| arguments.to.join(name));
     [&config, &users]
         .into_iter()
-        .try_for_each(|path| may_write(path, arguments))?;
+        .try_for_each(|path| may_write(path, arguments.force))?;
     let mut files = Files::new(arguments.root.as_deref(), &arguments.volume);
     let file = (arguments.file.clone()).unwrap_or_else(|| files.locate(DEFAULT_FILE));
     let mut report = Report::default();
@@ -136,7 +155,7 @@ pub(crate) fn run(Command::Mosquitto(arguments): &Command) -> anyhow::Result<Exi
         .collect();
     of_connector
         .iter()
-        .try_for_each(|(path, ..)| may_write(path, arguments))?;
+        .try_for_each(|(path, ..)| may_write(path, arguments.force))?;
     let text = data_key(&config).unwrap_or_default() + &imported.config;
     UserFile::new(&users).replace(&imported.users)?;
     for (path, text, mode) in of_connector.iter().chain([&(config.clone(), &text, 0o644)]) {
@@ -171,9 +190,9 @@ pub(crate) fn run(Command::Mosquitto(arguments): &Command) -> anyhow::Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-fn may_write(path: &Path, arguments: &Arguments) -> anyhow::Result<()> {
+fn may_write(path: &Path, force: bool) -> anyhow::Result<()> {
     anyhow::ensure!(
-        arguments.force || path.symlink_metadata().is_err(),
+        force || path.symlink_metadata().is_err(),
         "{} exists; choose another folder with --to, or replace it with --force",
         path.display()
     );

@@ -10,7 +10,7 @@
 //!                   -> backup   copies what a node has stored
 //!                   -> restore  `node::restore` into an empty folder
 //!                   -> config   what `node::config` says about a file
-//!                   -> import   converts Mosquitto's files
+//!                   -> import   converts the files of Mosquitto and EMQX
 //!                   -> doctor   checks the machine
 //!                   -> demo     several `start` on one machine
 //!                   -> bench    load on any broker
@@ -64,6 +64,7 @@ fn main() -> ExitCode {
         Command::Key(arguments) => manage::key::run(&arguments),
         Command::Host(arguments) => arguments.run(),
         Command::Authority(arguments) => arguments.run(),
+        Command::Role(arguments) => arguments.run(),
         Command::Method(arguments) => arguments.run(),
         Command::Sink(arguments) => arguments.run(),
         Command::Ban(arguments) => arguments.run(),

@@ -111,8 +111,12 @@ pub(crate) fn print_rights(user: &types::User) {
     let line = format!("{name}  publish: {publish}  subscribe: {subscribe}");
     let acl = user.acl.as_ref().map(|acl| format!("  acl: {acl:?}"));
     eprintln!("{}", escape::printable(&(line + &acl.unwrap_or_default())));
-    if let Some(warning) = user.unnamed_direction.and_then(UnnamedDirection::warning) {
-        eprintln!("warning: {}: {warning}", escape::printable(&name));
+    let unnamed = user.unnamed_direction.and_then(UnnamedDirection::warning);
+    for warning in unnamed.into_iter().chain(user.placeholder_warning()) {
+        eprintln!(
+            "warning: {}",
+            escape::printable(&format!("{name}: {warning}"))
+        );
     }
 }
 
@@ -128,6 +132,17 @@ pub(crate) fn rights(user: &types::User, direction: Direction) -> String {
         Direction::Publish => &user.publish,
         Direction::Subscribe => &user.subscribe,
     };
+    let (roles, kind) = match &user.roles {
+        Some(roles) => (roles, "role"),
+        None => (&user.default_roles, "default role"),
+    };
+    if user.roles.is_some() || !roles.is_empty() {
+        let own = rules.iter().flatten().cloned();
+        let all: Vec<_> = own
+            .chain(roles.iter().map(|it| format!("({kind} {it})")))
+            .collect();
+        return in_words(Some(&all));
+    }
     match rules {
         None if user.acl.is_some() => "what the acl allows".to_owned(),
         None if user.unnamed_direction.is_some_and(|it| it.denied) => {
@@ -218,6 +233,12 @@ pub(crate) fn json_line(user: &types::User) -> String {
     });
     if let Some(acl) = &user.acl {
         line["acl"] = json!(acl);
+    }
+    if let Some(roles) = &user.roles {
+        line["roles"] = json!(roles);
+    }
+    if !user.default_roles.is_empty() {
+        line["default_roles"] = json!(user.default_roles);
     }
     escape::json(&line.to_string()).into_owned()
 }

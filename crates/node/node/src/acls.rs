@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_model::ClientInfo;
-use bifrust_mqtt::Acls;
+use bifrust_mqtt::{Acls, RoleVerdict};
 use bifrust_plugin_api::Action;
 use bifrust_providers::PasswordAuth;
 
@@ -20,6 +20,11 @@ impl Acls for OfUsers {
 
     fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool {
         self.0.is_unnamed(client, action)
+    }
+
+    fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<RoleVerdict> {
+        let (is_allowed, reason) = self.0.role_verdict(client, action)?;
+        Some(RoleVerdict { is_allowed, reason })
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) fn add(
             publish: None,
             subscribe: None,
             acl: None,
+            roles: None,
         })),
     };
     let deadline = Instant::now() + ADDED_WITHIN;

@@ -33,7 +33,7 @@ pub(crate) fn watch(
     let removed = removed_users.clone();
     let own_rule = Target::placement(this);
     registry.watch(Box::new(move |changed| {
-        objects.follow(&changed);
+        let roles = objects.follow(&changed);
         for (_, rule) in changed.iter().filter(|(target, _)| *target == own_rule) {
             ranges.set_placement(match rule {
                 Some(Item::Placement(rule)) => {
@@ -48,7 +48,9 @@ pub(crate) fn watch(
             let gone: Vec<_> = gone
                 .map(|(tenant, name, _)| (tenant.clone(), name.clone()))
                 .collect();
+            passwords.change_roles(&roles.first);
             passwords.change_users(changes);
+            passwords.change_roles(&roles.last);
             // A user of the same name in the users file takes the sessions over.
             for (tenant, user) in gone {
                 if !passwords.has_account(&tenant, &user) {
@@ -63,15 +65,18 @@ pub(crate) fn watch(
 fn user_change((target, item): (Target, Option<Item>)) -> Option<UserChange> {
     let tenant = target.tenant.filter(|_| target.kind == Kind::User)?;
     let user = match item {
-        Some(Item::User(user)) => Some(bifrust_providers::User {
-            tenant: tenant.to_string(),
-            name: target.name.clone(),
-            password: user.password_hash,
-            scram: user.scram,
-            publish: user.publish,
-            subscribe: user.subscribe,
-            acl: user.acl,
-        }),
+        Some(Item::User(user)) => Some((
+            bifrust_providers::User {
+                tenant: tenant.to_string(),
+                name: target.name.clone(),
+                password: user.password_hash,
+                scram: user.scram,
+                publish: user.publish,
+                subscribe: user.subscribe,
+                acl: user.acl,
+            },
+            user.roles,
+        )),
         _ => None,
     };
     Some((tenant, target.name, user))

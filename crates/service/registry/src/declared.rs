@@ -45,6 +45,8 @@ pub struct User {
     pub subscribe: Option<Vec<String>>,
     /// Ordered rules that each message from or to the user must also pass; `None` for no such check.
     pub acl: Option<Vec<String>>,
+    /// The names of its topic roles. With a list, even an empty one, `None` in `publish` or `subscribe` allows no topic.
+    pub roles: Option<Vec<String>>,
 }
 
 /// What an API key may do. Each role includes the ones before it.
@@ -132,17 +134,20 @@ pub enum Kind {
     Ban = 10,
     /// [`Item::Plan`].
     Plan = 11,
+    /// A topic role: a named set of topic rules. It has nothing to do with the [`Role`] of an API key.
+    Role = 12,
 }
 
 impl Kind {
     /// The kinds of [`Item::Object`].
-    pub const OBJECTS: [Self; 6] = [
+    pub const OBJECTS: [Self; 7] = [
         Self::Host,
         Self::Authority,
         Self::Method,
         Self::Chain,
         Self::Sink,
         Self::Ban,
+        Self::Role,
     ];
 
     /// All kinds.
@@ -181,6 +186,7 @@ impl Kind {
             Self::Sink => ("sink", "sinks"),
             Self::Ban => ("ban", "bans"),
             Self::Plan => ("plan", "plans"),
+            Self::Role => ("role", "roles"),
         }
     }
 
@@ -194,16 +200,17 @@ impl Kind {
             Self::Method => Some(Quota::TotalMethods),
             Self::Sink => Some(Quota::TotalSinks),
             Self::Ban => Some(Quota::TotalBans),
+            Self::Role => Some(Quota::TotalRoles),
             Self::Tenant | Self::Placement | Self::Chain | Self::Plan => None,
         }
     }
 
     /// Maximum size of an item in bytes. That of an authority has room for about 4,000 revoked certificates.
     pub fn bytes_max(self) -> usize {
-        if self == Self::Authority {
-            256 << 10
-        } else {
-            ITEM_BYTES_MAX
+        match self {
+            Self::Authority => 256 << 10,
+            Self::Role => 128 << 10,
+            _ => ITEM_BYTES_MAX,
         }
     }
 }
@@ -263,6 +270,8 @@ impl Item {
             {
                 crate::PROTOCOL_0_3
             }
+            Self::Object(object) if object.kind == Kind::Role => PROTOCOL_0_3,
+            Self::User(user) if user.roles.is_some() => PROTOCOL_0_3,
             Self::Object(_) | Self::Plan(_) => OBJECTS_PROTOCOL,
             Self::Tenant(state) if is_extended(state) => OBJECTS_PROTOCOL,
             Self::User(user) if user.acl.is_some() => PROTOCOL_0_3,

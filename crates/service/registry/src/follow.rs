@@ -38,6 +38,8 @@ pub(crate) struct Follower {
     revision: u64,
     /// The last number at the time when all names were read.
     last: u64,
+    /// Whether the latest attempt to read everything has failed on the way.
+    is_partial: bool,
 }
 
 /// The follower's thread. Dropping this ends it and waits, because the thread keeps the data folder locked.
@@ -67,6 +69,7 @@ impl Follower {
             items,
             revision: 0,
             last: 0,
+            is_partial: false,
         }
     }
 
@@ -100,7 +103,10 @@ impl Follower {
 
     pub(crate) fn catch_up(&mut self) -> Result<(), QueryError> {
         let result = self.read_changes();
-        self.items.tell_watcher();
+        // A tenant's users are read before its topic roles, and must not be in force without their default role.
+        if result.is_ok() || !self.is_partial {
+            self.items.tell_watcher();
+        }
         result
     }
 
@@ -140,6 +146,7 @@ impl Follower {
 
     /// Reads everything. What changes meanwhile has a revision after `revision`, and is read again later.
     fn read_all(&mut self, last: u64, revision: u64) -> Result<(), QueryError> {
+        self.is_partial = true;
         let (mut tenants, mut items) = (HashSet::new(), HashSet::new());
         self.read_names(|known| {
             tenants.insert(known.number);
@@ -170,7 +177,7 @@ impl Follower {
         for id in gone.map(Id::tenant).chain(self.items.others(&items)) {
             self.take((id, None));
         }
-        (self.last, self.revision) = (last, revision);
+        (self.last, self.revision, self.is_partial) = (last, revision, false);
         Ok(())
     }
 

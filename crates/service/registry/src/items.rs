@@ -27,6 +27,8 @@ struct State {
     all: BTreeMap<Id, Owned>,
     keys: HashMap<[u8; 32], Id>,
     counts: HashMap<(TenantNumber, Kind), u64>,
+    /// The number of users that name each topic role.
+    role_users: HashMap<(TenantNumber, String), u64>,
     /// What the watcher has not been told yet.
     changed: Changed,
 }
@@ -80,6 +82,11 @@ impl Items {
         self.lock().counts.get(&(owner, kind)).copied().unwrap_or(0)
     }
 
+    pub(crate) fn users_with_role(&self, owner: TenantNumber, role: &str) -> u64 {
+        let key = (owner, role.to_owned());
+        self.lock().role_users.get(&key).copied().unwrap_or(0)
+    }
+
     pub(crate) fn key(&self, hash: &[u8; 32]) -> Option<(Target, ApiKey)> {
         let state = self.lock();
         let (id, owned) = state.all.get_key_value(state.keys.get(hash)?)?;
@@ -97,6 +104,9 @@ impl Items {
         state.take(&id);
         if let Item::Key(key) = &item {
             state.keys.insert(key.hash, id.clone());
+        }
+        for role in roles_of(&item) {
+            *(state.role_users.entry((id.owner, role.clone()))).or_default() += 1;
         }
         let owned = Owned { tenant, item };
         (state.changed).push((owned.target(&id), Some(owned.item.clone())));
@@ -133,12 +143,26 @@ impl Items {
     }
 }
 
+fn roles_of(item: &Item) -> &[String] {
+    match item {
+        Item::User(user) => user.roles.as_deref().unwrap_or_default(),
+        _ => &[],
+    }
+}
+
 impl State {
     fn take(&mut self, id: &Id) -> Option<Owned> {
         debug_assert_ne!(id.kind, Kind::Tenant);
         let owned = self.all.remove(id)?;
         if let Some(count @ 2..) = self.counts.remove(&(id.owner, id.kind)) {
             self.counts.insert((id.owner, id.kind), count - 1);
+        }
+        for role in roles_of(&owned.item) {
+            if let Some((key, count @ 2..)) =
+                self.role_users.remove_entry(&(id.owner, role.clone()))
+            {
+                self.role_users.insert(key, count - 1);
+            }
         }
         if let Item::Key(key) = &owned.item
             && self.keys.get(&key.hash) == Some(id)

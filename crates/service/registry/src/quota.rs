@@ -97,6 +97,8 @@ quotas! {
     TotalApiBytesPerSecond in BytesPerSecond,
     /// Requests to the tenant's webhooks.
     TotalWebhookBytesPerSecond in BytesPerSecond,
+    /// Topic roles.
+    TotalRoles in Count,
 }
 
 impl Quota {
@@ -106,6 +108,7 @@ impl Quota {
             Self::TotalHosts | Self::TotalAuthorities => Some(10),
             Self::TotalMethods | Self::TotalSinks => Some(4),
             Self::TotalBans => Some(1000),
+            Self::TotalRoles => Some(100),
             _ => None,
         }
     }
@@ -228,7 +231,7 @@ mod tests {
 
     #[test]
     fn names_are_read_in_several_spellings() {
-        assert_eq!(Quota::ALL.len(), 31);
+        assert_eq!(Quota::ALL.len(), 32);
         for quota in Quota::ALL {
             assert_eq!(quota.name().parse(), Ok(*quota));
         }

@@ -16,6 +16,7 @@ mod plans;
 mod revocations;
 mod sick_nodes;
 mod sinks;
+mod topic_roles;
 mod urls;
 
 use std::net::TcpStream;

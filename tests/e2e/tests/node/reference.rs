@@ -354,12 +354,12 @@ fn when_exceeded(quota: Quota) -> &'static str {
         TotalRetainMatchBytesPerSecond => "further retained messages are sent later",
         TotalUsers | TotalKeys => "the API answers 409",
         TotalApiBytesPerSecond => {
-            "the API answers 429, except to POST, DELETE, changes of bans, authorities and users, and reads of up to 1 KiB"
+            "the API answers 429, except to POST, DELETE, changes of bans, authorities, roles and users, and reads of up to 1 KiB"
         }
         TotalWebhookBytesPerSecond => {
             "events wait. If it is not set, webhooks have the limit of `TotalTransientFanOutBytesPerSeconds`, and count apart from subscribers"
         }
-        TotalHosts | TotalAuthorities | TotalMethods | TotalSinks | TotalBans => {
+        TotalHosts | TotalAuthorities | TotalMethods | TotalSinks | TotalBans | TotalRoles => {
             "the API answers 409; [there is a limit even if none is set](objects.md)"
         }
     }

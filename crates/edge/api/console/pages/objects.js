@@ -8,6 +8,7 @@ import { count, cut, time } from "../format.js";
 import { KINDS } from "../kinds.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, muted, name, note, pager, table, withCode } from "../parts.js";
+import { byRoles } from "../roles.js";
 
 /** @import { Child, Column, Form, Item, Kind, View } from "../types.js" */
 
@@ -67,10 +68,10 @@ function edit(view, kind, item, refresh) {
     if (item && (!present || present.fields.kind !== item.fields.kind))
       throw new Error(`this ${kind.noun} was deleted or replaced meanwhile`);
     const body = { ...(kind.isReplaced && present?.fields), ...changes };
-    const { ended_sessions } = await kind.store.put(path, body, { end_sessions: ending.checked || undefined });
+    const { ended_sessions, warning } = await kind.store.put(path, body, { end_sessions: ending.checked || undefined });
     refresh();
     const ended = typeof ended_sessions === "number" ? ` Sessions ended: ${count(ended_sessions)}.` : "";
-    toast("good", `The ${kind.noun} is saved.${ended}`);
+    toast(warning ? "warning" : "good", [`The ${kind.noun} is saved.${ended}`, warning && ` Warning: ${warning}.`]);
   });
 }
 
@@ -78,11 +79,13 @@ function edit(view, kind, item, refresh) {
 function details(kind, item) {
   const form = formOf(kind, item.fields.kind);
   const unnamed = item.unnamed_direction;
+  const lists = /** @type {Record<string, string[] | undefined>} */ ({ ...item.facts, ...item.fields });
   const shown = Object.entries(form.fields).map(([key, [label, type]]) => [
     label,
-    unnamed?.denied && unnamed.direction === key ? denied() : type.show(item.fields[key]),
+    (["publish", "subscribe"].includes(key) && byRoles(lists[key], lists.roles, lists.default_roles)) ||
+      (unnamed?.denied && unnamed.direction === key ? denied() : type.show(item.fields[key])),
   ]);
-  const { subject, expires_at, revoked, confirmation } = item.facts ?? {};
+  const { subject, expires_at, revoked, confirmation, users, authorities } = item.facts ?? {};
   return facts({
     Kind: form.kind,
     Subject: typeof subject === "string" && name(subject),
@@ -90,6 +93,7 @@ function details(kind, item) {
     ...Object.fromEntries(shown),
     Warning: unnamed && !unnamed.denied && note("warning", unnamedInWords(unnamed)),
     "URL confirmation": typeof confirmation === "string" && confirmation,
+    "Named by": users !== undefined && `users: ${count(Number(users))}, authorities: ${count(Number(authorities))}`,
     "Revoked certificates": !!revoked && count(Number(revoked)),
   });
 }

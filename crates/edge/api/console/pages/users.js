@@ -5,6 +5,7 @@ import { ask, button, copyable, dialog, field, input, toast } from "../controls.
 import { denied, ruleField, rules, unnamedInWords } from "../fields.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, incomplete, link, muted, name, note, pager, row, table } from "../parts.js";
+import { byRoles, listField } from "../roles.js";
 import { snippets } from "../snippets.js";
 
 /** @import { Schemas, View } from "../types.js" */
@@ -21,7 +22,9 @@ const newPassword = () =>
  * @param {Schemas["Direction"]} direction
  */
 function rights(user, direction) {
-  if (user.acl) return [user[direction] && rules(user[direction]), muted("limited by its acl:"), rules(user.acl)];
+  const roles = byRoles(user[direction], user.roles, user.default_roles);
+  if (user.acl) return [roles || (user[direction] && rules(user[direction])), muted("limited by its acl:"), rules(user.acl)];
+  if (roles) return roles;
   return user.unnamed_direction?.denied && !user[direction] ? denied() : rules(user[direction]);
 }
 
@@ -38,6 +41,7 @@ const outcome = (user) => [
   facts({ "May publish to": rights(user, "publish"), "May subscribe to": rights(user, "subscribe") }),
   user.unnamed_direction &&
     note(user.unnamed_direction.denied ? "plain" : "warning", unnamedInWords(user.unnamed_direction)),
+  user.warning && note("warning", `Warning: ${user.warning}.`),
   user.hides_file_user && note("warning", "It hides the user of the same name in the users file."),
 ];
 
@@ -84,24 +88,25 @@ function edit(view, user, refresh) {
     ruleField("May publish to", user?.publish),
     ruleField("May subscribe to", user?.subscribe),
   ];
+  const roles = listField("Topic roles", user?.roles, "one name per line");
   const text = [
     isInFile && "Saving adds a user to the registry, which hides the one in the users file and keeps its rules. ",
     "One topic filter per line, with %u for the user and %c for the client id. An empty field allows no topic. ",
-    "A star sets no list, which allows all topics unless the setting DenyUnnamedDirection applies.",
+    "A star sets no list, which allows all topics unless roles or the setting DenyUnnamedDirection apply.",
     user?.acl && " If you change both fields, they replace the user's acl.",
   ];
-  const fields = [!user && field("Name", id), field("Password", password), publish.element, subscribe.element];
+  const fields = [!user && field("Name", id), field("Password", password), publish.element, subscribe.element, roles.element];
   ask({ title: user ? `Edit ${user.name}` : "Add a user", text, fields, label: "Save" }, async () => {
     const path = { tenant: view.tenant, user: user?.name ?? id.value };
     const exists = await unlessMissing(call("get", "/v1/tenants/{tenant}/users/{user}", { path }));
     if (exists && !user) throw new Error("a user of this name exists; edit that one, or choose another name");
     if (user && !exists) throw new Error("this user was removed meanwhile");
-    const body = { password: password.value || undefined, publish: publish.read(), subscribe: subscribe.read() };
+    const body = { password: password.value || undefined, publish: publish.read(), subscribe: subscribe.read(), roles: roles.read() };
     const saved = await call("put", "/v1/tenants/{tenant}/users/{user}", { path, body });
     refresh();
     // After this dialog has closed and given the focus back.
     if (password.value) setTimeout(() => showLines(view, saved, password.value));
-    else if (saved.unnamed_direction)
+    else if (saved.unnamed_direction || saved.warning)
       setTimeout(() => dialog("The user is saved", (close) => [outcome(saved), row(button("Done", close, "primary"))]));
     else toast("good", "The user is saved.");
   });

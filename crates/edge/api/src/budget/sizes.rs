@@ -24,7 +24,7 @@ const BODIES: [(&str, usize); 8] = [
 ];
 
 /// Reads that collect much data from the registry, the stores or all nodes.
-const READS: [(&str, usize); 17] = [
+const READS: [(&str, usize); 18] = [
     (RETAINED_MESSAGE_PATH, 4 * MIB),
     ("/v1/tenants/{tenant}/retained", 4 * MIB),
     ("/v1/tenants/{tenant}/retained/levels", 4 * MIB),
@@ -45,6 +45,7 @@ const READS: [(&str, usize); 17] = [
     ("/v1/tenants/{tenant}/methods", MIB),
     ("/v1/tenants/{tenant}/sinks", MIB),
     ("/v1/tenants/{tenant}/bans", MIB),
+    ("/v1/tenants/{tenant}/roles", MIB),
 ];
 
 /// The sizes of one operation. Each request carries them as an extension.

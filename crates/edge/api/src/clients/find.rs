@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use bifrust_inbox::{QueueSize, SessionLimits, StoredSession, SubscriptionPage, Will};
 use bifrust_model::{ClientId, NodeId, Qos, SessionKey, Tenant, TenantName, TopicFilter};
+use bifrust_mqtt::RoleVerdict;
+use bifrust_registry::PROTOCOL_0_3;
 
 use super::ask::{ask, ask_all, no_answer, read};
-use super::requests::{Connection, FindClient, FindOwner, MayPublish, Place, SubscriptionsOf};
+use super::requests::{
+    AskRoles, Connection, FindClient, FindOwner, MayPublish, Place, SubscriptionsOf,
+};
 use crate::broker::Broker;
 use crate::nodes::{Answers, NoAnswer};
 use crate::parse::client_id;
@@ -215,6 +219,26 @@ impl Connection {
             Err(NoAnswer::Unsupported) => None, // An older program has no such permissions.
             _ => Some(None),
         }
+    }
+
+    /// What the topic roles of the client say about publishing to a topic, and about subscribing to it.
+    pub(crate) async fn role_verdicts(
+        &self,
+        broker: &Broker,
+        topic: &str,
+        qos: Qos,
+    ) -> [Option<RoleVerdict>; 2] {
+        if broker.services.registry.cluster_version() < PROTOCOL_0_3 {
+            return [None, None];
+        }
+        let request = AskRoles {
+            place: self.place,
+            topic: topic.to_owned(),
+            qos: qos.level(),
+        };
+        let answer = broker.nodes.ask(self.node(), &request).await;
+        let verdicts = answer.ok().and_then(Result::ok).unwrap_or_default();
+        verdicts.map(|it| it.map(|(is_allowed, reason)| RoleVerdict { is_allowed, reason }))
     }
 }
 

@@ -303,6 +303,8 @@ requests! {
     /// Whether a client may publish, if its connection has permissions of its own. The inner error is a failed check.
     MayPublish { place: Place, topic: String, qos: u8 }
         = "clients.may_publish", 5, Result<Option<Result<bool, String>>, Stopping>;
+    /// Whether the topic roles of a client let it publish and subscribe to a topic, and why. Needs cluster version 5.
+    AskRoles { place: Place, topic: String, qos: u8 } = "clients.ask_roles", 5, Result<[Option<(bool, String)>; 2], Stopping>;
     /// Adds or removes a subscription of a connected client.
     ChangeSubscription { place: Place, change: Change } = "clients.change", 20, Result<Changed, Stopping>;
 }
@@ -372,6 +374,12 @@ pub fn serve_client_requests(nodes: &Nodes, services: &Services, mailboxes: &Arc
             Ok(Some(access.map_err(|error| error.to_string())))
         },
     );
+    local.serve(nodes, |local, AskRoles { place, topic, qos }| async move {
+        let qos = Qos::from_level(qos).unwrap_or(Qos::AtMostOnce);
+        let verdicts =
+            (Admin::of(&local.mailboxes).role_verdicts(place.into(), topic, qos)).await?;
+        Ok(verdicts.map(|verdict| verdict.map(|it| (it.is_allowed, it.reason))))
+    });
     local.serve(nodes, |local, request: ChangeSubscription| async move {
         let Some(change) = request.change.decode() else {
             return Ok(Changed(Outcome::Unknown));

@@ -89,6 +89,15 @@ pub struct User {
     /// Ordered rules that each message from or to the user must also pass, such as `read sensors/#`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acl: Option<Vec<String>>,
+    /// The names of its topic roles. With this list, even an empty one, null in `publish` or `subscribe` allows no topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Vec<String>>,
+    /// The tenant's default roles, which decide in place of "all topics" because the user has neither rules nor roles.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub default_roles: Vec<String>,
+    /// Present if a rule has `${clientid}` or `${username}`, which are no placeholders here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// Present if the user has rules for only one direction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unnamed_direction: Option<UnnamedDirection>,
@@ -133,6 +142,15 @@ pub struct UserChanges {
     )]
     #[schema(value_type = Option<Vec<String>>, example = json!(["devices/%c/#"]))]
     pub subscribe: Option<Option<Vec<Rule>>>,
+    /// The names of the user's topic roles. An empty list leaves the user only what its own rules allow. Null removes the
+    /// list, so that a user without rules gets the default roles, or else all topics.
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Option<Vec<String>>, example = json!([]))]
+    pub roles: Option<Option<Vec<String>>>,
 }
 
 /// Tells a member that is null from one that is left out.
@@ -149,6 +167,9 @@ impl From<bifrust_providers::ListedUser> for User {
             publish: user.publish,
             subscribe: user.subscribe,
             acl: user.acl,
+            roles: None,
+            default_roles: Vec::new(),
+            warning: None,
             unnamed_direction: None,
             source: UserSource::File,
             hides_file_user: false,
@@ -158,10 +179,18 @@ impl From<bifrust_providers::ListedUser> for User {
 }
 
 impl User {
-    /// The direction without rules, if only the other one has some. An `acl` has rules for both.
+    /// The direction without rules, if only the other one has some. An `acl` and roles have rules for both.
     pub fn direction_without_rules(&self) -> Option<Direction> {
         Direction::unnamed(self.publish.is_some(), self.subscribe.is_some())
-            .filter(|_| self.acl.is_none())
+            .filter(|_| self.acl.is_none() && self.roles.is_none())
+    }
+
+    /// The value of [`Self::warning`] for the user's rules.
+    pub fn placeholder_warning(&self) -> Option<String> {
+        let lists = [&self.publish, &self.subscribe, &self.acl];
+        bifrust_providers::placeholder_warning(
+            lists.into_iter().flatten().flatten().map(String::as_str),
+        )
     }
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-/// A host, authority, method, chain, sink or ban. Its figures are those of the nodes that answer, since each started.
+/// A host, authority, method, chain, sink, ban or topic role. Its figures are those of the nodes that answer, since each started.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct TenantObject {
     /// Empty for a chain.
@@ -15,6 +15,8 @@ pub struct TenantObject {
     /// What its certificates say: `expires_at`; for an authority also `subject`, the number `revoked`, how many of
     /// those are only `kept`, and the issuers of its lists in `revoked_by`.
     /// A webhook whose receiver has to confirm its URL has `confirmation`: `pending`, `confirmed` or `refused`.
+    /// A topic role has the number of `users` and `authorities` that name it. An authority without rules or roles has the
+    /// `default_roles` that apply to it.
     #[schema(value_type = Object)]
     pub facts: Value,
     /// Present if an authority, or a JWT method for tokens without rules, has rules for only one direction.
@@ -24,6 +26,7 @@ pub struct TenantObject {
     pub problem: Option<String>,
     /// A flaw that an authority accepts because `strict_certificates` is not set, or wider rights that it gives to
     /// the devices of another authority. The answer to a change also says if that has dropped revocations or all topic rules.
+    /// Rules with `${clientid}` or `${username}` get a warning too.
     pub warning: Option<String>,
     /// The number of sessions that have ended. Only in the answer to a request with `end_sessions`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -49,7 +49,7 @@ impl Direction {
     pub(crate) fn unnamed_in(fields: &Map<String, Value>) -> Option<Self> {
         let has =
             |list: &str| fields.contains_key(list) || fields.contains_key(&format!("{list}_claim"));
-        Self::unnamed(has("publish"), has("subscribe"))
+        Self::unnamed(has("publish"), has("subscribe")).filter(|_| !fields.contains_key("roles"))
     }
 }
 

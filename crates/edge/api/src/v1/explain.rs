@@ -8,6 +8,7 @@ mod findings;
 mod history;
 mod message;
 mod near;
+mod roles;
 
 use bifrust_mqtt::Diagnosis;
 use serde::Deserialize;

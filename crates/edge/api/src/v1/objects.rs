@@ -1,4 +1,4 @@
-//! The operations on hosts, authorities, methods, chains, sinks and bans. All kinds share their handlers.
+//! The operations on hosts, authorities, methods, chains, sinks, bans and topic roles. All kinds share their handlers.
 
 pub(super) mod changing;
 pub(super) mod key_files;
@@ -8,7 +8,7 @@ pub(super) mod showing;
 use axum::Extension;
 use axum::http::{HeaderMap, StatusCode};
 use bifrust_objects::fields::{
-    AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields,
+    AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields, TopicRoleFields,
 };
 use bifrust_objects::{Fields, check_name, proof_name};
 use bifrust_registry::{Kind, Target};
@@ -36,6 +36,8 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(get_ban, put_ban, delete_ban))
         .routes(routes!(list_global_bans))
         .routes(routes!(get_global_ban, put_global_ban, delete_global_ban))
+        .routes(routes!(list_roles))
+        .routes(routes!(get_role, put_role, delete_role))
         .routes(routes!(get_chain, put_chain, delete_chain))
         .routes(routes!(get_proof_name))
         .routes(routes!(reencrypt_secrets))
@@ -215,6 +217,23 @@ operations! {
     put_global_ban(Ending),
     /// Lift a ban for all tenants
     delete_global_ban ["admin"]
+}
+
+operations! {
+    Role, TopicRoleFields, "/v1/tenants/{tenant}/roles", "/v1/tenants/{tenant}/roles/{name}", "sensors",
+    /// List the topic roles of a tenant
+    list_roles,
+    /// Show a topic role
+    get_role,
+    /// Create or change a topic role
+    ///
+    /// The change applies to all users and devices that have the role, also to connected ones: subscriptions that it no
+    /// longer allows end. Fields that are left out stay as they are, and null removes one.
+    put_role,
+    /// Delete a topic role
+    ///
+    /// A role that a user or an authority names, or that is a default role, cannot be deleted.
+    delete_role ["admin"]
 }
 
 fn chain_of(OfTenant(tenant): OfTenant) -> Target {

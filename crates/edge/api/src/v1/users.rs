@@ -11,6 +11,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use self::files::FileUser;
+use super::roles;
 use crate::broker::Broker;
 use crate::budget::Turns;
 use crate::caller::Caller;
@@ -106,6 +107,7 @@ fn changed_user(
         Some(rules) => rules.as_deref().map(texts),
         None => old,
     };
+    let roles = (changes.roles.clone()).unwrap_or_else(|| old.as_ref()?.roles.clone());
     let (publish, subscribe, acl) = match (old, hidden) {
         _ if changes.publish.is_some() && changes.subscribe.is_some() => (None, None, None),
         (Some(old), _) => (old.publish, old.subscribe, old.acl),
@@ -121,6 +123,7 @@ fn changed_user(
         publish: rules(&changes.publish, publish),
         subscribe: rules(&changes.subscribe, subscribe),
         acl,
+        roles,
     })
 }
 
@@ -220,15 +223,16 @@ async fn get_user(
         declared::catch_up(registry).await?;
     }
     let in_files = in_files(&broker, &target).await?;
-    let user = match (stored(registry, &target), in_files) {
+    let mut user = match (stored(registry, &target), in_files) {
         (Some(user), hidden) => showing::of_registry(registry, &target, user, hidden.is_some()),
         (None, Some(user)) => showing::of_file(registry, user),
         (None, None) => return Err(declared::missing(&target)),
     };
+    roles::add_defaults(&broker.objects, &mut user);
     Ok(Json(user))
 }
 
-/// Create a user, or change its password or rules
+/// Create a user, or change its password, rules or roles
 ///
 /// The user hides the one of the same name in the users file, and keeps the rules of that one unless the request gives
 /// others. Within a second, clients with an earlier password are disconnected, and subscriptions that the rules no
@@ -278,9 +282,11 @@ async fn put_user(
             before: old.map(Item::User),
             after: Some(Item::User(new)),
         };
+        roles::check_one(registry, &change)?;
         declared::with_tenant(registry, change)
     };
     update_as(caller.author(), registry, plan).await?;
+    (shown.iter_mut()).for_each(|user| roles::add_defaults(&broker.objects, user));
     Ok((status, Json(shown)))
 }
 

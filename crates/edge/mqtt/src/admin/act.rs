@@ -8,6 +8,7 @@ use bifrust_session_dict::ConnectionRef;
 use tokio::sync::oneshot;
 
 use super::{Admin, Selection, Stopping};
+use crate::chain::RoleVerdict;
 use crate::connection::ending::Ending;
 use crate::id::ConnectionId;
 use crate::operator::{Kick, SubscriptionChange, SubscriptionOutcome};
@@ -53,6 +54,30 @@ impl Admin<'_> {
             (session.grant().is_some()).then(|| services.session_access(session, action))
         };
         Ok(self.visit_client(connection, ask).await?.flatten())
+    }
+
+    /// What the topic roles of a client say about publishing to a topic, and about subscribing to it.
+    pub async fn role_verdicts(
+        self,
+        connection: ConnectionRef,
+        topic: String,
+        qos: Qos,
+    ) -> Result<[Option<RoleVerdict>; 2], Stopping> {
+        let ask = move |shard: &mut Shard, id| {
+            let session = shard.connections.session(id)?;
+            let (topic, retain) = (topic.as_str(), false);
+            let actions = [
+                Action::Publish { topic, qos, retain },
+                Action::Subscribe { filter: topic, qos },
+            ];
+            let services = &shard.cx.edge.services;
+            Some(actions.map(|it| services.role_verdict(&session.client, session.grant(), it)))
+        };
+        Ok(self
+            .visit_client(connection, ask)
+            .await?
+            .flatten()
+            .unwrap_or_default())
     }
 
     /// Disconnects the selected clients, and returns their number.

@@ -19,7 +19,7 @@ const KEPT: &str = "kept_revocations";
 const STRICT: &str = "strict_certificates";
 
 /// The fields that a node of 0.2.0 cannot read.
-const FIELDS_OF_0_3: [&str; 4] = [KEPT, STRICT, "identity", "bind_client_id"];
+const FIELDS_OF_0_3: [&str; 5] = [KEPT, STRICT, "identity", "bind_client_id", "roles"];
 
 /// Whether a request says that revocations may be dropped: it removes the lists or the kept revocations.
 pub fn drops_revocations(given: &Fields) -> bool {

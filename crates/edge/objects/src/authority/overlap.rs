@@ -70,10 +70,13 @@ fn takeover(all: &[Named<'_>], name: &str) -> Option<String> {
         return None;
     }
     others.iter().find_map(|(other_name, other)| {
-        let is_wider = own.filters.iter().zip(&other.filters).any(|pair| match pair {
+        let has_other_roles = own.roles != other.roles && (other.has_roles() || other.filters.iter().any(Option::is_some));
+        let is_wider = has_other_roles || own.filters.iter().zip(&other.filters).any(|pair| match pair {
             (Some(own), Some(other)) => own.iter().any(|it| !other.contains(it)),
-            (None, Some(_)) => true,
-            (_, None) => false,
+            // Beside roles, a missing list allows nothing.
+            (None, Some(_)) => !own.has_roles(),
+            (Some(list), None) => other.has_roles() && !list.is_empty(),
+            (None, None) => false,
         });
         let what = match (is_wider, own.identity == other.identity) {
             (true, _) => "topic rules that may allow more",
@@ -82,7 +85,7 @@ fn takeover(all: &[Named<'_>], name: &str) -> Option<String> {
         };
         Some(format!(
             "it takes over devices of the authority {other_name}, and gives them {what}; unless you intend that, give \
-             it the publish, subscribe and identity of {other_name}"
+             it the publish, subscribe, roles and identity of {other_name}"
         ))
     })
 }

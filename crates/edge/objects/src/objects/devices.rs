@@ -6,8 +6,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::SystemTime;
 
 use bifrust_model::{ClientId, ClientInfo, TenantName};
-use bifrust_mqtt::{Grant, Offered, Permissions};
+use bifrust_mqtt::{Grant, Offered, Permissions, RoleVerdict};
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Granted, PeerCertificate, Review};
+use bifrust_providers::{Decision, TenantRoles};
 use bifrust_registry::Kind;
 use bifrust_tls_files::{Flaw, Issued, Issuer, Serial, Untrusted, subject_and_issuer};
 use bifrust_transport::read_certificate;
@@ -108,6 +109,8 @@ pub struct Device {
     pub entry: Arc<Entry>,
     authority: Arc<DeviceAuthority>,
     objects: Arc<Objects>,
+    /// The roles of its tenant, which all its devices share, and the version of the objects before they were read.
+    roles: (u64, Arc<TenantRoles>),
     /// The names of all authorities that have verified its chain.
     signers: Box<[Box<str>]>,
     binds_client_id: bool,
@@ -157,6 +160,11 @@ impl Objects {
         }
     }
 
+    /// The version is read first, so that a change in between is reviewed again instead of missed.
+    fn roles_now(&self, tenant: &TenantName) -> (u64, Arc<TenantRoles>) {
+        (self.version(), self.roles.with(tenant, Arc::clone))
+    }
+
     fn device(
         self: Arc<Self>,
         ((entry, authority, flaw), signers): Signers<'_>,
@@ -204,6 +212,7 @@ impl Objects {
             user,
             entry: entry.clone(),
             authority: authority.clone(),
+            roles: self.roles_now(&entry.tenant),
             objects: self,
             signers,
             binds_client_id,
@@ -354,6 +363,12 @@ impl Device {
         }
     }
 
+    /// What its roles and the rules of its authority say together; `None` if no role applies.
+    fn decide(&self, client: &ClientInfo, action: Action<'_>) -> Option<Decision<'_>> {
+        let by_own = || self.authority.rules.allow(client, action) == Some(true);
+        (self.roles.1).decide(self.authority.held()?, client, action, by_own)
+    }
+
     /// Takes over the present version of its authority. Returns false if that would not accept the connection.
     pub(crate) fn follow(&mut self, owned: &Owned, client: &ClientInfo) -> bool {
         let present = owned
@@ -376,15 +391,20 @@ impl Device {
 
 impl Permissions for Device {
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
-        Answer::Now(Ok(self
-            .authority
-            .rules
-            .allow(client, action)
-            .unwrap_or(true)))
+        let by_roles = self.decide(client, action).map(Decision::is_allowed);
+        let allowed = by_roles.or_else(|| self.authority.rules.allow(client, action));
+        Answer::Now(Ok(allowed.unwrap_or(true)))
+    }
+
+    fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<RoleVerdict> {
+        self.decide(client, action).map(|it| RoleVerdict {
+            is_allowed: it.is_allowed(),
+            reason: it.to_string(),
+        })
     }
 
     fn is_unnamed(&self, action: Action<'_>) -> bool {
-        self.authority.rules.is_unnamed(action)
+        !self.authority.has_roles() && self.authority.rules.is_unnamed(action)
     }
 
     fn are_fixed(&self) -> bool {
@@ -402,8 +422,13 @@ impl Permissions for Device {
             self.authority.rules_hash,
         );
         if !owned.uses(CERTIFICATE) || !self.follow(&owned, client) {
-            Review::Revoked
-        } else if rules == self.authority.rules_hash {
+            return Review::Revoked;
+        }
+        let (version, _) =
+            std::mem::replace(&mut self.roles, self.objects.roles_now(&self.entry.tenant));
+        let has_new_roles =
+            (self.authority.held()).is_some_and(|it| self.roles.1.has_changed(it, version));
+        if rules == self.authority.rules_hash && !has_new_roles {
             Review::Same
         } else {
             Review::NewRules

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::bans::Ban;
-use crate::{BUILT_IN, Keyring, Objects, Opener, authority, fields};
+use crate::{BUILT_IN, Keyring, Objects, Opener, authority, fields, roles};
 
 /// The fields of an object, by name.
 pub type Fields = serde_json::Map<String, Value>;
@@ -52,6 +52,11 @@ pub fn check_name(kind: Kind, name: &str) -> Result<String, String> {
             )),
         },
     }
+}
+
+/// Whether objects of this kind work only with `self_service.enabled`. The nodes report how each of these objects fares.
+pub fn needs_self_service(kind: Kind) -> bool {
+    !matches!(kind, Kind::Ban | Kind::Role)
 }
 
 /// The fields of an object, with encrypted secrets.
@@ -120,6 +125,7 @@ fn check_types(kind: Kind, all: &Fields) -> Result<(), String> {
         Kind::Authority => parse::<fields::AuthorityFields>(all).map(drop),
         Kind::Method => parse::<fields::MethodFields>(all).map(drop),
         Kind::Sink => parse::<fields::SinkFields>(all).map(drop),
+        Kind::Role => parse::<fields::TopicRoleFields>(all).map(drop),
         _ => Ok(()),
     }
 }
@@ -154,10 +160,13 @@ impl Objects {
         if object(target.kind, fields.clone()).json.len() > max {
             return Err(bifrust_registry::ChangeError::TooLarge(target.clone()).to_string());
         }
-        if target.kind == Kind::Ban {
-            Ban::open(&fields)?;
+        if !needs_self_service(target.kind) {
+            match target.kind {
+                Kind::Role => roles::open(&fields).map(drop),
+                _ => Ban::open(&fields).map(drop),
+            }?;
             return Ok(Entered {
-                object: object(Kind::Ban, fields),
+                object: object(target.kind, fields),
                 url: None,
             });
         }

@@ -11,18 +11,20 @@ use bifrust_plugin_api::Review;
 
 use super::decoys::Decoys;
 use super::table::{Account, Table};
+use crate::roles::{Held, RoleChange, Roles};
 use crate::user_file::User;
 
 /// The version of the users that are read at the start.
 const FIRST_VERSION: u64 = 1;
 
-/// A user of the registry has changed: its tenant and name, and the user unless it was removed.
-pub type UserChange = (TenantName, String, Option<User>);
+/// A user of the registry has changed: its tenant and name, and unless it was removed, the user with the names of its roles.
+pub type UserChange = (TenantName, String, Option<(User, Option<Vec<String>>)>);
 
 #[derive(Debug)]
 pub(super) struct Accounts {
     pub(super) file: ArcSwap<Table>,
     registry: papaya::HashMap<(TenantName, Box<str>), Entry, RandomState>,
+    pub(super) roles: Roles,
     /// Those of `registry`.
     decoys: Mutex<Decoys>,
     /// Saves the lookup in `registry` for each publish while no user was ever there.
@@ -60,6 +62,7 @@ impl Accounts {
         Self {
             file: ArcSwap::from_pointee(Table::new(file, None, FIRST_VERSION)),
             registry: papaya::HashMap::default(),
+            roles: Roles::default(),
             decoys: Mutex::default(),
             has_registry: AtomicBool::new(false),
             version: AtomicU64::new(FIRST_VERSION),
@@ -109,7 +112,14 @@ impl Accounts {
         let Some(user) = client.user.as_deref() else {
             return Review::Revoked;
         };
-        let review = self.with(&client.tenant, user, |account| account.review(version));
+        let has_new_roles =
+            |held: Held<'_>| (self.roles).with(&client.tenant, |it| it.has_changed(held, version));
+        let review = self.with(&client.tenant, user, |account| {
+            match account.review(version) {
+                Review::Same if account.held().is_some_and(has_new_roles) => Review::NewRules,
+                review => review,
+            }
+        });
         match self.registry.pin().get(&Name(&client.tenant, user)) {
             Some(Entry::Removed(since)) if *since > version => Review::Revoked,
             Some(Entry::User(_)) => review.unwrap_or(Review::Revoked),
@@ -147,6 +157,13 @@ impl Accounts {
         }
     }
 
+    pub(super) fn change_roles(&self, changes: &[RoleChange]) {
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = self.version() + u64::from(!changes.is_empty());
+        self.roles.change(changes, version);
+        self.version.store(version, Ordering::Release);
+    }
+
     pub(super) fn change_registry(&self, changes: Vec<UserChange>) {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         // New users concern no connected client, so they start no review of all clients.
@@ -157,7 +174,9 @@ impl Accounts {
         for (tenant, name, user) in changes {
             self.has_registry.store(true, Ordering::Release);
             let old = self.with(&tenant, &name, Arc::clone);
-            let account = user.and_then(|user| Account::new(&user, old.as_deref(), version));
+            let account = user.and_then(|(user, roles)| {
+                Account::new(&user, roles.as_deref(), old.as_deref(), version)
+            });
             if let Some((account, hidden)) = account.as_ref().zip(file.get(&tenant, &name))
                 && account.lifts_rules_of(hidden)
             {

@@ -11,6 +11,7 @@ use super::decoys::Decoys;
 use super::hash::Hash;
 use super::listing::Listing;
 use crate::acl::{Acl, Direction};
+use crate::roles::{Decision, Held, Roles, TenantRoles};
 use crate::rules::{RuleSet, is_unnamed};
 use crate::scram::ScramVerifier;
 use crate::user_file::{ANY_PASSWORD, OTHER_USERS, User};
@@ -54,6 +55,8 @@ pub(super) struct Account {
     publish: Option<RuleSet>,
     subscribe: Option<RuleSet>,
     acl: Option<Acl>,
+    /// The names of its topic roles. Only users of the registry can name any.
+    roles: Option<Box<[Box<str>]>>,
     /// The version of the table in which the password last changed.
     password_since: u64,
     /// The version of the table in which the rules for subscriptions last changed.
@@ -73,7 +76,7 @@ impl Table {
                 continue;
             };
             let old = before.and_then(|before| before.find(&tenant, &user.name));
-            let Some(account) = Account::new(user, old.map(Arc::as_ref), version) else {
+            let Some(account) = Account::new(user, None, old.map(Arc::as_ref), version) else {
                 continue;
             };
             if table.any_hash.is_none() {
@@ -145,7 +148,14 @@ impl Table {
 impl Account {
     /// The account that replaces `old` in this version. Users are checked before they are stored. One that is invalid
     /// all the same gets no account, and so is refused.
-    pub(super) fn new(user: &User, old: Option<&Self>, version: u64) -> Option<Self> {
+    pub(super) fn new(
+        user: &User,
+        roles: Option<&[String]>,
+        old: Option<&Self>,
+        version: u64,
+    ) -> Option<Self> {
+        let roles: Option<Box<[Box<str>]>> =
+            roles.map(|names| names.iter().map(|it| it.as_str().into()).collect());
         let subscribe = user
             .subscribe
             .as_deref()
@@ -158,7 +168,10 @@ impl Account {
         let is_one_sided = user.publish.is_some() && acl.is_none();
         let same_rules = old.filter(|old| {
             let was_one_sided = old.publish.is_some() && old.acl.is_none();
-            old.subscribe == subscribe && (subscribe.is_some() || was_one_sided == is_one_sided)
+            // A user that loses its last rule gets the default roles.
+            let has_rules = user.publish.is_some() || subscribe.is_some() || acl.is_some();
+            (old.subscribe == subscribe && old.roles == roles && old.has_own_rules() == has_rules)
+                && (subscribe.is_some() || was_one_sided == is_one_sided)
         });
         Some(Self {
             tenant: TenantName::new(&user.tenant).ok()?,
@@ -178,6 +191,7 @@ impl Account {
             } else {
                 acl
             },
+            roles,
             password_since: same_password.map_or(version, |old| old.password_since),
             subscribe_since: same_rules.map_or(version, |old| old.subscribe_since),
         })
@@ -191,15 +205,40 @@ impl Account {
         self.acl.is_some()
     }
 
-    /// An `acl` names both directions, because it denies what it does not allow.
+    fn has_own_rules(&self) -> bool {
+        self.publish.is_some() || self.subscribe.is_some() || self.acl.is_some()
+    }
+
+    /// The roles that apply to the user, if any can.
+    pub(super) fn held(&self) -> Option<Held<'_>> {
+        Held::of(self.roles.as_deref(), self.has_own_rules())
+    }
+
+    /// What the user's roles and its own lists say together; `None` if no role applies.
+    pub(super) fn decide<'a>(
+        &'a self,
+        roles: &'a TenantRoles,
+        client: &ClientInfo,
+        action: Action<'_>,
+    ) -> Option<Decision<'a>> {
+        roles.decide(self.held()?, client, action, || {
+            self.list_allows(client, action) == Some(true)
+        })
+    }
+
+    /// An `acl` and roles name both directions, because they deny what they do not allow.
     pub(super) fn is_unnamed(&self, action: Action<'_>) -> bool {
-        self.acl.is_none() && is_unnamed(self.publish.as_ref(), self.subscribe.as_ref(), action)
+        self.acl.is_none()
+            && self.roles.is_none()
+            && is_unnamed(self.publish.as_ref(), self.subscribe.as_ref(), action)
     }
 
     /// Whether this account has no rules for a direction in which the hidden one has some.
     pub(super) fn lifts_rules_of(&self, hidden: &Self) -> bool {
-        let limited =
-            |it: &Self| [&it.publish, &it.subscribe].map(|own| own.is_some() || it.acl.is_some());
+        let limited = |it: &Self| {
+            [&it.publish, &it.subscribe]
+                .map(|own| own.is_some() || it.acl.is_some() || it.roles.is_some())
+        };
         std::iter::zip(limited(self), limited(hidden)).any(|(own, other)| other && !own)
     }
 
@@ -229,18 +268,34 @@ impl Account {
     }
 
     /// Whether the user may perform the action.
-    pub(super) fn allows(&self, client: &ClientInfo, action: Action<'_>) -> bool {
+    pub(super) fn allows(&self, roles: &Roles, client: &ClientInfo, action: Action<'_>) -> bool {
+        let by_roles = self.held().and_then(|_| {
+            roles.with(&client.tenant, |roles| {
+                self.decide(roles, client, action).map(Decision::is_allowed)
+            })
+        });
+        by_roles.or_else(|| self.list_allows(client, action)) != Some(false)
+            && self.acl_allows(client, action)
+    }
+
+    /// What the user's own list for the action says; `None` if the user has no such list.
+    fn list_allows(&self, client: &ClientInfo, action: Action<'_>) -> Option<bool> {
         match action {
-            Action::Publish { topic, .. } => {
-                (self.publish.as_ref()).is_none_or(|rules| rules.covers(client, topic))
-                    && (self.acl.as_ref())
-                        .is_none_or(|acl| acl.allows(client, Direction::Write, topic))
+            Action::Publish { topic, .. } => Some(self.publish.as_ref()?.covers(client, topic)),
+            Action::Subscribe { filter, .. } => {
+                Some(self.subscribe.as_ref()?.covers(client, filter))
             }
-            Action::Subscribe { filter, .. } => self
-                .subscribe
-                .as_ref()
-                .is_none_or(|rules| rules.covers(client, filter)),
-            Action::Unsubscribe { .. } => true,
+            Action::Unsubscribe { .. } => None,
+        }
+    }
+
+    /// An `acl` limits publishes here. For a subscriber it limits each message instead.
+    pub(super) fn acl_allows(&self, client: &ClientInfo, action: Action<'_>) -> bool {
+        match (&self.acl, action) {
+            (Some(acl), Action::Publish { topic, .. }) => {
+                acl.allows(client, Direction::Write, topic)
+            }
+            _ => true,
         }
     }
 }

@@ -20,7 +20,8 @@ pub(crate) enum UserCommand {
 Rules are topic filters: %c is the client id, %u the user name. Without --publish (--subscribe)
 a new user may publish to (subscribe to) everything in its tenant, and one that is there keeps its
 rules; '#' allows everything again. With the tenant's setting DenyUnnamedDirection, rules for only
-one direction allow nothing in the other.
+one direction allow nothing in the other. A user with topic roles may use only what a role or one
+of its own rules allows. A user without rules or roles gets the tenant's default roles, if any.
 
 Without --file, the user hides one of the same name in the users file, and keeps the rules of that
 one. Rules for both directions replace them all, also an acl.")]
@@ -67,7 +68,7 @@ pub(crate) struct UserAdd {
     /// Read no password and accept none: for the user `anonymous`, and for users with a certificate
     #[arg(long, conflicts_with_all = ["password_file", "keep_password", "scram"])]
     pub(crate) no_password: bool,
-    /// Change only the rules of a user in the registry, and read no password
+    /// Change only the rules or roles of a user in the registry, and read no password
     #[arg(long, conflicts_with_all = ["file", "password_file", "scram"])]
     pub(crate) keep_password: bool,
     /// Also allow SCRAM-SHA-256 (MQTT 5 enhanced authentication)
@@ -88,6 +89,12 @@ pub(crate) struct UserAdd {
     /// The user may not subscribe
     #[arg(long, conflicts_with = "subscribe")]
     pub(crate) subscribe_nothing: bool,
+    /// A topic role from `bifrust role`; may be given more than once, and replaces the user's roles
+    #[arg(long = "role", value_name = "NAME", conflicts_with = "file")]
+    pub(crate) roles: Vec<String>,
+    /// Take all topic roles away; the user keeps only what its own rules allow, and without rules nothing
+    #[arg(long, conflicts_with_all = ["file", "roles"])]
+    pub(crate) no_roles: bool,
 }
 
 #[derive(Args, Debug)]

@@ -1,4 +1,4 @@
-//! What the import tells the operator: mistakes in Mosquitto's files, and differences between the brokers.
+//! What the import tells the operator: mistakes in the other broker's files, and differences between the brokers.
 
 use std::collections::HashSet;
 use std::fmt;

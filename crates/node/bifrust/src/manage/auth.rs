@@ -95,7 +95,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             "only client id" => it.client_id,
             "expires at" => it.expires_at.and_then(time),
             "may publish" => it.may_publish,
+            "publish reason" => it.publish_reason,
             "may subscribe" => it.may_subscribe,
+            "subscribe reason" => it.subscribe_reason,
             "unnamed direction" => it.unnamed_direction.map(unnamed),
         );
         output.lines(&*report, lines)?;

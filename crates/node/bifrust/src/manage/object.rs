@@ -1,4 +1,4 @@
-//! `bifrust host`, `authority`, `method`, `sink` and `ban`. They differ only in their flags and columns.
+//! `bifrust host`, `authority`, `role`, `method`, `sink` and `ban`. They differ only in their flags and columns.
 
 mod flags;
 
@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use self::flags::Ban;
-pub(crate) use self::flags::{Authority, Host, Method, Sink};
+pub(crate) use self::flags::{Authority, Host, Method, Sink, TopicRole};
 use super::output::{Column, aligned, cell};
 use super::{Answer, Client, Common, InTenant, Output, Unread, segment};
 use crate::escape::printable;
@@ -266,6 +266,11 @@ fn show(object: &TenantObject) -> anyhow::Result<()> {
     let all = own
         .map(|(name, value)| (name.as_str(), value))
         .chain(rest.into_iter().filter(|it| !it.1.is_null() && *it.1 != 0));
+    // The order of a role's rules matters, so each gets a line.
+    let all = all.flat_map(|(name, value)| match value {
+        Value::Array(rules) if name == "rules" => rules.iter().map(|it| ("rule", it)).collect(),
+        value => vec![(name, value)],
+    });
     let lines = all.map(|(name, value)| {
         let text = match value {
             Value::String(text) if text.contains("-----BEGIN") => {

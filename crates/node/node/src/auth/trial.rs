@@ -175,8 +175,21 @@ async fn report(
     let takes_topic = !topic.is_some_and(|it| asked.habits.refuses_topic(it));
     let takes_filter = !filter.is_some_and(|it| asked.habits.refuses_filter(it.as_str()));
     let unnamed_direction = (client.as_ref()).and_then(|it| unnamed(&services, it, grant.as_ref()));
+    let [publish_reason, subscribe_reason] = [
+        publish.filter(|_| takes_topic),
+        subscribe.filter(|_| takes_filter),
+    ]
+    .map(|it| {
+        Some(
+            services
+                .role_verdict(client.as_ref()?, grant.as_ref(), it?)?
+                .reason,
+        )
+    });
     AuthTestReport {
         unnamed_direction,
+        publish_reason,
+        subscribe_reason,
         listener,
         methods,
         accepted: client.is_some(),

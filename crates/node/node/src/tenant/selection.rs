@@ -110,7 +110,7 @@ impl Selection {
             if let Some((_, item)) = bifrust_registry::item_of_row(&key, value.clone())? {
                 let part = match item.kind() {
                     ItemKind::Plan | ItemKind::Tenant => 0,
-                    ItemKind::Ban | ItemKind::Chain => 1,
+                    ItemKind::Ban | ItemKind::Chain | ItemKind::Role => 1,
                     _ => 2,
                 };
                 parts[part].push((key, value));

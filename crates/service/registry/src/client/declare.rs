@@ -237,6 +237,11 @@ impl Registry {
         self.items.count(tenant, kind)
     }
 
+    /// The number of a tenant's users that name this topic role.
+    pub fn users_with_role(&self, tenant: &TenantName, role: &str) -> u64 {
+        (self.known(tenant)).map_or(0, |it| self.items.users_with_role(it.number, role))
+    }
+
     /// The settings that a tenant has where the registry sets none.
     pub fn settings_below(&self, tenant: &TenantName) -> Arc<Settings> {
         self.tenants.settings_below(tenant)

@@ -129,6 +129,8 @@ pub(super) struct ItemRecord {
     json: String,
     #[prost(message, optional, tag = "19")]
     acl: Option<Rules>,
+    #[prost(message, optional, tag = "24")]
+    topic_roles: Option<Rules>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -241,6 +243,7 @@ impl From<&Item> for ItemRecord {
                 record.publish = user.publish.clone().map(|filters| Rules { filters });
                 record.subscribe = user.subscribe.clone().map(|filters| Rules { filters });
                 record.acl = user.acl.clone().map(|filters| Rules { filters });
+                record.topic_roles = user.roles.clone().map(|filters| Rules { filters });
             }
             Item::Key(key) => {
                 record.key_hash = key.hash.to_vec();
@@ -307,7 +310,8 @@ impl TryFrom<ItemRecord> for Item {
             | Kind::Method
             | Kind::Chain
             | Kind::Sink
-            | Kind::Ban) => Self::Object(Object {
+            | Kind::Ban
+            | Kind::Role) => Self::Object(Object {
                 kind,
                 json: record.json.into(),
             }),
@@ -317,6 +321,7 @@ impl TryFrom<ItemRecord> for Item {
                 publish: record.publish.map(|rules| rules.filters),
                 subscribe: record.subscribe.map(|rules| rules.filters),
                 acl: record.acl.map(|rules| rules.filters),
+                roles: record.topic_roles.map(|names| names.filters),
             }),
             Kind::Key => {
                 let role = ROLES.iter().find(|(_, number)| *number == record.role);
@@ -414,15 +419,16 @@ pub(super) mod tests {
                     json: json.into(),
                 })
             }),
-            user.prop_map(
-                |(password_hash, scram, publish, subscribe, acl)| Item::User(User {
+            (user, rules()).prop_map(|((password_hash, scram, publish, subscribe, acl), roles)| {
+                Item::User(User {
                     password_hash,
                     scram,
                     publish,
                     subscribe,
                     acl,
+                    roles,
                 })
-            ),
+            }),
             key.prop_map(|(hash, role, expires_at)| Item::Key(ApiKey {
                 hash,
                 role: ROLES[role].0,

@@ -11,7 +11,7 @@ use utoipa::IntoParams;
 
 use super::findings::{Findings, find};
 use super::history::Whose;
-use super::{advice, near};
+use super::{advice, near, roles};
 use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::clients::{Found, Target};
@@ -206,6 +206,8 @@ impl Way<'_> {
                 );
             }
         }
+        let [verdict, _] = roles::verdicts(self.broker, &found, &client, &self.topic, qos).await;
+        roles::add(&mut self.all, Direction::Publish, verdict);
         if of_connection.is_none() {
             self.check_unnamed(&client, Direction::Publish);
         }
@@ -295,6 +297,9 @@ impl Way<'_> {
         if self.broker.services.is_unnamed(&client, None, action) && !self.has_grant(&found).await {
             self.check_unnamed(&client, Direction::Subscribe);
         }
+        let qos = self.qos.unwrap_or(Qos::AtMostOnce);
+        let [_, verdict] = roles::verdicts(self.broker, &found, &client, &self.topic, qos).await;
+        roles::add(&mut self.all, Direction::Subscribe, verdict);
         let Some(granted) = self.check_subscriptions(&target, &found).await? else {
             return Ok(());
         };

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bifrust_model::{DEFAULT_TENANT, Tenant};
-use bifrust_objects::{BUILT_IN, Entered, Fields, drops_revocations, stored_fields};
+use bifrust_objects::{
+    BUILT_IN, Entered, Fields, drops_revocations, needs_self_service, stored_fields,
+};
 use bifrust_registry::{
     Author, CHANGES_MAX, Change, ChangeError, Item, Kind, NAME_BYTES_MAX, Object, Target, steps,
 };
@@ -20,6 +22,7 @@ use crate::extract::Json;
 use crate::holder::{Account, Holder};
 use crate::problem::Problem;
 use crate::types::{Reencrypted, TenantObject};
+use crate::v1::roles;
 use crate::v1::state::rights::lifted_limits;
 
 /// One object is checked at a time, so that tenants cannot take more than one core from the connections.
@@ -41,7 +44,7 @@ pub(super) async fn put(
     if ends_sessions {
         revoking::check_ending(registry, &target, &fields)?;
     }
-    if target.kind != Kind::Ban {
+    if needs_self_service(target.kind) {
         broker.objects.opener().map_err(Problem::conflict)?;
     }
     if convert_expiry(&mut fields)
@@ -74,6 +77,7 @@ pub(super) async fn put(
             before: before.clone(),
             after: Some(Item::Object(object)),
         };
+        roles::check_one(registry, &change)?;
         changes.extend(revoking::complete(registry, change, drops_revocations(&fields)).await?);
         let own = changes.last().filter(|it| it.target == target);
         let warnings =
@@ -313,6 +317,19 @@ pub(super) async fn delete(
                 "the tenant's chain names the {target}; change or delete the chain first"
             )));
         }
+    }
+    if target.kind == Kind::Role {
+        declared::catch_up(registry).await?;
+        let removal = Change {
+            before: Some(declared::existing(registry, &target)?),
+            target: target.clone(),
+            after: None,
+        };
+        roles::check_one(registry, &removal)?;
+        caller.confirm(registry, Time::now())?;
+        // Not repeated after a conflict, because the other change may have made it a default role.
+        declared::commit(Author::Operator, registry, vec![removal]).await?;
+        return Ok((StatusCode::NO_CONTENT, HeaderMap::new()));
     }
     let mut headers = HeaderMap::new();
     if target.kind == Kind::Authority {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::{NodeId, TenantName};
-use bifrust_objects::{Objects, Report, shown_fields};
+use bifrust_objects::{Objects, Report, needs_self_service, shown_fields};
 use bifrust_registry::{Item, Kind, Object, Target};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -17,6 +17,7 @@ use crate::nodes::{NodeRequest, Nodes};
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Direction, Page, TenantObject, UnnamedDirection};
+use crate::v1::roles::{Uses, placeholder_warning_in};
 
 /// Asks a node how the objects of a tenant fare.
 #[derive(Serialize, Deserialize)]
@@ -71,7 +72,7 @@ async fn reports_of(
     kind: Kind,
 ) -> Vec<(NodeId, Reported)> {
     match owner {
-        Some(tenant) if kind != Kind::Ban => reports(broker, tenant).await,
+        Some(tenant) if needs_self_service(kind) => reports(broker, tenant).await,
         _ => Vec::new(),
     }
 }
@@ -86,7 +87,16 @@ pub(super) async fn page(
     (owner.iter())
         .try_for_each(|it| declared::existing(registry, &Target::tenant(it)).map(drop))?;
     let reports = reports_of(broker, owner.as_ref(), kind).await;
-    let show = |target, item: Item| Some(shown(broker, target, item.object()?, &reports));
+    let uses = uses_of(broker, owner.as_ref(), kind);
+    let show = |target, item: Item| {
+        Some(shown(
+            broker,
+            target,
+            item.object()?,
+            &reports,
+            uses.as_ref(),
+        ))
+    };
     declared::page(registry, kind, owner.as_ref(), paging, show)
 }
 
@@ -98,7 +108,12 @@ pub(super) async fn one(broker: &Broker, target: Target) -> Result<TenantObject,
 
 pub(super) async fn with_reports(broker: &Broker, target: Target, object: &Object) -> TenantObject {
     let reports = reports_of(broker, target.tenant.as_ref(), target.kind).await;
-    shown(broker, target, object, &reports)
+    let uses = uses_of(broker, target.tenant.as_ref(), target.kind);
+    shown(broker, target.clone(), object, &reports, uses.as_ref())
+}
+
+fn uses_of<'a>(broker: &'a Broker, owner: Option<&'a TenantName>, kind: Kind) -> Option<Uses<'a>> {
+    (owner.filter(|_| kind == Kind::Role)).map(|it| Uses::of(&broker.services.registry, it))
 }
 
 /// Several warnings as one text.
@@ -111,6 +126,7 @@ fn shown(
     Target { tenant, kind, name }: Target,
     object: &Object,
     reports: &[(NodeId, Reported)],
+    uses: Option<&Uses<'_>>,
 ) -> TenantObject {
     let own = reports
         .iter()
@@ -127,11 +143,19 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         .max()
         .unzip();
     let (fields, registry) = (shown_fields(object), &broker.services.registry);
-    let unnamed = Direction::unnamed_in(&fields).zip(tenant.as_ref());
+    let unnamed =
+        Direction::unnamed_in(&fields).zip(tenant.as_ref().filter(|_| kind != Kind::Role));
     let unnamed_direction = unnamed.map(|(direction, tenant)| UnnamedDirection {
         direction,
         denied: registry.denies_unnamed_direction(tenant),
     });
+    let is_open = kind == Kind::Authority
+        && !["publish", "subscribe", "roles"]
+            .iter()
+            .any(|it| fields.contains_key(*it));
+    let default_roles =
+        (tenant.as_ref().filter(|_| is_open)).map(|it| broker.objects.default_roles(it));
+    let placeholders = placeholder_warning_in(&fields);
     let owned = tenant.map(|it| broker.objects.of(&it));
     let entry = owned.as_ref().and_then(|it| it.find(kind, &name).cloned());
     let takeover = (owned.filter(|_| kind == Kind::Authority))
@@ -141,6 +165,10 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
     if let Some((_, newest)) = own.iter().filter_map(|it| it.confirmation.clone()).max() {
         facts["confirmation"] = newest.into();
     }
+    if let Some(names) = default_roles.filter(|it| !it.is_empty()) {
+        facts["default_roles"] = names.into();
+    }
+    let facts = uses.map_or(facts, |it| it.facts(&name));
     TenantObject {
         name,
         fields,
@@ -148,7 +176,7 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         facts,
         // Nodes of 0.2.0 do not report an expired certificate.
         problem: entry.and_then(|it| it.lapse()).or(problem),
-        warning: joined(takeover.into_iter().chain(flaw)),
+        warning: joined(takeover.into_iter().chain(flaw).chain(placeholders)),
         ended_sessions: None,
         succeeded: own.iter().map(|it| it.succeeded).sum(),
         failed: own.iter().map(|it| it.failed).sum(),

@@ -13,7 +13,7 @@ use bifrust_registry::{
 use super::document::{DeclaredKey, DeclaredState, DeclaredTenant, DeclaredUser, Mistake};
 use crate::declared::fields::{KeyName, NodeName, PlanName, Table, Tenant, UserName, texts};
 use crate::declared::plans::{changed_plan, check_settings};
-use crate::v1::{placement, plans};
+use crate::v1::{placement, plans, roles};
 
 /// The URLs of changed objects. Their addresses have yet to be checked.
 pub(super) type Urls = Vec<(Target, String)>;
@@ -67,6 +67,7 @@ pub(super) fn changes(
             });
         }
     }
+    roles::check(registry, &comparison.changes).map_err(|(target, why)| mistake(&target, why))?;
     // A host name is given up before another tenant gets it.
     (comparison.changes).sort_by_key(|it| it.target.kind != Kind::Host || it.after.is_some());
     Ok((comparison.changes, comparison.urls))
@@ -141,6 +142,7 @@ impl Comparison<'_> {
         let (before, prunes) = (self.registry.get(&Target::tenant(name)), self.prunes);
         let after = self.state(name, tenant, before.as_ref());
         self.replace(Target::tenant(name), before, after)?;
+        let last_of_roles = self.roles(name, tenant)?;
         let first = self.changes.len();
         for (user, declared) in &tenant.users.0 {
             let target = Target::user(name, &user.0);
@@ -155,7 +157,9 @@ impl Comparison<'_> {
         }) {
             self.changes[first..].sort_by_key(|it| it.after.is_some()); // Removals make room.
         }
-        self.objects_of(name, tenant)
+        self.objects_of(name, tenant)?;
+        self.changes.extend(last_of_roles);
+        Ok(())
     }
 
     fn keys(
@@ -241,6 +245,7 @@ impl DeclaredUser {
         let has_both = self.publish.is_some() && self.subscribe.is_some();
         Ok(Item::User(User {
             acl: acl.or_else(|| kept.filter(|_| !has_both)?.acl.clone()),
+            roles: self.roles.clone().or_else(|| kept?.roles.clone()),
             password_hash: password_hash.clone(),
             scram: scram.or_else(|| same_password?.scram.clone()),
             publish: (self.publish.as_deref().map(texts)).or_else(|| kept?.publish.clone()),

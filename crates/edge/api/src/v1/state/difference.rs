@@ -87,6 +87,7 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
             add("publish", json!(user.publish));
             add("subscribe", json!(user.subscribe));
             add("acl", json!(user.acl));
+            add("roles", json!(user.roles));
         }
         Some(Item::Key(key)) => {
             add("role", json!(Role::from(key.role)));

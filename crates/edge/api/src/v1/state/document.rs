@@ -2,7 +2,7 @@
 
 use bifrust_model::TenantName;
 use bifrust_objects::fields::{
-    AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields,
+    AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields, TopicRoleFields,
 };
 use bifrust_objects::{Fields, shown_fields};
 use bifrust_providers::{decode_text, explain_lookalike};
@@ -116,6 +116,10 @@ pub(super) struct DeclaredTenant {
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, BanFields>)]
     pub(super) bans: Objects,
+    /// Topic roles by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, TopicRoleFields>)]
+    pub(super) roles: Objects,
 }
 
 /// A user with its topic rules.
@@ -144,6 +148,10 @@ pub(super) struct DeclaredUser {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>, example = json!(["read sensors/#"]))]
     pub(super) acl: Option<Vec<AclRule>>,
+    /// The names of its topic roles. With this list, even an empty one, the user may use only what a role or its own lists allow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(example = json!([]))]
+    pub(super) roles: Option<Vec<String>>,
 }
 
 /// An API key.
@@ -183,6 +191,7 @@ impl DeclaredState {
                 chain: chain.as_ref().and_then(Item::object).map(shown_fields),
                 sinks: own(Kind::Sink),
                 bans: own(Kind::Ban),
+                roles: own(Kind::Role),
                 users: users(registry, &tenant.name),
                 keys: keys(registry, Some(&tenant.name)),
             };
@@ -229,6 +238,7 @@ fn users(registry: &Registry, tenant: &TenantName) -> Table<UserName, DeclaredUs
             scram: user.scram.map(Scram),
             publish: user.publish.map(rules),
             subscribe: user.subscribe.map(rules),
+            roles: user.roles,
             acl: user
                 .acl
                 .map(|texts| texts.into_iter().map(AclRule).collect()),

@@ -15,6 +15,7 @@ use crate::problem::Problem;
 use crate::types::{Direction, UnnamedDirection};
 use crate::v1::objects::revoking::{dropped_count, last_deletions};
 use crate::v1::plans;
+use crate::v1::roles::{ends_default, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
 
 /// The users of the users files that changes hide or reveal.
@@ -95,6 +96,7 @@ impl Namesakes {
                 .into_iter()
                 .chain(unnamed)
                 .chain(dropped)
+                .chain(change.after.as_ref().and_then(placeholder_warning_of))
                 .chain(lifted_limits(change, true))
                 .chain(lifted_denial(change, before, after))
                 .chain(takeovers.remove(&change.target))
@@ -112,24 +114,39 @@ pub(crate) fn lifted_limits(change: &Change, may_drop: bool) -> Vec<String> {
     };
     let opened = (has_rules(before) && !has_rules(after)).then(|| {
         "it has no topic rules any more, so its clients may publish and subscribe to every topic of the tenant, even \
-         with the setting DenyUnnamedDirection; an empty list allows no topic"
+         with the setting DenyUnnamedDirection; an empty list allows no topic. Only a default role still limits them"
+            .to_owned()
+    });
+    let no_default = ends_default(change).then(|| {
+        "it is no longer a default role; unless the tenant has another one, its users and authorities without rules or \
+         roles may publish and subscribe to every topic"
             .to_owned()
     });
     let objects = before.object().zip(after.object());
     let objects = objects.filter(|_| may_drop && change.target.kind == Kind::Authority);
     let count = objects.map_or(0, |(before, after)| lost_revocation_count(before, after));
     let dropped = (count > 0).then(|| format!("revocations that end with this change: {count}"));
-    opened.into_iter().chain(dropped).collect()
+    opened
+        .into_iter()
+        .chain(no_default)
+        .chain(dropped)
+        .collect()
 }
 
 fn has_rules(item: &Item) -> bool {
     match item {
-        Item::User(user) => {
-            user.acl.is_some() || user.publish.is_some() || user.subscribe.is_some()
-        }
+        Item::User(user) => [&user.acl, &user.publish, &user.subscribe, &user.roles]
+            .iter()
+            .any(|it| it.is_some()),
         Item::Object(object) if matches!(object.kind, Kind::Authority | Kind::Method) => {
             let fields = stored_fields(object);
-            let lists = ["publish", "subscribe", "publish_claim", "subscribe_claim"];
+            let lists = [
+                "publish",
+                "subscribe",
+                "publish_claim",
+                "subscribe_claim",
+                "roles",
+            ];
             // An HTTP method has no lists: its server decides.
             lists.iter().any(|it| fields.contains_key(*it))
                 || fields.get("kind").is_some_and(|it| it == "http")
@@ -212,10 +229,12 @@ fn keep_rules(user: &mut User, hidden: &FileUser, prunes: bool) -> Result<(), St
 
 fn unnamed_direction(item: &Item) -> Option<Direction> {
     match item {
-        Item::User(user) if user.acl.is_none() => {
+        Item::User(user) if user.acl.is_none() && user.roles.is_none() => {
             Direction::unnamed(user.publish.is_some(), user.subscribe.is_some())
         }
-        Item::Object(object) => Direction::unnamed_in(&stored_fields(object)),
+        Item::Object(object) if object.kind != Kind::Role => {
+            Direction::unnamed_in(&stored_fields(object))
+        }
         _ => None,
     }
 }

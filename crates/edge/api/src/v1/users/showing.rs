@@ -11,6 +11,7 @@ use crate::declared;
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{ClusterPage, UnnamedDirection, User, UserSource};
+use crate::v1::roles;
 
 pub(super) fn of_registry(
     registry: &Registry,
@@ -26,6 +27,9 @@ pub(super) fn of_registry(
         publish: user.publish,
         subscribe: user.subscribe,
         acl: user.acl,
+        roles: user.roles,
+        default_roles: Vec::new(),
+        warning: None,
         unnamed_direction: None,
         source: UserSource::Registry,
         hides_file_user,
@@ -43,6 +47,7 @@ pub(super) fn of_file(registry: &Registry, found: FileUser) -> User {
 }
 
 fn with_setting(registry: &Registry, mut user: User) -> User {
+    user.warning = user.placeholder_warning();
     user.unnamed_direction = user
         .direction_without_rules()
         .map(|direction| UnnamedDirection {
@@ -94,6 +99,7 @@ pub(super) async fn page(
     ];
     let end = ends.into_iter().flatten().min();
     all.retain(|key, _| end.as_ref().is_none_or(|end| key <= end));
+    (all.values_mut()).for_each(|user| roles::add_defaults(&broker.objects, user));
     let next = end.map(|(tenant, name)| format!("{tenant}/{name}"));
     Ok(ClusterPage::new(
         all.into_values().collect(),

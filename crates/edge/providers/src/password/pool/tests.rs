@@ -72,7 +72,7 @@ impl Bed {
     fn change(&self, tenant: &str, name: &str, user: Option<User>) {
         let tenant = TenantName::new(tenant).unwrap();
         self.auth
-            .change_users(vec![(tenant, name.to_owned(), user)]);
+            .change_users(vec![(tenant, name.to_owned(), user.map(|it| (it, None)))]);
     }
 
     fn login(&self, name: &str, password: &str) -> Login {

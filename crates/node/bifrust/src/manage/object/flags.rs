@@ -76,6 +76,10 @@ pub(crate) struct Authority {
     #[arg(long, value_name = "FILTER")]
     #[serde(serialize_with = "list")]
     subscribe: Option<Vec<String>>,
+    /// A topic role of its devices, from `bifrust role`; may be given more than once; '' for none
+    #[arg(long = "role", value_name = "NAME")]
+    #[serde(serialize_with = "list")]
+    roles: Option<Vec<String>>,
 }
 
 impl Flags for Authority {
@@ -97,6 +101,46 @@ impl Flags for Authority {
     fn ends_sessions(&self) -> bool {
         self.end_sessions
     }
+}
+
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct TopicRole {
+    /// A topic filter that its clients may publish to, with %c for the client id and %u for the user; '' for none
+    #[arg(long, value_name = "FILTER")]
+    #[serde(serialize_with = "list")]
+    publish: Option<Vec<String>>,
+    /// A topic filter that its clients may subscribe to; both flags may be given more than once
+    #[arg(long, value_name = "FILTER")]
+    #[serde(serialize_with = "list")]
+    subscribe: Option<Vec<String>>,
+    /// An ordered rule, such as 'deny publish firmware/#'; may be given more than once. The first rule that matches decides,
+    /// before --publish and --subscribe
+    #[arg(long = "rule", value_name = "RULE")]
+    #[serde(serialize_with = "list")]
+    rules: Option<Vec<String>>,
+    /// Whether the role applies to all users and authorities that have neither rules nor roles [default: false]
+    #[arg(long, value_name = "BOOL")]
+    default: Option<bool>,
+}
+
+impl Flags for TopicRole {
+    const WORDS: (&str, &str) = ("role", "roles");
+    const COLUMNS: &[Column<TenantObject>] = columns!(|it: TenantObject|
+        "NAME" => it.name,
+        "DEFAULT" => it.fields.get("default").is_some_and(|it| *it == true),
+        "USERS" => it.facts["users"],
+        "AUTHORITIES" => it.facts["authorities"],
+        "RULES" => it.fields.get("rules").and_then(|it| it.as_array()).map_or(0, Vec::len),
+        "PUBLISH" => it.fields.get("publish"),
+        "SUBSCRIBE" => it.fields.get("subscribe"),
+    );
+    const EXAMPLES: &str =
+        "A flag replaces its whole list, and what is left out stays as it is. Examples:
+  bifrust role set sensors --publish 'devices/%c/up' --subscribe 'devices/%c/down/#'
+  bifrust role set no-firmware --rule 'deny publish firmware/#'
+  bifrust user add --user pump-7 --role sensors --role no-firmware
+
+A topic role is for MQTT clients. The role of an API key is set by `bifrust key create`.";
 }
 
 #[derive(Args, Debug, Serialize)]

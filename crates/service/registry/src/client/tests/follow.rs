@@ -28,6 +28,7 @@ fn user(password: u8) -> Item {
         publish: None,
         subscribe: None,
         acl: None,
+        roles: None,
     })
 }
 
@@ -284,5 +285,43 @@ fn objects_plans_labels_and_new_quotas_wait_until_all_nodes_can_read_them() {
         registry.set_cluster_version(crate::OBJECTS_PROTOCOL);
         set(&registry, target, Some(item)).unwrap();
     }
+    node.stop();
+}
+
+#[test]
+fn topic_roles_wait_for_version_5_and_their_users_are_counted() {
+    let node = node();
+    let (registry, tenant) = (open(&node), name("a"));
+    registry.set_cluster_version(crate::OBJECTS_PROTOCOL);
+    let state = Item::Tenant(TenantState::default());
+    set(&registry, Target::tenant(&tenant), Some(state)).unwrap();
+    let (kind, json) = (crate::Kind::Role, "{}".into());
+    let holder = Item::User(User {
+        password_hash: String::new(),
+        scram: None,
+        publish: None,
+        subscribe: None,
+        acl: None,
+        roles: Some(vec!["r".to_owned()]),
+    });
+    for (target, item) in [
+        (
+            Target::new(Some(&tenant), kind, "r"),
+            Item::Object(crate::Object { kind, json }),
+        ),
+        (Target::user(&tenant, "one"), holder.clone()),
+        (Target::user(&tenant, "two"), holder),
+    ] {
+        registry.set_cluster_version(crate::OBJECTS_PROTOCOL);
+        assert_eq!(
+            set(&registry, target.clone(), Some(item.clone())),
+            Err(ChangeError::OlderNode)
+        );
+        registry.set_cluster_version(crate::PROTOCOL_0_3);
+        set(&registry, target, Some(item)).unwrap();
+    }
+    assert_eq!(registry.users_with_role(&tenant, "r"), 2);
+    set(&registry, Target::user(&tenant, "one"), None).unwrap();
+    assert_eq!(registry.users_with_role(&tenant, "r"), 1);
     node.stop();
 }

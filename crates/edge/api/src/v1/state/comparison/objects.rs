@@ -9,6 +9,7 @@ use bifrust_registry::{Change, Item, Kind, Target};
 use super::{Comparison, mistake};
 use crate::v1::objects::changing::{check_chain, convert_expiry};
 use crate::v1::objects::revoking::stored_authorities;
+use crate::v1::roles::ends_default;
 use crate::v1::state::document::{DeclaredTenant, Mistake, Objects};
 
 impl Comparison<'_> {
@@ -44,6 +45,19 @@ impl Comparison<'_> {
                         .get(&Target::new(owner, Kind::Method, method))
                         .is_some()
         })
+    }
+
+    /// Compares the topic roles, which have to exist before the users and authorities that need them. Returns the changes that
+    /// have to follow those instead: deletions, and roles that stop being a default.
+    pub(super) fn roles(
+        &mut self,
+        name: &TenantName,
+        tenant: &DeclaredTenant,
+    ) -> Result<Vec<Change>, Mistake> {
+        let first = self.changes.len();
+        self.objects(Some(name), Kind::Role, &tenant.roles)?;
+        let is_last = |it: &mut Change| it.after.is_none() || ends_default(it);
+        Ok(self.changes.extract_if(first.., is_last).collect())
     }
 
     fn authorities(&mut self, tenant: &TenantName, objects: &Objects) -> Result<(), Mistake> {

@@ -1,0 +1,151 @@
+//! Topic roles: named sets of topic rules that users and the devices of authorities share.
+//!
+//! A user or an authority stores only the names of its roles. Each node compiles a role once, and each check looks the
+//! role up by its name, so a change of a role costs the same for one user as for 100,000.
+
+mod condition;
+mod decision;
+mod pattern;
+mod role;
+mod rule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ahash::RandomState;
+use bifrust_model::{ClientInfo, TenantName};
+use bifrust_plugin_api::Action;
+
+pub use self::decision::Decision;
+pub use self::role::{ROLE_RULES_MAX, TopicRole};
+pub use self::rule::{RoleRule, quote_rule_word};
+
+/// A role has changed: its tenant and name, and the role unless it was deleted.
+pub type RoleChange = (TenantName, String, Option<Arc<TopicRole>>);
+
+/// The roles that apply to a client.
+#[derive(Clone, Copy, Debug)]
+pub enum Held<'a> {
+    /// The roles that its user or authority names.
+    Named(&'a [Box<str>]),
+    /// The default roles of its tenant, because its user or authority has neither rules nor roles.
+    Defaults,
+}
+
+impl<'a> Held<'a> {
+    /// `None` for a client that has rules of its own and names no roles.
+    pub fn of(names: Option<&'a [Box<str>]>, has_own_rules: bool) -> Option<Self> {
+        (names.map(Self::Named)).or_else(|| (!has_own_rules).then_some(Self::Defaults))
+    }
+}
+
+/// The roles of one tenant at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct TenantRoles {
+    /// Each role with the version in which it last changed.
+    by_name: BTreeMap<Box<str>, (Arc<TopicRole>, u64)>,
+    defaults: Vec<Box<str>>,
+    /// The version in which `defaults` last changed.
+    defaults_since: u64,
+}
+
+impl TenantRoles {
+    /// The names of the roles that apply to users and authorities without rules or roles.
+    pub fn defaults(&self) -> &[Box<str>] {
+        &self.defaults
+    }
+
+    /// Decides an action. `is_allowed_by_own` asks the rules of the client's own user or authority. Returns `None` if no
+    /// role has a say, because the client names none and the tenant has no default role.
+    pub fn decide<'a>(
+        &'a self,
+        held: Held<'a>,
+        client: &ClientInfo,
+        action: Action<'_>,
+        is_allowed_by_own: impl FnOnce() -> bool,
+    ) -> Option<Decision<'a>> {
+        let names = match held {
+            _ if matches!(action, Action::Unsubscribe { .. }) => return None,
+            Held::Defaults if self.defaults.is_empty() => return None,
+            Held::Defaults => &self.defaults[..],
+            Held::Named(names) => names,
+        };
+        let mut allowed = None;
+        for name in names {
+            // The missing role may have denied what another one allows.
+            let Some((role, _)) = self.by_name.get(name) else {
+                return Some(Decision::MissingRole(name));
+            };
+            match role.decide(name, client, action) {
+                Some(denial) if !denial.is_allowed() => return Some(denial),
+                decision => allowed = allowed.or(decision),
+            }
+        }
+        let by_own = || is_allowed_by_own().then_some(Decision::OwnRule);
+        Some((allowed.or_else(by_own)).unwrap_or(Decision::NoRule(names)))
+    }
+
+    /// Whether a client may have lost rights after this version.
+    pub fn has_changed(&self, held: Held<'_>, version: u64) -> bool {
+        let is_newer = |name| (self.by_name.get(name)).is_none_or(|(_, since)| *since > version);
+        match held {
+            Held::Named(names) => names.iter().any(is_newer),
+            Held::Defaults => self.defaults_since > version || self.defaults.iter().any(is_newer),
+        }
+    }
+
+    fn set(&mut self, name: &str, role: Option<Arc<TopicRole>>, version: u64) {
+        match role {
+            Some(role) => self.by_name.insert(name.into(), (role, version)),
+            None => self.by_name.remove(name),
+        };
+        let defaults = self.by_name.iter().filter(|(_, it)| it.0.is_default());
+        let defaults: Vec<_> = defaults.map(|(name, _)| name.clone()).collect();
+        if defaults != self.defaults {
+            (self.defaults, self.defaults_since) = (defaults, version);
+        }
+    }
+}
+
+/// The roles of all tenants. Lookups take no lock, and only one thread at a time may make changes.
+#[derive(Debug, Default)]
+pub struct Roles {
+    tenants: papaya::HashMap<TenantName, Arc<TenantRoles>, RandomState>,
+    /// Stands for each tenant without roles.
+    none: Arc<TenantRoles>,
+    /// Saves the lookup in `tenants` for each publish while no role was ever there.
+    is_used: AtomicBool,
+}
+
+impl Roles {
+    /// Calls `look` with the roles of a tenant.
+    #[inline]
+    pub fn with<T>(&self, tenant: &TenantName, look: impl FnOnce(&Arc<TenantRoles>) -> T) -> T {
+        if self.is_used.load(Ordering::Acquire)
+            && let Some(roles) = self.tenants.pin().get(tenant)
+        {
+            return look(roles);
+        }
+        look(&self.none)
+    }
+
+    /// Applies changes. [`TenantRoles::has_changed`] reports them for all versions before this one.
+    pub fn change(&self, changes: &[RoleChange], version: u64) {
+        let mut changed = BTreeMap::new();
+        for (tenant, name, role) in changes {
+            let present = || self.with(tenant, |roles| TenantRoles::clone(roles));
+            (changed.entry(tenant).or_insert_with(present)).set(name, role.clone(), version);
+        }
+        for (tenant, roles) in changed {
+            if roles.by_name.is_empty() {
+                self.tenants.pin().remove(tenant);
+            } else {
+                self.tenants.pin().insert(tenant.clone(), Arc::new(roles));
+                self.is_used.store(true, Ordering::Release);
+            }
+        }
+    }
+}

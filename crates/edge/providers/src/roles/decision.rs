@@ -1,0 +1,68 @@
+//! The result of a check against roles, with its reason.
+
+use std::fmt;
+
+use super::RoleRule;
+
+/// Why a client with roles may or may not perform an action. It is displayed as the reason, for people.
+#[derive(Clone, Copy, Debug)]
+pub enum Decision<'a> {
+    /// One of the ordered rules of this role allows or denies the action.
+    Rule(&'a str, &'a RoleRule),
+    /// The list of this role with this name, `publish` or `subscribe`, allows the action.
+    List(&'a str, &'static str),
+    /// A rule of the client's own user or authority allows the action.
+    OwnRule,
+    /// Neither these roles nor the client's own rules allow the action.
+    NoRule(&'a [Box<str>]),
+    /// The client names this role, but the role does not exist.
+    MissingRole(&'a str),
+    /// This node cannot read this role.
+    UnreadableRole(&'a str),
+}
+
+impl Decision<'_> {
+    /// Whether the client may perform the action.
+    pub fn is_allowed(self) -> bool {
+        match self {
+            Self::Rule(_, rule) => rule.allows(),
+            Self::List(..) | Self::OwnRule => true,
+            Self::NoRule(_) | Self::MissingRole(_) | Self::UnreadableRole(_) => false,
+        }
+    }
+}
+
+impl fmt::Display for Decision<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rule(role, rule) => {
+                let verb = if rule.allows() { "allows" } else { "denies" };
+                write!(f, "the role {role} {verb} it by the rule: {rule}")
+            }
+            Self::List(role, list) => write!(f, "the role {role} allows it by its {list} list"),
+            Self::OwnRule => f.write_str(
+                "a rule of the client's user or authority allows it, and no role denies it",
+            ),
+            Self::NoRule([]) => {
+                f.write_str("no rule allows it, and the client's list of roles is empty")
+            }
+            Self::NoRule([role]) => write!(f, "no rule allows it; the client has the role {role}"),
+            Self::NoRule(roles) => {
+                write!(
+                    f,
+                    "no rule allows it; the client has the roles {}",
+                    roles.join(", ")
+                )
+            }
+            Self::MissingRole(role) => {
+                write!(f, "the role {role} does not exist, so everything is denied")
+            }
+            Self::UnreadableRole(role) => {
+                write!(
+                    f,
+                    "the node cannot read the role {role}, so everything is denied"
+                )
+            }
+        }
+    }
+}

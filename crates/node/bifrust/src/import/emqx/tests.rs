@@ -1,0 +1,134 @@
+//! Converts sample files, and compares the roles of generated files with a model of EMQX.
+
+mod model;
+
+use bifrust_providers::TopicRole;
+
+use super::*;
+
+/// The rules of the role, and the report.
+fn import(
+    text: &str,
+    version: Option<Version>,
+    no_match: Effect,
+) -> Result<(Vec<String>, String), String> {
+    let mut report = Report::default();
+    let converted = convert(Path::new("acl.conf"), text, version, no_match, &mut report);
+    let converted = converted.map_err(|problems| problems.0[0].to_string())?;
+    // As `bifrust apply` reads them.
+    let document: toml::Table = document(&TenantName::new("a.b").unwrap(), &converted)
+        .parse()
+        .unwrap();
+    let rules: Vec<String> = document["tenants"]["a.b"]["roles"]["emqx"]["rules"]
+        .clone()
+        .try_into()
+        .unwrap();
+    TopicRole::new(&rules, &[], &[], true).unwrap();
+    Ok((rules, report.to_string()))
+}
+
+fn rules_of(text: &str) -> Vec<String> {
+    import(text, None, Effect::Deny).unwrap().0
+}
+
+#[test]
+fn a_file_of_version_5_keeps_its_order_and_conditions() {
+    let (rules, report) = import(include_str!("sample-acl.conf"), None, Effect::Deny).unwrap();
+    let expected = [
+        "allow subscribe $SYS/# user=monitor",
+        "allow all plant/# user=scada network=10.1.0.0/16",
+        "deny publish # retain=true",
+        "allow publish devices/%c/up client_id_prefix=pump- qos=0,1",
+        "allow subscribe users/%u/#",
+        "allow subscribe \"notices/all hands\"",
+        "deny subscribe # exact",
+        "deny subscribe plant/secret/#",
+        "allow subscribe plant/#",
+    ];
+    assert_eq!(rules, expected);
+    for finding in [
+        "acl.conf:13: the regular expression",
+        "acl.conf:14: of the placeholders",
+        "acl.conf:16: a wider subscription",
+    ] {
+        assert!(report.contains(finding), "{finding}: {report}");
+    }
+}
+
+#[test]
+fn each_version_has_its_own_placeholders() {
+    let topics = r#"["a/%c", "b/${username}", "c/x%c"]}."#;
+    assert_eq!(
+        rules_of(&format!("{{allow, {{user, all}}, pubsub, {topics}")),
+        [
+            "allow all a/%c",
+            "allow all b/${username}",
+            "allow all c/x%%c"
+        ]
+    );
+    assert_eq!(
+        rules_of(&format!("{{allow, all, all, {topics}")),
+        ["allow all a/%%c", "allow all b/%u", "allow all c/x%%c"]
+    );
+    assert_eq!(
+        rules_of(r#"{allow, all, publish, ["%u"]}."#),
+        ["allow publish %u"]
+    );
+    let error = import(
+        &format!("{{allow, all, publish, {topics}"),
+        None,
+        Effect::Deny,
+    )
+    .unwrap_err();
+    assert!(error.contains("--from-version"), "{error}");
+}
+
+#[test]
+fn texts_are_read_as_erlang_reads_them() {
+    let text = "{'allow', % why\r\n {user, <<\"J\\x{f6} \\\"%\"/utf8>>},\tpublish, [\"a\" \"/\\142\", <<\"eq +\">>]}.%";
+    let user = r#"user="Jö \"%""#;
+    assert_eq!(
+        rules_of(text),
+        [
+            format!("allow publish a/b {user}"),
+            format!("allow publish + exact {user}")
+        ]
+    );
+}
+
+#[test]
+fn mistakes_are_named_with_their_line() {
+    let many = "{allow, {user, \"a\"}, publish, [\"a\"]}.\n".repeat(2001);
+    for (text, words) in [
+        ("%% nothing\n", "has no rules"),
+        (
+            "{allow, all}\n{deny, all}.",
+            "acl.conf:1: a rule must end with a period",
+        ),
+        ("\n# why\n", "acl.conf:2: expected {"),
+        (
+            "{allow, all, all, [\"a]}.\n{deny, all}.",
+            "acl.conf:1: this line lacks the closing",
+        ),
+        (
+            "{deny, all}.\n{allow, all, all, [\"a\"\n",
+            "acl.conf:2: expected a comma or ], but the file ends",
+        ),
+        ("{allow, all, all, [\u{201c}a\u{201d}]}.", "U+201C"),
+        ("% a\r{deny, all}.\n{allow, all}.", "carriage return"),
+        (
+            "\n\n{allow, {usr, \"a\"}, all, []}.",
+            "acl.conf:3: \"usr\" does not name clients",
+        ),
+        (
+            "{allow, all, {publish, [{qos, 3}]}, []}.",
+            "a QoS is 0, 1 or 2",
+        ),
+        ("{allow, {ipaddr, \"x\"}, all, [\"a\"]}.", "10.0.0.0/8"),
+        (&"[".repeat(10_000), "nested"),
+        (&many, "acl.conf:2001: from here on"),
+    ] {
+        let error = import(text, None, Effect::Deny).unwrap_err();
+        assert!(error.contains(words), "{words}: {error}");
+    }
+}

@@ -1,0 +1,268 @@
+//! Topic roles for users and devices, and the role that `bifrust import emqx` writes.
+
+use bifrust_e2e::authority::Authority;
+use bifrust_e2e::broker::{START_WITHIN, run_cli};
+use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version, nodes};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::{NO_HOST, Service, issue};
+use crate::registry::{NOT_AUTHORIZED, code, fails, login, run, until};
+
+fn may_publish(client: &mut Client, topic: &str) -> bool {
+    client.publish(&Publish::new(topic, "").qos(1)) != NOT_AUTHORIZED
+}
+
+#[test]
+fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
+    let service = Service::start(3);
+    for node in 0..3 {
+        nodes::wait_for(
+            service.broker.node(node),
+            START_WITHIN,
+            "cluster version 5",
+            |it| it["version"].as_u64() >= Some(5),
+        );
+    }
+    let (acme, other, authority) = (
+        service.tenant("acme"),
+        service.tenant("other"),
+        Authority::new("devices"),
+    );
+    acme.is_refused(
+        "users/pump",
+        json!({"password": "pw", "roles": ["fleet"]}),
+        400,
+        "no topic role",
+    );
+    acme.put(
+        "roles/fleet",
+        json!({"publish": ["up/%c"], "subscribe": ["down/#", "news"]}),
+    );
+    other.is_refused(
+        "users/pump",
+        json!({"password": "pw", "roles": ["fleet"]}),
+        400,
+        "no topic role",
+    );
+    acme.register(&authority);
+    acme.is_refused(
+        "authorities/devices",
+        json!({"roles": ["flet"]}),
+        400,
+        "no topic role",
+    );
+    acme.put("authorities/devices", json!({"roles": ["fleet"]}));
+    run(&acme.api, "user add --user pump --role fleet", "pw");
+    let (stored, certificate) = (
+        Connect::persistent(Version::V5, "user")
+            .user("acme/pump")
+            .password("pw"),
+        issue(&authority, "meter", 1),
+    );
+    // The user was stored last, so a node that knows it also knows the authority's role.
+    for node in [1, 2] {
+        until("the node knows the user", || {
+            code(
+                service.broker.node(node).tcp(),
+                &login("", "acme/pump", "pw"),
+            ) == 0
+        });
+    }
+    let mut clients = [
+        (
+            "user",
+            Client::connect(service.broker.node(1).tcp(), &stored),
+        ),
+        (
+            "device",
+            service
+                .connect(2, NO_HOST, Some(&certificate), &Connect::v5("device"))
+                .unwrap(),
+        ),
+    ];
+    for (id, client) in &mut clients {
+        assert!(!may_publish(client, "up/another") && may_publish(client, &format!("up/{id}")));
+        assert_eq!(
+            client.subscribe_all(&["down/#", "news", "#"].map(|it| Filter::new(it, 0))),
+            [0, 0, NOT_AUTHORIZED]
+        );
+    }
+
+    acme.put(
+        "roles/fleet",
+        json!({"rules": ["deny publish up/#", "deny subscribe down/secret"]}),
+    );
+    for (id, client) in &mut clients {
+        until("the publish is refused", || {
+            !may_publish(client, &format!("up/{id}"))
+        });
+        until("only the allowed subscription stays", || {
+            let all = acme
+                .api
+                .list(&acme.path(&format!("clients/{id}/subscriptions")));
+            all.len() == 1 && all[0].to_string().contains("news")
+        });
+        let explained = acme
+            .get(&format!("explain/message?topic=up/{id}&from={id}&to={id}"))
+            .to_string();
+        assert!(
+            explained.contains("the role fleet denies it by the rule: deny publish up/#"),
+            "{explained}"
+        );
+        assert!(
+            explained.contains("no rule allows it; the client has the role fleet"),
+            "{explained}"
+        );
+    }
+    let tried = run(
+        &service.operator,
+        "auth test --user acme/pump --subscribe news",
+        "pw",
+    );
+    assert!(
+        tried.contains("the role fleet allows it by its subscribe list"),
+        "{tried}"
+    );
+
+    fails(
+        &acme.api,
+        "role delete fleet",
+        "",
+        "users: 1, authorities: 1",
+    );
+    run(
+        &acme.api,
+        "user add --user pump --keep-password --no-roles",
+        "",
+    );
+    acme.put("authorities/devices", json!({"roles": []}));
+    run(&acme.api, "role delete fleet", "");
+    for (id, client) in &mut clients {
+        until("the last subscription ends", || {
+            acme.api
+                .list(&acme.path(&format!("clients/{id}/subscriptions")))
+                .is_empty()
+        });
+        assert!(!may_publish(client, "any"));
+    }
+}
+
+const ACL: &str = r##"{allow, {username, "admin"}, all, ["#"]}.
+{allow, {zone, "inside"}, all, ["#"]}.
+{allow, all, publish, ["up/${clientid}"]}.
+{deny, all}.
+"##;
+
+#[test]
+fn the_role_of_an_acl_file_limits_users_without_rules_and_survives_export_and_restore() {
+    let folder = TempDir::new().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    std::fs::write(path("acl.conf"), ACL).unwrap();
+    let import = [
+        "import",
+        "emqx",
+        &path("acl.conf"),
+        "--to",
+        &path("new"),
+        "--tenant",
+        "acme",
+    ];
+    let imported = run_cli(&import, "");
+    assert!(
+        imported.code == 0 && imported.stdout.contains("acl.conf:2: the condition zone"),
+        "{imported:?}"
+    );
+    assert_eq!(run_cli(&import, "").code, 1);
+
+    let broker = Broker::builder().strict().nodes(1).start();
+    let api = Api::of(&broker);
+    run(&api, "user add --user acme/pump", "pw");
+    let mut pump = broker.connect(&login("p", "acme/pump", "pw"));
+    assert!(may_publish(&mut pump, "any"));
+    run(
+        &api,
+        &format!("apply --file {}", path("new/roles.toml")),
+        "",
+    );
+    until("the default role applies", || {
+        !may_publish(&mut pump, "any")
+    });
+    assert!(may_publish(&mut pump, "up/p"));
+    run(&api, "user add --user acme/admin", "pw");
+    assert!(may_publish(
+        &mut broker.connect(&login("a", "acme/admin", "pw")),
+        "any"
+    ));
+    assert!(run(&api, "user list", "").contains("(default role emqx)"));
+    fails(
+        &api,
+        "role delete emqx --tenant acme",
+        "",
+        "it is a default role",
+    );
+    fails(
+        &api,
+        "apply --prune --yes -f -",
+        "[tenants.acme.users.pump]",
+        "it is a default role",
+    );
+    fails(
+        &api,
+        "apply -f -",
+        "\n[tenants.acme.users.pump]\nroles = ['b']",
+        "stdin:2: tenants.acme.users.pump: roles:",
+    );
+
+    let document = "[tenants.acme]\nusers.pump.roles = ['b']\nroles.b.publish = ['b/${clientid}']";
+    for (command, input) in [
+        ("apply -f -", document),
+        ("role set c --tenant acme --subscribe c/${clientid}", ""),
+        (
+            "user add --user acme/admin --keep-password --publish ${clientid}",
+            "",
+        ),
+        (
+            &format!(
+                "user add --file {} --user u --publish ${{clientid}}",
+                path("users.toml")
+            ),
+            "pw",
+        ),
+        (&format!("user list --file {}", path("users.toml")), ""),
+    ] {
+        let output = api.cli(&Vec::from_iter(command.split(' ')), input);
+        assert!(
+            output.code == 0 && output.stderr.contains("write %c"),
+            "{command}: {output:?}"
+        );
+    }
+    run(&api, "tenant set acme --quota TotalRoles=3", "");
+    fails(&api, "role set d --tenant acme", "", "TotalRoles");
+    run(&api, "diff --exit-code --prune -f -", &run(&api, "get", ""));
+
+    run(
+        &api,
+        &format!("backup --to {} --tenant acme", path("backup")),
+        "",
+    );
+    let other = Broker::builder().strict().nodes(1).start();
+    let restored = Api::of(&other);
+    run(
+        &restored,
+        &format!("restore --from {} --tenant acme --all", path("backup")),
+        "",
+    );
+    let [before, after] =
+        [&api, &restored].map(|it| it.get("/v1/state").ok()["tenants"]["acme"].clone());
+    assert_eq!(
+        (&after, &after["users"]["pump"]["roles"]),
+        (&before, &json!(["b"]))
+    );
+    // One document can take a role away and delete it.
+    let pruned = "[tenants.acme]\nusers.pump.roles = ['emqx']\nroles.emqx.default = true";
+    assert!(
+        run(&restored, "apply --prune --yes -f -", pruned)
+            .ends_with("- role acme/b\n- role acme/c\n")
+    );
+}
