@@ -23,7 +23,8 @@ const newPassword = () =>
  */
 function rights(user, direction) {
   const roles = byRoles(user[direction], user.roles, user.default_roles);
-  if (user.acl) return [roles || (user[direction] && rules(user[direction])), muted("limited by its acl:"), rules(user.acl)];
+  if (user.acl)
+    return [roles || (user[direction] && rules(user[direction])), muted("limited by its acl:"), rules(user.acl)];
   if (roles) return roles;
   return user.unnamed_direction?.denied && !user[direction] ? denied() : rules(user[direction]);
 }
@@ -95,13 +96,24 @@ function edit(view, user, refresh) {
     "A star sets no list, which allows all topics unless roles or the setting DenyUnnamedDirection apply.",
     user?.acl && " If you change both fields, they replace the user's acl.",
   ];
-  const fields = [!user && field("Name", id), field("Password", password), publish.element, subscribe.element, roles.element];
+  const fields = [
+    !user && field("Name", id),
+    field("Password", password),
+    publish.element,
+    subscribe.element,
+    roles.element,
+  ];
   ask({ title: user ? `Edit ${user.name}` : "Add a user", text, fields, label: "Save" }, async () => {
     const path = { tenant: view.tenant, user: user?.name ?? id.value };
     const exists = await unlessMissing(call("get", "/v1/tenants/{tenant}/users/{user}", { path }));
     if (exists && !user) throw new Error("a user of this name exists; edit that one, or choose another name");
     if (user && !exists) throw new Error("this user was removed meanwhile");
-    const body = { password: password.value || undefined, publish: publish.read(), subscribe: subscribe.read(), roles: roles.read() };
+    const body = {
+      password: password.value || undefined,
+      publish: publish.read(),
+      subscribe: subscribe.read(),
+      roles: roles.read(),
+    };
     const saved = await call("put", "/v1/tenants/{tenant}/users/{user}", { path, body });
     refresh();
     // After this dialog has closed and given the focus back.

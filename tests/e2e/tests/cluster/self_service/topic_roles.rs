@@ -231,7 +231,12 @@ fn the_role_of_an_acl_file_limits_users_without_rules_and_survives_export_and_re
         ),
         (&format!("user list --file {}", path("users.toml")), ""),
     ] {
-        let output = api.cli(&Vec::from_iter(command.split(' ')), input);
+        let words = Vec::from_iter(command.split(' '));
+        let output = if words.contains(&"--file") {
+            run_cli(&words, input)
+        } else {
+            api.cli(&words, input)
+        };
         assert!(
             output.code == 0 && output.stderr.contains("write %c"),
             "{command}: {output:?}"
