@@ -6,29 +6,16 @@ use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version, nodes}
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{NO_HOST, Service, issue};
+use super::{Admin, NO_HOST, Service, issue};
 use crate::registry::{NOT_AUTHORIZED, code, fails, login, run, until};
 
 fn may_publish(client: &mut Client, topic: &str) -> bool {
     client.publish(&Publish::new(topic, "").qos(1)) != NOT_AUTHORIZED
 }
 
-#[test]
-fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
-    let service = Service::start(3);
-    for node in 0..3 {
-        nodes::wait_for(
-            service.broker.node(node),
-            START_WITHIN,
-            "cluster version 5",
-            |it| it["version"].as_u64() >= Some(5),
-        );
-    }
-    let (acme, other, authority) = (
-        service.tenant("acme"),
-        service.tenant("other"),
-        Authority::new("devices"),
-    );
+/// Creates the tenant `acme` with a user and an authority that have the role `fleet`.
+fn assign_role(service: &Service, authority: &Authority) -> Admin {
+    let (acme, other) = (service.tenant("acme"), service.tenant("other"));
     acme.is_refused(
         "users/pump",
         json!({"password": "pw", "roles": ["fleet"]}),
@@ -45,7 +32,7 @@ fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
         400,
         "no topic role",
     );
-    acme.register(&authority);
+    acme.register(authority);
     acme.is_refused(
         "authorities/devices",
         json!({"roles": ["flet"]}),
@@ -53,7 +40,78 @@ fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
         "no topic role",
     );
     acme.put("authorities/devices", json!({"roles": ["fleet"]}));
-    run(&acme.api, "user add --user pump --role fleet", "pw");
+    run(&acme.api, "user add --user acme/pump --role fleet", "pw");
+    acme
+}
+
+/// Adds denials to the role, and waits until they apply to the clients.
+fn narrow_role(acme: &Admin, clients: &mut [(&str, Client)]) {
+    acme.put(
+        "roles/fleet",
+        json!({"rules": ["deny publish up/#", "deny subscribe down/secret"]}),
+    );
+    for (id, client) in clients {
+        until("the publish is refused", || {
+            !may_publish(client, &format!("up/{id}"))
+        });
+        until("only the allowed subscription stays", || {
+            let all = acme
+                .api
+                .list(&acme.path(&format!("clients/{id}/subscriptions")));
+            all.len() == 1 && all[0].to_string().contains("news")
+        });
+        let explained = acme
+            .get(&format!("explain/message?topic=up/{id}&from={id}&to={id}"))
+            .to_string();
+        assert!(
+            explained.contains("the role fleet denies it by the rule: deny publish up/#"),
+            "{explained}"
+        );
+        assert!(
+            explained.contains("no rule allows it; the client has the role fleet"),
+            "{explained}"
+        );
+    }
+}
+
+/// The role can be deleted once nobody has it, and its clients are left without rights.
+fn remove_role(acme: &Admin, clients: &mut [(&str, Client)]) {
+    fails(
+        &acme.api,
+        "role delete fleet --tenant acme",
+        "",
+        "users: 1, authorities: 1",
+    );
+    run(
+        &acme.api,
+        "user add --user acme/pump --keep-password --no-roles",
+        "",
+    );
+    acme.put("authorities/devices", json!({"roles": []}));
+    run(&acme.api, "role delete fleet --tenant acme", "");
+    for (id, client) in clients {
+        until("the last subscription ends", || {
+            acme.api
+                .list(&acme.path(&format!("clients/{id}/subscriptions")))
+                .is_empty()
+        });
+        assert!(!may_publish(client, "any"));
+    }
+}
+
+#[test]
+fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
+    let service = Service::start(3);
+    for node in 0..3 {
+        nodes::wait_for(
+            service.broker.node(node),
+            START_WITHIN,
+            "cluster version 5",
+            |it| it["version"].as_u64() >= Some(5),
+        );
+    }
+    let authority = Authority::new("devices");
+    let acme = assign_role(&service, &authority);
     let (stored, certificate) = (
         Connect::persistent(Version::V5, "user")
             .user("acme/pump")
@@ -89,32 +147,7 @@ fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
         );
     }
 
-    acme.put(
-        "roles/fleet",
-        json!({"rules": ["deny publish up/#", "deny subscribe down/secret"]}),
-    );
-    for (id, client) in &mut clients {
-        until("the publish is refused", || {
-            !may_publish(client, &format!("up/{id}"))
-        });
-        until("only the allowed subscription stays", || {
-            let all = acme
-                .api
-                .list(&acme.path(&format!("clients/{id}/subscriptions")));
-            all.len() == 1 && all[0].to_string().contains("news")
-        });
-        let explained = acme
-            .get(&format!("explain/message?topic=up/{id}&from={id}&to={id}"))
-            .to_string();
-        assert!(
-            explained.contains("the role fleet denies it by the rule: deny publish up/#"),
-            "{explained}"
-        );
-        assert!(
-            explained.contains("no rule allows it; the client has the role fleet"),
-            "{explained}"
-        );
-    }
+    narrow_role(&acme, &mut clients);
     let tried = run(
         &service.operator,
         "auth test --user acme/pump --subscribe news",
@@ -125,27 +158,7 @@ fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
         "{tried}"
     );
 
-    fails(
-        &acme.api,
-        "role delete fleet",
-        "",
-        "users: 1, authorities: 1",
-    );
-    run(
-        &acme.api,
-        "user add --user pump --keep-password --no-roles",
-        "",
-    );
-    acme.put("authorities/devices", json!({"roles": []}));
-    run(&acme.api, "role delete fleet", "");
-    for (id, client) in &mut clients {
-        until("the last subscription ends", || {
-            acme.api
-                .list(&acme.path(&format!("clients/{id}/subscriptions")))
-                .is_empty()
-        });
-        assert!(!may_publish(client, "any"));
-    }
+    remove_role(&acme, &mut clients);
 }
 
 const ACL: &str = r##"{allow, {username, "admin"}, all, ["#"]}.
@@ -153,6 +166,59 @@ const ACL: &str = r##"{allow, {username, "admin"}, all, ["#"]}.
 {allow, all, publish, ["up/${clientid}"]}.
 {deny, all}.
 "##;
+
+/// Each way to enter a rule accepts it with a warning. This creates the roles `b` and `c`.
+fn enter_placeholders_of_emqx(api: &Api, users_file: &str) {
+    let document = "[tenants.acme]\nusers.pump.roles = ['b']\nroles.b.publish = ['b/${clientid}']";
+    for (command, input) in [
+        ("apply -f -", document),
+        ("role set c --tenant acme --subscribe c/${clientid}", ""),
+        (
+            "user add --user acme/admin --keep-password --publish ${clientid}",
+            "",
+        ),
+        (
+            &format!("user add --file {users_file} --user u --publish ${{clientid}}"),
+            "pw",
+        ),
+        (&format!("user list --file {users_file}"), ""),
+    ] {
+        let words = Vec::from_iter(command.split(' '));
+        let output = if words.contains(&"--file") {
+            run_cli(&words, input)
+        } else {
+            api.cli(&words, input)
+        };
+        assert!(
+            output.code == 0 && output.stderr.contains("write %c"),
+            "{command}: {output:?}"
+        );
+    }
+}
+
+/// Another node gets the roles from a backup.
+fn restore_and_prune(api: &Api, backup: &str) {
+    run(api, &format!("backup --to {backup} --tenant acme"), "");
+    let other = Broker::builder().strict().nodes(1).start();
+    let restored = Api::of(&other);
+    run(
+        &restored,
+        &format!("restore --from {backup} --tenant acme --all"),
+        "",
+    );
+    let [before, after] =
+        [api, &restored].map(|it| it.get("/v1/state").ok()["tenants"]["acme"].clone());
+    assert_eq!(
+        (&after, &after["users"]["pump"]["roles"]),
+        (&before, &json!(["b"]))
+    );
+    // One document can take a role away and delete it.
+    let pruned = "[tenants.acme]\nusers.pump.roles = ['emqx']\nroles.emqx.default = true";
+    assert!(
+        run(&restored, "apply --prune --yes -f -", pruned)
+            .ends_with("- role acme/b\n- role acme/c\n")
+    );
+}
 
 #[test]
 fn the_role_of_an_acl_file_limits_users_without_rules_and_survives_export_and_restore() {
@@ -214,60 +280,10 @@ fn the_role_of_an_acl_file_limits_users_without_rules_and_survives_export_and_re
         "stdin:2: tenants.acme.users.pump: roles:",
     );
 
-    let document = "[tenants.acme]\nusers.pump.roles = ['b']\nroles.b.publish = ['b/${clientid}']";
-    for (command, input) in [
-        ("apply -f -", document),
-        ("role set c --tenant acme --subscribe c/${clientid}", ""),
-        (
-            "user add --user acme/admin --keep-password --publish ${clientid}",
-            "",
-        ),
-        (
-            &format!(
-                "user add --file {} --user u --publish ${{clientid}}",
-                path("users.toml")
-            ),
-            "pw",
-        ),
-        (&format!("user list --file {}", path("users.toml")), ""),
-    ] {
-        let words = Vec::from_iter(command.split(' '));
-        let output = if words.contains(&"--file") {
-            run_cli(&words, input)
-        } else {
-            api.cli(&words, input)
-        };
-        assert!(
-            output.code == 0 && output.stderr.contains("write %c"),
-            "{command}: {output:?}"
-        );
-    }
+    enter_placeholders_of_emqx(&api, &path("users.toml"));
     run(&api, "tenant set acme --quota TotalRoles=3", "");
     fails(&api, "role set d --tenant acme", "", "TotalRoles");
     run(&api, "diff --exit-code --prune -f -", &run(&api, "get", ""));
 
-    run(
-        &api,
-        &format!("backup --to {} --tenant acme", path("backup")),
-        "",
-    );
-    let other = Broker::builder().strict().nodes(1).start();
-    let restored = Api::of(&other);
-    run(
-        &restored,
-        &format!("restore --from {} --tenant acme --all", path("backup")),
-        "",
-    );
-    let [before, after] =
-        [&api, &restored].map(|it| it.get("/v1/state").ok()["tenants"]["acme"].clone());
-    assert_eq!(
-        (&after, &after["users"]["pump"]["roles"]),
-        (&before, &json!(["b"]))
-    );
-    // One document can take a role away and delete it.
-    let pruned = "[tenants.acme]\nusers.pump.roles = ['emqx']\nroles.emqx.default = true";
-    assert!(
-        run(&restored, "apply --prune --yes -f -", pruned)
-            .ends_with("- role acme/b\n- role acme/c\n")
-    );
+    restore_and_prune(&api, &path("backup"));
 }

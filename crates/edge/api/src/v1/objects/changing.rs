@@ -58,12 +58,7 @@ pub(super) async fn put(
         (target.tenant.iter())
             .try_for_each(|it| declared::existing(registry, &Target::tenant(it)).map(drop))?;
         let before = registry.get(&target);
-        if target.kind == Kind::Host && before.is_none() && caller.tenant.is_some() {
-            return Err(Problem::forbidden(format!(
-                "the operator has not granted the host name {} to this tenant",
-                target.name
-            )));
-        }
+        check_granted(caller, &target, before.as_ref())?;
         let status = before
             .as_ref()
             .map_or(StatusCode::CREATED, |_| StatusCode::OK);
@@ -133,6 +128,17 @@ fn check_author(caller: &Caller, target: &Target) -> Result<(), Problem> {
         return Err(Problem::forbidden(
             "the methods and the chain of the tenant default get all clients that name no tenant, so only the operator can change them",
         ));
+    }
+    Ok(())
+}
+
+/// Only the operator creates a host.
+fn check_granted(caller: &Caller, target: &Target, before: Option<&Item>) -> Result<(), Problem> {
+    if target.kind == Kind::Host && before.is_none() && caller.tenant.is_some() {
+        return Err(Problem::forbidden(format!(
+            "the operator has not granted the host name {} to this tenant",
+            target.name
+        )));
     }
     Ok(())
 }
