@@ -34,8 +34,8 @@ pub use methods::{
     Surroundings, TenantJwt, TenantKeys, TenantShare, TokenRules,
 };
 pub use password::{
-    ListedUser, PasswordAuth, PasswordConfig, UserChange, check_acl, check_file_hash,
-    check_password_hash, hash_password, is_password,
+    ListedUser, PasswordAuth, PasswordConfig, UserChange, WeakPassword, WeakPasswords, check_acl,
+    check_file_hash, check_imported_hash, check_password_hash, hash_password, is_password,
 };
 pub use rules::{AccessRule, AccessRuleError};
 pub use scram::{ScramVerifier, VerifierError};

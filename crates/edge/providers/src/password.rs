@@ -6,7 +6,9 @@
 //! The refusal of an unknown user takes as long as that of a wrong password.
 
 mod accounts;
+mod cost;
 mod decoys;
+mod digest;
 mod enhanced;
 mod hash;
 mod job;
@@ -16,14 +18,15 @@ mod pool;
 mod queue;
 mod table;
 mod watch;
+mod weak;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher as _;
@@ -42,6 +45,7 @@ pub use self::listing::ListedUser;
 use self::pool::Pool;
 use self::table::Account;
 use self::watch::Watch;
+pub use self::weak::{WeakPassword, WeakPasswords};
 use crate::tenant_of;
 use crate::user_file::{ANONYMOUS, UserFile, UserFileError};
 
@@ -68,6 +72,8 @@ pub struct PasswordAuth {
     inner: Arc<Inner>,
     pool: Pool,
     watch: Watch,
+    /// Its owner holds the registry, which holds this. A strong reference would keep both alive for ever.
+    weak_passwords: OnceLock<Weak<WeakPasswords>>,
 }
 
 #[derive(Debug)]
@@ -111,7 +117,12 @@ impl PasswordAuth {
         )
         .map_err(io)?;
         let watch = Watch::start(inner.clone(), stamp).map_err(io)?;
-        Ok(Self { inner, pool, watch })
+        Ok(Self {
+            inner,
+            pool,
+            watch,
+            weak_passwords: OnceLock::new(),
+        })
     }
 
     /// Current number of users in the file.
@@ -147,6 +158,12 @@ impl PasswordAuth {
     /// Applies changes of the registry's users. Each hides the user of the same name in the file.
     pub fn change_users(&self, changes: Vec<UserChange>) {
         self.inner.accounts.change_registry(changes);
+    }
+
+    /// From now on, adds the passwords that match weak hashes to `collector`. Further calls have no effect.
+    pub fn collect_weak_passwords(&self, collector: &Arc<WeakPasswords>) {
+        self.weak_passwords
+            .get_or_init(|| Arc::downgrade(collector));
     }
 
     /// Equal on nodes with the same users, rules and password hashes.
@@ -251,13 +268,23 @@ impl PasswordAuth {
             .and_then(|named| accounts.with(&named.tenant, named.user, Arc::clone))
             .filter(|account| account.hash.is_some());
         let fingerprint = blake3::keyed_hash(&self.inner.cache_key, password);
-        let mut user = None;
+        let (mut user, mut weak) = (None, None);
         if let (Some(named), Some(account)) = (&named, found) {
             let granted = Granted {
                 tenant: named.tenant.clone(),
                 user: Some(named.user.into()),
             };
+            weak = self.weak_passwords.get().and_then(|collector| {
+                let collector = collector.upgrade()?;
+                Some((
+                    collector.candidate(&account, named.user, password)?,
+                    collector,
+                ))
+            });
             if account.is_verified(&fingerprint) {
+                if let Some((password, collector)) = weak {
+                    collector.add(password);
+                }
                 return Answer::Now(Ok(Ok(granted)));
             }
             user = Some(Subject::User {
@@ -269,17 +296,23 @@ impl PasswordAuth {
         let name = named.as_ref().map_or(&**user_name, |named| named.user);
         let name = self.inner.name_hasher.hash_one(name);
         let tenant = named.map(|named| named.tenant);
-        let decoy = tenant.as_ref().and_then(|tenant| accounts.decoy(tenant));
-        let tenant = tenant.filter(|_| decoy.is_some());
+        let decoys = (tenant.as_ref()).map_or_else(Vec::new, |tenant| accounts.decoys_of(tenant));
+        let tenant = tenant.filter(|_| !decoys.is_empty());
         let subject = user.unwrap_or_else(|| {
-            Subject::Unknown(decoy.unwrap_or_else(|| accounts.file.load().any_hash()))
+            let usual = decoys.first().cloned();
+            Subject::Unknown(usual.unwrap_or_else(|| accounts.file.load().any_hash()))
         });
-        match self
-            .pool
-            .submit(Job::new(Owner { tenant, name }, subject, &request))
-        {
-            Some(waiting) => Answer::Later(Box::pin(waiting)),
-            None => Answer::Now(Err(AuthError::Busy)),
+        let job = Job::new(Owner { tenant, name }, subject, decoys, &request);
+        match (self.pool.submit(job), weak) {
+            (None, _) => Answer::Now(Err(AuthError::Busy)),
+            (Some(waiting), None) => Answer::Later(Box::pin(waiting)),
+            (Some(waiting), Some((password, collector))) => Answer::Later(Box::pin(async move {
+                let answer = waiting.await;
+                if matches!(answer, Ok(Ok(_))) {
+                    collector.add(password);
+                }
+                answer
+            })),
         }
     }
 }
@@ -333,10 +366,14 @@ pub fn is_password(password: &[u8], hash: &str) -> bool {
     Hash::parse(hash).is_ok_and(|hash| hash.is_of(password))
 }
 
-/// Checks that a text is a hash for a user in the registry. Only argon2id is allowed there, because nodes of older
-/// versions read these users too.
+/// Checks that a text is a hash for a user in the registry.
 pub fn check_password_hash(text: &str) -> Result<(), String> {
-    Hash::argon2id(text).map(drop)
+    Hash::of_registry(text).map(drop)
+}
+
+/// Like [`check_password_hash`], with the lower limits of cost for the hashes that a tenant's admin can import.
+pub fn check_imported_hash(text: &str) -> Result<(), String> {
+    Hash::of_registry(text)?.cost().check_import_limit()
 }
 
 /// Checks the rules of an `acl`.
@@ -344,7 +381,7 @@ pub fn check_acl(rules: &[String]) -> Result<(), String> {
     crate::acl::Acl::parse(rules).map(drop)
 }
 
-/// Checks that a text is a hash for the users file: argon2id, or one of Mosquitto's.
+/// Checks that a text is a hash for the users file.
 pub fn check_file_hash(text: &str) -> Result<(), String> {
     Hash::parse(text).map(drop)
 }

@@ -1,9 +1,10 @@
 //! Connects the registry to the rest of the node: passes on its users and placement rules, removes the data
-//! of deleted tenants and users, and reconciles the services after a rollback.
+//! of deleted tenants and users, replaces weak password hashes, and reconciles the services after a rollback.
 
 mod deletions;
 mod removed_users;
 mod rollbacks;
+mod weak_hashes;
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use bifrust_registry::{Item, Kind, Registry, Target};
 pub(crate) use deletions::Deletions;
 use removed_users::RemovedUsers;
 pub(crate) use rollbacks::Rollbacks;
+pub(crate) use weak_hashes::replace_weak_hashes;
 
 /// Interval between two attempts to read the registry.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -421,6 +421,7 @@ fn open(
     background.handle.spawn(deletions.run());
     if let Some(passwords) = node.passwords() {
         let registry = services.registry.clone();
+        (background.handle).spawn(registry::replace_weak_hashes(registry.clone(), &passwords));
         (background.handle).spawn(removed_users.run(registry, inbox.clone(), passwords));
     }
     if let Some(provided) = provided {

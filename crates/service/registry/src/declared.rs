@@ -33,9 +33,9 @@ pub struct TenantState {
 }
 
 /// A user of MQTT clients. The fields mean the same as in the users file. The registry does not check them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
-    /// The argon2id hash of the password, as a PHC string.
+    /// The hash of the password: argon2id as a PHC string, or an imported hash that begins with `$` and its kind.
     pub password_hash: String,
     /// The SCRAM verifier; `None` if the user has no enhanced authentication.
     pub scram: Option<String>,
@@ -230,7 +230,7 @@ impl Item {
     }
 
     /// The lowest cluster version whose programs can all read it.
-    pub(crate) fn protocol(&self) -> u16 {
+    pub fn protocol(&self) -> u16 {
         let settings: Vec<&str> = match self {
             Self::Tenant(state) => state.settings.names().chain(state.chosen.names()).collect(),
             Self::Plan(plan) => {
@@ -263,12 +263,18 @@ impl Item {
             {
                 crate::PROTOCOL_0_3
             }
+            Self::User(user) if is_imported_hash(&user.password_hash) => PROTOCOL_0_3,
             Self::Object(_) | Self::Plan(_) => OBJECTS_PROTOCOL,
             Self::Tenant(state) if is_extended(state) => OBJECTS_PROTOCOL,
             Self::User(user) if user.acl.is_some() => PROTOCOL_0_3,
             Self::Tenant(_) | Self::User(_) | Self::Key(_) | Self::Placement(_) => PROTOCOL,
         }
     }
+}
+
+/// Whether a hash is of another kind than argon2id, the only one that programs before 0.3.0 store in the registry.
+fn is_imported_hash(hash: &str) -> bool {
+    hash.starts_with('$') && !hash.starts_with("$argon2id$")
 }
 
 /// Says which item is meant.

@@ -15,15 +15,22 @@ pub enum Switch {
     MessageOrigin,
     /// Topic rules for only one direction allow nothing in the other one.
     DenyUnnamedDirection,
+    /// A login replaces the user's weak password hash.
+    ReplaceWeakHashes,
 }
 
 impl Switch {
-    const ALL: [Self; 2] = [Self::MessageOrigin, Self::DenyUnnamedDirection];
+    const ALL: [Self; 3] = [
+        Self::MessageOrigin,
+        Self::DenyUnnamedDirection,
+        Self::ReplaceWeakHashes,
+    ];
 
     fn name(self) -> &'static str {
         match self {
             Self::MessageOrigin => "MessageOrigin",
             Self::DenyUnnamedDirection => "DenyUnnamedDirection",
+            Self::ReplaceWeakHashes => "ReplaceWeakHashes",
         }
     }
 
@@ -35,7 +42,7 @@ impl Switch {
     pub(crate) fn protocol(self) -> u16 {
         match self {
             Self::MessageOrigin => ORIGIN_PROTOCOL,
-            Self::DenyUnnamedDirection => PROTOCOL_0_3,
+            Self::DenyUnnamedDirection | Self::ReplaceWeakHashes => PROTOCOL_0_3,
         }
     }
 
@@ -50,6 +57,10 @@ impl Switch {
                 Self::DenyUnnamedDirection => {
                     "A client with topic rules only for subscribing may not publish, and one with rules only for \
                      publishing may not subscribe. Only the registry can set this."
+                }
+                Self::ReplaceWeakHashes => {
+                    "After a user's login, replace its imported password hash with argon2id if that hash is quick \
+                     to crack. Only the registry can set this."
                 }
             },
         }

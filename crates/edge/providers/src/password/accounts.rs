@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::Review;
 
-use super::decoys::Decoys;
+use super::decoys::{self, Decoys};
 use super::table::{Account, Table};
 use crate::user_file::User;
 
@@ -92,12 +92,11 @@ impl Accounts {
         self.file.load().find(tenant, user).map(look)
     }
 
-    /// A hash that takes as long to check as those of most users of the tenant; `None` if it has no passwords.
-    pub(super) fn decoy(&self, tenant: &TenantName) -> Option<Arc<super::Hash>> {
-        let of_registry = self.decoys().get(tenant);
-        let decoys = [self.file.load().decoys.get(tenant), of_registry];
-        let usual = decoys.into_iter().flatten().max_by_key(|decoy| decoy.users);
-        usual.map(|decoy| decoy.hash)
+    /// The hashes that each refusal of the tenant computes; none if it has no passwords.
+    pub(super) fn decoys_of(&self, tenant: &TenantName) -> Vec<Arc<super::Hash>> {
+        let mut candidates = self.decoys().usual(tenant);
+        candidates.extend(self.file.load().decoys.usual(tenant));
+        decoys::choose(candidates)
     }
 
     fn decoys(&self) -> MutexGuard<'_, Decoys> {

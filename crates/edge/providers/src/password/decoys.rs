@@ -1,36 +1,65 @@
-//! The hashes with which the passwords of unknown users are checked.
+//! The hashes that make all refusals of a tenant take the same time.
+//!
+//! A tenant can have hashes of several costs, for example after an import. Each refusal computes one hash of each of the
+//! tenant's usual costs: the user's own hash for its cost, and decoys for the other costs. So the time of a refusal tells
+//! neither whether the user exists, nor which kind of hash the user has.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ahash::RandomState;
 use bifrust_model::TenantName;
 use hashbrown::HashMap;
 
-use super::hash::{Cost, Hash};
+use super::cost::Cost;
+use super::hash::Hash;
 use super::table::Account;
 
-/// For each tenant with passwords, a hash of the cost that is usual among its users.
+/// Maximum number of decoys that one refusal computes.
+const DECOYS_MAX: usize = 3;
+
+/// For each tenant with passwords, a hash of each cost that its users have.
 #[derive(Debug, Default)]
 pub(super) struct Decoys(HashMap<TenantName, Costs, RandomState>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Costs {
-    /// Changes when another cost overtakes it, and when its last user goes.
-    usual: Cost,
     all: HashMap<Cost, Decoy, RandomState>,
+    /// Each cost with the number of its users.
+    by_users: BTreeSet<(usize, Cost)>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Decoy {
     /// Number of users whose hash has the same cost.
-    pub(super) users: usize,
-    pub(super) hash: Arc<Hash>,
+    users: usize,
+    hash: Arc<Hash>,
+}
+
+/// The decoys for a refusal, out of those of the users file and the registry. The first has the most usual cost.
+pub(super) fn choose(mut candidates: Vec<Decoy>) -> Vec<Arc<Hash>> {
+    candidates.sort_by_key(|decoy| Reverse(decoy.users));
+    let mut chosen: Vec<Arc<Hash>> = Vec::new();
+    for Decoy { hash, .. } in candidates {
+        let cost = hash.cost();
+        // One very costly hash in the users file must not slow down all refusals of its tenant.
+        let is_affordable = chosen.is_empty() || cost.is_within_import_limit();
+        if is_affordable && chosen.len() < DECOYS_MAX && chosen.iter().all(|it| it.cost() != cost) {
+            chosen.push(hash);
+        }
+    }
+    chosen
 }
 
 impl Decoys {
-    pub(super) fn get(&self, tenant: &TenantName) -> Option<Decoy> {
-        let costs = self.0.get(tenant)?;
-        costs.all.get(&costs.usual).cloned()
+    /// The decoys of the tenant's most usual costs.
+    pub(super) fn usual(&self, tenant: &TenantName) -> Vec<Decoy> {
+        let Some(costs) = self.0.get(tenant) else {
+            return Vec::new();
+        };
+        let usual = costs.by_users.iter().rev().take(DECOYS_MAX);
+        (usual.filter_map(|(_, cost)| costs.all.get(cost).cloned())).collect()
     }
 
     pub(super) fn add(&mut self, account: &Account) {
@@ -38,19 +67,14 @@ impl Decoys {
             return;
         };
         let cost = hash.cost();
-        let costs = (self.0.entry(account.tenant.clone())).or_insert_with(|| Costs {
-            usual: cost,
-            all: HashMap::default(),
-        });
-        let usual = costs.all.get(&costs.usual).map_or(0, |it| it.users);
+        let costs = self.0.entry(account.tenant.clone()).or_default();
         let decoy = costs.all.entry(cost).or_insert_with(|| Decoy {
             users: 0,
             hash: Arc::new(hash.clone()),
         });
+        costs.by_users.remove(&(decoy.users, cost));
         decoy.users += 1;
-        if decoy.users > usual {
-            costs.usual = cost;
-        }
+        costs.by_users.insert((decoy.users, cost));
     }
 
     pub(super) fn remove(&mut self, account: &Account) {
@@ -58,16 +82,16 @@ impl Decoys {
         let (Some(cost), Some(costs)) = (cost, self.0.get_mut(&account.tenant)) else {
             return;
         };
-        if let Some(decoy) = costs.all.get_mut(&cost).filter(|decoy| decoy.users > 1) {
-            decoy.users -= 1;
+        let Some(mut decoy) = costs.all.remove(&cost) else {
             return;
-        }
-        costs.all.remove(&cost);
-        if cost == costs.usual {
-            match costs.all.iter().max_by_key(|(_, decoy)| decoy.users) {
-                Some((cost, _)) => costs.usual = *cost,
-                None => drop(self.0.remove(&account.tenant)),
-            }
+        };
+        costs.by_users.remove(&(decoy.users, cost));
+        decoy.users -= 1;
+        if decoy.users > 0 {
+            costs.by_users.insert((decoy.users, cost));
+            costs.all.insert(cost, decoy);
+        } else if costs.all.is_empty() {
+            self.0.remove(&account.tenant);
         }
     }
 }

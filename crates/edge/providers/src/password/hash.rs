@@ -1,4 +1,14 @@
-//! Password hashes: argon2id, and the two SHA-512 formats of Mosquitto's password files.
+//! Password hashes: argon2id, and the kinds that users bring from other brokers.
+//!
+//! ```text
+//! $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH     the broker's own
+//! $6$SALT$HASH, $7$ITERATIONS$SALT$HASH        Mosquitto's SHA-512 and PBKDF2
+//! $2a$COST$SALTHASH, $2b$..., $2y$...          bcrypt
+//! $sha256$prefix$SALT$HASH                     SHA-2 of salt and password; `suffix` puts the salt last
+//! $pbkdf2-sha256$ITERATIONS$SALT$HASH          PBKDF2
+//! ```
+//!
+//! The last two have their salt and their hash in Base64 without padding.
 
 use std::num::NonZeroU32;
 
@@ -7,7 +17,9 @@ use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use ring::{digest, pbkdf2};
+
+use super::cost::Cost;
+use super::digest::Digest;
 
 /// Maximum memory for one check in KiB. Hashes that need more are refused.
 const MEMORY_KIB_MAX: u32 = 1 << 20;
@@ -15,8 +27,14 @@ const MEMORY_KIB_MAX: u32 = 1 << 20;
 const PASSES_MAX: u32 = 100;
 /// Maximum number of PBKDF2 iterations for one check, which take about a second.
 const ITERATIONS_MAX: u32 = 1_000_000;
+/// Maximum cost of bcrypt, which takes about a second.
+const BCRYPT_COST_MAX: u32 = 14;
 /// Length in bytes of the hashes that Mosquitto writes, and of its longest salts.
 const MOSQUITTO_BYTES: usize = 64;
+/// Maximum length in bytes of the salt of SHA-2 or PBKDF2.
+const SALT_BYTES_MAX: usize = 256;
+/// The lengths in bytes of an output of PBKDF2. With a shorter one, other passwords would match by chance.
+const PBKDF2_BYTES: std::ops::RangeInclusive<usize> = 16..=128;
 
 const NOT_ARGON2ID: &str = "the password must be a $argon2id$ hash, as `bifrust user add` makes it";
 
@@ -24,34 +42,26 @@ const NOT_ARGON2ID: &str = "the password must be a $argon2id$ hash, as `bifrust 
 #[derive(Clone, Debug)]
 pub(crate) enum Hash {
     Argon2id(Box<PasswordHash>),
-    Mosquitto(Box<Salted>),
+    Bcrypt { cost: u32, text: Box<str> },
+    Salted(Box<Salted>),
 }
 
-/// A hash as `mosquitto_passwd` writes it.
+/// A hash that is computed by a function of a password and a salt.
 #[derive(Clone, Debug)]
 pub(crate) struct Salted {
     function: Function,
     salt: Vec<u8>,
-    output: [u8; MOSQUITTO_BYTES],
+    output: Vec<u8>,
 }
 
 #[derive(Clone, Debug)]
 enum Function {
-    /// `$6$`: SHA-512 of password and salt.
-    Sha512,
-    /// `$7$`: PBKDF2 with HMAC-SHA-512 and this number of iterations.
-    Pbkdf2(NonZeroU32),
+    SaltThenPassword(Digest),
+    PasswordThenSalt(Digest),
+    /// With the number of iterations.
+    Pbkdf2(Digest, NonZeroU32),
     /// argon2id with a salt that is too long for [`PasswordHash`].
     Argon2id(Params),
-}
-
-/// What the time of a check depends on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Cost {
-    Sha512,
-    Pbkdf2(NonZeroU32),
-    /// Memory, passes and lanes.
-    Argon2id([u32; 3]),
 }
 
 impl Hash {
@@ -59,11 +69,19 @@ impl Hash {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let fields: Vec<&str> = text.splitn(7, '$').collect();
         let (function, salt, output, base64) = match fields[..] {
-            ["", "6", salt, output] => (Function::Sha512, salt, output, STANDARD),
+            ["", "6", salt, output] => {
+                let function = Function::PasswordThenSalt(Digest::Sha512);
+                (function, salt, output, STANDARD)
+            }
             ["", "7", count, salt, output] => {
-                (Function::Pbkdf2(iterations(count)?), salt, output, STANDARD)
+                let function = Function::Pbkdf2(Digest::Sha512, iterations(count, 1)?);
+                (function, salt, output, STANDARD)
             }
             ["", "6" | "7", ..] => return Err(damaged()),
+            ["", "2a" | "2b" | "2y", ..] => return Self::bcrypt(text),
+            ["", name, ref rest @ ..] if name.starts_with("sha") || name.starts_with("pbkdf2-") => {
+                return Ok(Self::Salted(Box::new(Salted::imported(name, rest)?)));
+            }
             ["", "argon2id", "v=19", cost, salt, output] if Self::argon2id(text).is_err() => {
                 // The library parses and limits the cost, in a hash with a shorter salt.
                 let shorter = format!("$argon2id$v=19${cost}$c2FsdHNhbHQ${output}");
@@ -74,15 +92,25 @@ impl Hash {
         };
         let salt = base64.decode(salt).ok();
         let output = base64.decode(output).ok();
-        Ok(Self::Mosquitto(Box::new(Salted {
+        Ok(Self::Salted(Box::new(Salted {
             function,
             salt: salt
                 .filter(|salt| (8..=MOSQUITTO_BYTES).contains(&salt.len()))
                 .ok_or_else(damaged)?,
             output: output
-                .and_then(|output| output.try_into().ok())
+                .filter(|output| output.len() == MOSQUITTO_BYTES)
                 .ok_or_else(damaged)?,
         })))
+    }
+
+    /// Parses a hash of a user in the registry. Nodes of older versions read every argon2id hash there, so those must
+    /// have the format that `bifrust user add` writes.
+    pub(crate) fn of_registry(text: &str) -> Result<Self, String> {
+        if text.starts_with("$argon2id$") {
+            Self::argon2id(text)
+        } else {
+            Self::parse(text)
+        }
     }
 
     /// Parses a hash in the format that `bifrust user add` writes.
@@ -90,13 +118,33 @@ impl Hash {
         parse_argon2id(text).map(|(hash, _)| Self::Argon2id(Box::new(hash)))
     }
 
+    fn bcrypt(text: &str) -> Result<Self, String> {
+        let parts: bcrypt::HashParts = text.parse().map_err(|_| damaged())?;
+        match parts.get_cost() {
+            ..4 => Err(damaged()),
+            cost @ 4..=BCRYPT_COST_MAX => Ok(Self::Bcrypt {
+                cost,
+                text: text.into(),
+            }),
+            cost => Err(format!(
+                "the password's hash asks for the cost {cost}; the maximum is {BCRYPT_COST_MAX}"
+            )),
+        }
+    }
+
     pub(crate) fn cost(&self) -> Cost {
         let of = |it: &Params| Cost::Argon2id([it.m_cost(), it.t_cost(), it.p_cost()]);
         match self {
             Self::Argon2id(hash) => of(&Params::try_from(&**hash).unwrap_or_default()),
-            Self::Mosquitto(salted) => match &salted.function {
-                Function::Sha512 => Cost::Sha512,
-                Function::Pbkdf2(count) => Cost::Pbkdf2(*count),
+            Self::Bcrypt { cost, .. } => Cost::Bcrypt(*cost),
+            Self::Salted(salted) => match &salted.function {
+                Function::SaltThenPassword(digest) | Function::PasswordThenSalt(digest) => {
+                    Cost::Digest(*digest)
+                }
+                Function::Pbkdf2(digest, count) => {
+                    let blocks = blocks(*digest, &salted.output);
+                    Cost::Pbkdf2(*digest, count.get().saturating_mul(blocks))
+                }
                 Function::Argon2id(params) => of(params),
             },
         }
@@ -106,24 +154,52 @@ impl Hash {
     pub(crate) fn is_of(&self, password: &[u8]) -> bool {
         match self {
             Self::Argon2id(hash) => Argon2::default().verify_password(password, &**hash).is_ok(),
-            Self::Mosquitto(salted) => (salted.compute(password))
+            Self::Bcrypt { text, .. } => bcrypt::verify(password, text).unwrap_or(false),
+            Self::Salted(salted) => (salted.compute(password))
                 .is_some_and(|output| blake3::hash(&output) == blake3::hash(&salted.output)),
         }
     }
 }
 
 impl Salted {
-    fn compute(&self, password: &[u8]) -> Option<[u8; MOSQUITTO_BYTES]> {
-        let (salt, mut output) = (&self.salt[..], [0; MOSQUITTO_BYTES]);
+    /// Parses the fields that follow the name of SHA-2 or PBKDF2.
+    fn imported(name: &str, fields: &[&str]) -> Result<Self, String> {
+        let [parameter, salt, output] = *fields else {
+            return Err(damaged());
+        };
+        let decode = |text| STANDARD_NO_PAD.decode(text).map_err(|_| damaged());
+        let (salt, output) = (decode(salt)?, decode(output)?);
+        if salt.len() > SALT_BYTES_MAX {
+            return Err(format!("a salt has at most {SALT_BYTES_MAX} bytes"));
+        }
+        let function = if let Some(name) = name.strip_prefix("pbkdf2-") {
+            let digest = Digest::named(name).ok_or_else(damaged)?;
+            if !PBKDF2_BYTES.contains(&output.len()) {
+                let (min, max) = PBKDF2_BYTES.into_inner();
+                return Err(format!("a hash of PBKDF2 has {min} to {max} bytes"));
+            }
+            Function::Pbkdf2(digest, iterations(parameter, blocks(digest, &output))?)
+        } else {
+            let fits = |it: &Digest| *it != Digest::Sha1 && it.bytes() == output.len();
+            match (Digest::named(name).filter(fits), parameter) {
+                (Some(digest), "prefix") => Function::SaltThenPassword(digest),
+                (Some(digest), "suffix") => Function::PasswordThenSalt(digest),
+                _ => return Err(damaged()),
+            }
+        };
+        Ok(Self {
+            function,
+            salt,
+            output,
+        })
+    }
+
+    fn compute(&self, password: &[u8]) -> Option<Vec<u8>> {
+        let (salt, mut output) = (&self.salt[..], vec![0; self.output.len()]);
         match &self.function {
-            Function::Sha512 => {
-                let hash = digest::digest(&digest::SHA512, &[password, salt].concat());
-                output.copy_from_slice(hash.as_ref());
-            }
-            Function::Pbkdf2(count) => {
-                let algorithm = pbkdf2::PBKDF2_HMAC_SHA512;
-                pbkdf2::derive(algorithm, *count, salt, password, &mut output);
-            }
+            Function::SaltThenPassword(digest) => output = digest.of(&[salt, password].concat()),
+            Function::PasswordThenSalt(digest) => output = digest.of(&[password, salt].concat()),
+            Function::Pbkdf2(digest, count) => digest.pbkdf2(*count, salt, password, &mut output),
             Function::Argon2id(params) => {
                 let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params.clone());
                 let done = argon2.hash_password_into(password, salt, &mut output);
@@ -134,15 +210,21 @@ impl Salted {
     }
 }
 
+/// PBKDF2 runs all its iterations again for each block of its output.
+fn blocks(digest: Digest, output: &[u8]) -> u32 {
+    u32::try_from(output.len().div_ceil(digest.bytes())).unwrap_or(u32::MAX)
+}
+
 fn damaged() -> String {
     "the password's hash is incomplete or damaged; set the password again".to_owned()
 }
 
-fn iterations(text: &str) -> Result<NonZeroU32, String> {
+fn iterations(text: &str, blocks: u32) -> Result<NonZeroU32, String> {
     let count: NonZeroU32 = text.parse().map_err(|_| damaged())?;
-    if count.get() > ITERATIONS_MAX {
+    let all = count.get().saturating_mul(blocks);
+    if all > ITERATIONS_MAX {
         return Err(format!(
-            "the password's hash asks for {count} iterations; the maximum is {ITERATIONS_MAX}"
+            "the password's hash asks for {all} iterations; the maximum is {ITERATIONS_MAX}"
         ));
     }
     Ok(count)
@@ -169,53 +251,4 @@ fn parse_argon2id(text: &str) -> Result<(PasswordHash, Params), String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Hashes of "s3cret": by `mosquitto_passwd` 2.0, and with the long salts of 2.1 by Python's hashlib and the
-    /// reference library of argon2.
-    const HASHES: [&str; 4] = [
-        "$6$sqH++ceniJobW7c5$g3YZuntI08vvTedumeJK9YdLAvgD5J5aXIOtJfKRjIVYE0C7BdFYmAtjdE7ZCMcuCkUbuAEW50VNYpU6Uyz/Xg==",
-        "$7$101$soVbRER6qI3iKMct$sCLyGNsZfZmpJisaXyDN+ZO8c3GeSVNlPeFM0aWxbtEGAoAgLBTvbOMa4nWSMRFbRdI6Tl8spzqXe7xlF5+rzg==",
-        "$7$1000$370qc6oubIK53Dmc+HHEJ9xIBOcyUDJYuxNeJIV9qrJOXwb7lDshqi/SJe61kUsshTAPq38enQ+N12o00RXWHQ==$4bYBhXBGOOWvam9ElSG44jALYQ643EpNlPmJJCBcicsR5zzs47Rt3y1MpWHnpT3B+oH3t2w+Y9+5ndc7+C02iw==",
-        "$argon2id$v=19$m=64,t=1,p=1$370qc6oubIK53Dmc+HHEJ9xIBOcyUDJYuxNeJIV9qrJOXwb7lDshqi/SJe61kUsshTAPq38enQ+N12o00RXWHQ$7ER8MMNCpkUThqIJXRidbpVBGLQnaZmt7a/bcsNpcDyJR6QXlzxgm4gsEfQn8RdHT0/3gnZKBcHyr4UCUiXsCg",
-    ];
-
-    #[test]
-    fn mosquittos_hashes_accept_only_their_password() {
-        for text in HASHES {
-            let hash = Hash::parse(text).unwrap();
-            assert!(hash.is_of(b"s3cret"), "{text}");
-            assert!(!hash.is_of(b"s3creT") && !hash.is_of(b""), "{text}");
-            assert!(Hash::argon2id(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn costly_hashes_are_refused() {
-        for (text, from, to) in [
-            (HASHES[1], "$101$", "$1000001$"),
-            (HASHES[3], "m=64,", "m=1048577,"),
-            (HASHES[3], "t=1,", "t=101,"),
-        ] {
-            let error = Hash::parse(&text.replace(from, to)).unwrap_err();
-            assert!(error.contains("the maximum is"), "{error}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn a_hash_that_lost_a_piece_of_its_end_accepts_no_password(text in prop::sample::select(&HASHES[..]), from in 1..80_usize, len in 1..40_usize) {
-            let start = text.len() - from;
-            let cut = format!("{}{}", &text[..start], &text[text.len().min(start + len)..]);
-            prop_assert!(!Hash::parse(&cut).is_ok_and(|hash| hash.is_of(b"s3cret")));
-        }
-
-        #[test]
-        fn any_text_is_parsed_without_a_panic(text in r"(\$(6|7|argon2id|v=19|m=8,t=1,p=1|[0-9]{0,12}|\PC{0,20})){0,7}") {
-            prop_assert!(Hash::parse(&text).is_err() || text.starts_with("$argon2id$"));
-        }
-    }
-}
+mod tests;

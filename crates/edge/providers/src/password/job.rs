@@ -6,6 +6,7 @@ use bifrust_model::TenantName;
 use bifrust_plugin_api::{AuthRequest, Granted};
 use bytes::Bytes;
 
+use super::cost::Cost;
 use super::hash::Hash;
 use super::table::Account;
 
@@ -40,16 +41,24 @@ pub(super) struct Job {
     /// Its charge.
     pub(super) bytes: usize,
     subject: Subject,
+    /// A hash of each cost that a refusal in this tenant computes.
+    decoys: Vec<Arc<Hash>>,
     password: Bytes,
 }
 
 impl Job {
-    pub(super) fn new(owner: Owner, subject: Subject, request: &AuthRequest) -> Self {
+    pub(super) fn new(
+        owner: Owner,
+        subject: Subject,
+        decoys: Vec<Arc<Hash>>,
+        request: &AuthRequest,
+    ) -> Self {
         let password = request.credentials.password.as_deref().unwrap_or_default();
         Self {
             owner,
             bytes: (FIXED_BYTES + crate::request_bytes(request)).next_multiple_of(UNIT_BYTES),
             subject,
+            decoys,
             // The original is a part of the CONNECT, and would keep all of it in memory.
             password: Bytes::copy_from_slice(password),
         }
@@ -68,6 +77,30 @@ impl Job {
                 granted,
             } if account.is_verified(fingerprint) => Some(granted),
             _ => None,
+        }
+    }
+
+    fn cost(&self) -> Option<Cost> {
+        match &self.subject {
+            Subject::Unknown(hash) => Some(hash.cost()),
+            Subject::User { account, .. } => account.hash.as_ref().map(Hash::cost),
+        }
+    }
+
+    fn other_decoys(&self) -> impl Iterator<Item = &Arc<Hash>> {
+        let own = self.cost();
+        self.decoys.iter().filter(move |it| Some(it.cost()) != own)
+    }
+
+    /// The costs of the hashes that [`Self::run`] and [`Self::run_decoys`] compute.
+    pub(super) fn costs(&self) -> impl Iterator<Item = Cost> {
+        (self.other_decoys().map(|it| it.cost())).chain(self.cost())
+    }
+
+    /// Computes the hashes that a refusal needs besides the one of [`Self::run`].
+    pub(super) fn run_decoys(&self) {
+        for decoy in self.other_decoys() {
+            std::hint::black_box(decoy.is_of(&self.password)); // only the time counts
         }
     }
 

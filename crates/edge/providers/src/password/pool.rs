@@ -45,7 +45,7 @@ impl Inner {
         None
     }
 
-    /// Computes one hash, and sends the answers that are due then.
+    /// Checks one password, and sends the answers that are due then.
     fn run(&self, Turn { due, early }: Turn) {
         let job = early.as_ref().map_or(&due.job, |(_, job)| job);
         let granted = job.run();
@@ -55,14 +55,17 @@ impl Inner {
             (None, Some((place, _))) => self.state().queue.note_failure(&job.owner, *place),
             (None, None) => {}
         }
-        due.answering.answer(match granted {
-            Some(granted) if early.is_none() => Ok(Ok(granted.clone())),
-            _ => REFUSED,
-        });
         for entry in verified {
             let granted = entry.job.verified().cloned();
             (entry.answering).answer(granted.map_or(REFUSED, |granted| Ok(Ok(granted))));
         }
+        due.answering.answer(match granted {
+            Some(granted) if early.is_none() => Ok(Ok(granted.clone())),
+            _ => {
+                job.run_decoys();
+                REFUSED
+            }
+        });
     }
 }
 

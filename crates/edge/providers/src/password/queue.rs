@@ -13,6 +13,7 @@ use bifrust_fair_queue::{FairQueue, Room, Usage, Weights};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::AuthAnswer;
 
+use super::cost::Cost;
 use super::job::{Job, Owner, UNIT_BYTES};
 use super::lane::{Entry, Lane, Place};
 use crate::later::Answering;
@@ -119,6 +120,11 @@ impl Queue {
                 early: due.is_hopeless.then(|| lane.begin_early()).flatten(),
                 due,
             });
+            if let Some(Turn { due, early }) = &turn {
+                let job = early.as_ref().map_or(&due.job, |(_, job)| job);
+                // Otherwise a tenant could take a larger share of the threads by importing costly hashes.
+                (self.turns).charge(Cost::in_own_hashes(job.costs()).saturating_sub(1));
+            }
             if lane.bytes() == 0 {
                 self.lanes.remove(&tenant);
             } else {

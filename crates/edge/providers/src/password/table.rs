@@ -10,6 +10,7 @@ use hashbrown::HashMap;
 use super::decoys::Decoys;
 use super::hash::Hash;
 use super::listing::Listing;
+use super::weak::is_replacement;
 use crate::acl::{Acl, Direction};
 use crate::rules::{RuleSet, is_unnamed};
 use crate::scram::ScramVerifier;
@@ -46,7 +47,7 @@ pub(super) struct Account {
     pub(super) tenant: TenantName,
     /// `None` if the user has no password.
     pub(super) hash: Option<Hash>,
-    text: String,
+    pub(super) text: String,
     /// The keyed hash of the verified password.
     verified: OnceLock<blake3::Hash>,
     /// `None` if the user has no enhanced authentication.
@@ -153,7 +154,10 @@ impl Account {
             .transpose()
             .ok()?;
         let acl = user.acl.as_deref().map(Acl::parse).transpose().ok()?;
-        let same_password = old.filter(|old| old.text == user.password);
+        let hash = user.hash().map(Hash::parse).transpose().ok()?;
+        let same_hash = old.filter(|old| old.text == user.password);
+        let replaced = |old: &&Self| hash.as_ref().is_some_and(|new| is_replacement(new, old));
+        let same_password = same_hash.or_else(|| old.filter(replaced));
         // Without rules for subscribing, the other lists decide whether subscribing is the unnamed direction.
         let is_one_sided = user.publish.is_some() && acl.is_none();
         let same_rules = old.filter(|old| {
@@ -162,9 +166,9 @@ impl Account {
         });
         Some(Self {
             tenant: TenantName::new(&user.tenant).ok()?,
-            hash: user.hash().map(Hash::parse).transpose().ok()?,
+            hash,
             text: user.password.clone(),
-            verified: same_password.map_or_else(OnceLock::new, |old| old.verified.clone()),
+            verified: same_hash.map_or_else(OnceLock::new, |old| old.verified.clone()),
             scram: user.scram.as_deref().map(str::parse).transpose().ok()?,
             publish: user
                 .publish

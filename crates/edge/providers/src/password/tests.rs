@@ -8,6 +8,10 @@ use bifrust_plugin_api::{Credentials, PeerCertificate, PeerTls};
 use super::*;
 use crate::user_file::User;
 
+/// An imported hash of the password `s3cret`.
+pub(super) const SHA256_OF_S3CRET: &str =
+    "$sha256$prefix$c2FsdHNhbHQ$fNspeoWI0gSxTFbMQGrZS/q6JyxTR2CpXMIeo7yIdDI";
+
 /// A hash that is fast to check.
 pub(crate) fn quick_hash(password: &str) -> String {
     let params = Params::new(8, 1, 1, None).unwrap();
@@ -368,4 +372,34 @@ fn connected_clients_are_told_apart_by_what_changed_for_them() {
     let found = [same, Review::NewRules, Review::NewRules, revoked, revoked];
     assert_eq!(reviews(before), found);
     assert_eq!(reviews(auth.version()), [same, same, same, same, revoked]);
+}
+
+#[test]
+fn the_replacement_of_a_weak_hash_keeps_the_clients_and_any_other_hash_does_not() {
+    let (bed, acme) = (
+        bed(&[("file", "bob", "x")]),
+        TenantName::new("acme").unwrap(),
+    );
+    let weak = Arc::new(WeakPasswords::new(|_| true));
+    bed.auth.collect_weak_passwords(&weak);
+    let store = |hash: &str| {
+        let mut alice = user("acme", "alice", "any");
+        alice.password = hash.to_owned();
+        let before = bed.auth.version();
+        (bed.auth).change_users(vec![(acme.clone(), "alice".to_owned(), Some(alice))]);
+        let accounts = &bed.auth.inner.accounts;
+        accounts.with(&acme, "alice", |account| account.review(before))
+    };
+    let is_accepted = |password| matches!(ask(&bed.auth, "acme/alice", password), Ok(Ok(_)));
+    store(SHA256_OF_S3CRET);
+    assert!(!is_accepted("wrong") && weak.take().is_none());
+    // The second login is answered from the cache.
+    assert!(is_accepted("s3cret") && weak.take().is_some() && is_accepted("s3cret"));
+    let replacement = weak.take().unwrap().replacement().unwrap();
+
+    assert_eq!(store(&replacement), Some(Review::Same));
+    assert!(is_accepted("s3cret") && !is_accepted("wrong") && weak.take().is_none());
+    let with_other_salt = SHA256_OF_S3CRET.replace("$c2Fs", "$c3Fs");
+    assert_eq!(store(&with_other_salt), Some(Review::Revoked));
+    assert_eq!(store(&replacement), Some(Review::Revoked));
 }

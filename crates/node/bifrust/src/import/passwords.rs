@@ -35,15 +35,7 @@ pub(super) fn read(text: &Text, report: &mut Report) -> Passwords {
             continue;
         }
         let key = format!("user {}", quoted(name));
-        if let Some(Err(why)) = hash.starts_with('$').then(|| check_file_hash(hash)) {
-            let is_known = ["$6$", "$7$", "$argon2id$"]
-                .iter()
-                .any(|kind| hash.starts_with(kind));
-            let why = if is_known {
-                &why
-            } else {
-                "mosquitto_passwd writes no such hash; set the password again"
-            };
+        if let Some(Err(why)) = hash.starts_with('$').then(|| check_mosquittos(hash)) {
             report.add(Level::ToDo, &place, &key, format!("not imported: {why}"));
             continue;
         }
@@ -85,4 +77,13 @@ fn hash_plain_ones(users: &mut Passwords, report: &mut Report) {
             Err(error) => report.error(&password.place, &key, error.to_string()),
         }
     }
+}
+
+/// The users file has further kinds of hashes, but Mosquitto accepts no password for those.
+fn check_mosquittos(hash: &str) -> Result<(), String> {
+    let kinds = ["$6$", "$7$", "$argon2id$"];
+    if kinds.iter().any(|kind| hash.starts_with(kind)) {
+        return check_file_hash(hash);
+    }
+    Err("mosquitto_passwd writes no such hash; set the password again".to_owned())
 }

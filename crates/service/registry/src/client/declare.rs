@@ -227,6 +227,11 @@ impl Registry {
         }
     }
 
+    /// Whether the tenant's setting `ReplaceWeakHashes` is on.
+    pub fn replaces_weak_hashes(&self, tenant: &TenantName) -> bool {
+        (self.known(tenant)).is_some_and(|it| self.is_on(it.number, Switch::ReplaceWeakHashes))
+    }
+
     /// The plan of a tenant with this state; an empty one if there is not even a default plan.
     pub fn plan_of(&self, state: &TenantState) -> Arc<Plan> {
         self.tenants.plan_of(state)

@@ -221,8 +221,8 @@ fn an_unknown_user_costs_as_much_as_most_users_of_its_tenant() {
     let bed = Bed::of(&["acme/alice"], 100);
     let cost = |text: &str| Some(Hash::parse(text).unwrap().cost());
     let decoy = || {
-        let decoy = (bed.auth.inner.accounts).decoy(&TenantName::new("acme").unwrap());
-        decoy.map(|hash| hash.cost())
+        let decoy = (bed.auth.inner.accounts).decoys_of(&TenantName::new("acme").unwrap());
+        decoy.first().map(|hash| hash.cost())
     };
     let quick = user("acme", "any", "right");
     let slow = User {
@@ -242,6 +242,46 @@ fn an_unknown_user_costs_as_much_as_most_users_of_its_tenant() {
     assert_eq!(decoy(), None);
     (bed.auth.inner.accounts).replace_file(&[user("other", "bob", "x"), slow.clone()]);
     assert_eq!(decoy(), cost(&slow.password));
+}
+
+/// A user with a bcrypt hash that no password matches.
+fn with_bcrypt(tenant: &str, name: &str, cost: &str) -> User {
+    User {
+        password: format!("$2b${cost}${}", ".".repeat(53)),
+        ..user(tenant, name, "right")
+    }
+}
+
+#[test]
+fn all_refusals_of_a_tenant_with_mixed_hashes_compute_the_same_costs() {
+    let bed = Bed::of(&["acme/own"], 100);
+    bed.change("acme", "bcrypt", Some(with_bcrypt("acme", "bcrypt", "04")));
+    for name in ["sha-1", "sha-2"] {
+        let mut imported = user("acme", name, "right");
+        imported.password = crate::password::tests::SHA256_OF_S3CRET.to_owned();
+        bed.change("acme", name, Some(imported));
+    }
+    let costs = ["own", "bcrypt", "sha-1", "unknown"].map(|name| {
+        let _login = bed.login(&format!("acme/{name}"), "wrong");
+        let turn = bed.auth.pool.inner.state().queue.next().unwrap();
+        let mut costs: Vec<_> = turn.due.job.costs().collect();
+        costs.sort();
+        costs
+    });
+    assert_eq!(costs[0].len(), 3);
+    assert!(costs.iter().all(|it| *it == costs[0]), "{costs:?}");
+}
+
+#[test]
+fn a_tenant_with_costly_hashes_gets_fewer_turns() {
+    let bed = Bed::of(&["quick/alice"], 1000);
+    bed.change("costly", "bob", Some(with_bcrypt("costly", "bob", "12")));
+    let _logins = [bed.flood("quick/N", 100), bed.flood("costly/N", 100)];
+    let mut state = bed.auth.pool.inner.state();
+    let turns = std::iter::from_fn(|| state.queue.next()?.due.job.owner.tenant).take(100);
+    // One hash of this cost takes as long as nine of the broker's own.
+    let costly = turns.filter(|it| it.as_str() == "costly").count();
+    assert!((9..=11).contains(&costly), "{costly}");
 }
 
 proptest::proptest! {
