@@ -120,6 +120,8 @@ def runs_of(script: str, program: str) -> list[Run]:
             return [Run(lines, needs="openssl")]
         case "growth.py":
             return [Run(["the busiest node | POSITIVE %", "refused, not answered or lost | 0 messages"])]
+        case "import_users.py":
+            return [Run(["until all nodes have them | POSITIVE s", "old passwords refused | 0 logins"])]
         case "instructions.py":
             lines = ["| persistent QoS 1 | POSITIVE | POSITIVE | POSITIVE |"]
             return [Run(lines, ["--against", program, "--only", "persistent QoS 1"], needs="valgrind")]

@@ -24,7 +24,7 @@ pub struct Target {
 }
 
 /// All targets, by name.
-pub const TARGETS: [Target; 33] = [
+pub const TARGETS: [Target; 34] = [
     target("backup", bifrust_kv::fuzz::check_backup),
     target("certificate", bifrust_mqtt::fuzz::check_certificate),
     target("channel_batches", bifrust_channel::fuzz::check_batch),
@@ -55,6 +55,7 @@ pub const TARGETS: [Target; 33] = [
     target("scram", bifrust_providers::fuzz::check_scram),
     target("topic_filters", topics::filters),
     target("topic_names", topics::names),
+    target("user_table", bifrust_api::fuzz::check_user_table),
     target("users", text::users),
     target(
         "websocket_frames",

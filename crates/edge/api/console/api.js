@@ -57,7 +57,8 @@ async function request(method, template, input) {
   let response, text;
   try {
     const signal = AbortSignal.timeout(ANSWER_WITHIN_MS);
-    response = await fetch(url, { method: method.toUpperCase(), headers, body: JSON.stringify(input.body), signal });
+    const body = input.body instanceof Blob ? input.body : JSON.stringify(input.body);
+    response = await fetch(url, { method: method.toUpperCase(), headers, body, signal });
     text = await response.text();
   } catch {
     throw new ApiError(0, "the node does not answer");

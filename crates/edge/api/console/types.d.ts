@@ -18,7 +18,9 @@ type InQuery<O> = O extends { parameters: { query: infer Q } }
     : never;
 type InBody<O> = O extends { requestBody?: { content: { "application/json": infer B } } }
   ? { body?: B }
-  : { body?: never };
+  : O extends { requestBody?: { content: { "application/octet-stream": unknown } } }
+    ? { body: Blob }
+    : { body?: never };
 type Content<R> = R extends { content: { "application/json": infer B } }
   ? B
   : R extends { content: { "text/csv": string } }

@@ -17,6 +17,7 @@ use crate::login::Logins;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::types::{AuthTest, AuthTestReport};
+use crate::user_imports::UserImports;
 
 /// Maximum time to wait for the changes of the registry.
 const REGISTRY_WITHIN: Duration = Duration::from_secs(15);
@@ -90,6 +91,7 @@ pub(crate) async fn answer<T: Send + 'static>(
 #[derive(Clone, Default)]
 pub struct BrokerSlot {
     broker: Arc<OnceLock<Arc<Broker>>>,
+    pub(crate) user_imports: UserImports,
     sharing_nodes: Arc<OnceLock<Nodes>>,
     /// Here, because the HTTP port adds to them before the services run.
     pub(crate) audit_records: AuditRecords,

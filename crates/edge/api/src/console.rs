@@ -60,6 +60,7 @@ const FILES: &[(&str, &str)] = files![
     "routes.js"
     "shell.js"
     "snippets.js"
+    "transfer.js"
 ];
 
 pub(crate) fn routes() -> Router<ApiState> {

@@ -58,6 +58,8 @@ mod survey;
 mod text;
 pub mod types;
 mod usage;
+mod user_imports;
+mod user_table;
 mod v1;
 
 pub use backup::BackupSlot;

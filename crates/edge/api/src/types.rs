@@ -21,6 +21,7 @@ mod plans;
 mod repairs;
 mod rules;
 mod tenants;
+mod user_imports;
 
 pub use self::access::*;
 pub use self::auth_test::*;
@@ -35,6 +36,7 @@ pub use self::plans::*;
 pub use self::repairs::*;
 pub use self::rules::*;
 pub use self::tenants::*;
+pub use self::user_imports::*;
 pub use crate::declared::fields::{
     KeyName, LabelName, NodeName, PlanName, QuotaName, Rule, SettingName, Table,
     Tenant as CheckedTenant, Weight,

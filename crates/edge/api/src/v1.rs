@@ -117,6 +117,7 @@ pub fn serve_views(broker: &Broker, slot: &BrokerSlot) {
     activity::serve(&broker.nodes, &broker.ledger);
     queue::serve(&broker.nodes, &broker.mailboxes, &broker.services.clock);
     objects::showing::serve(&broker.nodes, broker.objects.clone());
+    slot.user_imports.serve(&broker.nodes);
     users::files::serve(&broker.nodes, broker.passwords.clone());
     slot.audit_records.serve(&broker.nodes);
 }

@@ -70,7 +70,7 @@ pub(crate) enum Command {
     /// Subscribe and print the received messages
     #[command(disable_help_flag = true)]
     Sub(Box<subscribe::Arguments>),
-    /// Add, remove and list users
+    /// Add, remove, list, import and export users
     ///
     /// With --file, the command edits a users file. Without it, the command changes the registry of a running node,
     /// which all nodes of its cluster share. A user in the registry hides the one of the same name in the file.

@@ -29,6 +29,7 @@ pub(crate) mod tenant;
 pub(crate) mod trace;
 pub(crate) mod usage;
 pub(crate) mod user;
+pub(crate) mod user_import;
 mod wire;
 
 use std::time::Duration;

@@ -21,6 +21,7 @@ pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<Exit
     let file = match command {
         UserCommand::Add(UserAdd { name, .. }) | UserCommand::Remove(name) => &name.file,
         UserCommand::List(list) => &list.file,
+        UserCommand::Import(_) | UserCommand::Export(_) => &None,
     };
     if let Some(file) = file {
         anyhow::ensure!(
@@ -31,6 +32,7 @@ pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<Exit
             UserCommand::Add(add) => self::add(file, output, add),
             UserCommand::Remove(name) => remove(file, output, name),
             UserCommand::List(list) => self::list(file, output, list),
+            UserCommand::Import(_) | UserCommand::Export(_) => unreachable!("they have no --file"),
         }?;
     } else {
         let client = common.remote.client()?;
@@ -38,6 +40,8 @@ pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<Exit
             UserCommand::Add(add) => manage::user::add(&client, output, add),
             UserCommand::Remove(name) => manage::user::remove(&client, output, name),
             UserCommand::List(list) => manage::user::list(&client, output, list),
+            UserCommand::Import(it) => manage::user_import::import(&client, output, it),
+            UserCommand::Export(it) => manage::user_import::export(&client, output, it),
         }?;
     }
     Ok(ExitCode::SUCCESS)

@@ -1,1 +1,113 @@
-export default function () {}
+// Imports users from files, and exports them again.
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { it } from "node:test";
+import { HOSTILE, assertAccessible, open } from "../browser.js";
+import { until } from "../cluster.js";
+import { device } from "../devices.js";
+
+const quoted = (text) => `"${text.replaceAll('"', '""')}"`;
+
+/** A line as EMQX stores it with SHA-256 and the salt as a suffix, and as a spreadsheet saves it. */
+function line(user, password) {
+  const salt = createHash("md5").update(user).digest("hex");
+  const hash = createHash("sha256").update(`${password}${salt}`).digest("hex");
+  return `${quoted(user)};${hash};${salt};FALSE`;
+}
+
+const sheet = (...lines) =>
+  ["\ufeffUsers of the fleet;;;", ";;;", "User_ID;Password_Hash;Salt;Is_Superuser", ...lines].join("\r\n");
+
+export default function (shared) {
+  const choose = (text) =>
+    shared.tab
+      .getByLabel("CSV or JSON file")
+      .setInputFiles({ name: "users.csv", mimeType: "text/csv", buffer: Buffer.from(text) });
+  const names = async (tenant) =>
+    (await shared.cluster.api("GET", `/v1/tenants/${tenant}/users?limit=1000`)).items.map((it) => it.name);
+
+  async function openImport(tenant) {
+    await shared.cluster.api("POST", "/v1/tenants", { name: tenant });
+    await shared.tab.visit(`t/${tenant}/users`, "No users yet");
+    await shared.tab.click("Import");
+  }
+
+  async function exported(tab, withHashes) {
+    await tab.click("Export");
+    if (withHashes) await tab.getByLabel("Include the password hashes").check();
+    await assertAccessible(tab, "export");
+    const [file] = await Promise.all([tab.waitForEvent("download"), tab.click("Export", "dialog")]);
+    return readFileSync(await file.path(), "utf8");
+  }
+
+  it("names the mistakes of a file by line, and changes nothing", async () => {
+    const { tab } = shared;
+    await openImport("moved");
+    await choose(`user_id,password,publish\na,secret,\nb,secret,${quoted(`#/${HOSTILE}`)}\na,other,\n`);
+    await tab.click("Import", "dialog");
+    await tab.sees("No user was imported", "dialog");
+    await tab.sees("<script>alert(2)</script>", "dialog tr:has(td:text-is('3'))");
+    await tab.sees("Line 2 has a user of the same name", "dialog tr:has(td:text-is('4'))");
+    await assertAccessible(tab, "mistakes of an import");
+    assert.deepEqual(await names("moved"), []);
+  });
+
+  it("imports hashes of EMQX after a dry run, and devices connect with their old passwords", async () => {
+    const { tab, cluster } = shared;
+    await choose(sheet(line("pump", "old password"), ";;;", line(HOSTILE, "x"), line("=1+1", "y")));
+    await tab.click("Dry run", "dialog");
+    await tab.sees("whether the salt stands before or after the password", "dialog");
+    await tab.getByLabel("Salt position").selectOption("suffix");
+    await tab.click("Dry run", "dialog");
+    await tab.sees("The file is valid", "dialog");
+    assert.deepEqual(await names("moved"), []);
+
+    await tab.click("Import", "dialog");
+    await tab.sees("The import of 3 users is complete", "dialog");
+    await assertAccessible(tab, "result of an import");
+    await tab.click("Close", "dialog");
+    await tab.sees(HOSTILE, "main table");
+    for (const node of cluster.nodes) {
+      const connect = () => device(node, "moved", "pump", { user: "pump", password: "old password" });
+      await (await until("the node has the user", () => connect().catch(() => null))).endAsync();
+    }
+  });
+
+  it("exports a file that imports to the same users, with hashes only for an admin", async () => {
+    const { tab, cluster, browser } = shared;
+    const file = await exported(tab, true);
+    assert.match(file, /^\ufeffuser_id,password_hash,.*\n"'=1\+1","\$sha256\$suffix\$/s);
+    await openImport("copied");
+    await choose(file);
+    await tab.click("Import", "dialog");
+    await tab.sees("The import of 3 users is complete", "dialog");
+    await tab.click("Close", "dialog");
+    assert.equal(await exported(tab, true), file);
+
+    const viewer = await open(browser, cluster.cli("console", "--tenant", "copied", "--role", "viewer"));
+    await viewer.visit("t/copied/users", "pump");
+    assert.equal(await viewer.getByRole("button", { name: "Import" }).count(), 0);
+    assert.doesNotMatch(await exported(viewer, false), /sha256/);
+    await viewer.context().close();
+  });
+
+  it("shows and cancels an import that another node runs", async () => {
+    const { tab, cluster } = shared;
+    // Hashing all of them would take ten minutes, so the import cannot end before it is cancelled.
+    const lines = Array.from({ length: 24_000 }, (_, number) => `meter-${number},secret\n`);
+    const started = await fetch(`${cluster.nodes[1].url}/v1/tenants/copied/user-import`, {
+      method: "POST",
+      headers: { Authorization: `Bearer ${cluster.key}` },
+      body: `user_id,password\n${lines.join("")}`,
+    });
+    assert.equal(started.status, 202);
+    await tab.click("Import");
+    await tab.sees(/^[1-9][\d,]* of 24,000 users/, "dialog");
+    await assertAccessible(tab, "progress of an import");
+    await tab.click("Cancel import", "dialog");
+    await tab.sees("The import was cancelled after", "dialog");
+    await tab.click("Close", "dialog");
+  });
+}

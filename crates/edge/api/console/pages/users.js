@@ -6,6 +6,7 @@ import { denied, ruleField, rules, unnamedInWords } from "../fields.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, incomplete, link, muted, name, note, pager, row, table } from "../parts.js";
 import { snippets } from "../snippets.js";
+import { transferButtons } from "../transfer.js";
 
 /** @import { Schemas, View } from "../types.js" */
 
@@ -157,6 +158,7 @@ export function render(view) {
     header(
       "Users",
       "Who may connect with a password, and to which topics. Only the operator can remove a user from the users file.",
+      transferButtons(view, list.refresh),
       add,
     ),
     card(null, list),

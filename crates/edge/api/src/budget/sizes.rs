@@ -11,7 +11,7 @@ pub(crate) const RETAINED_MESSAGE_PATH: &str = "/v1/tenants/{tenant}/retained/me
 const BODY_BYTES_MAX: usize = MIB;
 
 /// Operations with larger bodies.
-const BODIES: [(&str, usize); 8] = [
+const BODIES: [(&str, usize); 9] = [
     ("/v1/tenants/{tenant}/messages", 4 * MIB),
     (RETAINED_MESSAGE_PATH, 4 * MIB),
     ("/bifromq/pub", 4 * MIB),
@@ -19,6 +19,7 @@ const BODIES: [(&str, usize); 8] = [
     ("/v1/tenants/{tenant}/clients/{client_id}/session", 4 * MIB),
     ("/v1/tenants/{tenant}/restore", 4 * MIB),
     // Enough for about 100,000 users.
+    ("/v1/tenants/{tenant}/user-import", 32 * MIB),
     ("/v1/state/diff", 32 * MIB),
     ("/v1/state/apply", 32 * MIB),
 ];

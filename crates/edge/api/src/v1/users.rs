@@ -1,6 +1,8 @@
-//! The users in the registry and in the users files, with their topic rules. No operation here shows a hash.
+//! The users in the registry and in the users files, with their topic rules. Only an export shows hashes.
 
+mod export;
 pub(super) mod files;
+mod import;
 mod showing;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -34,6 +36,8 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(list_all_users))
         .routes(routes!(list_users))
         .routes(routes!(get_user, put_user, delete_user))
+        .merge(import::routes())
+        .merge(export::routes())
 }
 
 /// The hashes of a password.

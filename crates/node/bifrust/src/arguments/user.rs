@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::manage::user_import::{ExportArguments, IMPORT_HELP, ImportArguments};
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum UserCommand {
     /// Add a user, or give it a new password and new rules
@@ -31,6 +33,14 @@ one. Rules for both directions replace them all, also an acl.")]
     Remove(UserName),
     /// List users with their rules and their source
     List(UserList),
+    /// Add the users of a CSV or JSON file, with passwords or hashes
+    ///
+    /// The node checks the whole file first, so a file with a mistake changes nothing. Users that exist stay as they are,
+    /// unless you give --replace. The import goes on in the node if this command is interrupted.
+    #[command(after_help = IMPORT_HELP)]
+    Import(ImportArguments),
+    /// Write a tenant's users in the registry as CSV or JSON
+    Export(ExportArguments),
 }
 
 #[derive(Args, Debug)]

@@ -122,7 +122,7 @@ pub(super) struct DeclaredTenant {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, expecting = "the table of a user")]
 pub(super) struct DeclaredUser {
-    /// The argon2id hash of the password, as in the users file. Left out: an existing user keeps its password.
+    /// The hash of the password, as in the users file. Left out: an existing user keeps its password.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub(super) password_hash: Option<PasswordHash>,

@@ -1,0 +1,217 @@
+// The dialogs that import users from a file and export them. The node reads and writes the files.
+
+import { ApiError, call, unlessMissing } from "./api.js";
+import { ask, button, dialog, field, form, input, select } from "./controls.js";
+import { download, fill, h } from "./dom.js";
+import { bytes, count, counted, reason, sentence } from "./format.js";
+import { facts, muted, note, row, table, withCode } from "./parts.js";
+
+/** @import { Schemas, View } from "./types.js" */
+
+const IMPORT = "/v1/tenants/{tenant}/user-import";
+const FILE_BYTES_MAX = 32 << 20;
+const POLL_MS = 500;
+
+/** A node hashes about this many plain passwords per minute. */
+const HASHES_PER_MINUTE = 2400;
+
+const ALGORITHMS = {
+  "": "Detect: bcrypt or SHA-2",
+  sha256: "SHA-256",
+  sha512: "SHA-512",
+  bcrypt: "bcrypt",
+  "pbkdf2-sha1": "PBKDF2 with SHA-1",
+  "pbkdf2-sha224": "PBKDF2 with SHA-224",
+  "pbkdf2-sha256": "PBKDF2 with SHA-256",
+  "pbkdf2-sha384": "PBKDF2 with SHA-384",
+  "pbkdf2-sha512": "PBKDF2 with SHA-512",
+  plain: "Plain text",
+};
+
+const SALT_POSITIONS = {
+  "": "Not given",
+  prefix: "Before the password (prefix)",
+  suffix: "After the password (suffix)",
+  disable: "Not used (disable)",
+};
+
+/** @param {Schemas["UserImport"]} report */
+const handled = (report) => report.added + report.replaced + report.unchanged + report.kept;
+
+/** @param {Schemas["FileRemark"]} remark */
+function linesOf({ lines, line_count }) {
+  const more = line_count > lines.length ? ` and ${count(line_count - lines.length)} more` : "";
+  return lines.length ? lines.join(", ") + more : "whole file";
+}
+
+/**
+ * @param {string} title
+ * @param {Schemas["FileRemark"][]} all
+ */
+const remarks = (title, all) =>
+  table(all, [
+    ["Lines", linesOf, "text"],
+    [title, (it) => withCode(sentence(it.message)), "text"],
+  ]);
+
+/** @param {Schemas["UserImport"]} report */
+function verdict(report) {
+  const stopped = `after ${count(handled(report))} of ${counted(report.users, "user")}`;
+  const minutes = Math.round(report.plain_passwords / HASHES_PER_MINUTE);
+  const wait = minutes > 0 && ` Hashing its plain passwords takes about ${counted(minutes, "minute")}.`;
+  if (report.state === "invalid") return note("bad", "No user was imported. Correct the file or the options.");
+  if (report.state === "valid") return note("good", "The file is valid. Nothing has been changed yet.", wait);
+  if (report.state === "done") return note("good", `The import of ${counted(report.users, "user")} is complete.`);
+  if (report.state === "cancelled") return note("warning", `The import was cancelled ${stopped}.`);
+  const why = withCode(sentence(report.failure ?? "the node's log has the reason"));
+  return note("bad", `The import has failed ${stopped}, and can be repeated. `, why);
+}
+
+/** The report of a dry run, or of an import that has ended. @param {Schemas["UserImport"]} report */
+const summary = (report) => [
+  verdict(report),
+  report.state !== "invalid" &&
+    facts({
+      [report.state === "valid" ? "To add" : "Added"]: count(report.added),
+      [report.state === "valid" ? "To replace" : "Replaced"]: count(report.replaced),
+      "Already as in the file": count(report.unchanged),
+      "Kept as they are": count(report.kept),
+    }),
+  remarks("Error", report.errors),
+  remarks("Warning", report.warnings),
+];
+
+/**
+ * Shows the progress of an import until it ends or the dialog is closed.
+ * @param {string} tenant
+ * @param {Schemas["UserImport"]} report
+ * @param {HTMLElement} place
+ */
+async function follow(tenant, report, place) {
+  const path = { tenant };
+  const [bar, text] = [h("progress", { max: report.users, "aria-label": "Imported users" }), muted()];
+  const cancel = button("Cancel import", () => call("delete", IMPORT, { path }), "danger");
+  fill(place, row(bar, text, cancel), muted("The import goes on if you close this dialog."));
+  while (report.state === "running" && bar.isConnected) {
+    bar.value = handled(report);
+    fill(text, `${count(handled(report))} of ${counted(report.users, "user")}`);
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+    const latest = await call("get", IMPORT, { path }).catch((error) => {
+      if (error instanceof ApiError && error.isTemporary) return report;
+      fill(place);
+      throw error;
+    });
+    if (latest.started_at !== report.started_at) {
+      fill(place, note("bad", "No node knows this import any more. Import the file again."));
+      return;
+    }
+    report = latest;
+  }
+  if (bar.isConnected) fill(place, summary(report));
+}
+
+/** The fields for EMQX's `password_hash_algorithm`, of which only those of the chosen algorithm are shown. */
+function hashFields() {
+  const [algorithm, position] = [select(ALGORITHMS), select(SALT_POSITIONS)];
+  const iterations = input("4096", { type: "number", min: 1, required: true });
+  const [ofSha, ofPbkdf2] = [field("Salt position", position), field("Iterations", iterations)];
+  const first = field("Algorithm of the hashes", algorithm);
+  algorithm.onchange = () => {
+    ofSha.remove();
+    ofPbkdf2.remove();
+    if (algorithm.value.startsWith("pbkdf2")) first.after(ofPbkdf2);
+    else if (!["bcrypt", "plain"].includes(algorithm.value)) first.after(ofSha);
+  };
+  const read = () => ({
+    algorithm: algorithm.value || undefined,
+    salt_position: (ofSha.isConnected && position.value) || undefined,
+    iterations: ofPbkdf2.isConnected ? iterations.valueAsNumber : undefined,
+  });
+  return { elements: [first, ofSha], read };
+}
+
+/**
+ * @param {string} tenant
+ * @param {() => unknown} refresh
+ */
+async function importUsers(tenant, refresh) {
+  const path = { tenant };
+  const latest = await unlessMissing(call("get", IMPORT, { path }));
+  const chooser = h("input", { type: "file", required: true, accept: ".csv,.tsv,.txt,.json,.jsonl" });
+  const [hashes, replace] = [hashFields(), h("input", { type: "checkbox" })];
+  const result = h("div", { class: "stack" });
+  /** @param {boolean} dry_run */
+  async function send(dry_run) {
+    const body = chooser.files?.[0];
+    if (!body) throw new Error("choose a file");
+    if (body.size > FILE_BYTES_MAX) throw new Error(`the file is larger than ${bytes(FILE_BYTES_MAX)}; split it`);
+    // A browser refuses to send a file that has changed, and the error would look like one of the network.
+    await body
+      .slice(0, 1)
+      .arrayBuffer()
+      .catch(() => Promise.reject(new Error("the file has changed since you chose it; choose it again")));
+    return call("post", IMPORT, { path, query: { dry_run, replace: replace.checked, ...hashes.read() }, body });
+  }
+  async function check() {
+    const report = await send(true);
+    fill(result, summary(report));
+    return report.state === "valid";
+  }
+  const watch = (/** @type {Schemas["UserImport"]} */ report) => follow(tenant, report, result).finally(refresh);
+  const showError = (/** @type {unknown} */ error) => fill(result, note("bad", withCode(reason(error))));
+  // Only a dry run lists all mistakes of a file.
+  const run = async () => (await check()) && watch(await send(false));
+  const fields = [
+    field("CSV or JSON file", chooser),
+    hashes.elements,
+    h("label", { class: "row" }, replace, "Replace users that exist"),
+  ];
+  const help =
+    "The file has the columns `user_id`, and `password` or `password_hash` with `salt`. It may also have `publish` " +
+    "and `subscribe`. For hashes of EMQX, choose what its config has in `password_hash_algorithm`.";
+  dialog(
+    "Import users",
+    (close) => [
+      h("p", {}, withCode(help)),
+      form(fields, "Import", () => run().catch(showError), {
+        beside: [button("Close", close), button("Dry run", () => check().catch(showError))],
+      }),
+      result,
+    ],
+    "wide",
+  );
+  if (latest?.state === "running") void watch(latest).catch(showError);
+  else if (latest?.state === "failed") fill(result, verdict(latest));
+}
+
+/** @param {View} view */
+function exportUsers(view) {
+  const [format, hashes] = [select({ csv: "CSV", json: "JSON" }), h("input", { type: "checkbox" })];
+  const fields = [
+    field("Format", format),
+    view.may("admin") && h("label", { class: "row" }, hashes, "Include the password hashes"),
+  ];
+  const text =
+    "The file has the users of the registry with their topic rules. To import it elsewhere, an admin must include " +
+    "the hashes. Keep such a file as secret as the passwords.";
+  ask({ title: "Export users", text, fields, label: "Export" }, async () => {
+    const request = { path: { tenant: view.tenant }, query: { format: format.value } };
+    /** @type {unknown} */
+    const users = await (hashes.checked
+      ? call("get", "/v1/tenants/{tenant}/user-export/with-hashes", request)
+      : call("get", "/v1/tenants/{tenant}/user-export", request));
+    // The browser has removed the byte-order mark, which Excel needs to read UTF-8.
+    const content = typeof users === "string" ? `\ufeff${users}` : JSON.stringify(users, null, 1);
+    download(`users-${view.tenant}.${format.value}`, content);
+  });
+}
+
+/**
+ * The buttons for the page of users.
+ * @param {View} view
+ * @param {() => unknown} refresh loads the list of users again
+ */
+export const transferButtons = (view, refresh) => [
+  view.may("admin") && button("Import", () => importUsers(view.tenant, refresh)),
+  button("Export", () => exportUsers(view)),
+];

@@ -1,0 +1,168 @@
+//! Reads users from CSV. The header may stand below a title, and its line decides which character separates the cells.
+
+use std::io::{Read as _, Take};
+
+use csv::{Reader, ReaderBuilder, StringRecord};
+use serde_json::Value;
+
+use super::columns::{self, Cells, Column};
+use super::{Collector, Lines, TOO_LARGE, USER_BYTES_MAX, text_cell};
+
+const SEPARATORS: [u8; 4] = *b",;\t|";
+
+/// Maximum number of rows above the header.
+const TITLE_ROWS_MAX: usize = 100;
+
+const NO_HEADER: &str = "the file has no header: one of its first lines must name the columns, such as \
+     `user_id,password` or `user_id,password_hash,salt,is_superuser`";
+
+/// The rows of a text with their lines.
+struct Rows<'a> {
+    reader: Reader<Take<&'a [u8]>>,
+    lines: Lines<'a>,
+}
+
+struct Header {
+    line: u64,
+    headings: StringRecord,
+    /// For each cell, its column; `None` if the column is unknown.
+    columns: Vec<Option<Column>>,
+}
+
+pub(super) fn read(text: &str, collector: &mut Collector<'_>) {
+    // Excel reads a first line such as `sep=;`, so some programs write one.
+    let declared = (text.trim_start_matches('"').strip_prefix("sep="))
+        .and_then(|rest| rest.bytes().next().filter(u8::is_ascii));
+    let candidates = declared.into_iter().chain(SEPARATORS);
+    let found = candidates.filter_map(|separator| {
+        let mut rows = Rows::new(text, separator);
+        Some((Header::find(&mut rows)?, rows))
+    });
+    let Some((header, mut rows)) = found.min_by_key(|(header, _)| header.line) else {
+        return collector.remarks().error(None, NO_HEADER);
+    };
+    if let Err(why) = columns::check_unique(header.columns.iter().flatten().copied()) {
+        return collector.remarks().error(Some(header.line), &why);
+    }
+    for (heading, column) in std::iter::zip(&header.headings, &header.columns) {
+        if column.is_none() && !heading.trim().is_empty() {
+            columns::warn_of_unknown(heading.trim(), collector.remarks());
+        }
+    }
+    let mut record = StringRecord::new();
+    while let Some((line, is_whole)) = rows.next(&mut record) {
+        if !is_whole {
+            return collector.remarks().error(Some(line), TOO_LARGE);
+        }
+        // Files that were joined repeat their header.
+        let is_skipped = record.iter().all(|cell| cell.trim().is_empty()) || header.is(&record);
+        if !is_skipped && collector.add(line, header.cells(&record)).is_break() {
+            return;
+        }
+    }
+}
+
+impl<'a> Rows<'a> {
+    fn new(text: &'a str, separator: u8) -> Self {
+        let mut builder = ReaderBuilder::new();
+        builder
+            .delimiter(separator)
+            .has_headers(false)
+            .flexible(true);
+        Self {
+            reader: builder.from_reader(text.as_bytes().take(0)),
+            lines: Lines::new(text),
+        }
+    }
+
+    /// Reads the next row. Returns its line, and whether the row is within the limit of size.
+    fn next(&mut self, record: &mut StringRecord) -> Option<(u64, bool)> {
+        let position = usize::try_from(self.reader.position().byte()).unwrap_or(usize::MAX);
+        self.reader.get_mut().set_limit(USER_BYTES_MAX as u64);
+        // The text is valid UTF-8, so only a row that the limit has cut off can be an error.
+        let read = self.reader.read_record(record);
+        let is_whole = read.is_ok() && self.reader.get_ref().limit() > 0;
+        (!is_whole || matches!(read, Ok(true))).then(|| (self.lines.at(position), is_whole))
+    }
+}
+
+impl Header {
+    /// Finds the first row that names the column of user names and another known column.
+    fn find(rows: &mut Rows<'_>) -> Option<Self> {
+        let mut headings = StringRecord::new();
+        for _ in 0..TITLE_ROWS_MAX {
+            let (line, _) = rows.next(&mut headings).filter(|(_, is_whole)| *is_whole)?;
+            let columns: Vec<_> = headings.iter().map(Column::named).collect();
+            if columns.contains(&Some(Column::Name)) && columns.iter().flatten().count() > 1 {
+                return Some(Self {
+                    line,
+                    headings,
+                    columns,
+                });
+            }
+        }
+        None
+    }
+
+    fn is(&self, record: &StringRecord) -> bool {
+        let is_same =
+            |(cell, heading): (&str, &str)| cell.trim_start_matches('\u{feff}') == heading;
+        record.len() == self.headings.len() && std::iter::zip(record, &self.headings).all(is_same)
+    }
+
+    fn cells(&self, record: &StringRecord) -> Result<Cells, String> {
+        let mut surplus = record.iter().skip(self.columns.len());
+        if surplus.any(|cell| !cell.trim().is_empty()) {
+            return Err(
+                "this line has more cells than the header; put a cell that contains the separator in double quotes"
+                    .to_owned(),
+            );
+        }
+        let mut cells = Cells::new();
+        for (index, column) in self.columns.iter().enumerate() {
+            match (*column, record.get(index)) {
+                (Some(column), Some(cell)) => {
+                    cells.push((column, Value::from(content(column, cell)?)));
+                }
+                (None, _) | (Some(Column::IsSuperuser), None) => {}
+                // A file that is cut off here must not give its last user all topics.
+                (Some(column), None) => {
+                    return Err(format!(
+                        "this line ends before the column {}; complete it, and check that its quotes are closed",
+                        column.name()
+                    ));
+                }
+            }
+        }
+        Ok(cells)
+    }
+}
+
+/// What a cell means, without what spreadsheets and databases add to it.
+fn content(column: Column, cell: &str) -> Result<&str, String> {
+    if column == Column::Name
+        && let Some(name) = text_cell::protected(cell)
+    {
+        return Ok(name);
+    }
+    let (name, trimmed) = (column.name(), cell.trim());
+    match column {
+        Column::Password if trimmed != cell && !trimmed.is_empty() => Err(
+            "the password begins or ends with a space; remove the space, or use JSON if it belongs to the password"
+                .to_owned(),
+        ),
+        Column::List(_) => Ok(trimmed),
+        _ if trimmed.contains(['\r', '\n']) => Err(format!(
+            "{name} contains a line break; check that the quotes of this line are closed"
+        )),
+        _ if cell.starts_with(' ') && trimmed.starts_with('"') => Err(format!(
+            "a space stands before the opening quote of {name}; remove the space"
+        )),
+        _ if text_cell::is_rounded_number(trimmed) => Err(format!(
+            "a spreadsheet has rounded {name} like a number; open the original file again with this column as text"
+        )),
+        // MySQL and PostgreSQL write these for a missing value.
+        Column::Salt | Column::IsSuperuser if ["NULL", "\\N"].contains(&trimmed) => Ok(""),
+        _ => Ok(trimmed),
+    }
+}

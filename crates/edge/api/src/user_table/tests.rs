@@ -1,0 +1,231 @@
+use bifrust_providers::is_password;
+use bifrust_registry::User;
+use serde_json::json;
+
+use super::*;
+
+/// SHA-256 of `SALT` and the password `old`, by Python's hashlib.
+const HASH: &str = "a17981f8d6f861c0aab6ea074513c2bd78067e6c34a28dc57866a74d77cbf85d";
+const SALT: &str = "0f1e2d3c4b5a69788796a5b4c3d2e1f0";
+
+fn with(options: &serde_json::Value, file: impl Into<Vec<u8>>) -> Table {
+    read(
+        file.into(),
+        &serde_json::from_value(options.clone()).unwrap(),
+    )
+}
+
+fn with_prefix(file: impl Into<Vec<u8>>) -> Table {
+    with(&json!({"salt_position": "prefix"}), file)
+}
+
+fn users(table: Table) -> Vec<(String, Option<Password>)> {
+    assert_eq!(table.remarks.errors, []);
+    (table.rows.into_iter().map(|row| (row.name, row.password))).collect()
+}
+
+#[test]
+fn a_table_gives_the_same_users_however_it_is_saved() {
+    let plain = format!(
+        "user_id,password_hash,salt,is_superuser\nkühler€,{HASH},{SALT},true\n007,{HASH},{SALT},false\n"
+    );
+    let expected = users(with_prefix(&plain[..]));
+    assert_eq!([&expected[0].0, &expected[1].0], ["kühler€", "007"]);
+    let utf16 = |text: &str| {
+        text.encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect::<Vec<_>>()
+    };
+    let object = |name: &str| json!({"User ID": name, "password_hash": HASH, "salt": SALT});
+    let texts = [
+        plain.replace(',', ";"),
+        plain.replace(',', "\t"),
+        plain.replace(',', ", "),
+        plain.replace('\n', "\r\n"),
+        plain.replace('\n', "\r"),
+        plain.replace('\n', ",,\n,,,,,\n\n"),
+        plain.replace("user_id,password_hash", "\"USER ID\",Password-Hash"),
+        plain.replace("user_id", "username").replace(",false", ""),
+        format!("\u{feff}{plain}\u{feff}user_id,password_hash,salt,is_superuser"),
+        format!("sep=:\n{}", plain.replace(',', ":")),
+        format!(
+            "[Fleet] Users, by name;;;\n;;;\n{}",
+            plain.replace(',', ";")
+        ),
+        format!("{:#}", json!([object("kühler€"), object("007")])),
+        format!("{}\n{}\n", object("kühler€"), object("007")),
+    ];
+    let legacy = plain
+        .chars()
+        .map(|it| u8::try_from(it).unwrap_or(0x80))
+        .collect();
+    let encoded = [utf16(&format!("\u{feff}{plain}")), utf16(&plain), legacy];
+    for file in texts.map(String::into_bytes).into_iter().chain(encoded) {
+        let shown = String::from_utf8_lossy(&file).into_owned();
+        assert_eq!(users(with_prefix(file)), expected, "{shown}");
+    }
+}
+
+#[test]
+fn hashes_as_emqx_stores_them_accept_their_password() {
+    let pbkdf2 = json!({"algorithm": "pbkdf2-sha256", "iterations": 10});
+    for (options, hash) in [
+        (json!({"salt_position": "prefix"}), HASH),
+        (
+            json!({"algorithm": "sha512", "salt_position": "suffix"}),
+            "f4aa5c068550e800d2211a24199662186ecdf04a10c5532da5a23f6e61d877c869a609841b2ade2b22bb241490acdf6f288f631c3bf83df52f68614cfcd0f449",
+        ),
+        (
+            json!({"salt_position": "disable"}),
+            "CBA06B5736FAF67E54B07B561EAE94395E774C517A7D910A54369E1263CCFBD4",
+        ),
+        (pbkdf2, "5fa3d01a1de7dc630ffda671d2a78a55b4a28528"),
+        (
+            json!({}),
+            "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu",
+        ),
+    ] {
+        let file = format!("user_id,password_hash,salt\na,{hash},{SALT}");
+        let [(_, Some(Password::Hash(stored)))] = &users(with(&options, file))[..] else {
+            panic!("{options}");
+        };
+        assert!(
+            is_password(b"old", stored) && !is_password(b"new", stored),
+            "{options}"
+        );
+    }
+    let table = with(
+        &json!({"algorithm": "plain"}),
+        "user_id,password_hash,salt\na,old,",
+    );
+    assert_eq!(users(table)[0].1, Some(Password::Plain("old".to_owned())));
+}
+
+#[test]
+fn a_mistake_is_named_with_its_line_and_without_the_secret() {
+    let (plain, hashed) = ("user_id,password\r\n\r\n", "user_id,password_hash,salt\n");
+    let costly = format!("$2b$13${}", ".".repeat(53));
+    for (file, expected) in [
+        (String::new(), "the file has no header"),
+        ("a,s3cret\nb,s3cret".to_owned(), "the file has no header"),
+        ("PK\u{3}\u{4}".to_owned(), "this is a workbook"),
+        (plain.to_owned(), "the file has no users"),
+        (
+            "user,username,password".to_owned(),
+            "line 1: user_id is given twice",
+        ),
+        (
+            format!("{plain}a,x\r\n\r\na,s3cret"),
+            "line 5: line 3 has a user of the same name",
+        ),
+        (
+            format!("{plain}a,s3,cret"),
+            "line 3: this line has more cells",
+        ),
+        (
+            format!("{plain},s3cret"),
+            "line 3: this user has no user_id",
+        ),
+        (
+            format!("{plain}a, s3cret"),
+            "line 3: the password begins or ends with a space",
+        ),
+        (
+            format!("{plain}a,\"s3cret\nb,x"),
+            "line 3: password contains a line break",
+        ),
+        (
+            format!("{plain}3.56938E+14,s3cret"),
+            "line 3: a spreadsheet has rounded user_id",
+        ),
+        (
+            format!("{plain}a,{costly}"),
+            "line 3: the column `password` is for plain passwords",
+        ),
+        (
+            format!("{plain}a,x{}", ",".repeat(1 << 20)),
+            "line 3: this user is larger",
+        ),
+        (
+            "user_id,password,publish\na,s3cret".to_owned(),
+            "line 2: this line ends before",
+        ),
+        (
+            "user_id,password,publish\na,s3cret,#/a".to_owned(),
+            "line 2: publish: ",
+        ),
+        (
+            format!("{hashed}a,{HASH},s\nb,{HASH},s"),
+            "lines 2, 3: the file does not say whether",
+        ),
+        (
+            format!("{hashed}a,s3cret,"),
+            "line 2: password_hash is neither",
+        ),
+        (
+            format!("{hashed}a,{},", &HASH[..32]),
+            "line 2: this hash has 32 hex digits",
+        ),
+        (
+            format!("{hashed}a,{costly},"),
+            "line 2: the hash asks for the cost 13",
+        ),
+        (
+            "[\n{\"user_id\": \"a\"},\n\"s3cret\"]".to_owned(),
+            "line 3: a user must be an object",
+        ),
+        (
+            "[\n{\"user_id\":\n s3cret}]".to_owned(),
+            "line 3: this is not valid JSON",
+        ),
+        (
+            "[\n{\"user_id\": \"a\"}\n".to_owned(),
+            "line 3: the file ends before",
+        ),
+    ] {
+        let errors = with(&json!({}), file).remarks.errors;
+        let all: String = errors.iter().map(ToString::to_string).collect();
+        let is_named = errors.len() == 1 && all.starts_with(expected);
+        assert!(is_named && !all.contains("s3cret"), "{expected}: {all}");
+    }
+}
+
+#[test]
+fn an_export_keeps_its_cells_text_and_imports_to_the_same_users() {
+    let names = [
+        "=1+1", "+49", "@a", "007", "1E5", "TRUE", "Mar-1", " a ", "'007", "'t Hoen", "a\"b,c;d",
+        "a\nb", "pump",
+    ];
+    let user = User {
+        password_hash: "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu".to_owned(),
+        publish: Some(vec!["a;=1+1".to_owned(), "b/%c, \"c\"".to_owned()]),
+        subscribe: Some(Vec::new()),
+        ..User::default()
+    };
+    for format in [Format::Csv, Format::Json] {
+        let mut writer = Writer::new(format, true);
+        let lines = names.map(|name| writer.user(name, &user));
+        if format == Format::Csv {
+            assert!(
+                lines[..9].iter().all(|it| it.starts_with("\"'")),
+                "{lines:?}"
+            );
+            assert!(lines[12].starts_with("\"pump\",") && !lines[12].contains(';'));
+        }
+        let table = with_prefix(writer.head() + &lines.concat() + writer.end());
+        assert_eq!(
+            (&table.remarks.errors, table.rows.len()),
+            (&vec![], names.len())
+        );
+        for (row, name) in std::iter::zip(table.rows, names) {
+            let mut read = User {
+                password_hash: user.password_hash.clone(),
+                acl: Some(Vec::new()),
+                ..User::default()
+            };
+            row.set_lists(&mut read);
+            let hash = Some(Password::Hash(user.password_hash.clone()));
+            assert_eq!((&row.name[..], row.password, &read), (name, hash, &user));
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Keeps the name of a user text in a spreadsheet.
+//!
+//! A spreadsheet runs a cell such as `=1+1` as a formula, and turns `007` into 7 and `mar-1` into a date, also if the cell
+//! is in quotes. An export puts an apostrophe before such a name, and an import removes the apostrophe again.
+
+use std::borrow::Cow;
+
+const MONTHS: [&str; 12] = [
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+];
+
+/// The cell for a name.
+pub(super) fn protect(name: &str) -> Cow<'_, str> {
+    if needs_apostrophe(name) {
+        format!("'{name}").into()
+    } else {
+        name.into()
+    }
+}
+
+/// The name in a cell that [`protect`] has changed; `None` for any other cell.
+pub(super) fn protected(cell: &str) -> Option<&str> {
+    cell.strip_prefix('\'').filter(|it| needs_apostrophe(it))
+}
+
+/// Apostrophes of the name itself do not count, so that a name such as `'t Hoen` in a file of another program stays whole.
+fn needs_apostrophe(name: &str) -> bool {
+    let text = name.trim_start_matches('\'').to_lowercase();
+    let is_date = MONTHS.iter().any(|month| text.starts_with(month))
+        && text.ends_with(|it: char| it.is_ascii_digit());
+    !text.starts_with(char::is_alphabetic)
+        || text.ends_with(char::is_whitespace)
+        || text.contains(char::is_control)
+        || is_date
+        || ["true", "false"].contains(&&text[..])
+}
+
+/// Whether a cell is a long number that a spreadsheet has rounded, such as `3.56938E+14`.
+pub(super) fn is_rounded_number(cell: &str) -> bool {
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    cell.split_once("E+").is_some_and(|(digits, exponent)| {
+        is_digits(&digits.replacen(['.', ','], "", 1)) && is_digits(exponent)
+    })
+}

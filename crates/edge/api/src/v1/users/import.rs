@@ -1,0 +1,211 @@
+//! The operations that import users from a file.
+
+mod job;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use bifrust_model::{Tenant, TenantName};
+use bifrust_registry::{Change, Target};
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use self::job::Job;
+use self::plan::Plan;
+use super::files::{self, FileUser, ReadFile};
+use crate::broker::Broker;
+use crate::budget::Turns;
+use crate::caller::Caller;
+use crate::declared::{self, fields::Time};
+use crate::extract::{Body, Json, OfTenant, Query, Running};
+use crate::handler::{ApiState, Routes, routes};
+use crate::holder::Holder;
+use crate::nodes::{NoAnswer, Nodes};
+use crate::problem::Problem;
+use crate::types::{UserImport, UserImportOutcomes, UserImportState};
+use crate::user_imports::{self, ALREADY_RUNNING};
+use crate::user_table::{self, HashOptions};
+
+/// One file is read at a time, because that takes a core and several times the size of the file.
+static READING: Turns = Turns::new("read a file of users");
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(import_users, get_user_import, cancel_user_import))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Options {
+    /// Only check the file, and report what an import would do.
+    #[serde(default)]
+    dry_run: bool,
+    /// Also change users that exist. Without this they stay as they are.
+    #[serde(default)]
+    replace: bool,
+}
+
+/// Import users from a file
+///
+/// The body is CSV or JSON of up to 32 MiB, whatever its `Content-Type` says. The whole file is checked first. A file with
+/// a mistake changes nothing and gets the status 400; a dry run lists all its mistakes. Then the import runs in the
+/// background, and stores the users in steps. After an interruption, repeat the request. A missing tenant is created,
+/// unless `tenants.must_exist` is set.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/user-import", tag = "users", security(("key" = ["admin"])),
+    params(Options, HashOptions), request_body(content(("application/octet-stream"))),
+    responses((status = 200, description = "The result of a dry run", body = UserImport),
+        (status = 202, description = "The import has begun", body = UserImport),
+        (status = 409, description = "An import is running for this tenant")))]
+async fn import_users(
+    State(api): State<ApiState>,
+    Running(broker): Running,
+    caller: Caller,
+    OfTenant(tenant): OfTenant,
+    Query(options): Query<Options>,
+    Query(hashes): Query<HashOptions>,
+    Body(file): Body,
+) -> Result<(StatusCode, Json<UserImport>), Problem> {
+    hashes.check().map_err(Problem::invalid)?;
+    let registry = &broker.services.registry;
+    declared::catch_up(registry).await?;
+    if registry.must_exist() {
+        declared::existing(registry, &Target::tenant(&tenant))?;
+    }
+    let plan = Plan {
+        registry: registry.clone(),
+        file_users: file_users(&broker.nodes, &tenant).await?,
+        tenant,
+        replaces: options.replace,
+    };
+    let checked = READING.run(Holder::of(&caller), move || {
+        let table = user_table::read(file.into(), &hashes);
+        let report = plan.check(&table.rows, table.remarks);
+        (plan, table.rows, report)
+    });
+    let (plan, rows, mut report) = checked.await?;
+    if options.dry_run {
+        return Ok((StatusCode::OK, Json(report)));
+    }
+    if let Some((first, others)) = report.errors.split_first() {
+        let more = if others.is_empty() {
+            ""
+        } else {
+            "; a dry run lists the other mistakes"
+        };
+        return Err(Problem::invalid(format!(
+            "no user was imported: {first}{more}"
+        )));
+    }
+    let tenant = created_tenant(&broker, &caller, &plan.tenant).await?;
+    // Two imports that begin on two nodes at once do no harm, so a node that does not answer holds up no import.
+    let latest = user_imports::find(&broker.nodes, tenant.number, false).await;
+    if matches!(latest, Ok(Some(it)) if it.state == UserImportState::Running) {
+        return Err(ALREADY_RUNNING);
+    }
+    report.state = UserImportState::Running;
+    report.started_at = Some(humantime::format_rfc3339_millis(SystemTime::now()).to_string());
+    report.outcomes = UserImportOutcomes::default();
+    let (bytes, is_of_tenant) = (
+        rows.iter().map(user_table::Row::bytes).sum(),
+        caller.tenant.is_some(),
+    );
+    let progress =
+        (api.broker.user_imports).begin(tenant.number, report.clone(), bytes, is_of_tenant)?;
+    let job = Job {
+        plan,
+        tenant: tenant.number,
+        caller,
+        progress,
+    };
+    tokio::spawn(job.run(rows));
+    Ok((StatusCode::ACCEPTED, Json(report)))
+}
+
+/// Show the progress of the tenant's import of users
+///
+/// The answer is the running import, or else the latest one that a node remembers. A node forgets its imports when it stops.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/user-import", tag = "users", security(("key" = ["admin"])),
+    responses((status = 200, description = "The import", body = UserImport)))]
+async fn get_user_import(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+) -> Result<Json<UserImport>, Problem> {
+    latest_import(&broker, &tenant, false).await.map(Json)
+}
+
+/// Cancel the tenant's import of users
+///
+/// The import stops after its current step. The users that it has stored stay.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/user-import", tag = "users", security(("key" = ["admin"])),
+    responses((status = 200, description = "The import, which may still be running", body = UserImport)))]
+async fn cancel_user_import(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+) -> Result<Json<UserImport>, Problem> {
+    latest_import(&broker, &tenant, true).await.map(Json)
+}
+
+async fn latest_import(
+    broker: &Broker,
+    name: &TenantName,
+    cancels: bool,
+) -> Result<UserImport, Problem> {
+    let tenant = broker.find_tenant(name).await?;
+    let tenant = tenant.ok_or_else(|| declared::missing(&Target::tenant(name)))?;
+    let found = user_imports::find(&broker.nodes, tenant.number, cancels).await?;
+    found.ok_or_else(|| {
+        Problem::not_found(
+            "no node knows an import of users for this tenant; if its node has stopped, import the file again",
+        )
+    })
+}
+
+/// The tenant, which is created if it is missing.
+async fn created_tenant(
+    broker: &Broker,
+    caller: &Caller,
+    name: &TenantName,
+) -> Result<Arc<Tenant>, Problem> {
+    let (registry, target) = (&broker.services.registry, Target::tenant(name));
+    let plan = || {
+        caller.confirm(registry, Time::now())?;
+        let nothing = Change {
+            target: target.clone(),
+            before: None,
+            after: None,
+        };
+        declared::with_tenant(registry, nothing)
+    };
+    declared::update_as(caller.author(), registry, plan).await?;
+    registry
+        .known(name)
+        .ok_or_else(|| declared::missing(&target))
+}
+
+/// The tenant's users in the users files of all nodes, by name. Reading them all takes fewer requests than asking for each
+/// name of a large import.
+async fn file_users(
+    nodes: &Nodes,
+    tenant: &TenantName,
+) -> Result<BTreeMap<String, FileUser>, Problem> {
+    let (mut users, mut next) = (BTreeMap::new(), Some((tenant.to_string(), String::new())));
+    while let Some(position) = next {
+        let request = ReadFile::After {
+            position,
+            is_one_tenant: true,
+            limit: usize::MAX,
+        };
+        let read = files::read(nodes, &request).await;
+        if read.missing.iter().any(|it| it.1 == NoAnswer::TooLarge) {
+            return Err(Problem::conflict(
+                "the rules of a user in the users file are too large for the API; shorten them",
+            ));
+        }
+        users.extend(read.users.into_iter().map(|((_, name), user)| (name, user)));
+        next = read.end;
+    }
+    Ok(users)
+}

@@ -1,0 +1,315 @@
+//! Decides what an import does with each user of its file.
+
+use std::collections::BTreeMap;
+
+use bifrust_model::{DEFAULT_TENANT, TenantName};
+use bifrust_registry::{Change, Item, Kind, Quota, Registry, Target, TenantState, User};
+
+use crate::types::{Direction, UserImport, UserImportOutcomes, UserImportState};
+use crate::user_table::{LISTS, Password, Remarks, Row};
+use crate::v1::users::files::FileUser;
+use crate::v1::users::{Hashes, stored};
+
+/// Stands for the hash of a plain password while the file is checked. It has the length of a real one.
+const UNKNOWN_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$......................$...........................................";
+
+const KEPT: &str = "these users exist, and stay as they are; to change them, import with `replace`";
+
+const OLDER_NODE: &str = "an acl, and a hash of another kind than argon2id, can be stored only when all nodes run \
+     version 0.3.0; finish the upgrade first";
+
+/// An import apart from its file.
+pub(super) struct Plan {
+    pub(super) registry: Registry,
+    pub(super) tenant: TenantName,
+    /// Whether existing users are changed.
+    pub(super) replaces: bool,
+    /// The tenant's users in the users files, by name. They count as existing.
+    pub(super) file_users: BTreeMap<String, FileUser>,
+}
+
+/// What the import does with one user.
+pub(super) enum Outcome {
+    Added(Change),
+    Replaced(Change),
+    Unchanged,
+    Kept,
+}
+
+impl Outcome {
+    /// Counts the outcome, and returns its change.
+    pub(super) fn count(self, outcomes: &mut UserImportOutcomes) -> Option<Change> {
+        let (count, change) = match self {
+            Self::Added(change) => (&mut outcomes.added, Some(change)),
+            Self::Replaced(change) => (&mut outcomes.replaced, Some(change)),
+            Self::Unchanged => (&mut outcomes.unchanged, None),
+            Self::Kept => (&mut outcomes.kept, None),
+        };
+        *count += 1;
+        change
+    }
+}
+
+impl Plan {
+    /// The user of this row in the registry.
+    pub(super) fn stored(&self, row: &Row) -> Option<User> {
+        stored(&self.registry, &Target::user(&self.tenant, &row.name))
+    }
+
+    /// The row's plain password, if the import has to hash it. Comparing it with the hash of a user that stays anyway would
+    /// make a repeated import as slow as the first one.
+    pub(super) fn password_to_hash<'a>(&self, row: &'a Row) -> Option<&'a str> {
+        let Some(Password::Plain(password)) = &row.password else {
+            return None;
+        };
+        let is_new = || !self.file_users.contains_key(&row.name) && self.stored(row).is_none();
+        (self.replaces || is_new()).then_some(password)
+    }
+
+    /// The outcome of a row in the present state of the registry. `hashes` are those of its [plain
+    /// password](Self::password_to_hash).
+    pub(super) fn outcome(&self, row: &Row, hashes: Option<&Hashes>) -> Result<Outcome, String> {
+        let (old, hidden) = (self.stored(row), self.file_users.get(&row.name));
+        let exists = old.is_some() || hidden.is_some();
+        let is_comparable = old.is_some() && !matches!(row.password, Some(Password::Plain(_)));
+        if exists && !self.replaces && !is_comparable && hashes.is_none() {
+            return Ok(Outcome::Kept);
+        }
+        let new = user_after(row, old.as_ref(), hidden, hashes)?;
+        if old.as_ref() == Some(&new) {
+            return Ok(Outcome::Unchanged);
+        }
+        let change = Change {
+            target: Target::user(&self.tenant, &row.name),
+            before: old.map(Item::User),
+            after: Some(Item::User(new)),
+        };
+        Ok(match (exists, self.replaces) {
+            (false, _) => Outcome::Added(change),
+            (true, true) => Outcome::Replaced(change),
+            (true, false) => Outcome::Kept,
+        })
+    }
+
+    /// The report of a dry run. `remarks` are those from reading the file.
+    pub(super) fn check(&self, rows: &[Row], mut remarks: Remarks) -> UserImport {
+        let (mut report, mut new_rows) = (UserImport::default(), 0);
+        let unknown = Hashes {
+            password: UNKNOWN_HASH.to_owned(),
+            scram: None,
+        };
+        for row in rows {
+            let hashes = self.password_to_hash(row).map(|_| &unknown);
+            report.plain_passwords += u64::from(hashes.is_some());
+            let checked = self.outcome(row, hashes).and_then(|outcome| {
+                if matches!(outcome, Outcome::Kept) {
+                    remarks.warn(Some(row.line), KEPT);
+                }
+                let Some(change) = outcome.count(&mut report.outcomes) else {
+                    return Ok(());
+                };
+                new_rows += u64::from(change.before.is_none());
+                self.check_change(row.line, &change, &mut remarks)
+            });
+            if let Err(why) = checked {
+                remarks.error(Some(row.line), &why);
+            }
+        }
+        if let Err(why) = self.check_quota(new_rows) {
+            remarks.error(None, &why);
+        }
+        if !remarks.errors.is_empty() {
+            report.state = UserImportState::Invalid;
+        }
+        (remarks.errors).sort_by_key(|it| it.lines.first().copied());
+        UserImport {
+            users: rows.len() as u64,
+            errors: remarks.errors,
+            warnings: remarks.warnings,
+            ..report
+        }
+    }
+
+    /// Fails if the registry would refuse the change, and warns of what its author may not expect.
+    fn check_change(
+        &self,
+        line: u64,
+        change: &Change,
+        remarks: &mut Remarks,
+    ) -> Result<(), String> {
+        let Some(item @ Item::User(user)) = &change.after else {
+            return Ok(());
+        };
+        change.check().map_err(|error| error.to_string())?;
+        if item.protocol() > self.registry.cluster_version() {
+            return Err(OLDER_NODE.to_owned());
+        }
+        let mut warn = |message| remarks.warn(Some(line), message);
+        if LISTS.iter().all(|list| (list.get)(user).is_none()) {
+            warn("these users have no topic rules, so they may use all topics of the tenant");
+        } else if Direction::unnamed(user.publish.is_some(), user.subscribe.is_some()).is_some()
+            && user.acl.is_none()
+            && !self.registry.denies_unnamed_direction(&self.tenant)
+        {
+            warn(
+                "these users have rules for only one direction, and may use all topics in the other; the tenant's \
+                 setting DenyUnnamedDirection denies that",
+            );
+        }
+        if change.before.is_none() && self.file_users.contains_key(&change.target.name) {
+            warn("these users hide users of the same name in the users file");
+        }
+        if self.tenant.as_str() == DEFAULT_TENANT && change.target.name.contains('/') {
+            warn(
+                "these names contain a slash, so their clients need a listener with a fixed tenant",
+            );
+        }
+        Ok(())
+    }
+
+    /// The registry enforces the quota. This check only finds the excess before the first user is stored.
+    fn check_quota(&self, new_rows: u64) -> Result<(), String> {
+        let (registry, quota) = (&self.registry, Quota::TotalUsers);
+        let (count, limit) = match registry.known(&self.tenant).map(|it| it.number) {
+            Some(number) => (
+                registry.count(number, Kind::User),
+                registry.limits(number).get(quota),
+            ),
+            None => (
+                0,
+                registry.plan_of(&TenantState::default()).quotas.get(quota),
+            ),
+        };
+        match limit {
+            Some(limit) if new_rows > 0 && count + new_rows > limit => Err(format!(
+                "the tenant has {count} users and the file adds {new_rows}, but its quota {quota} is {limit}; import \
+                 fewer users, or ask the operator for more"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The user with what its row gives. The rest stays as in the registry, or as in the users file for a new user that hides
+/// one there.
+fn user_after(
+    row: &Row,
+    old: Option<&User>,
+    hidden: Option<&FileUser>,
+    hashes: Option<&Hashes>,
+) -> Result<User, String> {
+    let (password_hash, scram) = match (&row.password, hashes, old) {
+        (Some(Password::Hash(hash)), ..) => (hash, None),
+        (Some(Password::Plain(_)), Some(hashes), _) => (&hashes.password, hashes.scram.clone()),
+        (Some(Password::Plain(_)), None, _) => {
+            return Err("this user was removed during the import".to_owned());
+        }
+        (None, _, Some(old)) => (&old.password_hash, None),
+        (None, _, None) => return Err("a new user needs a password or a password_hash".to_owned()),
+    };
+    let mut user = old.cloned().unwrap_or_default();
+    let has_both = row.has_list("publish") && row.has_list("subscribe");
+    if let Some(hidden) = hidden.filter(|_| old.is_none() && !has_both) {
+        let hidden = hidden.agreed()?.clone();
+        (user.publish, user.subscribe, user.acl) = (hidden.publish, hidden.subscribe, hidden.acl);
+    }
+    // The verifier of an earlier password must never stay.
+    let kept = user
+        .scram
+        .take()
+        .filter(|_| user.password_hash == *password_hash);
+    user.scram = row.scram.clone().or(scram).or(kept);
+    user.password_hash.clone_from(password_hash);
+    row.set_lists(&mut user);
+    Ok(user)
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_registry::{ChangeError, PROTOCOL_0_3};
+
+    use super::*;
+    use crate::declared::{self, testing::Fixture};
+    use crate::user_table::{self, HashOptions};
+
+    const BCRYPT: &str = "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu";
+
+    fn plan(fixture: &Fixture, replaces: bool) -> Plan {
+        Plan {
+            registry: fixture.registry.clone(),
+            tenant: Fixture::tenant(),
+            replaces,
+            file_users: BTreeMap::new(),
+        }
+    }
+
+    fn table(file: &str) -> user_table::Table {
+        user_table::read(file.into(), &HashOptions::default())
+    }
+
+    fn errors(plan: &Plan, file: &str) -> String {
+        let table = table(file);
+        let errors = plan.check(&table.rows, table.remarks).errors;
+        errors.iter().map(ToString::to_string).collect()
+    }
+
+    #[tokio::test]
+    async fn new_kinds_of_hashes_wait_for_the_cluster_version() {
+        let fixture = Fixture::new().await;
+        let (plan, file) = (
+            plan(&fixture, false),
+            format!("user_id,password_hash\na,{BCRYPT}"),
+        );
+        fixture.registry.set_cluster_version(PROTOCOL_0_3 - 1);
+        assert!(errors(&plan, &file).contains("finish the upgrade first"));
+        assert_eq!(errors(&plan, "user_id,password\na,plain"), "");
+        let Ok(Outcome::Added(change)) = plan.outcome(&table(&file).rows[0], None) else {
+            panic!("the user is new");
+        };
+        let author = bifrust_registry::Author::Operator;
+        let stored = declared::commit(author, &fixture.registry, vec![change]).await;
+        assert_eq!(stored, Err(ChangeError::OlderNode));
+        fixture.registry.set_cluster_version(PROTOCOL_0_3);
+        assert_eq!(errors(&plan, &file), "");
+        fixture.stop();
+    }
+
+    #[tokio::test]
+    async fn a_file_above_the_quota_is_refused_as_a_whole() {
+        let fixture = Fixture::new().await;
+        let state = TenantState {
+            quotas: [(Quota::TotalUsers, 2)].into_iter().collect(),
+            ..TenantState::default()
+        };
+        let tenant = Fixture::tenant();
+        (fixture.set(&Target::tenant(&tenant), Some(Item::Tenant(state)))).await;
+        (fixture.set(
+            &Target::user(&tenant, "a"),
+            Some(Item::User(User::default())),
+        ))
+        .await;
+        let plan = plan(&fixture, true);
+        assert_eq!(errors(&plan, "user_id,password\na,x\nb,x"), "");
+        assert!(errors(&plan, "user_id,password\nb,x\nc,x").contains("quota TotalUsers is 2"));
+        fixture.stop();
+    }
+
+    #[test]
+    fn a_replaced_user_keeps_what_the_file_lacks_but_not_the_verifier_of_its_old_password() {
+        let old = User {
+            password_hash: "old hash".to_owned(),
+            scram: Some("old verifier".to_owned()),
+            publish: Some(vec!["up".to_owned()]),
+            ..User::default()
+        };
+        let after = |file: &str| user_after(&table(file).rows[0], Some(&old), None, None).unwrap();
+        let mut expected = old.clone();
+        expected.subscribe = Some(vec!["down".to_owned()]);
+        assert_eq!(after("user_id,subscribe\na,down"), expected);
+        (expected.password_hash, expected.scram) = (BCRYPT.to_owned(), None);
+        assert_eq!(
+            after(&format!("user_id,password_hash,subscribe\na,{BCRYPT},down")),
+            expected
+        );
+    }
+}
