@@ -35,6 +35,13 @@ const SALT_POSITIONS = {
   disable: "Not used (disable)",
 };
 
+/**
+ * A box with its label, on a line of its own.
+ * @param {HTMLInputElement} box
+ * @param {string} label
+ */
+const checkbox = (box, label) => h("div", { class: "field" }, h("label", { class: "row" }, box, label));
+
 /** @param {Schemas["UserImport"]} report */
 const handled = (report) => report.added + report.replaced + report.unchanged + report.kept;
 
@@ -161,11 +168,7 @@ async function importUsers(tenant, refresh) {
   const showError = (/** @type {unknown} */ error) => fill(result, note("bad", withCode(reason(error))));
   // Only a dry run lists all mistakes of a file.
   const run = async () => (await check()) && watch(await send(false));
-  const fields = [
-    field("CSV or JSON file", chooser),
-    hashes.elements,
-    h("label", { class: "row" }, replace, "Replace users that exist"),
-  ];
+  const fields = [field("CSV or JSON file", chooser), hashes.elements, checkbox(replace, "Replace users that exist")];
   const help =
     "The file has the columns `user_id`, and `password` or `password_hash` with `salt`. It may also have `publish` " +
     "and `subscribe`. For hashes of EMQX, choose what its config has in `password_hash_algorithm`.";
@@ -187,10 +190,7 @@ async function importUsers(tenant, refresh) {
 /** @param {View} view */
 function exportUsers(view) {
   const [format, hashes] = [select({ csv: "CSV", json: "JSON" }), h("input", { type: "checkbox" })];
-  const fields = [
-    field("Format", format),
-    view.may("admin") && h("label", { class: "row" }, hashes, "Include the password hashes"),
-  ];
+  const fields = [field("Format", format), view.may("admin") && checkbox(hashes, "Include the password hashes")];
   const text =
     "The file has the users of the registry with their topic rules. To import it elsewhere, an admin must include " +
     "the hashes. Keep such a file as secret as the passwords.";

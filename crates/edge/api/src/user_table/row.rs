@@ -12,7 +12,7 @@ use crate::declared::fields::{Scram, UserName};
 /// Maximum length of a password in CONNECT.
 const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
 
-const SUPERUSER: &str = "is_superuser is not imported: these users follow their topic rules like all others, and get \
+const SUPERUSER: &str = "`is_superuser` is not imported: these users follow their topic rules like all others, and get \
      no access to the API";
 
 #[derive(Clone, PartialEq, Eq)]

@@ -101,9 +101,17 @@ fn hashes_as_emqx_stores_them_accept_their_password() {
     assert_eq!(users(table)[0].1, Some(Password::Plain("old".to_owned())));
 }
 
+#[track_caller]
+fn assert_mistake(file: String, expected: &str) {
+    let errors = with(&json!({}), file).remarks.errors;
+    let all: String = errors.iter().map(ToString::to_string).collect();
+    let is_named = errors.len() == 1 && all.starts_with(expected);
+    assert!(is_named && !all.contains("s3cret"), "{expected}: {all}");
+}
+
 #[test]
-fn a_mistake_is_named_with_its_line_and_without_the_secret() {
-    let (plain, hashed) = ("user_id,password\r\n\r\n", "user_id,password_hash,salt\n");
+fn a_mistake_in_a_table_is_named_with_its_line_and_without_the_secret() {
+    let plain = "user_id,password\r\n\r\n";
     let costly = format!("$2b$13${}", ".".repeat(53));
     for (file, expected) in [
         (String::new(), "the file has no header"),
@@ -154,6 +162,16 @@ fn a_mistake_is_named_with_its_line_and_without_the_secret() {
             "user_id,password,publish\na,s3cret,#/a".to_owned(),
             "line 2: publish: ",
         ),
+    ] {
+        assert_mistake(file, expected);
+    }
+}
+
+#[test]
+fn a_mistake_in_a_hash_or_in_json_is_named_with_its_line_and_without_the_secret() {
+    let hashed = "user_id,password_hash,salt\n";
+    let costly = format!("$2b$13${}", ".".repeat(53));
+    for (file, expected) in [
         (
             format!("{hashed}a,{HASH},s\nb,{HASH},s"),
             "lines 2, 3: the file does not say whether",
@@ -183,10 +201,7 @@ fn a_mistake_is_named_with_its_line_and_without_the_secret() {
             "line 3: the file ends before",
         ),
     ] {
-        let errors = with(&json!({}), file).remarks.errors;
-        let all: String = errors.iter().map(ToString::to_string).collect();
-        let is_named = errors.len() == 1 && all.starts_with(expected);
-        assert!(is_named && !all.contains("s3cret"), "{expected}: {all}");
+        assert_mistake(file, expected);
     }
 }
 
@@ -198,7 +213,7 @@ fn an_export_keeps_its_cells_text_and_imports_to_the_same_users() {
     ];
     let user = User {
         password_hash: "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu".to_owned(),
-        publish: Some(vec!["a;=1+1".to_owned(), "b/%c, \"c\"".to_owned()]),
+        publish: Some(vec!["a;=1-1".to_owned(), "b/%c, \"c\"".to_owned()]),
         subscribe: Some(Vec::new()),
         ..User::default()
     };

@@ -277,6 +277,7 @@ mod tests {
     #[tokio::test]
     async fn a_file_above_the_quota_is_refused_as_a_whole() {
         let fixture = Fixture::new().await;
+        fixture.registry.set_cluster_version(PROTOCOL_0_3);
         let state = TenantState {
             quotas: [(Quota::TotalUsers, 2)].into_iter().collect(),
             ..TenantState::default()
