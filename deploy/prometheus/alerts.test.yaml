@@ -24,6 +24,26 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNoNodeReady", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt"}', value: 1}]
+  # The view of one node that is cut off is no outage. Then the other node stops.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_health{job="mqtt", instance="a", state="down"}', values: 1x60}
+      - {series: 'bifrust_health{job="mqtt", instance="b", state="down"}', values: 0x20 stale}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustDown", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustDown", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]
+  # The restart of a node takes a few minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_health{job="mqtt", instance="a", state="degraded"}', values: 1x11 0x9 1x39}
+      - {series: 'bifrust_health{job="mqtt", instance="b", state="degraded"}', values: 1x11 0x9 1x39}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustDegraded", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustDegraded", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]
   # A drain or a start of a few minutes is normal.
   - interval: 1m
     input_series:

@@ -18,6 +18,21 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} serves clients."
           description: Start the nodes that are down; `bifrust cluster status` on the others says what they wait for.
+      # All nodes have to agree, because one that is cut off reports an outage while the others serve the clients.
+      - alert: BifrustDown
+        expr: min by (job) (bifrust_health{state="down"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} is down: clients cannot connect or subscribe."
+          description: Run `bifrust status --check` on a running node. It names the causes, and the pages of the manual to read.
+      - alert: BifrustDegraded
+        expr: max by (job) (bifrust_health{state="degraded"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} is degraded: a node, a copy of the data or a feature is missing."
+          description: Run `bifrust status --check`. It names the causes, and the pages of the manual to read.
       - alert: BifrustNodeNotReady
         expr: bifrust_ready == 0
         for: 10m

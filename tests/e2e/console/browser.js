@@ -22,6 +22,7 @@ export const PAGES = [
   ["t/acme/keys", "dashboard"],
   ["t/acme/usage", "From (UTC)"],
   ["t/acme/settings", "MaxInflight"],
+  ["dashboard", "Nodes that answer"],
   ["tenants", "acme"],
   ["nodes", "zone-c"],
   ["keys", "root"],

@@ -106,7 +106,11 @@ export class Cluster {
 
   /** Runs a command as the local administrator, and returns its output. */
   cli(...words) {
-    return execFileSync(PROGRAM, [...words, "--api", this.nodes[0].api], { encoding: "utf8", stdio: "pipe" }).trim();
+    return this.cliAt(this.nodes[0], ...words);
+  }
+
+  cliAt(node, ...words) {
+    return execFileSync(PROGRAM, [...words, "--api", node.api], { encoding: "utf8", stdio: "pipe" }).trim();
   }
 
   /** Calls the first node as an admin. After a change, it waits until all nodes have it. */

@@ -44,8 +44,8 @@ describe("the console", () => {
     await assertAccessible(tab, "login");
     const link = cluster.cli("console");
     await tab.goto(link);
-    await tab.sees("What each one uses now");
-    assert.equal(new URL(tab.url()).hash, "#/tenants");
+    await tab.sees("Nodes that answer");
+    assert.equal(new URL(tab.url()).hash, "#/dashboard");
     assert.equal(await tab.evaluate(() => document.cookie), "");
     const late = await open(browser, link);
     await late.sees("This link was used already");

@@ -2,7 +2,7 @@
 //
 //   node tests/e2e/console/screenshots.js FOLDER [MINUTES]
 //
-// docs/operating/console.png is its overview-light.png.
+// docs/operating/console.png is its dashboard-light.png.
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -28,6 +28,7 @@ for (let second = 0; second < minutes * 60; second++) {
   await sleep(1000);
 }
 
+cluster.cli("backup", "--to", join(cluster.folder, "backup"));
 const browser = await launch();
 for (const [look, options] of Object.entries({
   light: {},

@@ -1,4 +1,4 @@
-// Charts over time. The legend has the values under the pointer, or else the newest ones.
+// Charts over time, and bars that show a share. A legend has the values under the pointer, or else the newest ones.
 
 import { fill, h, svg } from "./dom.js";
 import { short } from "./format.js";
@@ -31,6 +31,13 @@ function bars(heights, left, width) {
     class: "bars",
     d: heights.map((y, at) => `M${left(at)},${SIZE}V${y}h${width}V${SIZE}Z`).join(""),
   });
+}
+
+/** A bar that is filled to this part, and changes its colour when it is nearly full. @param {number} part from 0 to 1 */
+export function meter(part) {
+  const bar = h("span");
+  bar.style.width = `${Math.min(100, 100 * part)}%`;
+  return h("span", { class: `meter ${part >= 1 ? "bad" : part >= 0.8 ? "warning" : "good"}` }, bar);
 }
 
 /**

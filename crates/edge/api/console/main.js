@@ -4,6 +4,7 @@ import { ApiError, call, login } from "./api.js";
 import { toasts } from "./controls.js";
 import { fill, h } from "./dom.js";
 import { reason } from "./format.js";
+import { addBanner } from "./health.js";
 import { redraw } from "./live.js";
 import { confirmLink, followOtherTabs, logIn, logOut, loginPage, renewIfDue } from "./login.js";
 import { card, empty, header, link, note } from "./parts.js";
@@ -32,7 +33,7 @@ function leavePage() {
 function home(caller) {
   // Only a node with --dev has this default, and then all clients are in that tenant.
   const tenant = caller.tenant ?? (caller.default_tenant === "dev" ? "dev" : "");
-  return href(tenant, tenant ? "overview" : "tenants");
+  return href(tenant, tenant ? "overview" : "dashboard");
 }
 
 /** @param {boolean} [isSame] whether only the parameters have changed, so that the focus stays */
@@ -109,6 +110,7 @@ async function enter() {
 
   session = { caller, ...shell(caller, () => logOut().then(() => showLogin(""))) };
   fill(document.body, session.frame, toasts);
+  if (!caller.tenant) addBanner(session.main);
   renewIfDue();
   await showPage();
 }

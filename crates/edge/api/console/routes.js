@@ -36,6 +36,7 @@ export const OF_TENANT = [
 
 /** @type {Route[]} */
 export const OF_OPERATOR = [
+  { name: "dashboard", title: "Dashboard", load: () => import("./pages/dashboard.js") },
   { name: "tenants", title: "Tenants", load: () => import("./pages/tenants.js") },
   objects("plans", "Plans", "plans"),
   objects("bans", "Bans for all tenants", "globalBans"),

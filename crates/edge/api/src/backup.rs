@@ -17,9 +17,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use bifrust_kv::backup::Source;
+use bifrust_kv::backup::{Source, Totals};
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::problem::Problem;
 
@@ -41,6 +41,7 @@ pub struct BackupSlot(Arc<Inner>);
 struct Inner {
     take: OnceLock<Arc<TakeBackup>>,
     under_way: Mutex<Option<UnderWay>>,
+    completed: watch::Sender<Totals>,
 }
 
 impl BackupSlot {
@@ -56,6 +57,11 @@ impl BackupSlot {
     pub fn end(&self) {
         let ended = self.under_way().take();
         drop(ended); // Waits for the thread, so this must not hold the lock.
+    }
+
+    /// Gets the size of each backup that a client has read to its end and has kept whole.
+    pub(crate) fn completions(&self) -> watch::Receiver<Totals> {
+        self.0.completed.subscribe()
     }
 
     /// Starts a backup, and returns its header.
@@ -81,7 +87,8 @@ impl BackupSlot {
                 was_ended: was_ended.clone(),
                 patience: PATIENCE,
             };
-            let serve = move || serve(&*take, tell, &asked);
+            let completed = self.0.completed.clone();
+            let serve = move || serve(&*take, tell, &asked, &completed);
             let thread = thread::Builder::new().name("backup".to_owned());
             let thread = thread.spawn(serve).map_err(|error| {
                 tracing::error!(%error, "cannot start the thread for a backup");
@@ -146,7 +153,10 @@ struct Ask {
 
 pub(crate) enum Wish {
     Piece(u64),
-    End,
+    /// `is_partial`: the client has not kept all that it has read.
+    End {
+        is_partial: bool,
+    },
 }
 
 const GONE: Problem = Problem::fixed(
@@ -168,7 +178,12 @@ struct Asked {
 }
 
 /// Runs a backup on its thread.
-fn serve(take: &TakeBackup, began: oneshot::Sender<Result<Bytes, Problem>>, asked: &Asked) {
+fn serve(
+    take: &TakeBackup,
+    began: oneshot::Sender<Result<Bytes, Problem>>,
+    asked: &Asked,
+    completed: &watch::Sender<Totals>,
+) {
     let taken = take().map_err(|error| {
         tracing::error!(%error, "cannot start a backup");
         let why = format!("the backup cannot start: {error}");
@@ -184,10 +199,11 @@ fn serve(take: &TakeBackup, began: oneshot::Sender<Result<Bytes, Problem>>, aske
     };
     // The log must not contain the backup's id, because requests for its data need it.
     tracing::info!("backup started");
-    if began.send(Ok(source.head())).is_ok() {
-        asked.answer(&mut source);
-    }
+    let is_kept = began.send(Ok(source.head())).is_ok() && asked.answer(&mut source);
     let seen = source.totals();
+    if is_kept && source.is_over() {
+        completed.send_replace(seen);
+    }
     if source.is_over() {
         tracing::info!(rows = seen.rows, bytes = seen.bytes, "backup complete")
     } else {
@@ -196,29 +212,29 @@ fn serve(take: &TakeBackup, began: oneshot::Sender<Result<Bytes, Problem>>, aske
 }
 
 impl Asked {
-    /// Answers requests until the backup ends.
-    fn answer(&self, source: &mut Source) {
+    /// Answers requests until the backup ends. Returns whether the client has confirmed that it has kept all that it has read.
+    fn answer(&self, source: &mut Source) -> bool {
         let id = source.id().to_string();
         loop {
             let ask = match self.asked.recv_timeout(self.patience) {
                 Ok(ask) => ask,
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Disconnected) => return false,
                 Err(RecvTimeoutError::Timeout) => {
                     tracing::warn!("the client stopped reading the backup, so it was aborted");
-                    return;
+                    return false;
                 }
             };
             let answer = match ask.wish {
                 _ if ask.id != id => Err(GONE),
                 Wish::Piece(number) => piece_of(source, number),
-                Wish::End => {
+                Wish::End { .. } => {
                     self.was_ended.store(true, Ordering::Release);
                     Ok(Bytes::new())
                 }
             };
             let _ = ask.answer.send(answer); // or they have gone, and ask again
             if self.was_ended.load(Ordering::Acquire) {
-                return;
+                return matches!(ask.wish, Wish::End { is_partial: false });
             }
         }
     }
@@ -258,7 +274,7 @@ mod tests {
     #[test]
     fn a_backup_without_requests_is_aborted() {
         let (mut source, ask, asked) = begun(Duration::from_millis(10));
-        asked.answer(&mut source); // It returns.
+        assert!(!asked.answer(&mut source));
         drop(ask);
     }
 
@@ -268,17 +284,17 @@ mod tests {
         let id = source.id().to_string();
         let mut answers = Vec::new();
         for (id, wish) in [
-            ("another", Wish::End),
+            ("another", Wish::End { is_partial: true }),
             (&id, Wish::Piece(2)),
             (&id, Wish::Piece(1)),
-            (&id, Wish::End),
+            (&id, Wish::End { is_partial: false }),
         ] {
             let (answer, answered) = oneshot::channel();
             let id = id.to_owned();
             assert!(ask.try_send(Ask { id, wish, answer }).is_ok());
             answers.push(answered);
         }
-        asked.answer(&mut source);
+        assert!(asked.answer(&mut source));
         let answers = answers.into_iter().map(|it| it.blocking_recv().unwrap());
         let codes: Vec<_> = answers
             .map(|it| it.map_err(|refused| refused.status))

@@ -11,6 +11,7 @@ use bifrust_cluster::{Cluster, MemberState, NodeId};
 use bifrust_kv::StuckReplicas;
 use bifrust_registry::{MAINTENANCE_PROTOCOL, Registry};
 
+use crate::cluster_health::watch::Findings;
 use crate::maintenance::{Gatekeeper, OR_FORCE};
 use crate::node_names::with_names;
 use crate::nodes::Nodes;
@@ -50,6 +51,7 @@ struct Inner {
     differing: Mutex<Vec<(NodeId, &'static str)>>,
     replicas_differ: AtomicBool,
     stuck_replicas: Mutex<StuckReplicas>,
+    findings: Mutex<Findings>,
     share: OnceLock<Box<ShareData>>,
     drains: OnceLock<Box<dyn Drains>>,
     /// Weak, because it holds the links, which hold this slot.
@@ -130,6 +132,16 @@ impl ClusterSlot {
     /// Number of connected clients; `None` while the node starts.
     pub(crate) fn clients(&self) -> Option<usize> {
         self.0.drains.get().map(|drains| drains.clients())
+    }
+
+    pub(crate) fn set_findings(&self, findings: Findings) {
+        *(self.0.findings.lock()).unwrap_or_else(PoisonError::into_inner) = findings;
+    }
+
+    /// What the health depends on, besides the membership. A node without a cluster has findings too.
+    pub(crate) fn findings(&self) -> Findings {
+        let findings = self.0.findings.lock();
+        findings.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn replicas_differ(&self) -> bool {

@@ -23,6 +23,7 @@ use crate::node_names::with_names;
 use crate::nodes::Nodes;
 use crate::problem::{LEFT_CLUSTER, Problem};
 use crate::replicas::{Replicas, Shortfall};
+use crate::service_shares::service_word;
 use crate::survey::AskRanges;
 
 /// How long the registry may take to answer. Longer than an election.
@@ -224,6 +225,6 @@ fn refusal(node: NodeId, shortfall: &Shortfall) -> Problem {
     };
     Problem::conflict(with_names(&format!(
         "a range of the service {} would lose its majority if node {node} stopped: {cause}; {remedy}, {OR_FORCE}",
-        shortfall.service
+        service_word(&shortfall.service)
     )))
 }

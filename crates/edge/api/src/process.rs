@@ -28,18 +28,30 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     Some(pages * rustix::param::page_size() as u64)
 }
 
+/// The numbers that follow the command's name in `/proc/self/stat`. Fields that are no such number count as 0.
+fn stat_fields() -> Option<Vec<u64>> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // The name of the command may contain spaces and ends at the last parenthesis.
+    let fields = stat.rsplit_once(')')?.1.split_whitespace();
+    Some(fields.map(|field| field.parse().unwrap_or(0)).collect())
+}
+
+/// The CPU time that this process has used.
+pub(crate) fn cpu_seconds() -> Option<f64> {
+    let fields = stat_fields()?;
+    Some((fields.get(11)? + fields.get(12)?) as f64 / TICKS_PER_SECOND)
+}
+
 impl Process {
     /// Reads the values from `/proc`; `None` if it does not exist.
     pub(crate) fn read() -> Option<Self> {
-        let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        // The name of the command may contain spaces and ends at the last parenthesis.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
+        let fields = stat_fields()?;
+        let number = |index: usize| fields.get(index).copied();
         let system = fs::read_to_string("/proc/stat").unwrap_or_default();
         let booted = (system.lines()).find_map(|line| line.strip_prefix("btime ")?.parse().ok());
         Some(Self {
             started: booted.unwrap_or(0) + number(19)? / TICKS_PER_SECOND as u64,
-            cpu_seconds: (number(11)? + number(12)?) as f64 / TICKS_PER_SECOND,
+            cpu_seconds: cpu_seconds()?,
             resident_bytes: resident_bytes()?,
             threads: number(17)?,
             open_fds: fs::read_dir("/proc/self/fd").ok()?.count() as u64,

@@ -48,6 +48,22 @@ impl MeterRegistry {
         self.families.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The value of each series of a counter or gauge, with the value of its first label. Negative values count as 0.
+    pub(crate) fn values(&self, name: &str) -> Vec<(String, u64)> {
+        let families = self.families();
+        let all = families.by_name.get(name).into_iter();
+        let values = all.flat_map(|it| &it.series).map(|(labels, series)| {
+            let value = match series {
+                Series::Counter(counter) => counter.value(),
+                Series::Gauge(gauge) => gauge.value().try_into().unwrap_or(0),
+                Series::Histogram(_) => 0,
+            };
+            let label = labels.first().map(|(_, label)| label.clone());
+            (label.unwrap_or_default(), value)
+        });
+        values.collect()
+    }
+
     /// Returns the series of a metric, or registers `new`. If there are too many series, the
     /// returned handle is not registered.
     fn series(&self, mut meter: Meter, new: Series) -> Series {

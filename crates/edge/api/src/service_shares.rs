@@ -24,6 +24,12 @@ pub(crate) const WORDS: [(&str, &str); 4] = [
     ("registry", "registry"),
 ];
 
+/// The users' word for the service whose ranges have this name.
+pub fn service_word(service: &str) -> &str {
+    let known = WORDS.into_iter().find(|(_, name)| *name == service);
+    known.map_or(service, |(word, _)| word)
+}
+
 /// Time between two counts of this node's ranges.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 

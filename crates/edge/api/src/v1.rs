@@ -23,6 +23,7 @@ mod checks;
 mod clients;
 pub(crate) mod cluster;
 mod copies;
+mod dashboard;
 mod entry;
 mod explain;
 mod keys;
@@ -76,6 +77,7 @@ pub(crate) fn routes() -> Routes {
         cluster::routes(),
         compat::routes(),
         copies::routes(),
+        dashboard::routes(),
         explain::routes(),
         restore::routes(),
         keys::routes(),

@@ -30,6 +30,16 @@ pub(crate) enum Opened {
     Sink(Box<Sink>),
 }
 
+impl Opened {
+    fn expires_at(&self) -> Option<u64> {
+        match self {
+            Self::Host(Some(identity)) => Some(Issued::read(identity.cert.first()?)?.expires_at),
+            Self::Authority(authority) => Some(authority.signer.expires_at()),
+            _ => None,
+        }
+    }
+}
+
 /// One version of an object.
 pub struct Entry {
     /// Its owner.
@@ -41,6 +51,8 @@ pub struct Entry {
     /// The same in all its versions, and in no other object of this process.
     pub number: u64,
     pub(crate) opened: Result<Opened, String>,
+    /// When its certificate expires, in seconds since 1970, if it is a host or an authority.
+    pub(crate) expires_at: Option<u64>,
     /// Shared by all its versions.
     history: Arc<Mutex<History>>,
 }
@@ -82,6 +94,7 @@ impl Entry {
             kind,
             name: name.into(),
             number: before.map_or_else(|| NUMBERS.fetch_add(1, Ordering::Relaxed), |it| it.number),
+            expires_at: opened.as_ref().ok().and_then(Opened::expires_at),
             opened,
             history: before.map(|it| it.history.clone()).unwrap_or_default(),
         }
@@ -166,10 +179,7 @@ impl Entry {
     pub fn facts(&self) -> Value {
         let written = |seconds| humantime::format_rfc3339_seconds(time(seconds)).to_string();
         match &self.opened {
-            Ok(Opened::Host(Some(identity))) => {
-                let own = identity.cert.first().and_then(|der| Issued::read(der));
-                json!({"expires_at": own.map(|it| written(it.expires_at))})
-            }
+            Ok(Opened::Host(Some(_))) => json!({"expires_at": self.expires_at.map(written)}),
             Ok(Opened::Authority(it)) => json!({
                 "subject": it.signer.subject(),
                 "expires_at": written(it.signer.expires_at()),

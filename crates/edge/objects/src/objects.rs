@@ -129,6 +129,18 @@ impl Objects {
         self.tenants.pin().get(tenant).cloned().unwrap_or_default()
     }
 
+    /// The hosts and authorities of all tenants whose certificate expires before this time, each with its expiry. Times are
+    /// in seconds since 1970.
+    pub fn expiring_before(&self, time: u64) -> Vec<(u64, Arc<Entry>)> {
+        let tenants = self.tenants.pin();
+        let entries = tenants.values().flat_map(|owned| owned.0.iter());
+        let expiring = entries.filter_map(|entry| {
+            let expires_at = entry.expires_at.filter(|at| *at < time)?;
+            Some((expires_at, entry.clone()))
+        });
+        expiring.collect()
+    }
+
     /// Increases when a connected client may have lost rights.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)

@@ -50,10 +50,13 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 2 config, 3 data folder locked, 4 port taken, 5 evicted from the cluster.
     Start(StartArguments),
-    /// Show whether the nodes are ready, with their versions, connections and memory
+    /// Show whether the nodes are ready, with their versions, connections and memory, and the cluster's health
     ///
     /// Exit code 1 if a node is not ready or does not answer; with --ranges, if a range has no leader.
+    /// With --check: 0 if the cluster is healthy, 6 if it is degraded, 7 if it is down, 1 if the node cannot be asked.
     Status(manage::status::Arguments),
+    /// Show traffic, drops, the CPU, memory and disk of each node, expiring certificates and the last backup
+    Dashboard(manage::dashboard::Arguments),
     /// Print a link that logs a browser in to the web console once
     Console(manage::console::Arguments),
     /// Check whether one node serves clients, as the health check of a container

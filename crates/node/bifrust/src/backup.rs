@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bifrust_kv::backup::{Next, Reader, Totals};
 use bifrust_node::TenantBackup;
-use ureq::http::Method;
+use ureq::http::{Method, StatusCode};
 
 use crate::arguments::BackupArguments;
+use crate::manage::Refusal;
 
 /// Time between two progress lines.
 pub(crate) const TOLD_EVERY: Duration = Duration::from_secs(5);
@@ -59,7 +60,15 @@ fn copy_running(
     let path = format!("backup/{}", reader.header().id);
     let piece = |number| node.bytes(Method::GET, &format!("{path}/{number}"), &[]);
     let copied = copy(&head, piece, &mut reader, target, arguments);
-    let _ = node.delete::<crate::manage::Unread>(&path, &[]); // if this fails, the node gives up after a minute
+    let end = |partial| node.delete::<crate::manage::Unread>(&path, &[("partial", partial)]);
+    // A part must not count as the cluster's last backup. Nodes of version 0.2.0 refuse the parameter.
+    let is_partial = copied.is_err() || arguments.tenant.is_some();
+    let is_unknown = |error: anyhow::Error| {
+        (error.downcast_ref::<Refusal>()).is_some_and(|it| it.status == StatusCode::BAD_REQUEST)
+    };
+    if !is_partial || end(Some("true")).is_err_and(is_unknown) {
+        let _ = end(None); // if this fails, the node gives up after a minute
+    }
     Ok((reader, copied?))
 }
 

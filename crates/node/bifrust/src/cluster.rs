@@ -21,15 +21,7 @@ use crate::node_names::{self, with_names};
 pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
     let node = arguments.remote.client_of_own_node()?;
     let told = match &arguments.command {
-        ClusterCommand::Status { json: true } => {
-            format!(
-                "{}\n",
-                escape::json(&serde_json::to_string(
-                    &node.get::<Unread>("cluster", &[])?
-                )?)
-            )
-        }
-        ClusterCommand::Status { json: false } => status::in_words(&status(&node)?),
+        ClusterCommand::Status { json, check } => return status::run(&node, *json, *check),
         ClusterCommand::Drain {
             node: named,
             rate,

@@ -15,6 +15,10 @@ pub(crate) const DATA_LOCKED: u8 = 3;
 pub(crate) const PORT_TAKEN: u8 = 4;
 /// An operator evicted the node from its cluster; an automatic restart would let it join again.
 pub(crate) const EVICTED: u8 = 5;
+/// With `--check`: the cluster is degraded.
+pub(crate) const DEGRADED: u8 = 6;
+/// With `--check`: the cluster is down.
+pub(crate) const DOWN: u8 = 7;
 /// The time limit was reached, as in `mosquitto_sub`.
 pub(crate) const TIMED_OUT: u8 = 27;
 

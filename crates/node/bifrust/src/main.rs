@@ -21,6 +21,7 @@ mod backup;
 mod bench;
 mod client;
 mod cluster;
+mod cluster_health;
 mod config;
 mod demo;
 mod doctor;
@@ -90,6 +91,7 @@ fn main() -> ExitCode {
         Command::Context { command } => manage::context::run(&command),
         Command::Usage(arguments) => manage::usage::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Status(arguments) => manage::status::run(&arguments),
+        Command::Dashboard(arguments) => manage::dashboard::run(&arguments),
         Command::Console(arguments) => manage::console::run(&arguments),
         Command::Health(arguments) => manage::health::run(&arguments),
         Command::Completion { shell } => manual::completion(shell),

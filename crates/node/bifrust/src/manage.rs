@@ -14,6 +14,7 @@ pub(crate) mod clients;
 mod confirm;
 pub(crate) mod console;
 pub(crate) mod context;
+pub(crate) mod dashboard;
 pub(crate) mod explain;
 pub(crate) mod health;
 pub(crate) mod key;

@@ -15,6 +15,11 @@ pub use crate::profile::profile;
 pub use crate::value_kind::auth_method;
 use crate::{Config, FirstUser, Options, Problems};
 
+/// Bytes of memory that this process may use, if that is known.
+pub fn available_memory() -> Option<u64> {
+    crate::memory::available()
+}
+
 /// The named authentication methods, by name.
 pub fn named_methods(config: &Config) -> &BTreeMap<String, MethodConfig> {
     &config.chains.methods

@@ -154,7 +154,7 @@ impl Machine {
 }
 
 /// Bytes of memory that this process may use: the machine's memory or the lowest cgroup limit.
-fn available() -> Option<u64> {
+pub(crate) fn available() -> Option<u64> {
     let machine = fs::read_to_string("/proc/meminfo").ok();
     let machine = machine.as_deref().and_then(total_of);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

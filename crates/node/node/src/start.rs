@@ -7,7 +7,9 @@ mod logins;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_api::{Broker, BrokerSlot, Health, MeterRegistry, Readiness};
+use bifrust_api::{
+    Broker, BrokerSlot, FigureSources, Health, HealthWatch, MeterRegistry, Readiness,
+};
 use bifrust_config::internal;
 use bifrust_dist::Dist;
 use bifrust_fair_queue::Weights;
@@ -318,6 +320,22 @@ fn open(
     node.start_sinks(&config, &services, &mailboxes, &watch_meters, &broker)?;
     let background =
         sharing::Runtime::start("registry").map_err(StartError::service("registry"))?;
+    let health_watch = HealthWatch {
+        slot: node.cluster_slot.clone(),
+        health: node.health.clone(),
+        nodes: nodes.clone(),
+        store: store.clone(),
+        has_listeners: !config.listeners.is_empty(),
+    };
+    background.handle.spawn(health_watch.start(&*watch_meters));
+    let figures = FigureSources {
+        meters: watch_meters.clone(),
+        store: store.clone(),
+        folder: config.data.clone(),
+        memory_total_bytes: internal::available_memory(),
+        backups: node.backup_slot.clone(),
+    };
+    background.handle.spawn(figures.serve(&nodes));
     if let Some((part, driver)) = node.part().zip(ranges.driver()) {
         bifrust_api::serve_checks(&nodes, &driver);
         bifrust_api::serve_splits(&nodes, &driver);

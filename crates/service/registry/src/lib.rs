@@ -56,7 +56,7 @@ pub use excerpt::{TenantRows, item_of_row};
 pub use items::{Changed, Watcher};
 pub use lease::{AlwaysHeld, NodeLease};
 pub use maintenance::{Maintenance, MaintenanceEntry};
-pub use metering::{Metered, Record, RecordsWanted, Report, TenantUse};
+pub use metering::{ALL_TENANTS, Metered, Record, RecordsWanted, Report, TenantUse};
 pub use overrides::{OverrideError, Overrides, Switch};
 pub use plan::{Adjustable, DEFAULT_PLAN, Plan};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};

@@ -2,6 +2,10 @@
 
 use bifrust_model::{NodeRef, TenantName, TenantNumber};
 
+/// The number of the records that have the sums of all tenants. No tenant has it. Only a read that asks for this number
+/// gets these records.
+pub const ALL_TENANTS: TenantNumber = TenantNumber(0);
+
 /// The use of one tenant over some time. Rows have the same format.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Metered {
@@ -101,6 +105,19 @@ pub struct Report {
 }
 
 impl Report {
+    /// Adds the sum of the tenants as the use of [`ALL_TENANTS`]. So the traffic of an hour is one row to read, however many
+    /// tenants there are.
+    pub(crate) fn add_sum(&mut self) {
+        let mut metered = Metered::default();
+        (self.tenants.iter()).for_each(|used| metered.add(&used.metered));
+        self.tenants
+            .extend(TenantName::new("all").map(|name| TenantUse {
+                number: ALL_TENANTS,
+                name,
+                metered,
+            }));
+    }
+
     /// Removes the use that programs of version 0.2.0 do not know. Their replicas would leave it out of their rows, and
     /// so differ from the others.
     pub(crate) fn remove_http_bytes(&mut self) {
@@ -119,7 +136,7 @@ pub struct RecordsWanted {
     pub first: (u32, TenantNumber),
     /// The first hour that is not read.
     pub until: u32,
-    /// The only tenant to read, or all.
+    /// The only tenant to read, which may be [`ALL_TENANTS`] for the sums; `None` reads the records of each tenant.
     pub tenant: Option<TenantNumber>,
     /// Maximum number of records.
     pub limit: u32,

@@ -338,6 +338,7 @@ fn a_full_disk_shows_in_refused_commands_and_failed_wills() {
     wait_above_zero(&broker, "bifrust_inbox_wills_failed_total");
     wait_above_zero(&broker, "bifrust_kv_refused_total");
     assert_eq!(broker.metric("bifrust_storage_admits_writes"), 0.0);
+    broker.wait_metric("bifrust_health{state=\"degraded\"}", 1.0);
 }
 
 #[test]

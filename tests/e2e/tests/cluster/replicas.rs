@@ -97,7 +97,7 @@ fn a_single_changed_row_is_found_and_the_kept_replica_replaces_the_majority() {
     assert_says(
         &cluster(&broker, &["check"]),
         1,
-        "(retain): the replicas differ",
+        "(retained): the replicas differ",
     );
     wait_for(&broker, WITHIN, "the difference", |seen| {
         seen["replicas_differ"] == true

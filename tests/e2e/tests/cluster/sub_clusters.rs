@@ -121,6 +121,13 @@ fn most_nodes_may_fail_if_they_serve_only_clients_or_retained_messages() {
         assert!(!node.log().contains(CLOSES), "{}", node.log());
     }
     assert_eq!(status(&steady)["may_fail"], 0);
+    for node in [&steady, &new] {
+        wait_for(node, START_WITHIN, "the cause of the outage", |seen| {
+            let (health, lost) = (&seen["health"], "no running node has a copy of retained,");
+            let message = health["causes"][0]["message"].as_str().unwrap_or_default();
+            health["state"] == "degraded" && message.starts_with(lost)
+        });
+    }
     assert!(publisher.publish(&Publish::new("state", "refused").qos(1).retain()) >= 0x80);
     publish(&mut publisher, Publish::new("jobs", "old node"));
     publish(&mut late, Publish::new("jobs", "new node"));
@@ -129,6 +136,12 @@ fn most_nodes_may_fail_if_they_serve_only_clients_or_retained_messages() {
     retained.iter_mut().for_each(Broker::begin_restart);
     assert_eq!(late.receive_texts(1), ["kept"]);
     until(&new, "ready", || new.ask_api("GET", "/readyz") == "ready\n");
+    wait_for(
+        &new,
+        START_WITHIN,
+        "health without the mqtt nodes",
+        |seen| seen["health"]["state"] == "healthy",
+    );
 }
 
 #[test]

@@ -27,6 +27,7 @@ const LOCAL: &[&str] = &[
 /// A call of each other command, and its exit code on a node without a cluster.
 const CALLS: &[(&str, &str, i32)] = &[
     ("status", "", 0),
+    ("dashboard", "", 0),
     ("tenant create", "acme", 0),
     ("tenant set", "acme --quota TotalConnections=5", 0),
     ("tenant show", "acme", 0),

@@ -9,6 +9,7 @@ mod chaos;
 mod cli;
 mod clock;
 mod commands;
+mod dashboard;
 mod data_folder;
 mod descriptors;
 mod devices;

@@ -63,19 +63,24 @@ function fitness({ member, report }) {
   return [unfit, link, member.differs.map((it) => [" ", badge("warning", `other ${it}`)])];
 }
 
+/** @param {Schemas["Cluster"]} cluster */
+function redundancy({ may_fail: spare, zone_may_fail: zoneMayFail }) {
+  return [
+    spare
+      ? note("good", `Any ${spare === 1 ? "one node" : counted(spare, "node")} may fail: the others have the data.`)
+      : note("warning", "No node may fail now: data could become unavailable."),
+    zoneMayFail === false && note("warning", "No zone may fail now."),
+  ];
+}
+
 /** @param {Schemas["Cluster"] | null} cluster */
 function verdict(cluster) {
   if (!cluster)
     return note("plain", "This node runs on its own, with one copy of its data. Take backups, or run three nodes.");
   return [
     cluster.waiting && note("warning", withCode(sentence(`waiting: ${cluster.waiting}`))),
-    cluster.may_fail
-      ? note(
-          "good",
-          `Any ${cluster.may_fail === 1 ? "one node" : counted(cluster.may_fail, "node")} may fail: the others have the data.`,
-        )
-      : note("warning", "No node may fail now: data could become unavailable."),
-    cluster.zone_may_fail === false && note("warning", "No zone may fail now."),
+    // In an outage, it would mislead to speak of what a further failure may do.
+    cluster.health?.state !== "down" && redundancy(cluster),
     cluster.replicas_differ && note("bad", withCode("Replicas of a range differ. Run `bifrust cluster check`.")),
     cluster.stuck_replicas.map((it) =>
       note("warning", `Range ${it.range} on node `, nodeLabel(it.node), ` cannot follow the log: ${it.explanation}.`),

@@ -1,8 +1,7 @@
 // What a tenant does now and did in the last hour, beside its quotas.
 
 import { call } from "../api.js";
-import { chart } from "../chart.js";
-import { h } from "../dom.js";
+import { chart, meter } from "../chart.js";
 import { causeOf, toneOf } from "../findings.js";
 import { amount, bytes, count, counted, short, time } from "../format.js";
 import { live } from "../live.js";
@@ -43,10 +42,7 @@ async function load(tenant) {
 function share({ used, limit }) {
   if (typeof used !== "number") return muted("a rate on each node");
   const part = limit ? used / limit : 1;
-  const bar = h("span");
-  bar.style.width = `${Math.min(100, 100 * part)}%`;
-  const tone = part >= 1 ? "bad" : part >= 0.8 ? "warning" : "good";
-  return [h("span", { class: `meter ${tone}` }, bar), `${count(100 * part)} %`];
+  return [meter(part), `${count(100 * part)} %`];
 }
 
 /**

@@ -1,7 +1,5 @@
 //! Finds out who sends a request: by an API key, a link, the cookie of a login, or as a user of this machine.
 
-use std::sync::Arc;
-
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 
@@ -24,6 +22,28 @@ const NO_CREDENTIALS: Problem = Problem::fixed(
      or as the node's user",
 );
 
+const CUT_OFF: Problem = Problem::fixed(
+    StatusCode::SERVICE_UNAVAILABLE,
+    "this node is cut off from the other nodes of its cluster, so it cannot answer this request; ask another node, or \
+     try again later",
+);
+
+/// What the operator may still read on a node that is cut off. These answers describe the cluster and the caller, and
+/// have nothing of any tenant.
+const OUTAGE_PATHS: [&str; 5] = [
+    "/v1/caller",
+    "/v1/cluster",
+    "/v1/health",
+    "/v1/nodes",
+    "/v1/nodes/names",
+];
+
+/// Whether a node that is cut off may answer the request. A login changes no data, and has only the rights of its key.
+fn is_open_in_outage(request: &Parts) -> bool {
+    let path = request.uri.path();
+    path == LOGIN_PATH || (request.method.is_safe() && OUTAGE_PATHS.contains(&path))
+}
+
 /// Marks the requests to `api.tenant_address`.
 #[derive(Clone, Copy)]
 pub(crate) struct TenantsOnly;
@@ -33,14 +53,16 @@ impl Guard {
         let headers = &request.headers;
         let is_for_tenants = request.extensions.get::<TenantsOnly>().is_some();
         let caller = if let Some(credentials) = headers.get(header::AUTHORIZATION) {
-            self.of_bearer(credentials, request).await?
+            self.confirmed(request, self.of_bearer(credentials, request))
+                .await?
         } else {
             let value = cookie::value(headers).filter(|_| cookie::is_from_console(headers));
             let logged_in = match value {
                 Some((value, has_prefix)) => {
                     let lacks_prefix =
                         !has_prefix && cookie::is_https(headers, self.api.tls.is_some());
-                    self.of_cookie(value, lacks_prefix).await
+                    self.confirmed(request, self.of_cookie(value, lacks_prefix))
+                        .await
                 }
                 None => Err(NO_CREDENTIALS),
             };
@@ -59,15 +81,24 @@ impl Guard {
         Ok(caller)
     }
 
-    /// The services, if this node knows which keys are valid.
-    fn broker(&self) -> Result<Arc<Broker>, Problem> {
-        let Running(broker) = Running::of(&self.api)?;
-        if self.api.health.readiness() == Readiness::CutOff {
-            return Err(Problem::unavailable(
-                "this node is cut off from the others, so it cannot tell which keys were deleted; ask another one",
-            ));
+    /// The caller that `identify` finds by a key, if this node can rely on its copy of the keys.
+    ///
+    /// A node that is cut off does not learn of deleted keys. So it accepts only the operator's keys, and only for the
+    /// requests that show the outage.
+    async fn confirmed(
+        &self,
+        request: &Parts,
+        identify: impl Future<Output = Result<Caller, Problem>>,
+    ) -> Result<Caller, Problem> {
+        if self.api.health.readiness() != Readiness::CutOff {
+            return identify.await;
         }
-        Ok(broker)
+        if !is_open_in_outage(request) {
+            return Err(CUT_OFF);
+        }
+        // An unknown key may have been created on the other nodes, so it gets no 401.
+        let caller = identify.await.ok();
+        caller.filter(|it| it.tenant.is_none()).ok_or(CUT_OFF)
     }
 
     async fn of_bearer(
@@ -83,7 +114,7 @@ impl Guard {
                 "the Authorization header must be `Bearer KEY`",
             ));
         };
-        let (broker, secret) = (self.broker()?, secret.trim());
+        let (Running(broker), secret) = (Running::of(&self.api)?, secret.trim());
         if let Some(caller) = caller::find(&broker, secret) {
             return Ok(caller);
         }
@@ -98,7 +129,7 @@ impl Guard {
     }
 
     async fn of_cookie(&self, value: &str, lacks_prefix: bool) -> Result<Caller, Problem> {
-        let broker = self.broker()?;
+        let Running(broker) = Running::of(&self.api)?;
         let login = broker.logins.of_cookie(value, Time::now().0);
         // A sibling domain can set a cookie without the prefix, to log the browser in to an attacker's tenant.
         let login = login.filter(|it| !(it.needs_prefix && lacks_prefix));

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::MissingNode;
+use super::{ClusterHealth, MissingNode};
 
 /// A cluster, as one of its nodes sees it.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -17,6 +17,8 @@ pub struct Cluster {
     pub waiting: Option<String>,
     /// The id of the responding node.
     pub node: String,
+    /// What `GET /v1/health` answers; null from a node of version 0.2.0 or earlier.
+    pub health: Option<ClusterHealth>,
     /// Number of nodes that can fail at present, whichever they are, without making data unavailable.
     #[serde(default)]
     #[schema(required)]

@@ -4,9 +4,11 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::backup::{BackupSlot, Wish};
-use crate::extract::Path;
+use crate::extract::{Path, Query};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 
@@ -40,15 +42,26 @@ pub(crate) async fn get_backup_piece(
     slot.ask(id, Wish::Piece(number)).await.map(octets)
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Ending {
+    /// Set this if you have kept only a part of the backup, such as one tenant, or could not save it.
+    partial: Option<bool>,
+}
+
 /// End a backup
+///
+/// If all pieces were read and `partial` is not set, the dashboard shows this backup as the last one.
 #[utoipa::path(delete, path = "/v1/backup/{id}", tag = "backup", security(("key" = ["admin"])),
-    params(("id" = String, Path, description = "The id of the backup.")),
+    params(("id" = String, Path, description = "The id of the backup."), Ending),
     responses((status = 204, description = "The backup has ended")))]
 pub(crate) async fn end_backup(
     State(slot): State<BackupSlot>,
     Path(id): Path<String>,
+    Query(ending): Query<Ending>,
 ) -> Result<StatusCode, Problem> {
-    slot.ask(id, Wish::End).await?;
+    let is_partial = ending.partial.unwrap_or_default();
+    slot.ask(id, Wish::End { is_partial }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -81,6 +81,7 @@ fn cluster_of(
         cluster: status.cluster.map(|cluster| cluster.to_string()),
         waiting: (status.waiting.as_ref().map(ToString::to_string)).or(waiting),
         node: status.own.node.id.to_string(),
+        health: None,
         may_fail: if is_whole { hosted.may_fail } else { 0 },
         zone_may_fail: hosted.zone_may_fail.map(|may| may && is_whole),
         copies: hosted.voters_wanted.get(&status.own.node.id).copied(),
@@ -111,6 +112,13 @@ fn name(state: MemberState) -> &'static str {
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", security(("key" = ["viewer"])),
     responses((status = 200, description = "The cluster", body = Cluster)))]
 pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<Cluster>, Problem> {
+    let mut cluster = membership(&slot).await?;
+    cluster.health = Some(slot.findings().assess(Some(&cluster)));
+    Ok(Json(cluster))
+}
+
+/// The cluster without its health. This asks no other node.
+pub(crate) async fn membership(slot: &ClusterSlot) -> Result<Cluster, Problem> {
     let cluster = slot.cluster()?;
     let (status, _) = cluster.status().await.map_err(|_| LEFT_CLUSTER)?;
     let seen = cluster.landscape().load();
@@ -133,12 +141,12 @@ pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<
     );
     let clients = slot.clients();
     let replicas_differ = slot.replicas_differ();
-    Ok(Json(Cluster {
+    Ok(Cluster {
         clients,
         replicas_differ,
         stuck_replicas: slot.stuck_replicas(),
         ..shown
-    }))
+    })
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, IntoParams)]

@@ -25,11 +25,14 @@ pub(crate) struct ClusterArguments {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
-    /// Show the nodes with their names, roles, state and share of the work, or why there is no cluster yet
+    /// Show the health, and the nodes with their names, roles, state and share of the work, or why there is no cluster yet
     Status {
         /// A JSON object
         #[arg(long)]
         json: bool,
+        /// Exit with 6 if the cluster is degraded, and with 7 if it is down
+        #[arg(long)]
+        check: bool,
     },
     /// Compare the replicas of all data; exits with 1 if some differ or could not be compared
     Check {

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use bifrust_api::service_word;
 use bifrust_api::types::{
     CheckReport, CheckStart, CheckedRange, MissingNode, Outcome, ReplicaDigest,
 };
@@ -172,13 +173,19 @@ impl Report {
                 "was not compared; `bifrust status --ranges` shows whether it has a leader"
                     .to_owned()
             };
-            let _ = writeln!(text, "range {} ({}) {why}", range.id, range.service);
+            let _ = writeln!(
+                text,
+                "range {} ({}) {why}",
+                range.id,
+                service_word(&range.service)
+            );
         }
         for range in &differing {
             let _ = writeln!(
                 text,
                 "range {} ({}): the replicas differ",
-                range.id, range.service
+                range.id,
+                service_word(&range.service)
             );
             for ReplicaDigest {
                 node,

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
+use bifrust_api::service_word;
 use bifrust_api::types::{CheckedRange, RepairOrder};
 use clap::Args;
 
@@ -56,7 +57,8 @@ pub(super) fn run(node: &Client, arguments: &RepairArguments) -> anyhow::Result<
         writeln!(
             stdout,
             "range {} ({}) will be copied from node {kept}",
-            range.id, range.service
+            range.id,
+            service_word(&range.service)
         )?;
     }
     if !arguments.yes {
@@ -64,7 +66,12 @@ pub(super) fn run(node: &Client, arguments: &RepairArguments) -> anyhow::Result<
     }
     for range in &chosen {
         repair(node, &range.id, keep)?;
-        writeln!(stdout, "range {} ({}) was copied", range.id, range.service)?;
+        writeln!(
+            stdout,
+            "range {} ({}) was copied",
+            range.id,
+            service_word(&range.service)
+        )?;
     }
     let after = check(node)?;
     stdout.write_all(after.in_words().as_bytes())?;

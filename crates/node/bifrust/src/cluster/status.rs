@@ -2,17 +2,41 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::io::Write as _;
+use std::process::ExitCode;
 
-use bifrust_api::types::{Cluster, Node, RefusedLink, ServiceShare, StuckReplica};
+use anyhow::Context as _;
+use bifrust_api::types::{Cluster, HealthState, Node, RefusedLink, ServiceShare, StuckReplica};
 
 use super::counted;
-use crate::escape;
-use crate::node_names::{short_id, with_names};
+use crate::manage::{Answer, Client};
+use crate::node_names::{self, short_id, with_names};
+use crate::{cluster_health, escape};
 
 /// The services in the order of their columns.
 const SERVICES: [&str; 4] = ["sessions", "retained", "routes", "registry"];
 
-pub(super) fn in_words(cluster: &Cluster) -> String {
+pub(super) fn run(node: &Client, is_json: bool, is_check: bool) -> anyhow::Result<ExitCode> {
+    let cluster: Answer<Cluster> = node.get("cluster", &[])?;
+    node_names::learn_all(&cluster);
+    let text = if is_json {
+        format!("{}\n", escape::json(&serde_json::to_string(&cluster)?))
+    } else {
+        in_words(&cluster)
+    };
+    let written = std::io::stdout().write_all(text.as_bytes());
+    if !is_check {
+        written?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    // A closed standard output must not turn an outage into exit code 0, so its error is ignored.
+    let health = cluster.health.as_ref();
+    let health =
+        health.context("this node runs an older version, which does not report the health")?;
+    Ok(cluster_health::exit_code(health))
+}
+
+fn in_words(cluster: &Cluster) -> String {
     let mut text = match (&cluster.cluster, &cluster.waiting) {
         (Some(cluster), None) => format!("cluster {cluster}\n"),
         (Some(cluster), Some(waiting)) => {
@@ -22,7 +46,11 @@ pub(super) fn in_words(cluster: &Cluster) -> String {
         (None, None) => "no cluster yet\n".to_owned(),
     };
     text = with_names(&text);
-    if cluster.nodes.iter().any(|node| node.ranges > 0) {
+    let health = cluster.health.as_ref();
+    text.extend(health.map(cluster_health::in_words));
+    // In an outage, it would mislead to speak of what a further failure may do.
+    let is_down = health.is_some_and(|health| health.state == HealthState::Down);
+    if !is_down && cluster.nodes.iter().any(|node| node.ranges > 0) {
         text.push_str(&redundancy(cluster));
     }
     if cluster.replicas_differ {

@@ -126,7 +126,7 @@ impl Client {
         if self.key.is_none() && !is_local {
             self.prefix = "";
         }
-        // A node that waits for its cluster cannot check keys, and that is when operators need these commands.
+        // A node that waits for its cluster or is cut off cannot check keys, and that is when operators need these commands.
         let is_unavailable = |error: anyhow::Error| {
             (error.downcast_ref::<Refusal>())
                 .is_some_and(|it| it.status == StatusCode::SERVICE_UNAVAILABLE)
@@ -134,7 +134,7 @@ impl Client {
         if self.key.is_some()
             && is_local
             && self
-                .get::<IgnoredAny>("caller", &[])
+                .get::<IgnoredAny>("tenants", &[("limit", Some("1"))])
                 .is_err_and(is_unavailable)
         {
             return Self::new(self.target, None);

@@ -1,13 +1,16 @@
-//! `bifrust status`: the nodes or ranges of a running broker.
+//! `bifrust status`: the health, nodes or ranges of a running broker.
 
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use bifrust_api::types::{ClusterPage, NodeReport, Range};
+use bifrust_api::service_word;
+use bifrust_api::types::{ClusterHealth, ClusterPage, HealthState, NodeReport, Range};
 use clap::Args;
 use ureq::http::StatusCode;
 
 use super::{Answer, Client, Common, Output, Refusal, columns};
+use crate::cluster_health;
 use crate::node_names::{short_id, short_label};
 
 /// Time between two requests with `--wait`.
@@ -18,6 +21,9 @@ pub(crate) struct Arguments {
     /// List the ranges of stored data with their leaders and replicas, instead of the nodes
     #[arg(long)]
     ranges: bool,
+    /// Print only the cluster's health, and exit with 6 if it is degraded, and with 7 if it is down
+    #[arg(long, conflicts_with = "ranges")]
+    check: bool,
     /// Wait until all is well, also for a node that does not answer yet, but at most this long [default: 60s]
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
@@ -28,35 +34,65 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (client, output) = (arguments.common.remote.client()?, &arguments.common.output);
     let wait = arguments.wait.unwrap_or_default();
+    if arguments.check {
+        return check(&client, output, wait);
+    }
     let is_well = if arguments.ranges {
         ranges(&client, output, wait)?
     } else {
-        nodes(&client, output, wait)?
+        let are_ready = nodes(&client, output, wait);
+        // A node that is starting lists no nodes, but its health says what it waits for.
+        if (are_ready.as_ref().err()).is_none_or(|error| error.is::<Refusal>()) {
+            add_health(&client, output, are_ready.is_ok());
+        }
+        are_ready?
     };
     Ok(u8::from(!is_well).into())
 }
 
-/// Reads a list until all its items are well, or the time has passed. Returns the last one, and whether they are.
+/// Prints the health for people. Nodes of version 0.2.0 have none, and no failure here changes the exit code.
+fn add_health(client: &Client, output: &Output, is_below_table: bool) {
+    if !output.is_json()
+        && let Ok(health) = client.get::<ClusterHealth>("health", &[])
+    {
+        let gap = if is_below_table { "\n" } else { "" };
+        let _ = write!(io::stdout(), "{gap}{}", cluster_health::in_words(&health));
+    }
+}
+
+fn check(client: &Client, output: &Output, wait: Duration) -> anyhow::Result<ExitCode> {
+    let is_healthy = |health: &Answer<ClusterHealth>| health.state == HealthState::Healthy;
+    let (health, _) = read(client, "health", wait, is_healthy)?;
+    // A closed standard output must not turn an outage into exit code 0.
+    if output.is_json() {
+        let _ = output.done(&health, "");
+    } else {
+        let _ = write!(io::stdout(), "{}", cluster_health::in_words(&health));
+    }
+    Ok(cluster_health::exit_code(&health))
+}
+
+/// Repeats a request until its answer is well, or the time has passed. Returns the last answer, and whether it is well.
 fn read<T: serde::de::DeserializeOwned>(
     client: &Client,
     path: &str,
     wait: Duration,
-    are_well: impl Fn(&[Answer<T>]) -> bool,
-) -> anyhow::Result<(ClusterPage<Answer<T>>, bool)> {
+    is_well: impl Fn(&T) -> bool,
+) -> anyhow::Result<(T, bool)> {
     let started = Instant::now();
     loop {
-        let list = client.get::<ClusterPage<Answer<T>>>(path, &[]).map(|list| {
-            let are_well = are_well(&list.items);
-            (list, are_well)
+        let answer = client.get::<T>(path, &[]).map(|answer| {
+            let is_well = is_well(&answer);
+            (answer, is_well)
         });
-        let is_final = match &list {
-            Ok((_, are_well)) => *are_well,
+        let is_final = match &answer {
+            Ok((_, is_well)) => *is_well,
             Err(error) => (error.downcast_ref::<Refusal>()).is_some_and(|it| {
                 it.status.is_client_error() && it.status != StatusCode::TOO_MANY_REQUESTS
             }),
         };
         if is_final || started.elapsed() >= wait {
-            return list;
+            return answer;
         }
         std::thread::sleep(ASK_EVERY);
     }
@@ -73,8 +109,8 @@ fn nodes(client: &Client, output: &Output, wait: Duration) -> anyhow::Result<boo
     let are_complete =
         |nodes: &[Answer<NodeReport>]| wait.is_zero() || has_all_voters(client, nodes);
     let all_ready = |nodes: &[Answer<NodeReport>]| nodes.iter().all(|node| is_ready(node));
-    let (list, are_ready) = read(client, "nodes", wait, |nodes| {
-        all_ready(nodes) && are_complete(nodes)
+    let (list, are_ready) = read(client, "nodes", wait, |list: &ClusterPage<_>| {
+        all_ready(&list.items) && are_complete(&list.items)
     })?;
     if !are_ready && all_ready(&list.items) {
         eprintln!(
@@ -106,13 +142,16 @@ fn has_all_voters(client: &Client, nodes: &[Answer<NodeReport>]) -> bool {
 
 /// Returns whether all ranges have a leader.
 fn ranges(client: &Client, output: &Output, wait: Duration) -> anyhow::Result<bool> {
-    let (list, are_led) = read(client, "ranges", wait, |ranges: &[Answer<Range>]| {
-        ranges.iter().all(|range| range.leader.is_some())
-    })?;
+    let (list, are_led) = read(
+        client,
+        "ranges",
+        wait,
+        |list: &ClusterPage<Answer<Range>>| list.items.iter().all(|range| range.leader.is_some()),
+    )?;
     client.learn_node_names();
     super::warn_of_missing(client, &list.missing_nodes);
     let columns = columns!(|it: Range|
-        "SERVICE" => it.service,
+        "SERVICE" => service_word(&it.service),
         "RANGE" => it.id,
         "LEADER" => it.leader.as_ref().map(short_label),
         "VOTERS" => it.voters.iter().map(short_label).collect::<Vec<_>>(),

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use bifrust_api::Health;
+use bifrust_api::{Health, service_word};
 use bifrust_cluster::{Cluster, HostState, NodeId, PROTOCOL_0_2, Snapshot};
 use bifrust_kv::RangeSummary;
 use bifrust_retain::Retain;
@@ -78,10 +78,11 @@ fn report(leaderless: &[&str]) {
         [OPTIONAL] => "serves clients without retained messages",
         _ => "is not ready",
     };
+    let services: Vec<_> = leaderless.iter().copied().map(service_word).collect();
     tracing::warn!(
         "this node {state}: no range of the service {} has a leader; start the nodes that are down, or run \
          `bifrust cluster recover` if they are lost for good and a copy is left",
-        leaderless.join(" or ")
+        services.join(" or ")
     );
 }
 

@@ -33,6 +33,9 @@ impl Registry {
         }
         if self.cluster_version() < PROTOCOL_0_3 {
             report.remove_http_bytes();
+        } else {
+            // Older programs would list the sum as the record of a tenant.
+            report.add_sum();
         }
         let replied = Box::new(move |reply| {
             done(match reply {

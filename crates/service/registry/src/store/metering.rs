@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{REGISTRY, damaged};
 use crate::schema::metering::{self, PRUNED_KEY, REPORTERS, Reporter};
-use crate::{Record, RecordsWanted, Report};
+use crate::{ALL_TENANTS, Record, RecordsWanted, Report};
 
 /// A report deletes this many old records, in addition to as many as it has tenants.
 const PRUNED_MIN: usize = 256;
@@ -91,7 +91,10 @@ pub(super) fn read(read: &dyn Read, wanted: RecordsWanted) -> Result<Vec<Record>
         })
     };
     let Some(tenant) = wanted.tenant else {
-        return records(wanted.first).take(limit).collect();
+        let is_sum =
+            |row: &Result<Record, _>| matches!(row, Ok((_, it)) if it.number == ALL_TENANTS);
+        let of_tenants = records(wanted.first).filter(|row| !is_sum(row));
+        return of_tenants.take(limit).collect();
     };
     // Jumps from one hour to the next, over the records of other tenants.
     let (mut found, mut first) = (Vec::new(), wanted.first);

@@ -51,7 +51,7 @@ fn a_tenant_above_a_new_quota_of_keys_keeps_them_and_gets_no_more() {
 }
 
 #[test]
-fn http_traffic_is_recorded_once_all_nodes_can_read_it() {
+fn http_traffic_and_sums_are_recorded_once_all_nodes_can_read_them() {
     let node = node();
     let registry = Registry::open(&node, Arc::new(DefaultSettings::default())).unwrap();
     let acme = find(&registry, "acme").unwrap();
@@ -92,5 +92,13 @@ fn http_traffic_is_recorded_once_all_nodes_can_read_it() {
         ..metered
     };
     assert_eq!(records[0].1.metered, expected);
+    assert_eq!(
+        records.len(),
+        1,
+        "the sums are not listed among the tenants"
+    );
+    let tenant = Some(crate::ALL_TENANTS);
+    let sums = wait(|done| registry.records(RecordsWanted { tenant, ..wanted }, done)).unwrap();
+    assert_eq!(sums[0].1.metered, metered, "only the second report counts");
     node.stop();
 }
