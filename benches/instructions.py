@@ -3,7 +3,8 @@
 
 One client publishes to another, 20 messages of 64 bytes at a time, to a broker with one connection shard under
 callgrind. Instructions of the kernel do not count. The script prints the medians for both programs, and ends with
-exit code 1 if the first one needs over 3 % more. It needs valgrind.
+exit code 1 if the first one needs over 3 % more. It needs valgrind. The row "reconnect" counts the
+instructions for a client that resumes its persistent session and disconnects, a tenth as often as there are messages.
 
     cargo build --profile measure -p bifrust && benches/instructions.py --against OTHER/bifrust
 """
@@ -23,7 +24,7 @@ import command_line
 
 CONFIG = "[limits]\nshards = 1\n"
 AT_ONCE, WARM_UP = 20, 1_000
-ROWS = {"QoS 0": (0, 0), "QoS 1": (1, 0), "persistent QoS 1": (1, 3600)}
+ROWS = {"QoS 0": (0, 0), "QoS 1": (1, 0), "persistent QoS 1": (1, 3600), "reconnect": (1, 3600)}
 
 
 def text(value: bytes) -> bytes:
@@ -31,10 +32,11 @@ def text(value: bytes) -> bytes:
 
 
 class Client:
-    def __init__(self, port: int, name: bytes, expiry: int) -> None:
+    def __init__(self, port: int, name: bytes, expiry: int, resumes: bool = False) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port))
         properties = b"\5\x11" + struct.pack(">I", expiry)
-        self.send(0x10, text(b"MQTT") + b"\5\2\0\0" + properties + text(name))
+        flags = b"\0" if resumes else b"\2"
+        self.send(0x10, text(b"MQTT") + b"\5" + flags + b"\0\0" + properties + text(name))
         self.receive(1)
 
     def send(self, kind: int, body: bytes) -> None:
@@ -70,8 +72,16 @@ def exchange(publisher: Client, subscriber: Client, qos: int, messages: int) -> 
             publisher.receive(AT_ONCE)
 
 
+def reconnect(port: int, expiry: int, times: int) -> None:
+    for number in range(times):
+        client = Client(port, b"device-%d" % (number % AT_ONCE), expiry, resumes=True)
+        client.send(0xE0, b"")
+        client.socket.recv(1)  # Returns when the broker has closed the connection.
+        client.socket.close()
+
+
 def measure(program: pathlib.Path, row: str, messages: int) -> float:
-    """Instructions for each message."""
+    """Instructions for each message or reconnect."""
     qos, expiry = ROWS[row]
     with tempfile.TemporaryDirectory() as temporary:
         folder = pathlib.Path(temporary)
@@ -95,16 +105,24 @@ def measure(program: pathlib.Path, row: str, messages: int) -> float:
             subscriber.send(0x82, b"\0\1\0" + text(b"a/topic") + bytes([qos]))
             subscriber.receive(1)
             publisher = Client(port, b"publisher", 0)
-            exchange(publisher, subscriber, qos, min(WARM_UP, messages))
+
+            def work(count: int) -> None:
+                if row == "reconnect":
+                    reconnect(port, expiry, count)
+                else:
+                    exchange(publisher, subscriber, qos, count)
+
+            count = messages // 10 if row == "reconnect" else messages
+            work(min(WARM_UP, count))
             control = ["callgrind_control", str(broker.pid)]
             subprocess.run([*control, "--zero"], check=True, capture_output=True)
-            exchange(publisher, subscriber, qos, messages)
+            work(count)
             subprocess.run([*control, "--dump"], check=True, capture_output=True)
             dump = (folder / "out.1").read_text()
         finally:
             broker.kill()
             broker.wait()
-    return int(re.findall(r"^(?:summary|totals): (\d+)", dump, re.M)[0]) / messages
+    return int(re.findall(r"^(?:summary|totals): (\d+)", dump, re.M)[0]) / count
 
 
 def main() -> None:

@@ -1,24 +1,36 @@
-//! The newest records of this node's audit log, in memory, for `GET /v1/audit`.
+//! Takes this node's audit records to the registry, which stores the logs of the cluster and of each tenant.
+//!
+//! Records wait in memory until they are stored, which takes long while the cluster has no majority or an older node.
+//! So a reader asks both the nodes and the registry.
 
-mod tenants;
+mod waiting;
 
-use std::collections::VecDeque;
 use std::future::ready;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use bifrust_model::TenantNumber;
+use bifrust_model::{TenantName, TenantNumber};
+use bifrust_registry::AuditSection;
 use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::tenants::OfTenants;
-pub(crate) use self::tenants::ReadTenantAudit;
-use crate::holder::{Account, Holder};
+use self::waiting::Waiting;
+use crate::broker::{BrokerSlot, answer};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::types::AuditRecord;
 
-/// Number of records that are kept of each kind.
-const KEPT: usize = 200;
+/// Pause after a failed write, and between writes of records that are no changes. Any caller can cause many of those.
+const PAUSE: Duration = Duration::from_secs(1);
 
-/// Asks a node for its records.
+/// Maximum time for a write.
+const WRITE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Maximum time for which the response to a change waits until its record is stored.
+const RESPOND_WITHIN: Duration = Duration::from_secs(2);
+
+/// Asks a node for the waiting records of the cluster's log.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadAudit;
 
@@ -27,65 +39,118 @@ impl NodeRequest for ReadAudit {
     type Answer = Vec<AuditRecord>;
 }
 
-/// Changes of operators, changes of tenants, and all other records are kept apart, so that nobody can push out what needs
-/// more rights. Clones share them.
+/// Asks a node for the waiting records of the tenant with this number.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadTenantAudit(pub(crate) u64);
+
+impl NodeRequest for ReadTenantAudit {
+    const NAME: &'static str = "audit.read_tenant";
+    type Answer = Vec<AuditRecord>;
+}
+
+/// The tenant whose log gets a record; `None` for the cluster's log.
+pub(crate) type LogOwner = Option<(TenantName, TenantNumber)>;
+
+/// Resolves when the records of a request no longer wait.
+pub(crate) struct Receipt(oneshot::Receiver<()>);
+
+/// The records of this node that are not stored yet. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct AuditRecords(Arc<Mutex<[VecDeque<AuditRecord>; 3]>>, OfTenants);
+pub(crate) struct AuditRecords(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    waiting: Mutex<Waiting>,
+    added: Notify,
+    /// Whether records cannot be stored at present, so that no response should wait for that.
+    is_stalled: AtomicBool,
+}
 
 impl AuditRecords {
-    /// `author` is `None` for a request that has changed no data.
-    pub(crate) fn add(&self, author: Option<&Holder>, record: AuditRecord) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = &mut all[match author {
-            Some(Holder::Administrators | Holder::Account(Account::Key(_))) => 0,
-            Some(Holder::Account(Account::Tenant(_))) => 1,
-            Some(Holder::Address(_) | Holder::User(_)) | None => 2,
-        }];
-        kept.truncate(KEPT - 1);
-        kept.push_front(record);
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        (self.0.waiting.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a record that a tenant may read.
-    pub(crate) fn add_for(&self, tenant: TenantNumber, is_change: bool, record: AuditRecord) {
-        self.1.add(tenant, is_change, record);
+    /// Adds the records of one request.
+    pub(crate) fn add(
+        &self,
+        section: AuditSection,
+        records: Vec<(LogOwner, AuditRecord)>,
+    ) -> Receipt {
+        let (held, receipt) = oneshot::channel();
+        let (held, mut waiting) = (Arc::new(held), self.waiting());
+        if section.has_changes() || waiting.is_empty() {
+            self.0.added.notify_one();
+        }
+        for (owner, record) in records {
+            if let Ok(json) = serde_json::to_vec(&record) {
+                waiting.add((owner, section), json.into(), held.clone());
+            }
+        }
+        Receipt(receipt)
+    }
+
+    /// Waits a short time for the records of a request to be stored.
+    pub(crate) async fn until_stored(&self, receipt: Receipt) {
+        let is_stalled = &self.0.is_stalled;
+        if !is_stalled.load(Ordering::Relaxed) && timeout(RESPOND_WITHIN, receipt.0).await.is_err()
+        {
+            is_stalled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Stores the records as they come, one batch at a time, for ever.
+    pub(crate) async fn store_all(self, slot: BrokerSlot) {
+        let mut all_due = Instant::now();
+        loop {
+            if self.waiting().is_empty() {
+                self.0.added.notified().await;
+                continue;
+            }
+            let takes_all = Instant::now() >= all_due;
+            match self.store_batch(&slot, takes_all).await {
+                // Only records that are no changes wait.
+                None => drop(timeout_at(all_due, self.0.added.notified()).await),
+                Some(is_stored) => {
+                    self.0.is_stalled.store(!is_stored, Ordering::Relaxed);
+                    if !is_stored {
+                        sleep(PAUSE).await;
+                    }
+                }
+            }
+            if takes_all {
+                all_due = Instant::now() + PAUSE;
+            }
+        }
+    }
+
+    /// Returns whether the batch is stored; `None` if it would be empty.
+    async fn store_batch(&self, slot: &BrokerSlot, takes_all: bool) -> Option<bool> {
+        let registry = slot.get().map(|broker| broker.services.registry.clone());
+        let Some(registry) = registry.filter(bifrust_registry::Registry::stores_audit_logs) else {
+            return Some(false);
+        };
+        let (appends, taken) = self.waiting().batch(takes_all)?;
+        let stored = answer(WRITE_WITHIN, |done| {
+            registry.append_audit_records(appends, done);
+        });
+        let is_stored = stored.await == Some(true);
+        if is_stored {
+            self.waiting().remove(taken);
+        }
+        Some(is_stored)
+    }
+
+    fn read(&self, tenant: Option<TenantNumber>) -> Vec<AuditRecord> {
+        let all = self.waiting().of(tenant);
+        let parsed = all.iter().map(|json| serde_json::from_slice(json));
+        parsed.flatten().collect()
     }
 
     pub(crate) fn serve(&self, nodes: &Nodes) {
-        let of_tenants = self.1.clone();
-        nodes.serve(move |ReadTenantAudit(tenant)| ready(of_tenants.read(TenantNumber(tenant))));
         let own = self.clone();
-        nodes.serve(move |ReadAudit| {
-            let all = own.0.lock().unwrap_or_else(PoisonError::into_inner);
-            ready(all.iter().flatten().cloned().collect())
-        });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bifrust_model::TenantName;
-
-    use super::*;
-
-    #[test]
-    fn tenants_and_strangers_push_out_no_record_of_an_operator() {
-        let records = AuditRecords::default();
-        let record = |status| AuditRecord {
-            time: String::new(),
-            caller: None,
-            from: String::new(),
-            method: String::new(),
-            path: String::new(),
-            status,
-            error: None,
-        };
-        records.add(Some(&Holder::Administrators), record(204));
-        let tenant = Holder::Account(Account::Tenant(TenantName::new("t").unwrap()));
-        for _ in 0..2 * KEPT {
-            records.add(Some(&tenant), record(200));
-            records.add(None, record(401));
-        }
-        let all = records.0.lock().unwrap();
-        assert_eq!(all.each_ref().map(VecDeque::len), [1, KEPT, KEPT]);
+        nodes.serve(move |ReadTenantAudit(tenant)| ready(own.read(Some(TenantNumber(tenant)))));
+        let own = self.clone();
+        nodes.serve(move |ReadAudit| ready(own.read(None)));
     }
 }

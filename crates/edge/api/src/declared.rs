@@ -11,6 +11,7 @@ use bifrust_model::TenantName;
 use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState};
 use serde::Serialize;
 
+use crate::audit_notes;
 use crate::broker::answer;
 use crate::caller::Caller;
 use crate::page::Paging;
@@ -129,6 +130,8 @@ pub(crate) async fn catch_up(registry: &Registry) -> Result<(), Problem> {
     ))
 }
 
+/// Makes the changes, all or none, and notes them for the audit record of the request. All operations change the registry
+/// through this function.
 pub(crate) async fn commit(
     author: Author,
     registry: &Registry,
@@ -138,11 +141,16 @@ pub(crate) async fn commit(
     if changes.is_empty() {
         return Ok(());
     }
+    let prepared = audit_notes::prepare(&changes);
     let result = answer(ANSWER_WITHIN, |done| {
         registry.change_as(author, changes, done)
     })
     .await;
-    result.unwrap_or(Err(ChangeError::Unknown))
+    let result = result.unwrap_or(Err(ChangeError::Unknown));
+    if matches!(result, Ok(()) | Err(ChangeError::Unknown)) {
+        audit_notes::note_changes(&prepared);
+    }
+    result
 }
 
 impl From<ChangeError> for Problem {

@@ -14,6 +14,7 @@ mod pace;
 pub(crate) mod proxy;
 mod rate;
 mod rule;
+mod subject;
 mod under_way;
 
 use std::net::IpAddr;
@@ -24,7 +25,7 @@ use axum::extract::connect_info::ConnectInfo;
 use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams, Request, State};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::{Tenant, TenantName, TenantNumber};
@@ -39,7 +40,10 @@ use self::outbound::Payer;
 use self::pace::Paces;
 use self::rate::Rates;
 pub(crate) use self::rule::{Rule, Rules};
+use self::subject::Head;
 use self::under_way::UnderWay;
+use crate::audit_notes::{self, Notes};
+use crate::audit_records::LogOwner;
 use crate::broker::Broker;
 use crate::budget::{Budget, RETAINED_MESSAGE_PATH, Sizes};
 use crate::caller::{Caller, UNKNOWN_KEY};
@@ -197,8 +201,17 @@ impl Guard {
     }
 
     /// The tenant whose audit log gets a request of the operator.
-    fn reader(&self, extensions: &Extensions) -> Option<TenantNumber> {
-        self.number_of(&extensions.get::<OfTenant>()?.0)
+    fn reader(&self, parts: &Parts) -> LogOwner {
+        let OfTenant(name) = parts.extensions.get()?;
+        Some((name.clone(), self.number_of(name)?))
+    }
+
+    /// Completes the record of an operation that has run. A legacy route has the summary of its counterpart under `/v1`.
+    fn describe(&self, record: &mut Record, method: &Method, head: Head, notes: Notes) {
+        let rule = (self.rules.of(method, &head.route))
+            .or_else(|_| self.rules.of(method, &format!("/v1{}", head.route)));
+        let operation = rule.ok().and_then(|rule| rule.summary.clone());
+        record.describe(operation, head, notes, |tenant| self.number_of(tenant));
     }
 
     /// Who pays for the response: the tenant of the key. A tenant also pays for its retained message that the operator
@@ -238,7 +251,7 @@ impl Guard {
 
     async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {
         let (mut parts, body) = request.into_parts();
-        let mut record = Record::of(peer, &parts);
+        let mut record = Record::of(peer.stranger(), peer.ip(), &parts);
         let admitted = self.admit(peer, &parts).await;
         // Reserved before the operation, so that no change happens without its record.
         let place = self.audit.reserve();
@@ -248,8 +261,8 @@ impl Guard {
             record.set_caller(&caller);
             own = self.own_tenant(&caller).await?;
             let authorised = self.authorise(&caller, &mut parts).await;
-            record.reader =
-                (own.as_ref().map(|it| it.number)).or_else(|| self.reader(&parts.extensions));
+            record.reader = (own.as_ref().map(|it| (it.name.clone(), it.number)))
+                .or_else(|| self.reader(&parts));
             authorised?;
             match &place {
                 Err(problem) if !parts.method.is_safe() => Err(problem.clone()),
@@ -260,11 +273,17 @@ impl Guard {
         let is_change = allowed.is_ok() && !parts.method.is_safe();
         let mut response = match allowed {
             Ok(_running) => {
-                let run = Box::pin(self.run(own.clone(), Request::from_parts(parts, body), next));
-                match &own {
+                let (method, head) = (parts.method.clone(), Head::of(&mut parts).await);
+                let run = self.run(own.clone(), Request::from_parts(parts, body), next);
+                let run = Box::pin(audit_notes::collect(run));
+                let (response, notes) = match &own {
                     Some(tenant) => self.paces.run(tenant.number, run).await,
                     None => run.await,
+                };
+                if is_change {
+                    self.describe(&mut record, &method, head, notes);
                 }
+                response
             }
             Err(problem) => {
                 let payer = self.payer(own.clone(), &parts, "");
@@ -276,9 +295,8 @@ impl Guard {
             response = UNKNOWN_KEY.into_response();
         }
         if is_change || is_denial(response.status()) {
-            record.reader = record.reader.or_else(|| self.reader(response.extensions()));
             record.set_response(&response);
-            self.audit.write(record, place.ok().flatten());
+            self.audit.write(record, place.ok().flatten()).await;
         }
         self.outcomes.of(response.status()).add(1);
         // A cache would take the answer to a cookie for one that everybody may see.
@@ -289,13 +307,14 @@ impl Guard {
 
     /// Records a request to a legacy route. If the route's checks identify the caller, they put it into the response.
     async fn record(&self, peer: Peer, request: Request, next: Next) -> Response {
-        let (parts, body) = request.into_parts();
-        let mut record = Record::of(peer, &parts);
+        let (mut parts, body) = request.into_parts();
+        let mut record = Record::of(peer.stranger(), peer.ip(), &parts);
         let is_change = !parts.method.is_safe();
         let place = match self.audit.reserve() {
             Err(problem) if is_change => return problem.into_response(),
             place => place.ok().flatten(),
         };
+        let (method, head) = (parts.method.clone(), Head::of(&mut parts).await);
         let response = next.run(Request::from_parts(parts, body)).await;
         let status = response.status();
         if is_change || is_denial(status) {
@@ -307,8 +326,11 @@ impl Guard {
                 }
                 None => {}
             }
+            if !is_denial(status) {
+                self.describe(&mut record, &method, head, Notes::default());
+            }
             record.set_response(&response);
-            self.audit.write(record, place);
+            self.audit.write(record, place).await;
         }
         response
     }

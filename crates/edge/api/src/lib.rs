@@ -12,6 +12,7 @@
 //! Imports run one way: `server` -> `legacy`, `openapi` -> `v1`, `guard` -> `compat`, `recovery` -> `extract` -> `handler`
 //! -> `config` -> the slots, which the node fills as it starts (`broker`, `cluster`, `backup`, `intake`).
 
+mod audit_notes;
 mod audit_records;
 mod backup;
 mod broker;

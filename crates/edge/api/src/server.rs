@@ -176,6 +176,7 @@ async fn serve(
     let (for_all, for_tenants) = routers(api.clone(), audit.clone());
     let of_tenants = of_tenants.map(port).transpose()?;
     tokio::spawn(audit.clone().keep_periods());
+    tokio::spawn((api.broker.audit_records.clone()).store_all(api.broker.clone()));
     let sources = [
         Some((port(listener)?, for_all.clone())),
         socket.map(|socket| (Source::Socket(socket), for_all)),

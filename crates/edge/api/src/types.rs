@@ -9,6 +9,7 @@
 )]
 
 mod access;
+mod audit;
 mod auth_test;
 mod clients;
 mod cluster;
@@ -23,6 +24,7 @@ mod rules;
 mod tenants;
 
 pub use self::access::*;
+pub use self::audit::*;
 pub use self::auth_test::*;
 pub use self::clients::*;
 pub use self::cluster::*;

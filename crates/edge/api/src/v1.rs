@@ -53,7 +53,7 @@ mod users;
 
 use std::sync::Arc;
 
-use bifrust_mqtt::{Diagnosis, Mailboxes};
+use bifrust_mqtt::{Mailboxes, Services};
 
 pub use self::checks::serve_checks;
 pub use self::other_node::serve_drains;
@@ -107,9 +107,9 @@ pub(crate) fn routes() -> Routes {
 }
 
 /// Lets this node answer the requests of all nodes for traces and for its history of trouble.
-pub fn serve_diagnosis(nodes: &Nodes, diagnosis: &Diagnosis, mailboxes: &Arc<Mailboxes>) {
-    explain::serve(nodes, diagnosis);
-    traces::serve(nodes, diagnosis, mailboxes);
+pub fn serve_diagnosis(nodes: &Nodes, services: &Services, mailboxes: &Arc<Mailboxes>) {
+    explain::serve(nodes, services);
+    traces::serve(nodes, &services.diagnosis, mailboxes);
 }
 
 /// Lets this node answer the requests of all nodes for its rates, queues, objects, users file and audit records.

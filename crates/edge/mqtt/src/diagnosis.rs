@@ -3,30 +3,40 @@
 //! ```text
 //! every step of a client --only while a trace runs--> traces    a buffer per trace
 //! refusals, abnormal ends, drops ---------always----> history, and traces
+//! ends of transient sessions -------------always----> last connections
 //! ```
 //!
 //! This is no event sink, because a sink chooses its kinds of events once: it would make the node create an event for
 //! each connect and each dropped message, also while no trace runs.
 
 mod entry;
+mod fair_map;
 mod first_drops;
 mod history;
+mod last_connections;
+mod losses;
+mod repeats;
 mod traces;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bifrust_inbox::{Loss, LossObserver};
+use bifrust_inbox::EndedConnection;
 use bifrust_kv::Clock;
-use bifrust_model::{ClientId, EventKind, TenantName};
+use bifrust_model::{EventKind, TenantName};
 use bifrust_registry::Registry;
 
+use fair_map::Owner;
 use first_drops::FirstDrops;
-use history::{History, Owner, Sampler};
+use history::{Filed, History};
+use last_connections::LastConnections;
+use repeats::Repeats;
 use traces::Traces;
 
 pub use entry::{Audience, Entry, Step};
 pub use history::{Cause, Trouble};
+pub use last_connections::Remembered;
 pub use traces::{TooManyTraces, Trace, TracePage, Watch};
 
 /// The traces and the history of one node. Clones share them.
@@ -38,7 +48,10 @@ struct Inner {
     clock: Clock,
     traces: Traces,
     history: Mutex<History>,
-    sampler: Sampler,
+    repeats: Repeats,
+    /// The second since boot in which the repeats were last added to the history.
+    settled_second: AtomicU64,
+    last_connections: Mutex<LastConnections>,
     first_drops: Mutex<FirstDrops>,
 }
 
@@ -51,15 +64,25 @@ pub(crate) struct Subject<'a> {
     pub(crate) topic: Option<&'a str>,
 }
 
+/// Messages that did not reach their receivers. A message counts once for each receiver.
+#[derive(Clone, Copy)]
+pub(crate) struct Dropped {
+    /// See [`Entry::drop_reason`].
+    pub(crate) reason: &'static str,
+    pub(crate) count: u64,
+}
+
 impl Diagnosis {
     /// Starts without traces and with an empty history.
     pub fn new(registry: Registry, clock: Clock) -> Self {
         Self(Arc::new(Inner {
+            last_connections: Mutex::new(LastConnections::new(clock.now_ms())),
             registry,
             clock,
             traces: Traces::default(),
             history: Mutex::default(),
-            sampler: Sampler::default(),
+            repeats: Repeats::default(),
+            settled_second: AtomicU64::new(0),
             first_drops: Mutex::default(),
         }))
     }
@@ -141,7 +164,7 @@ impl Diagnosis {
         fits: impl Fn(&Entry) -> bool,
     ) -> Vec<Trouble> {
         let owners = self.owners(tenant, audience);
-        lock(&self.0.history).find(owners, tenant, max, fits)
+        self.settled_history().find(&owners, tenant, max, fits)
     }
 
     /// All trouble of a tenant by its cause, in no order.
@@ -152,39 +175,40 @@ impl Diagnosis {
         examples_max: usize,
     ) -> Vec<Cause> {
         let owners = self.owners(tenant, audience);
-        lock(&self.0.history).causes(owners, tenant, examples_max)
+        self.settled_history().causes(&owners, tenant, examples_max)
     }
 
     /// The parts of the history that the audience may see under this name.
-    fn owners(
-        &self,
-        tenant: &TenantName,
-        audience: Audience,
-    ) -> impl Iterator<Item = Owner> + use<> {
+    fn owners(&self, tenant: &TenantName, audience: Audience) -> Vec<Owner> {
         let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
         // Refusals from a time when no tenant had the name may be those of a deleted tenant's devices.
         let unknown = (audience == Audience::Operator).then_some(None);
-        number.map(Some).into_iter().chain(unknown)
+        number.map(Some).into_iter().chain(unknown).collect()
     }
 
-    /// Records what persistent sessions lose.
-    pub fn loss_observer(&self) -> LossObserver {
-        let diagnosis = self.clone();
-        Box::new(move |loss: Loss<'_>| {
-            let subject = Subject {
-                tenant: loss.tenant,
-                client: loss.client.map(ClientId::as_str),
-                topic: loss.topic,
-            };
-            let kind = loss.kind.unwrap_or(EventKind::Qos0Dropped); // Any kind of drop will do.
-            diagnosis.record_sample(subject, kind, || Entry {
-                client: subject.client.map(Into::into),
-                topic: loss.topic.map(Into::into),
-                event: loss.kind,
-                detail: loss.why.to_string(),
-                ..Entry::new(Step::of(kind))
-            });
-        })
+    /// The history, after the repeats that were only counted have been added to it.
+    fn settled_history(&self) -> MutexGuard<'_, History> {
+        // Locked first, so that no reader sees the history without the repeats that another thread has taken.
+        let mut history = lock(&self.0.history);
+        for repeated in self.0.repeats.take_all() {
+            if let Some(filed) = repeated.filed {
+                history.repeat(filed, repeated.count, repeated.last_ms);
+            }
+        }
+        history
+    }
+
+    /// What this node remembers of the last connection of a client that has no stored session.
+    pub fn last_connection(&self, tenant: &TenantName, client: &str) -> Remembered {
+        let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
+        lock(&self.0.last_connections).of(number, client)
+    }
+
+    /// Remembers a connection that no stored session remembers.
+    pub(crate) fn remember_end(&self, tenant: &TenantName, client: &str, ended: EndedConnection) {
+        if let Some(number) = self.0.registry.owner_of(tenant) {
+            lock(&self.0.last_connections).add(number, client, ended);
+        }
     }
 
     /// Whether a trace runs. Also frees the traces that ended long enough ago.
@@ -210,39 +234,57 @@ impl Diagnosis {
         tenant.number().is_some() && self.0.registry.owner_of(tenant).is_none()
     }
 
-    /// Logs how many first drops the log has left out, when that is due.
-    pub(crate) fn advance_log(&self) {
-        lock(&self.0.first_drops).advance(self.0.clock.boot_ms());
+    /// Does what is due: adds the repeats to the history, and logs how many first drops the log has left out.
+    pub(crate) fn advance(&self) {
+        let now_ms = self.0.clock.boot_ms();
+        if self.0.settled_second.swap(now_ms / 1000, Ordering::Relaxed) != now_ms / 1000 {
+            drop(self.settled_history());
+        }
+        lock(&self.0.first_drops).advance(now_ms);
     }
 
-    /// Adds trouble to the history, and to the traces that want it. Logs the first drop of a session.
+    /// Adds trouble to the history, and to the traces that want it.
     pub(crate) fn record(&self, tenant: &TenantName, entry: Entry) {
+        self.file(tenant, entry, 1);
+    }
+
+    /// Like [`Self::record`], for an entry that stands for `count` messages. Logs the first drop of a session.
+    fn file(&self, tenant: &TenantName, entry: Entry, count: u64) -> Option<Filed> {
         self.trace(entry.subject(tenant), || entry.clone());
         let number = self.0.registry.owner_of(tenant);
         // Without a number, anything but a refusal concerns a deleted tenant, and a later one of its name must not see it.
-        if number.is_some() || entry.step == Step::Refused {
-            let entry = self.complete(entry);
-            if let Some(client) = first_drops::loser(&entry) {
-                lock(&self.0.first_drops).log(self.0.clock.boot_ms(), tenant, client, &entry);
-            }
-            lock(&self.0.history).add(number, tenant, entry);
+        if number.is_none() && entry.step != Step::Refused {
+            return None;
         }
+        let entry = self.complete(entry);
+        if let Some(client) = first_drops::loser(&entry) {
+            lock(&self.0.first_drops).log(self.0.clock.boot_ms(), tenant, client, &entry);
+        }
+        Some(lock(&self.0.history).add(number, tenant, entry, count))
     }
 
-    /// Like [`Self::record`], for trouble that can happen with each message. The history gets it once per second,
-    /// client and kind, so that an overloaded node spends almost no time on it.
-    pub(crate) fn record_sample(
+    /// Like [`Self::record`], for trouble that can happen with each message. Every occurrence is counted, but `make` runs
+    /// only once per second, client and kind, so that an overloaded node spends almost no time on it.
+    pub(crate) fn record_frequent(
         &self,
         subject: Subject<'_>,
-        kind: EventKind,
+        kind: Option<EventKind>,
+        dropped: Option<Dropped>,
         make: impl FnOnce() -> Entry,
     ) {
-        let now_ms = self.0.clock.boot_ms();
-        if self.0.sampler.is_due(subject, kind, now_ms) {
-            self.record(subject.tenant, make());
-        } else if self.0.traces.any_runs(|| now_ms) {
+        let drop_reason = dropped.map(|it| it.reason);
+        let count = dropped.map_or(1, |it| it.count);
+        let make = || Entry {
+            drop_reason,
+            ..make()
+        };
+        let (tenant, about) = (subject.tenant, subject.client.ok_or(subject.topic));
+        let key = (self.0.repeats).key((tenant, tenant.number(), about, kind, drop_reason));
+        if !self.0.repeats.add(key, count, self.0.clock.wall_ms()) {
+            self.0.repeats.open(key, self.file(tenant, make(), count));
+        } else if self.0.traces.any_runs(|| self.0.clock.boot_ms()) {
             let entry = make();
-            self.trace(entry.subject(subject.tenant), || entry.clone());
+            self.trace(entry.subject(tenant), || entry.clone());
         }
     }
 

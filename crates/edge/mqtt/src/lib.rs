@@ -76,7 +76,8 @@ pub use bifrust_transport::{
 pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions};
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
 pub use diagnosis::{
-    Audience, Cause, Diagnosis, Entry, Step, TooManyTraces, Trace, TracePage, Trouble, Watch,
+    Audience, Cause, Diagnosis, Entry, Remembered, Step, TooManyTraces, Trace, TracePage, Trouble,
+    Watch,
 };
 pub use drain::Drain;
 pub use error::StartError;

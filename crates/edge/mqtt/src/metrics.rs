@@ -7,6 +7,8 @@ use bifrust_model::Qos;
 use bifrust_plugin_api::{Counter, Gauge, Histogram, Meter, Meters};
 use bifrust_transport::Refused;
 
+use crate::diagnosis::Dropped;
+
 /// A shard times the first message of each QoS in a tick, and then one in this many.
 const TIMED_EVERY: u64 = 1024;
 
@@ -70,14 +72,27 @@ const DROPS: [(Drop, &str); 10] = [
     (Drop::WillRefused, "will_refused"),
 ];
 
+impl Drop {
+    /// The label `reason` of the metric.
+    fn label(self) -> &'static str {
+        let found = DROPS.iter().find(|(drop, _)| *drop == self);
+        found.map_or("", |(_, label)| *label)
+    }
+
+    /// This many messages that were dropped for this reason, for the node's diagnosis.
+    pub(crate) fn of(self, count: u64) -> Dropped {
+        let reason = self.label();
+        Dropped { reason, count }
+    }
+}
+
 /// The counter of messages that were dropped for this reason.
 pub(crate) fn dropped_counter(meters: &dyn Meters, why: Drop) -> Counter {
-    let reason = DROPS.iter().find(|(drop, _)| *drop == why);
     let meter = Meter::new(
         "bifrust_messages_dropped",
         "Messages that did not reach a receiver.",
     );
-    meters.counter(meter.label("reason", reason.map_or("", |(_, reason)| *reason)))
+    meters.counter(meter.label("reason", why.label()))
 }
 
 const REFUSALS: [(Refused, &str); 7] = [

@@ -4,6 +4,12 @@ use bifrust_model::{ClientInfo, EventKind, Qos};
 
 use crate::diagnosis::Subject;
 
+/// Why a message was dropped whose expiry interval passed while it waited for a connection.
+pub(crate) const EXPIRED: &str = "the message expired before it was sent";
+
+/// Why a message was dropped that only a connection had.
+pub(crate) const UNSENT: &str = "the client's connection ended before the message was sent";
+
 /// The event for a message that is not delivered to a receiver.
 pub(crate) fn dropped_kind(qos: Qos) -> EventKind {
     match qos {

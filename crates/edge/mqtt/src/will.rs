@@ -16,6 +16,7 @@ use crate::edge::late_answer;
 #[cfg(feature = "testing")]
 use crate::late::LateAnswers;
 use crate::mailbox::Then;
+use crate::metrics::{Drop, dropped_counter};
 use crate::reports::subject;
 use crate::services::Services;
 
@@ -182,8 +183,7 @@ fn decide(
     if !is_allowed {
         let why = "no permission to publish the will to this topic";
         report(services, EventKind::PubActionDisallow, &will, why);
-        crate::metrics::dropped_counter(&*services.meters, crate::metrics::Drop::WillRefused)
-            .add(1);
+        dropped_counter(&*services.meters, Drop::WillRefused).add(1);
         done(true);
         return;
     }
@@ -323,6 +323,7 @@ fn report(services: &Services, kind: EventKind, will: &Will, detail: &str) {
     if kind == EventKind::WillDisted {
         (services.diagnosis).trace(subject, || entry().with_message(&will.message));
     } else {
-        services.diagnosis.record_sample(subject, kind, entry);
+        let dropped = (kind == EventKind::PubActionDisallow).then(|| Drop::WillRefused.of(1));
+        (services.diagnosis).record_frequent(subject, Some(kind), dropped, entry);
     }
 }

@@ -132,6 +132,7 @@ pub(crate) struct Services {
     pub(crate) dict: Dict,
     pub(crate) clock: Clock,
     pub(crate) events: Events,
+    pub(crate) diagnosis: bifrust_mqtt::Diagnosis,
     pub(crate) when_ended: Arc<WhenEnded>,
 }
 

@@ -233,6 +233,10 @@ fn open(
     let others = (part.zip(ranges.observed())).map(|(part, observed)| {
         Sharing::new(this, part.cluster().clone(), observed, &node.health, timing)
     });
+    let diagnosis = Diagnosis::new(registry.clone(), clock.clone());
+    inbox.observe_losses(diagnosis.loss_observer());
+    let observer = diagnosis.clone();
+    dist.observe_groups_left_out(move |it, groups| observer.record_groups_left_out(it, groups));
     if let (Some(part), Some(others), Some(runtime)) = (part, &others, &node.sharing) {
         let connected = sharing::Services {
             mailboxes: mailboxes.clone(),
@@ -242,6 +246,7 @@ fn open(
             dict: dict.clone(),
             clock: clock.clone(),
             events: events.clone(),
+            diagnosis: diagnosis.clone(),
             when_ended: node.when_ended.clone(),
         };
         let rpc = part.rpc().clone();
@@ -257,8 +262,6 @@ fn open(
     );
     node.management = Some(management);
     let drain = Drain::default();
-    let diagnosis = Diagnosis::new(registry.clone(), clock.clone());
-    inbox.observe_losses(diagnosis.loss_observer());
     let services = Services {
         auth,
         acls: node.passwords().map(crate::acls::of_users),
@@ -442,7 +445,7 @@ fn open(
         mailboxes.clone(),
     )?;
     bifrust_api::serve_client_requests(&nodes, &services, &mailboxes);
-    bifrust_api::serve_diagnosis(&nodes, &services.diagnosis, &mailboxes);
+    bifrust_api::serve_diagnosis(&nodes, &services, &mailboxes);
     bifrust_api::serve_drains(&nodes, &node.cluster_slot);
     let bound = listeners.into_iter().zip(server.addresses());
     let bound = bound.map(|(listener, bound)| Listener {

@@ -48,6 +48,8 @@ const OWN_LANE: TenantNumber = TenantNumber(0);
 #[derive(Clone)]
 pub struct Dist(Arc<Inner>);
 
+type LeftOutObserver = dyn Fn(&Publication, u64) + Send + Sync;
+
 struct Inner {
     range: Box<dyn RouteRange>,
     indexes: Indexes,
@@ -65,6 +67,8 @@ struct Inner {
     groups_left_out: Counter,
     /// Counts the same groups among all dropped messages.
     dropped: Counter,
+    /// Is told of the same groups.
+    left_out_observer: OnceLock<Box<LeftOutObserver>>,
     deliverers: OnceLock<Deliverers>,
     /// How messages about leases reach other nodes.
     others: OnceLock<Arc<dyn OtherNodes>>,
@@ -217,6 +221,7 @@ impl Dist {
                 )
                 .label("reason", "group_fanout"),
             ),
+            left_out_observer: OnceLock::new(),
             deliverers: OnceLock::new(),
             others: OnceLock::new(),
             leading,
@@ -231,6 +236,15 @@ impl Dist {
         self.0.online_members.share(others.clone());
         self.0.leading.share(others.clone());
         let _ = self.0.others.set(others);
+    }
+
+    /// Sets the function that is told how many groups beyond `MaxGroupFanout` do not get a message which no connection
+    /// has published, such as a will. Further calls have no effect.
+    pub fn observe_groups_left_out(
+        &self,
+        observer: impl Fn(&Publication, u64) + Send + Sync + 'static,
+    ) {
+        let _ = self.0.left_out_observer.set(Box::new(observer)); // as said above
     }
 
     /// Handles what another node tells about the members of groups that it serves.

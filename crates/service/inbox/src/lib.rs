@@ -14,6 +14,7 @@
 mod client;
 mod config;
 mod delivery;
+mod ended_connection;
 mod error;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
@@ -38,9 +39,10 @@ pub use bifrust_kv::Then;
 pub use client::{Inbox, LeaderChange, Lookup, OpenError, Reconciliation, SubscriptionPage};
 pub use config::Config;
 pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Source, packet_id};
+pub use ended_connection::{EndReason, EndReport, EndedConnection};
 pub use error::{InboxError, PicksError};
 pub use latest::last_attached;
-pub use loss::{Loss, LossObserver};
+pub use loss::{Loss, LossObserver, Lost};
 pub use server::{Move, Moved, OtherNodes, WillClaim};
 
 pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Subscribed};

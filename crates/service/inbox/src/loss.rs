@@ -4,7 +4,9 @@ use std::fmt::Arguments;
 
 use bifrust_model::{ClientId, EventKind, TenantName};
 
-/// A message that a session did not get, or a session that ended without a connection.
+use crate::EndedConnection;
+
+/// Messages that sessions did not get, or a session that ended without a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Loss<'a> {
     /// The tenant of the session.
@@ -17,6 +19,22 @@ pub struct Loss<'a> {
     pub topic: Option<&'a str>,
     /// What happened, as a sentence.
     pub why: Arguments<'a>,
+    /// What was lost.
+    pub lost: Lost<'a>,
+}
+
+/// What a [`Loss`] has lost.
+#[derive(Clone, Copy, Debug)]
+pub enum Lost<'a> {
+    /// Messages. A message counts once for each session that did not get it.
+    Messages {
+        /// The label `reason` under which `bifrust_messages_dropped` counts them.
+        reason: &'static str,
+        /// Their number.
+        count: u64,
+    },
+    /// A session, with the record of its last connection. Its messages are reported separately.
+    Session(Option<&'a EndedConnection>),
 }
 
 /// Is told of each loss. It must be quick: a full queue causes one with each message.

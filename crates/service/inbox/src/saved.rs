@@ -7,8 +7,8 @@ use bifrust_model::{ClientId, Qos, SessionKey, Subscription, TenantNumber, Topic
 use bifrust_storage::Keyspace;
 use bytes::Bytes;
 
-use crate::SessionLimits;
 use crate::schema::{self, Entry, EntryRow, Meta, Prefix, SubscriptionRow};
+use crate::{EndedConnection, SessionLimits};
 
 /// The keyspace with a row for each session, among others.
 pub const SESSIONS: Keyspace = schema::META;
@@ -32,6 +32,8 @@ pub struct SavedSession {
     pub limits: SessionLimits,
     /// The [certificates](crate::Open::certificates) of its latest connection.
     pub certificates: Vec<u128>,
+    /// Its latest connection, if that had ended when the backup was taken.
+    pub last_end: Option<EndedConnection>,
     incarnation: u64,
     expiry_seconds: u32,
     expires_ms: Option<u64>,
@@ -52,6 +54,7 @@ impl SavedSession {
             window: meta.window,
             limits: meta.limits,
             certificates: meta.certificates,
+            last_end: meta.last_end.filter(|_| meta.owner.is_none()),
             incarnation: meta.incarnation,
             expiry_seconds: meta.expiry_seconds,
             expires_ms: meta.expires_ms,
@@ -163,6 +166,7 @@ mod tests {
             window: 1,
             limits: SessionLimits::default(),
             certificates: Vec::new(),
+            last_end: None,
             incarnation: 7,
             expiry_seconds,
             expires_ms,

@@ -5,7 +5,7 @@
 //!
 //! | Keyspace | Key after (tenant, client, 0) | Record |
 //! |---|---|---|
-//! | `inbox_meta` | 1 | [`Meta`]: user, connection and expiry of the session |
+//! | `inbox_meta` | 1 | [`Meta`]: user, connection and expiry of the session, and how its last connection ended |
 //! | `inbox_meta` | 2, incarnation | [`Cursor`]: lower bounds for the numbers of queued entries, of the next entry and of the next inbound publish |
 //! | `inbox_meta` | 3, incarnation, seq | PUBREC was received, and the message is deleted |
 //! | `inbox_meta` | 4, incarnation, packet id | [`Inbound`]: a QoS 2 publish from the client, not released yet |
@@ -25,6 +25,7 @@ mod body;
 mod connection;
 mod cursor;
 mod deadline;
+mod ended_connection;
 mod entry;
 mod field;
 mod inbound;
@@ -39,6 +40,9 @@ mod will;
 pub(crate) use body::{decode_message, message_len, put_message};
 pub(crate) use cursor::Cursor;
 pub(crate) use deadline::{SessionDeadline, WillDeadline};
+pub(crate) use ended_connection::{
+    put_address, put_ended, put_reason, take_address, take_ended, take_reason,
+};
 pub(crate) use entry::{Entry, EntryHeader, EntryRow, SharedPayload};
 pub(crate) use field::{Reader, put_bytes, put_varint};
 pub(crate) use inbound::Inbound;
@@ -64,3 +68,5 @@ pub(crate) use body::tests::any_message;
 pub(crate) use connection::{
     connection_from_record, connection_record, node_from_record, node_record,
 };
+#[cfg(test)]
+pub(crate) use ended_connection::tests::{any_address, any_ended};

@@ -6,7 +6,7 @@ use bifrust_dist::{RoutingKey, StoredPick};
 use bifrust_model::{ClientId, ClientInfo, Hlc, SessionKey, Subscription, Tenant};
 use bifrust_session_dict::ConnectionRef;
 
-use crate::{EarlierWill, Will};
+use crate::{EarlierWill, EndReport, Will};
 
 /// The parts of a CONNECT that concern the session.
 #[derive(Clone, Debug)]
@@ -110,6 +110,8 @@ pub struct Detach {
     pub sent_before: u64,
     /// Packet identifiers of QoS 2 publishes from the client that are routed but not released.
     pub routed: Vec<u16>,
+    /// What the session remembers of the connection.
+    pub report: EndReport,
 }
 
 /// Why a connection ended.

@@ -111,6 +111,7 @@ pub fn attach(client: u8, stamp: Hlc) -> Bytes {
         window: 8,
         will: None,
         certificates: Default::default(),
+        address: None,
     };
     Command::Attach(Box::new(attach)).encode()
 }
@@ -125,6 +126,7 @@ pub fn detach(of: Session, stamp: Hlc) -> Bytes {
         expiry_seconds: None,
         sent_before: None,
         routed: Vec::new(),
+        report: Default::default(),
     };
     Command::Detach(Box::new(detach)).encode()
 }

@@ -34,15 +34,15 @@ use std::sync::Arc;
 
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows};
-use bifrust_model::{Message, Qos, SessionKey, TenantNumber, Topic, TopicFilter};
+use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber, Topic, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bifrust_storage::{Keyspace, Read, StorageError};
 use bifrust_usage::RangeRows;
 use bytes::Bytes;
 
-use crate::Delivery;
 use crate::schema::{BODY, DEADLINE, HOLDERS, META, PAYLOAD, SUB};
+use crate::{Delivery, EndedConnection};
 
 pub(crate) use command::{
     AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
@@ -101,8 +101,14 @@ pub(crate) enum Effect {
         lost: Overflow,
         topic: Option<Topic>,
     },
-    /// A QoS 0 message was not queued, because its session is offline.
-    Unqueued,
+    /// Copies of QoS 0 messages were not queued, because their sessions are offline.
+    Unqueued {
+        tenant: TenantNumber,
+        /// `None` if the copies were for several sessions.
+        client: Option<ClientId>,
+        topic: Topic,
+        copies: u64,
+    },
     /// A message for a member of a group was not queued, because the member's session has ended.
     MemberEnded {
         member: SessionKey,
@@ -134,6 +140,7 @@ pub(crate) enum Effect {
         cause: EndCause,
         /// Number of messages in its queue.
         queued: u32,
+        last_end: Option<Box<EndedConnection>>,
     },
     /// Messages that were still queued when their session ended were deleted.
     Discarded {

@@ -1,9 +1,12 @@
 //! Persistent sessions as operators see them.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bifrust_model::{Hlc, NodeRef, SessionKey, TenantNumber};
 use bifrust_session_dict::ConnectionRef;
+
+use crate::EndedConnection;
 
 /// A persistent session, with or without a connection. Times are in the node's time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,11 +34,19 @@ pub struct StoredSession {
     pub queued: u64,
     /// The [certificates](crate::Open::certificates) of the latest connection.
     pub certificates: Vec<u128>,
+    /// The client's address while the session has a connection. Stored from cluster version 5 on.
+    pub address: Option<SocketAddr>,
+    /// The latest connection that has ended. Stored from cluster version 5 on.
+    pub last_end: Option<EndedConnection>,
 }
 
 impl StoredSession {
-    /// When the latest connection ended, in milliseconds. Sessions that never expire do not store this.
+    /// When the latest connection ended, in milliseconds. Before cluster version 5, sessions that never expire did not
+    /// store this.
     pub fn disconnected_ms(&self) -> Option<u64> {
+        if let Some(ended) = self.last_end.filter(|_| self.owner.is_none()) {
+            return Some(ended.ended_ms);
+        }
         let expiry_ms = u64::from(self.expiry_seconds) * 1000;
         Some(self.expires_ms?.saturating_sub(expiry_ms))
     }

@@ -16,6 +16,7 @@ use crate::store::{Effect, Known, Names, Reply};
 use crate::tenants::Tenants;
 use crate::{Config, OpenError, PROTOCOL, RegistryError, Then};
 
+mod audit;
 pub(crate) mod declare;
 pub(crate) mod maintenance;
 pub(crate) mod metering;

@@ -1,5 +1,5 @@
 //! Tenants with their numbers, what operators declare (settings, quotas, users, API keys, placement rules), the
-//! records of metering, the nodes in maintenance, and whether this node may accept clients.
+//! records of metering, the audit logs, the nodes in maintenance, and whether this node may accept clients.
 //!
 //! ```text
 //! connection --tenant(name)--> known? --yes--> Arc<Tenant>, no lock
@@ -17,6 +17,7 @@
 //! This crate never reads a row to find a tenant, does not check passwords or rules, and does not remove the sessions
 //! and messages of a deleted tenant.
 
+mod audit;
 mod client;
 mod config;
 mod declared;
@@ -40,6 +41,7 @@ pub mod sim;
 mod store;
 mod tenants;
 
+pub use audit::{AuditAppend, AuditSection};
 pub use bifrust_fair_queue::{Weight, WeightError};
 pub use bifrust_kv::Then;
 pub use client::Registry;

@@ -2,6 +2,7 @@
 //! begin with a kind byte.
 
 mod answer;
+pub(crate) mod audit;
 pub(crate) mod command;
 pub(crate) mod history;
 pub(crate) mod item;
@@ -26,3 +27,4 @@ const REPORTER: u8 = 17;
 const PRUNED: u8 = 18;
 const MAINTENANCE: u8 = 32;
 const ROLLBACK: u8 = 33;
+const AUDIT: u8 = 48;

@@ -11,6 +11,7 @@ use crate::schema::command::Command;
 use crate::schema::item::{Id, Stored};
 use crate::{Kind, Maintenance, Record, RecordsWanted, Rollback};
 
+mod audit;
 mod changes;
 mod declare;
 mod maintenance;
@@ -92,6 +93,8 @@ pub(crate) enum Query {
     Maintenance,
     /// Reads the rollback that is not reconciled yet. Needs the cluster version [`crate::PROTOCOL_0_3`].
     Rollback,
+    /// Reads the newest records of each section of an audit log. Needs the cluster version [`crate::PROTOCOL_0_3`].
+    Audit { owner: TenantNumber, limit: u32 },
     /// Reads tenants in the order of their names.
     Page {
         /// The last key that the previous page read.
@@ -118,6 +121,8 @@ pub(crate) enum Answer {
     Maintenance(Maintenance),
     /// The rollback that is not reconciled yet, if there is one.
     Rollback(Option<Rollback>),
+    /// Records of an audit log.
+    Audit(Vec<Bytes>),
     /// The history no longer has the revision.
     Forgotten,
     /// Some tenants, in the order of their names.
@@ -157,6 +162,7 @@ impl Coprocessor for Names {
             Query::Records(wanted) => metering::read(read, wanted).map(Answer::Records),
             Query::Maintenance => maintenance::read(read).map(Answer::Maintenance),
             Query::Rollback => rollback::read(read).map(Answer::Rollback),
+            Query::Audit { owner, limit } => audit::read(read, owner, limit).map(Answer::Audit),
             Query::Page { after, limit } => {
                 let (tenants, next) = page::page(read, after.as_deref(), limit)?;
                 Ok(Answer::Page { tenants, next })
@@ -199,7 +205,7 @@ impl Coprocessor for Names {
             | Command::RecordRollback
             | Command::MarkRollbackOverdue(_)
             | Command::FinishRollback { .. } => true,
-            Command::NumberTenant { .. } | Command::Meter(_) => false,
+            Command::NumberTenant { .. } | Command::Meter(_) | Command::Audit(_) => false,
         }
     }
 }
@@ -223,6 +229,9 @@ fn apply(
         Command::RecordRollback => rollback::record(rows),
         Command::MarkRollbackOverdue(number) => rollback::mark_overdue(rows, number),
         Command::FinishRollback { number, owners } => rollback::finish(rows, number, owners),
+        Command::Audit(appends) => (appends.into_iter())
+            .try_for_each(|append| audit::append(rows, append))
+            .map(|()| Reply::Done),
         Command::Meter(report) => metering::add(rows, report).map(|()| Reply::Done),
     }
 }

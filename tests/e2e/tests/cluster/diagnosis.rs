@@ -1,6 +1,7 @@
 //! Traces and explanations, through the API and its commands.
 
 use std::io::{BufRead as _, BufReader};
+use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -316,6 +317,130 @@ fn each_reason_for_a_missing_message_is_found() {
         .problem(400);
 }
 
+/// Waits until the tenant's problems have exactly these numbers of messages, by the reason of their drop.
+fn expect_losses(api: &Api, expected: &Value) {
+    until(&format!("the losses {expected}"), || {
+        let causes = api.list("/v1/tenants/dev/problems");
+        let counts = causes.iter().filter_map(|cause| {
+            let reason = cause["examples"][0]["drop_reason"].as_str()?;
+            Some((reason.to_owned(), cause["count"].clone()))
+        });
+        (Value::Object(counts.collect()) == *expected).then_some(())
+    });
+}
+
+/// Leaves a persistent session with this subscription.
+fn leave_session(node: SocketAddr, client: &str, filter: &str) {
+    let mut away = Client::connect(node, &Connect::persistent(Version::V5, client));
+    away.subscribe(filter, 1);
+    away.disconnect();
+}
+
+/// Waits until the client's last connection has ended for this reason, and returns its record.
+fn last_disconnect(api: &Api, client: &str, reason: &str) -> Value {
+    until(&format!("{reason} of {client}"), || {
+        let answer = api.get(&format!(
+            "/v1/tenants/dev/explain/client?client_id={client}"
+        ));
+        let last = (answer.status == 200).then(|| answer.ok()["last_disconnect"].take());
+        last.filter(|last| last["reason"] == reason)
+    })
+}
+
+#[test]
+fn losses_are_counted_in_messages() {
+    let builder = Broker::builder().setting("SessionInboxSize", 2);
+    let broker = builder.setting("MaxGroupFanout", 1).start();
+    let api = Api::of(&broker);
+    for (client, filter) in [("a", "own"), ("b", "both"), ("c", "both")] {
+        leave_session(broker.tcp(), client, filter);
+        last_disconnect(&api, client, "disconnect");
+    }
+    let mut member = broker.connect(&Connect::v5("member"));
+    member.subscribe_all(&["$share/a/g", "$share/b/g", "$share/c/g"].map(|it| Filter::new(it, 0)));
+    let mut writer = broker.connect(&Connect::v5("writer"));
+    for (topic, count) in [("own", 1000), ("both", 100), ("$SYS/x", 30), ("g", 20)] {
+        writer.send(&Publish::new(topic, "x").encode(Version::V5).repeat(count));
+    }
+    for _ in 0..12 {
+        writer.publish(&Publish::new("own", "x").qos(1));
+    }
+    api.post("/v1/tenants/dev/messages", &json!({"topic": "g"}))
+        .ok();
+    api.delete("/v1/tenants/dev/clients/a").ok();
+    expect_losses(
+        &api,
+        &json!({"offline_qos0": 1200, "refused": 30, "group_fanout": 42, "persistent_full": 10, "session_ended": 2}),
+    );
+    let said = api.cli(&["explain", "client", "a"], "").stdout;
+    for words in [
+        "lost 1000 messages",
+        "lost 10 messages",
+        "normal DISCONNECT",
+    ] {
+        assert!(said.contains(words), "{said}");
+    }
+}
+
+#[test]
+fn each_end_of_a_connection_is_remembered_and_a_session_stores_it() {
+    let mut broker = Broker::start();
+    let api = Api::of(&broker);
+    for kind in ["transient", "stored"] {
+        let connect = |id: &str| match kind {
+            "stored" => Connect::persistent(Version::V5, id),
+            _ => Connect::v5(id),
+        };
+        let silent = format!("{kind}-silent");
+        let _silent = broker.connect(&connect(&silent).keep_alive(1));
+        let mut first = broker.connect(&connect(kind));
+        let second = broker.connect(&connect(kind));
+        first.expect_disconnect(0x8e);
+        assert_eq!(
+            last_disconnect(&api, kind, "taken_over")["reason_code"],
+            0x8e
+        );
+        second.cut();
+        last_disconnect(&api, kind, "connection_lost");
+        let _kicked = broker.connect(&connect(kind));
+        assert_eq!(api.cli(&["client", "kick", kind], "").code, 0);
+        last_disconnect(&api, kind, "kicked");
+        broker.connect(&connect(kind)).disconnect();
+        assert!(last_disconnect(&api, kind, "disconnect")["address"].is_string());
+        let levels = lines(
+            &findings(&api, "dev", &format!("client?client_id={kind}")),
+            &["level"],
+        );
+        assert!(
+            !levels.contains(&"problem".to_owned()),
+            "earlier trouble is no cause"
+        );
+        last_disconnect(&api, &silent, "keep_alive_timeout");
+    }
+    api.put("/v1/tenants/dev/clients/new/session", &json!({}))
+        .ok();
+    let before = last_disconnect(&api, "stored", "disconnect");
+    let _connected = broker.connect(&Connect::persistent(Version::V5, "crashed"));
+    broker.kill();
+    broker.restart();
+    let api = Api::of(&broker);
+    assert_eq!(
+        last_disconnect(&api, "stored", "disconnect")["address"],
+        before["address"]
+    );
+    last_disconnect(&api, "crashed", "node_failed");
+    last_disconnect(&api, "new", "created");
+    let shown = api.cli(&["client", "show", "stored-silent"], "").stdout;
+    assert!(shown.contains("1.5 times its keep alive"), "{shown}");
+    let unknown = finding(
+        &api,
+        "dev",
+        "client?client_id=transient",
+        "warning no_history",
+    );
+    assert!(unknown.contains("never connected") && unknown.contains("a node was started"));
+}
+
 #[test]
 fn any_node_traces_and_explains_for_all() {
     let mut broker = Broker::builder().nodes(3).start();
@@ -360,8 +485,39 @@ fn any_node_traces_and_explains_for_all() {
         "client?client_id=reader",
         "problem disconnected",
     );
+    leave_session(broker.tcp_of(0), "away", "zero");
+    last_disconnect(&apis[1], "away", "disconnect");
+    for node in [0, 1] {
+        let mut writer = Client::connect(broker.tcp_of(node), &Connect::v5("many"));
+        writer.send(&Publish::new("zero", "x").encode(Version::V5).repeat(500));
+        writer.publish(&Publish::new("nobody", "x").qos(1));
+    }
+    expect_losses(&apis[2], &json!({"offline_qos0": 1000}));
+    let _doomed = Client::connect(
+        broker.tcp_of(2),
+        &Connect::persistent(Version::V5, "doomed"),
+    );
+    let node = apis[0].get("/v1/tenants/dev/clients/doomed").ok()["node"].take();
+    apis[2]
+        .put("/v1/tenants/dev/bans/b", &json!({"user": "eve"}))
+        .ok();
     broker.kill_nodes(&[2]);
     let page = apis[0].get(&format!("{path}/entries")).ok();
     assert_eq!(page["missing_nodes"].as_array().map(Vec::len), Some(1));
     assert_eq!(page["items"].as_array().map(Vec::len), Some(4));
+    assert_eq!(
+        last_disconnect(&apis[0], "doomed", "node_failed")["node"],
+        node
+    );
+    let unknown = finding(
+        &apis[0],
+        "dev",
+        "client?client_id=writer",
+        "warning no_history",
+    );
+    assert!(unknown.contains("does not answer"), "{unknown}");
+    until("the audit record of the dead node", || {
+        let page = apis[1].get("/v1/tenants/dev/audit").ok();
+        (page["items"][0]["subject"] == "ban b of tenant dev").then_some(())
+    });
 }

@@ -332,6 +332,67 @@ fn changes_and_denials_are_in_the_audit_log() {
     assert_ne!(change().status, 503);
 }
 
+#[test]
+fn audit_logs_say_what_changed_without_secrets_and_survive_a_crash() {
+    let place = TempDir::new().expect("a folder");
+    let file = place.path().join("audit.jsonl");
+    let mut broker = start(&format!("audit_file = {:?}", file.display().to_string()));
+    let api = Api::of(&broker);
+    let key = api.create_key("admin", Some("acme"));
+    let (acme, user) = (api.with_key(&key), "/v1/tenants/acme/users/bob");
+    acme.put(user, &json!({"password": "SECRET", "publish": ["a"]}))
+        .ok();
+    acme.put(user, &json!({"password": "SECRET2", "publish": ["b"]}))
+        .ok();
+    acme.put(
+        "/v1/tenants/acme/clients/c%2F1/session",
+        &json!({"user": "bob"}),
+    )
+    .ok();
+    let message = json!({"topic": "t", "payload": "SECRET", "qos": 1});
+    acme.post("/v1/tenants/acme/messages", &message).ok();
+    let document = json!({"tenants": {"acme": {"weight": 2}, "other": {"weight": 3}}});
+    api.post("/v1/state/apply", &document).ok();
+    let lines = records(&file, 6);
+    assert_eq!(
+        lines[0]["changes"][1]["fields"][0],
+        json!({"name": "role", "before": null, "after": "admin"})
+    );
+    assert_eq!(
+        lines[4]["fields"],
+        json!({"topic": "t", "payload": "(hidden)", "qos": 1})
+    );
+    assert_eq!(lines[5]["changes"].as_array().map(Vec::len), Some(2));
+    let everything = json!([lines, api.list("/v1/audit"), broker.log()]).to_string();
+    assert!(
+        !["SECRET", "argon2", &key]
+            .iter()
+            .any(|it| everything.contains(it))
+    );
+
+    broker.kill();
+    broker.restart();
+    let api = Api::of(&broker);
+    let mut stored = api.with_key(&key).list("/v1/tenants/acme/audit");
+    stored.retain(|it| it["subject"] != "topic t of tenant acme"); // No response waits for such a record.
+    let subjects: Vec<_> = stored[..3].iter().map(|it| &it["subject"]).collect();
+    assert_eq!(
+        subjects,
+        [
+            "tenant acme",
+            "client c/1 of tenant acme",
+            "user bob of tenant acme"
+        ]
+    );
+    assert_eq!(stored.len(), 5);
+    assert!(!json!(stored).to_string().contains("other"));
+    let table = api.cli(&["audit", "--tenant", "acme"], "").stdout;
+    assert!(
+        table.contains(r#"password_hash=(hidden) -> (hidden), publish=["a"] -> ["b"]"#),
+        "{table}"
+    );
+}
+
 /// Sends a request over TCP with curl, which gets these options. Returns the status and the body.
 fn curl(broker: &Broker, request: &str, options: &[&str]) -> (u16, String) {
     let (method, path) = request.split_once(' ').expect("a method and a path");

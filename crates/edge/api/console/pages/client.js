@@ -4,7 +4,7 @@ import { call, unlessMissing } from "../api.js";
 import { ask, button, toast } from "../controls.js";
 import { h } from "../dom.js";
 import { findings } from "../findings.js";
-import { bytes, count, cut, duration, time } from "../format.js";
+import { bytes, count, cut, duration, sentence, time } from "../format.js";
 import { live } from "../live.js";
 import { nodeLabel } from "../names.js";
 import { card, clientLink, columns, empty, facts, header, muted, name, presence, row, table } from "../parts.js";
@@ -37,6 +37,25 @@ function session(client) {
     Queue: `${count(client.queued_messages)} waiting, ${count(client.in_flight_messages)} in flight, ${bytes(client.queued_bytes)}`,
     Will: will && [name(will.topic), ` with QoS ${will.qos}, ${bytes(will.payload_bytes)}`],
   });
+}
+
+/** @param {Schemas["LastDisconnect"]} last */
+function lastDisconnect(last) {
+  const hadConnection = !["created", "restored"].includes(last.reason);
+  const details = facts({
+    Reason: sentence(last.text),
+    [last.reason === "node_failed" ? "Noticed at" : "Disconnected at"]: time(last.at),
+    "Connected at": time(last.connected_at),
+    Address: last.address,
+    Node: nodeLabel(last.node),
+  });
+  return hadConnection && card("Last disconnect", details);
+}
+
+/** @param {Schemas["Explanation"]} explanation */
+function past(explanation) {
+  const last = explanation.last_disconnect;
+  return columns(card("History", findings(explanation)), last && lastDisconnect(last));
 }
 
 /** @param {Schemas["ClientDetails"]} client */
@@ -123,7 +142,7 @@ export function render(view) {
   const path = { tenant: view.tenant, client_id: id };
   const explain = () =>
     call("get", "/v1/tenants/{tenant}/explain/client", { path: { tenant: view.tenant }, query: { client_id: id } });
-  const history = live(view, REFRESH_SECONDS, explain, findings);
+  const history = live(view, REFRESH_SECONDS, explain, past);
   const refresh = () => [state.refresh(), queue.refresh(), history.refresh()];
   const loadState = () => unlessMissing(call("get", "/v1/tenants/{tenant}/clients/{client_id}", { path }));
   const loadQueue = () => unlessMissing(call("get", "/v1/tenants/{tenant}/clients/{client_id}/queue", { path }));
@@ -142,7 +161,7 @@ export function render(view) {
   const why = h("a", { class: "button", href: view.href("why", { to: id }) }, "Explain a missing message");
   return [
     header(h("code", {}, cut(id, 300)), `A client of the tenant ${view.tenant}.`, why, trace),
-    card("History", history),
+    history,
     state,
     queue,
   ];

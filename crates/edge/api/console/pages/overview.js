@@ -3,7 +3,7 @@
 import { call } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { causeOf, toneOf } from "../findings.js";
+import { causeOf, extentOf, toneOf } from "../findings.js";
 import { amount, bytes, count, counted, short, time } from "../format.js";
 import { live } from "../live.js";
 import {
@@ -80,7 +80,7 @@ function problemCard(view, causes) {
     newest,
     [
       ["Cause", (it) => link(view.href("problems"), causeOf(it.last)), "text"],
-      ["Times", (it) => badge(toneOf(it.last), count(it.count)), "number"],
+      ["Count", (it) => badge(toneOf(it.last), extentOf(it.last, it.count)), "number"],
       ["Last", (it) => time(it.last.at), "number"],
     ],
     empty("No problems", "Refused clients and dropped messages appear here, with their cause."),

@@ -2,7 +2,7 @@
 
 import { call } from "../api.js";
 import { h } from "../dom.js";
-import { causeOf, toneOf } from "../findings.js";
+import { causeOf, countsMessages, extentOf, toneOf } from "../findings.js";
 import { count, counted, time } from "../format.js";
 import { live } from "../live.js";
 import {
@@ -37,17 +37,17 @@ function explanation(view, { step, client_id: client, topic }) {
  * @param {View} view
  * @param {Schemas["Cause"]} cause
  */
-function causeCard(view, { examples, advice, clients, count: times }) {
+function causeCard(view, { examples, advice, clients, count: total }) {
   const last = examples[0];
   if (!last) return null;
-  const whose = counted(clients, last.client_id ? "client" : "topic");
+  const whose = (last.client_id || last.topic) && counted(clients, last.client_id ? "client" : "topic");
   return card(
     null,
     h(
       "div",
       { class: "heading" },
       h("h2", {}, causeOf(last)),
-      row(muted(whose), badge(toneOf(last), counted(times, "time"))),
+      row(muted(whose), badge(toneOf(last), extentOf(last, total))),
     ),
     advice && note("plain", withCode(advice)),
     table(examples, [
@@ -56,7 +56,7 @@ function causeCard(view, { examples, advice, clients, count: times }) {
       ["User", (it) => name(it.user)],
       ["Topic", (it) => name(it.topic), "text"],
       ["Detail", (it) => it.detail, "text"],
-      ["Times", (it) => count(it.count), "number"],
+      [countsMessages(last) ? "Messages" : "Times", (it) => count(it.count), "number"],
       ["Why", (it) => explanation(view, it), "actions"],
     ]),
   );

@@ -220,6 +220,7 @@ impl Connection {
 
 fn absent(tenant: &TenantName, client: &ClientId) -> Problem {
     Problem::not_found(format!(
-        "the tenant {tenant} has no connected client and no stored session with the client id {client:?}"
+        "the tenant {tenant} has no connected client and no stored session with the client id {client:?}; \
+         `bifrust explain client` says why"
     ))
 }

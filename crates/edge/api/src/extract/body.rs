@@ -11,6 +11,7 @@ use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
 use super::Json;
+use crate::audit_notes::{self, Fields};
 use crate::budget::{Charge, Sizes, Turns};
 use crate::caller::Caller;
 use crate::declared::fields::Time;
@@ -111,7 +112,8 @@ impl Admitted {
         Ok(())
     }
 
-    fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, Problem> {
+    /// Also returns the fields for the audit record.
+    fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<(T, Fields), Problem> {
         let structure = structure_bytes(bytes);
         if structure > STRUCTURE_BYTES_MAX && self.caller.tenant.is_some() {
             let why =
@@ -129,7 +131,8 @@ impl Admitted {
         let value = serde_path_to_error::deserialize(&mut parser);
         let value = value.map_err(|error| refuse(error.to_string()))?;
         parser.end().map_err(|error| refuse(error.to_string()))?;
-        Ok(value)
+        let fields = audit_notes::fields_of_json(text, structure < LARGE_BYTES);
+        Ok((value, fields))
     }
 }
 
@@ -187,7 +190,9 @@ impl FromRequest<ApiState> for Body {
 
     async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
         let admitted = Admitted::of(&request)?;
-        admitted.read(request, api).await.map(Self)
+        let bytes = admitted.read(request, api).await?;
+        audit_notes::note_body([("body_bytes".to_owned(), bytes.len().into())].into());
+        Ok(Self(bytes))
     }
 }
 
@@ -198,7 +203,9 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<ApiState> for Json<T> {
         let admitted = Admitted::of(&request)?;
         let bytes = admitted.read(request, api).await?;
         let (holder, length) = (Holder::of(&admitted.caller), bytes.len());
-        with_json(holder, length, move || admitted.parse(&bytes).map(Self)).await?
+        let (value, fields) = with_json(holder, length, move || admitted.parse(&bytes)).await??;
+        audit_notes::note_body(fields);
+        Ok(Self(value))
     }
 }
 

@@ -1,140 +1,34 @@
-//! The audit log: a record of each change, and of denied requests up to a limit, in the node's log and optionally in a
-//! file.
+//! The audit log: a record of each change, and of denied requests up to a limit, in the node's log, in the registry and
+//! optionally in a file.
+
+mod record;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use axum::http::StatusCode;
-use axum::http::request::Parts;
-use axum::response::Response;
-use bifrust_model::TenantNumber;
-use serde::Serialize;
+use serde_json::json;
 use tokio::sync::mpsc;
 
+pub(super) use self::record::Record;
+use self::record::now;
 use super::denials::Denials;
 use super::identity::LOGIN_PATH;
 use crate::audit_records::AuditRecords;
-use crate::caller::Caller;
-use crate::holder::{Account, Holder};
-use crate::listener::Peer;
 use crate::problem::Problem;
-use crate::types::{AuditRecord, Role};
 
 /// Maximum number of records that wait for the file. While the queue is full, changes are refused.
 const QUEUE: usize = 1024;
-
-/// Maximum number of characters of a text in a record.
-const TEXT_MAX: usize = 2048;
-
-/// The same for the records that are kept in memory.
-const SUMMARY_TEXT_MAX: usize = 256;
 
 /// Pause after a failed write.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The time for which the limits of [`Denials`] apply.
 const PERIOD: Duration = Duration::from_secs(10);
-
-/// One request. It has no body, because bodies contain passwords and payloads.
-#[derive(Serialize)]
-pub(super) struct Record {
-    #[serde(skip)]
-    holder: Holder,
-    /// The tenant that may read the record.
-    #[serde(skip)]
-    pub(super) reader: Option<TenantNumber>,
-    time: String,
-    caller: Option<String>,
-    role: Option<Role>,
-    /// The caller's address, or `socket` for the Unix socket.
-    from: String,
-    method: String,
-    /// With the query.
-    path: String,
-    /// The header `tenant_id` of BifroMQ's operations.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tenant_id: Option<String>,
-    status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-}
-
-fn now() -> String {
-    humantime::format_rfc3339_millis(SystemTime::now()).to_string()
-}
-
-fn shortened(text: &str) -> String {
-    text.chars().take(TEXT_MAX).collect()
-}
-
-impl Record {
-    pub(super) fn of(peer: Peer, request: &Parts) -> Self {
-        let tenant = request.headers.get("tenant_id");
-        Self {
-            holder: peer.stranger(),
-            reader: None,
-            time: now(),
-            caller: None,
-            role: None,
-            from: peer
-                .ip()
-                .map_or_else(|| "socket".into(), |ip| ip.to_string()),
-            method: shortened(request.method.as_str()),
-            path: shortened(&request.uri.to_string()),
-            tenant_id: tenant.and_then(|name| name.to_str().ok()).map(shortened),
-            status: 0,
-            error: None,
-        }
-    }
-
-    pub(super) fn set_caller(&mut self, caller: &Caller) {
-        // With its tenant, because a tenant's admin can give a key the name of any other key.
-        self.caller = Some(match &caller.tenant {
-            Some(tenant) => format!("{tenant}/{}", caller.name),
-            None => caller.name.clone(),
-        });
-        self.role = Some(caller.role);
-        self.holder = Holder::of(caller);
-    }
-
-    fn summary(&self) -> AuditRecord {
-        let cut = |text: &str| text.chars().take(SUMMARY_TEXT_MAX).collect();
-        AuditRecord {
-            time: self.time.clone(),
-            caller: self.caller.clone(),
-            from: self.from.clone(),
-            method: cut(&self.method),
-            path: cut(&self.path),
-            status: self.status,
-            error: self.error.as_deref().map(cut),
-        }
-    }
-
-    /// A tenant learns neither the names nor the addresses of the operator's keys.
-    fn summary_for_tenant(&self) -> AuditRecord {
-        if matches!(self.holder, Holder::Account(Account::Tenant(_))) {
-            return self.summary();
-        }
-        AuditRecord {
-            caller: Some("operator".to_owned()),
-            from: String::new(),
-            error: None,
-            ..self.summary()
-        }
-    }
-
-    /// Keeps the reason only of a denial: other errors may quote the body.
-    pub(super) fn set_response(&mut self, response: &Response) {
-        self.status = response.status().as_u16();
-        let problem = response.extensions().get::<Problem>();
-        let denial = problem.filter(|problem| is_denial(problem.status));
-        self.error = denial.map(|problem| shortened(&problem.detail));
-    }
-}
 
 /// Room for one record in the queue of the file.
 type Place = mpsc::OwnedPermit<Vec<u8>>;
@@ -145,14 +39,14 @@ pub(crate) struct Audit {
     /// The queue of the file, if there is a file.
     file: Option<mpsc::Sender<Vec<u8>>>,
     denials: Arc<Mutex<Denials>>,
-    newest: AuditRecords,
+    records: AuditRecords,
 }
 
 impl Audit {
     /// Checks that the file can be written, and starts the thread that appends to it. The thread ends with the last clone.
-    pub(crate) fn start(file: Option<&Path>, newest: AuditRecords) -> io::Result<Self> {
+    pub(crate) fn start(file: Option<&Path>, records: AuditRecords) -> io::Result<Self> {
         let without_file = Self {
-            newest,
+            records,
             ..Self::default()
         };
         let Some(path) = file.map(PathBuf::from) else {
@@ -196,39 +90,29 @@ impl Audit {
             tracing::info!(target: "bifrust::audit", of, left_out, "logins or denied API requests were left out of the log");
             // The rest of the queue is for changes, which would be refused without it.
             if let Some(file) = self.file.as_ref().filter(|it| it.capacity() > QUEUE / 4) {
-                let line = serde_json::json!({"time": now(), "of": of, "left_out": left_out});
+                let line = json!({"time": now(), "of": of, "left_out": left_out});
                 let _ = file.try_send(format!("{line}\n").into_bytes()); // the node's log has it in any case
             }
         }
     }
 
-    /// Only denials and logins may be left out. They change no data, and every caller can cause them.
-    pub(super) fn write(&self, record: Record, place: Option<Place>) {
+    /// Only denials and logins may be left out. They change no data, and every caller can cause them. After a change has
+    /// succeeded, this waits until its record is stored, so that no crash can lose the record of an acknowledged change.
+    pub(super) async fn write(&self, record: Record, place: Option<Place>) {
         let is_denied = StatusCode::from_u16(record.status).is_ok_and(is_denial);
         let is_change = !is_denied && !record.path.starts_with(LOGIN_PATH);
         if !is_change && !self.denials().admit(record.holder.clone()) {
             return;
         }
-        tracing::info!(
-            target: "bifrust::audit",
-            caller = record.caller,
-            from = record.from,
-            method = record.method,
-            path = record.path,
-            tenant_id = record.tenant_id,
-            status = record.status,
-            error = record.error,
-            "API request"
-        );
-        self.newest
-            .add(is_change.then_some(&record.holder), record.summary());
-        if let Some(tenant) = record.reader {
-            self.newest
-                .add_for(tenant, is_change, record.summary_for_tenant());
-        }
+        record.log();
         if let (Some(place), Ok(mut line)) = (place, serde_json::to_vec(&record)) {
             line.push(b'\n');
             place.send(line);
+        }
+        let (section, has_succeeded) = (record.section(is_change), record.status < 400);
+        let receipt = self.records.add(section, record.into_summaries());
+        if section.has_changes() && has_succeeded {
+            self.records.until_stored(receipt).await;
         }
     }
 }
@@ -278,14 +162,15 @@ pub(super) fn is_denial(status: StatusCode) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use futures_util::FutureExt as _;
+    use serde_json::Value;
 
     use super::*;
     use crate::guard::denials::OF_HOLDER_MAX;
-    use crate::holder::Account;
+    use crate::holder::{Account, Holder};
 
-    #[test]
-    fn denials_are_limited_for_each_holder_and_changes_are_not() {
+    #[tokio::test]
+    async fn denials_are_limited_for_each_holder_and_changes_are_not() {
         let (send, mut lines) = mpsc::channel(QUEUE);
         let audit = Audit {
             file: Some(send),
@@ -296,20 +181,15 @@ mod tests {
             all.map(|it| serde_json::from_slice(&it).unwrap()).collect()
         };
         let write = |key: &str, status| {
-            let record = Record {
-                reader: None,
-                holder: Holder::Account(Account::Key(key.to_owned())),
-                time: now(),
-                caller: None,
-                role: None,
-                from: String::new(),
-                method: String::new(),
-                path: String::new(),
-                tenant_id: None,
-                status,
-                error: None,
-            };
-            audit.write(record, audit.reserve().unwrap());
+            let (request, ()) = axum::http::Request::new(()).into_parts();
+            let mut record = Record::of(
+                Holder::Account(Account::Key(key.to_owned())),
+                None,
+                &request,
+            );
+            record.status = status;
+            // The line is written before the wait for the registry begins.
+            audit.write(record, audit.reserve().unwrap()).now_or_never();
         };
         (0..OF_HOLDER_MAX + 70).for_each(|_| write("loud", 403));
         assert_eq!(lines().len() as u64, OF_HOLDER_MAX);

@@ -32,6 +32,8 @@ pub(crate) struct Rule {
     pub(super) has_tenant_header: bool,
     /// The names of the query parameters.
     query: Vec<String>,
+    /// What the operation does, for its audit records.
+    pub(super) summary: Option<String>,
 }
 
 impl Rule {
@@ -56,6 +58,7 @@ impl Rule {
             scope,
             has_tenant_header,
             query: parameters("query").map(str::to_owned).collect(),
+            summary: operation["summary"].as_str().map(str::to_owned),
         })
     }
 

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::LastDisconnect;
+
 /// A client that has a connection, a persistent session, or both.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct Client {
@@ -27,7 +29,7 @@ pub struct Client {
     /// When the latest connection began.
     #[schema(format = DateTime)]
     pub connected_at: String,
-    /// When the latest connection ended. Null while it lasts, and for a session that never expires.
+    /// When the latest connection ended. Null while it lasts.
     #[schema(format = DateTime)]
     pub disconnected_at: Option<String>,
     /// How long the session outlives its connection. 4294967295 means forever.
@@ -57,6 +59,8 @@ pub struct ClientDetails {
     pub more_subscriptions: bool,
     /// Null if the session has only the limits of its tenant.
     pub limits: Option<SessionLimits>,
+    /// The last connection of a persistent session that has ended, also if the client has connected again.
+    pub last_disconnect: Option<LastDisconnect>,
 }
 
 /// Limits of the queue of one persistent session. They end with the session.

@@ -45,10 +45,10 @@ pub struct Rates {
     pub missing_nodes: Vec<MissingNode>,
 }
 
-/// Recent trouble that has the same step, event and reason code.
+/// Recent trouble that has the same step, event, reason code and drop reason.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct Cause {
-    /// How often it was recorded. Trouble with messages is recorded once per second and client at most.
+    /// The number of messages if the examples have a `drop_reason`, and otherwise the number of occurrences.
     pub count: u64,
     /// How many clients had it, or how many topics if no client was involved. One that had it on two nodes counts twice.
     pub clients: u64,
@@ -137,22 +137,4 @@ pub struct Listener {
 #[derive(Serialize, ToSchema)]
 pub struct ListenerList {
     pub items: Vec<Listener>,
-}
-
-/// A request that could change something, or was denied. Texts are cut after 256 characters.
-#[derive(Clone, Serialize, Deserialize, ToSchema)]
-pub struct AuditRecord {
-    #[schema(format = DateTime)]
-    pub time: String,
-    /// The name of the key, `TENANT/NAME` for a key of one tenant, or `uid:N`. `link:` before a name means a login by a
-    /// link that this caller has made. Null without valid credentials.
-    pub caller: Option<String>,
-    /// The caller's address, or `socket` for the Unix socket.
-    pub from: String,
-    pub method: String,
-    /// With the query.
-    pub path: String,
-    pub status: u16,
-    /// Why the request was denied.
-    pub error: Option<String>,
 }

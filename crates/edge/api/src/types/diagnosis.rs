@@ -50,11 +50,14 @@ pub struct Happening {
     /// The name of the reason code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Why messages were dropped: the label `reason` of the metric `bifrust_messages_dropped_total`, or `withheld`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drop_reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
 
-/// One kind of trouble of a client on one node, with its latest occurrence.
+/// One kind of trouble of a client, with its latest occurrence.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct Trouble {
     #[serde(flatten)]
@@ -62,7 +65,8 @@ pub struct Trouble {
     /// When it was first recorded.
     #[schema(format = DateTime)]
     pub first_at: String,
-    /// How often it was recorded. Trouble with messages is recorded once per second at most.
+    /// The number of messages if there is a `drop_reason`, and otherwise the number of occurrences. A message counts once
+    /// for each receiver that did not get it.
     pub count: u64,
 }
 
@@ -98,6 +102,32 @@ pub struct Explanation {
     pub findings: Vec<Finding>,
     /// Nodes whose history is missing.
     pub missing_nodes: Vec<MissingNode>,
+    /// In the explanation of a client: its last connection that has ended, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_disconnect: Option<LastDisconnect>,
+}
+
+/// A connection that has ended.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct LastDisconnect {
+    /// When the connection ended. For `node_failed`, when the cluster noticed the end.
+    #[schema(format = DateTime)]
+    pub at: String,
+    /// When the connection began.
+    #[schema(format = DateTime)]
+    pub connected_at: String,
+    /// `disconnect`, `disconnect_with_will`, `connection_lost`, `keep_alive_timeout`, `taken_over`, `kicked`, `redirected`,
+    /// `node_stopped`, `node_failed`, `protocol_error`, `queue_full` or `closed`. `created` and `restored` mean that the
+    /// session has had no connection since an operator created or restored it.
+    pub reason: String,
+    /// The reason for people.
+    pub text: String,
+    /// The MQTT 5 reason code with which the broker closed the connection, also for a client of an older version.
+    pub reason_code: Option<u8>,
+    /// The client's IP address and port.
+    pub address: Option<String>,
+    /// The node that had the connection.
+    pub node: String,
 }
 
 /// A trace.

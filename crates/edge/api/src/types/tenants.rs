@@ -223,8 +223,8 @@ pub struct DifferenceList {
     pub items: Vec<Difference>,
 }
 
-/// An item that differs between the registry and a document.
-#[derive(Serialize, Deserialize, ToSchema)]
+/// An item that differs between the registry and a document, or that a request has changed.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct Difference {
     /// `create`, `change` or `delete`.
     pub action: String,
@@ -242,7 +242,7 @@ pub struct Difference {
 }
 
 /// A field that differs. Null stands for a field that is not set, `"(hidden)"` for a hash or a secret.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct FieldDifference {
     pub name: String,
     pub before: Value,

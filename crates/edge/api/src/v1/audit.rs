@@ -1,12 +1,22 @@
 //! The newest records of the audit log.
 
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bifrust_model::TenantNumber;
+
 use crate::audit_records::{ReadAudit, ReadTenantAudit};
-use crate::extract::{Json, OfTenant, Query, Running};
+use crate::broker::{Broker, answer};
+use crate::caller::Caller;
+use crate::extract::{Json, OfTenant, Query, Running, with_json};
 use crate::handler::{Routes, routes};
-use crate::nodes::Answers;
+use crate::holder::Holder;
 use crate::page::Longest;
 use crate::problem::Problem;
-use crate::types::{AuditRecord, ClusterPage};
+use crate::types::{AuditRecord, ClusterPage, MissingNode};
+
+/// Maximum time for the registry's answer.
+const READ_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -16,26 +26,27 @@ pub(super) fn routes() -> Routes {
 
 /// List the newest records of the audit log
 ///
-/// Until it restarts, each node keeps its last 200 changes by operators, 200 by tenants, and 200 logins and denials.
-/// `api.audit_file` has all of them. The list has only one page.
+/// The cluster stores the last 1,000 changes by operators, 1,000 by tenants, 200 published messages, and 200 logins and
+/// denied or invalid requests; fewer if the records are large. `api.audit_file` has all of them. The list has only one page.
 #[utoipa::path(get, path = "/v1/audit", tag = "keys", security(("key" = ["admin"])), params(Longest),
     responses((status = 200, description = "The records, newest first", body = ClusterPage<AuditRecord>)))]
 async fn list_audit_records(
     Running(broker): Running,
+    caller: Caller,
     Query(longest): Query<Longest>,
 ) -> Result<Json<ClusterPage<AuditRecord>>, Problem> {
-    let limit = longest.limit()?;
-    Ok(newest(broker.nodes.ask_all(&ReadAudit).await, limit))
+    newest(&broker, &caller, None, longest.limit()?).await
 }
 
 /// List the newest records of a tenant's audit log
 ///
-/// It has the requests of the tenant's keys, and the operator's changes of the tenant, except by a document. Until it restarts,
-/// each node keeps up to 200 changes and 200 logins and denials of a tenant. The list has only one page.
+/// The log has the requests of the tenant's keys, and the operator's changes of the tenant, also those by a document. It
+/// is stored with the same limits as the cluster's log, which each tenant has for itself. The list has only one page.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/audit", tag = "keys", security(("key" = ["admin"])), params(Longest),
     responses((status = 200, description = "The records, newest first", body = ClusterPage<AuditRecord>)))]
 async fn list_tenant_audit_records(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(name): OfTenant,
     Query(longest): Query<Longest>,
 ) -> Result<Json<ClusterPage<AuditRecord>>, Problem> {
@@ -43,19 +54,47 @@ async fn list_tenant_audit_records(
         longest.limit()?,
         super::usage::number_of(&broker.services.registry, &name)?,
     );
-    Ok(newest(
-        broker.nodes.ask_all(&ReadTenantAudit(tenant.0)).await,
-        limit,
-    ))
+    newest(&broker, &caller, Some(tenant), limit).await
 }
 
-fn newest(answers: Answers<Vec<AuditRecord>>, limit: usize) -> Json<ClusterPage<AuditRecord>> {
-    let mut all: Vec<_> = answers
-        .answered
-        .into_iter()
-        .flat_map(|(_, it)| it)
-        .collect();
-    all.sort_by(|one, other| other.time.cmp(&one.time));
-    all.truncate(limit);
-    Json(ClusterPage::new(all, None, &answers.missing))
+async fn newest(
+    broker: &Broker,
+    caller: &Caller,
+    tenant: Option<TenantNumber>,
+    limit: usize,
+) -> Result<Json<ClusterPage<AuditRecord>>, Problem> {
+    // The nodes are asked first. A record that they no longer have is stored by then.
+    let waiting = match tenant {
+        Some(tenant) => broker.nodes.ask_all(&ReadTenantAudit(tenant.0)).await,
+        None => broker.nodes.ask_all(&ReadAudit).await,
+    };
+    let stored = answer(READ_WITHIN, |done| {
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        broker.services.registry.audit_records(tenant, limit, done);
+    });
+    let stored = stored.await.flatten();
+    let mut missing_nodes = MissingNode::all(&waiting.missing);
+    if stored.is_none() {
+        let why = "cannot read the stored records, because the registry does not answer";
+        missing_nodes.push(MissingNode::new(broker.nodes.own(), why));
+    }
+    let stored = stored.unwrap_or_default();
+    let bytes = stored.iter().map(bytes::Bytes::len).sum();
+    let items = with_json(Holder::of(caller), bytes, move || {
+        let stored = stored.iter().flat_map(|json| serde_json::from_slice(json));
+        let waiting = waiting.answered.into_iter().flat_map(|(_, it)| it);
+        let mut all: Vec<AuditRecord> = stored.chain(waiting).collect();
+        // Reversed, so that records of the same millisecond end up newest first too.
+        all.reverse();
+        all.sort_by(|one, other| other.time.cmp(&one.time));
+        let mut seen = HashSet::new();
+        all.retain(|record| record.id.is_empty() || seen.insert(record.id.clone()));
+        all.truncate(limit);
+        all
+    });
+    Ok(Json(ClusterPage {
+        items: items.await?,
+        next: None,
+        missing_nodes,
+    }))
 }

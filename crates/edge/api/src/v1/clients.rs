@@ -7,6 +7,7 @@ use bifrust_model::{NodeId, SessionKey, TenantNumber};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::explain::last_disconnect;
 use super::selection::{Named, Whose};
 use super::subscriptions::subscription_of;
 use crate::broker::Broker;
@@ -248,6 +249,7 @@ async fn get_client(
     let shown = target.subscriptions(&found, None, SUBSCRIPTIONS_SHOWN);
     let (subscriptions, last) = shown.await?;
     let in_memory = found.connection.as_ref().map(|it| it.queued_bytes);
+    let last_end = found.stored.as_ref().and_then(|stored| stored.last_end);
     let mut client = client_of(&broker, found)
         .ok_or_else(|| Problem::not_found(format!("the tenant {tenant} has been deleted")))?;
     let stored = details.stored_queue.unwrap_or_default();
@@ -267,6 +269,7 @@ async fn get_client(
         subscriptions: subscriptions.iter().map(show).collect(),
         more_subscriptions: last.is_some(),
         limits: super::sessions::shown(details.limits),
+        last_disconnect: last_end.map(|ended| last_disconnect(&broker.services.clock, &ended)),
         client,
     }))
 }

@@ -40,6 +40,7 @@ pub(super) fn happening_of(entry: Entry, node: NodeId, audience: Audience) -> Ha
         payload_encoding,
         reason_code: entry.reason,
         reason: entry.reason.map(reason),
+        drop_reason: entry.drop_reason.map(str::to_owned),
         client_id: entry.client,
         user: entry.user.filter(|user| !user.is_empty()),
         topic: entry.topic,
@@ -57,6 +58,12 @@ pub(super) fn trouble_of(
         first_at: time(trouble.first_ms),
         count: trouble.count,
     }
+}
+
+/// What the entries of one cause have in common.
+pub(super) fn cause_of(entry: &Happening) -> impl Ord + use<> {
+    let (step, event) = (entry.step.clone(), entry.event.clone());
+    (step, event, entry.reason_code, entry.drop_reason.clone())
 }
 
 /// Milliseconds since 1970 in the form of RFC 3339, always with the same length.

@@ -1,7 +1,6 @@
 //! API keys. The registry has only the SHA-256 hash of a secret. A slow hash would add nothing, because a secret is 256
 //! random bits.
 
-use axum::Extension;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use bifrust_model::TenantName;
@@ -13,7 +12,7 @@ use utoipa::IntoParams;
 use crate::caller::Caller;
 use crate::declared::fields::{KeyName, Tenant, Time};
 use crate::declared::{self, update_as};
-use crate::extract::{Json, OfTenant, Path, Query, Running};
+use crate::extract::{Json, Path, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::page::Paging;
 use crate::problem::Problem;
@@ -26,13 +25,6 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_keys, create_key))
         .routes(routes!(delete_key))
-}
-
-/// Tells the guard whose audit log gets the request, because its path names no tenant.
-type Concerned = Option<Extension<OfTenant>>;
-
-fn concerned(key: &Target) -> Concerned {
-    key.tenant.clone().map(OfTenant).map(Extension)
 }
 
 fn key_of(target: Target, key: &ApiKey) -> Key {
@@ -91,7 +83,7 @@ async fn create_key(
     Running(broker): Running,
     caller: Caller,
     Json(new): Json<NewKey>,
-) -> Result<(StatusCode, Concerned, Json<CreatedKey>), Problem> {
+) -> Result<(StatusCode, Json<CreatedKey>), Problem> {
     let registry = &broker.services.registry;
     let target = Target::key(scope(&caller, new.tenant)?.as_ref(), &new.name.0);
     if new.expires_in_seconds == Some(0) {
@@ -125,12 +117,8 @@ async fn create_key(
         declared::with_tenant(registry, change)
     };
     update_as(caller.author(), registry, plan).await?;
-    let (tenant, key) = (concerned(&target), key_of(target, &key));
-    Ok((
-        StatusCode::CREATED,
-        tenant,
-        Json(CreatedKey { key, secret }),
-    ))
+    let key = key_of(target, &key);
+    Ok((StatusCode::CREATED, Json(CreatedKey { key, secret })))
 }
 
 /// Delete an API key
@@ -145,8 +133,8 @@ async fn delete_key(
     caller: Caller,
     Path(name): Path<KeyName>,
     Query(named): Query<Scope>,
-) -> Result<(Concerned, StatusCode), Problem> {
+) -> Result<StatusCode, Problem> {
     let target = Target::key(scope(&caller, named.tenant)?.as_ref(), &name.0);
-    declared::remove(&broker.services.registry, &caller, target.clone()).await?;
-    Ok((concerned(&target), StatusCode::NO_CONTENT))
+    declared::remove(&broker.services.registry, &caller, target).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

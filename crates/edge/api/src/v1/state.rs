@@ -1,7 +1,7 @@
 //! The registry as one document: read it, compare it with a file, make it equal to the file.
 
 mod comparison;
-mod difference;
+pub(crate) mod difference;
 pub(crate) mod document;
 pub(super) mod rights;
 

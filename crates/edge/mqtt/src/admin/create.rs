@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bifrust_inbox::{Cause, Detach, InboxError, Open, SessionRef};
+use bifrust_inbox::{Cause, Detach, EndReason, InboxError, Open, SessionRef};
 use bifrust_model::{
     ClientId, ClientInfo, Event, EventKind, NodeRef, Protocol, SessionKey, Tenant,
 };
@@ -143,6 +143,7 @@ async fn store(services: &Services, open: &Open) -> Result<(), InboxError> {
         expiry_seconds: None,
         sent_before: 0,
         routed: Vec::new(),
+        report: EndReason::Created.into(),
     };
     insist(|| call(|done| inbox.detach(&session, leave(), done))).await?;
     if !opened.session_present {

@@ -22,6 +22,7 @@ use crate::convert::codec_qos;
 use crate::diagnosis::{Entry, Step, Subject};
 use crate::keeper::Keeper;
 use crate::mailbox::{Mailboxes, Then};
+use crate::metrics::Drop;
 use crate::publication::{DURABLE_MAX, is_reserved};
 use crate::reports::{retained_kind, undelivered_kind};
 use crate::services::Services;
@@ -264,7 +265,13 @@ impl Publisher<'_> {
         let event = || self.event(kind, message).detail(error.to_string());
         self.services.events.emit(kind, event);
         let entry = || Entry::of_event(&event());
-        (self.services.diagnosis).record_sample(self.subject(message), kind, entry);
+        let dropped = (kind == undelivered_kind(message.qos)).then(|| Drop::Undelivered.of(1));
+        (self.services.diagnosis).record_frequent(
+            self.subject(message),
+            Some(kind),
+            dropped,
+            entry,
+        );
     }
 
     fn event(&self, kind: EventKind, message: &Message) -> Event {

@@ -7,12 +7,34 @@ use bifrust_model::{Event, EventKind};
 use super::Client;
 
 use crate::connection::ending::Ending;
-use crate::diagnosis::Entry;
+use crate::diagnosis::{Dropped, Entry};
+use crate::metrics::Drop;
 use crate::reports::{is_trouble, subject};
 
 impl Client<'_> {
     /// Emits an event about a connected client. Trouble also goes into the node's history.
     pub(crate) fn emit(&mut self, kind: EventKind, more: impl FnOnce(Event) -> Event) {
+        self.emit_counted(kind, None, more);
+    }
+
+    /// Counts a dropped message in the metrics and in the node's history, and emits its event.
+    pub(crate) fn emit_drop(
+        &mut self,
+        kind: EventKind,
+        why: Drop,
+        more: impl FnOnce(Event) -> Event,
+    ) {
+        self.cx.metrics.dropped(why);
+        self.emit_counted(kind, Some(why.of(1)), more);
+    }
+
+    /// Like [`Self::emit`], for an event that may stand for dropped messages. The caller counts them in the metrics.
+    pub(crate) fn emit_counted(
+        &mut self,
+        kind: EventKind,
+        dropped: Option<Dropped>,
+        more: impl FnOnce(Event) -> Event,
+    ) {
         let edge = &self.cx.edge;
         let client = self.connection.publisher().map(|session| &session.client);
         let event = LazyCell::new(|| {
@@ -25,7 +47,12 @@ impl Client<'_> {
         edge.services.events.emit(kind, || event.clone());
         if let Some(client) = client.filter(|_| is_trouble(kind)) {
             let entry = || Entry::of_event(&event);
-            (edge.services.diagnosis).record_sample(subject(client, None), kind, entry);
+            (edge.services.diagnosis).record_frequent(
+                subject(client, None),
+                Some(kind),
+                dropped,
+                entry,
+            );
         }
     }
 

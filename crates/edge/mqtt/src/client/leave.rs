@@ -31,6 +31,7 @@ impl Client<'_> {
         let expiry = ending.expiry_seconds.unwrap_or(session.expiry_seconds);
         self.limiting().end_rates(session, ending.cause, expiry);
         if expiry == 0 {
+            self.cx.remember_end(session, ending);
             self.cx
                 .emit_client(&session.client, EventKind::MqttSessionStop, |event| event);
         }
@@ -68,6 +69,7 @@ impl Client<'_> {
                 session,
                 cause,
                 expiry_seconds,
+                report: ending.report(),
                 since_ms: self.cx.now_ms,
             });
         }
@@ -117,7 +119,9 @@ impl Client<'_> {
                 continue;
             }
             let message = &waiting.publication.message;
-            self.cx.metrics.dropped(Drop::Undelivered);
+            let why = "the publish still waited when the time for its closed connection was over";
+            let (client, topic) = (&leaving.session.client, message.topic.as_str());
+            self.cx.count_drop(client, topic, Drop::Undelivered, why);
             let kind = undelivered_kind(message.qos);
             self.cx.emit_client(&leaving.session.client, kind, |event| {
                 event.topic(&message.topic)
@@ -131,6 +135,7 @@ impl Client<'_> {
             mut session,
             cause,
             expiry_seconds,
+            report,
             ..
         } = leaving;
         let key = session.key();
@@ -156,6 +161,7 @@ impl Client<'_> {
                 .as_ref()
                 .map_or(0, |persistent| persistent.sent_before()),
             routed: session.inbound.routed_ids(),
+            report,
         };
         self.detach(key, session.reference(), detach);
     }

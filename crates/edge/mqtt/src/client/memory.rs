@@ -82,8 +82,7 @@ impl Client<'_> {
                     && let Some(session) = self.connection.session()
                     && let Some(item) = session.queue.drop_oldest_qos0()
                 {
-                    self.cx.metrics.dropped(Drop::Full);
-                    self.emit(EventKind::Qos0Dropped, |event| {
+                    self.emit_drop(EventKind::Qos0Dropped, Drop::Full, |event| {
                         event.topic(&item.body.topic).detail(ABOVE_SHARE)
                     });
                     self.mark_dirty();

@@ -16,6 +16,7 @@ use crate::context::spans::new_span;
 use crate::convert::model_qos;
 use crate::diagnosis::{Entry, Step};
 use crate::exports::{Request, Span, TraceParent};
+use crate::metrics::Drop;
 use crate::reports::subject;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::aliases::Meaning;
@@ -192,16 +193,12 @@ impl Client<'_> {
         }
     }
 
-    /// Records that a message expired while it waited for a connected client.
+    /// Counts a message that this client does not get, or that it has published in vain. Emits no event.
     #[cold]
-    pub(super) fn record_expired(&mut self, message: &Message) {
-        if let Some(client) = self
-            .connection
-            .session()
-            .map(|session| session.client.clone())
-        {
-            self.cx
-                .record_drop(&client, message, "the message expired before it was sent");
+    pub(super) fn count_drop(&mut self, topic: &str, reason: Drop, why: &str) {
+        match self.connection.publisher() {
+            Some(session) => self.cx.count_drop(&session.client, topic, reason, why),
+            None => self.cx.metrics.dropped(reason),
         }
     }
 

@@ -243,7 +243,8 @@ impl Limiting<'_> {
                 }
             }
             RateCheck::Closing { .. } | RateCheck::Dropping => {
-                self.cx.metrics.dropped(Drop::Refused);
+                let why = "the publish exceeded a rate when its connection was closed";
+                self.client().count_drop(&publish.topic, Drop::Refused, why);
                 RateCheck::Dropping
             }
             RateCheck::Afterwards | RateCheck::Before | RateCheck::Waited | RateCheck::Paid => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_inbox::{Cause, Detach, SessionRef};
+use bifrust_inbox::{Cause, Detach, EndReport, SessionRef};
 use bifrust_model::{SessionKey, Tenant};
 
 use crate::session::Session;
@@ -43,6 +43,8 @@ pub(crate) struct Leaving {
     pub(crate) cause: Cause,
     /// The session expiry that DISCONNECT set, in seconds.
     pub(crate) expiry_seconds: Option<u32>,
+    /// What a persistent session stores about the end.
+    pub(crate) report: EndReport,
     /// When the connection ended.
     pub(crate) since_ms: u64,
 }

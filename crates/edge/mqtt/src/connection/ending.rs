@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use bifrust_inbox::Cause;
+use bifrust_inbox::{Cause, EndReason, EndReport};
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{DecodeError, ReasonCode};
 use bifrust_plugin_api::Redirect;
@@ -100,6 +100,33 @@ impl Ending {
             EventKind::ByServer | EventKind::ServerBusy | EventKind::ServerRedirected => 1001,
             EventKind::BadPacket | EventKind::ProtocolViolation | EventKind::ProtocolError => 1002,
             _ => 1008,
+        }
+    }
+
+    /// The answer to the question why the client is offline.
+    pub(crate) fn end_reason(&self) -> EndReason {
+        match (self.event, self.cause) {
+            (EventKind::ByClient, Cause::Normal) => EndReason::Disconnect,
+            (EventKind::ByClient, _) => EndReason::DisconnectWithWill,
+            (EventKind::ServerRedirected, _) => EndReason::Redirected,
+            (_, Cause::ServerStopping) => EndReason::NodeStopped,
+            (_, Cause::TakenOver) => EndReason::TakenOver,
+            (EventKind::Kicked, _) => EndReason::Kicked,
+            (EventKind::Idle, _) => EndReason::KeepAliveTimeout,
+            (EventKind::ClientChannelError, _) => EndReason::ConnectionLost,
+            (EventKind::Overflowed, _) => EndReason::QueueFull,
+            (EventKind::BadPacket | EventKind::ProtocolViolation | EventKind::ProtocolError, _) => {
+                EndReason::ProtocolError
+            }
+            _ => EndReason::Closed,
+        }
+    }
+
+    /// What a persistent session stores about this ending.
+    pub(crate) fn report(&self) -> EndReport {
+        EndReport::Now {
+            reason: self.end_reason(),
+            reason_code: self.reason.map(|reason| reason.0),
         }
     }
 

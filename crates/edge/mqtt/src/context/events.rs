@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use bifrust_model::{ClientInfo, Event, EventKind, Message};
+use bifrust_dist::Publication;
+use bifrust_inbox::EndedConnection;
+use bifrust_model::{ClientInfo, Event, EventKind, Hlc};
 use bifrust_mqtt_codec::ReasonCode;
 
 use super::Context;
@@ -11,7 +13,8 @@ use crate::connection::ending::Ending;
 use crate::diagnosis::{Entry, Step, Subject};
 use crate::metrics::Drop;
 use crate::refusals::Sender;
-use crate::reports::{dropped_kind, subject};
+use crate::reports::{EXPIRED, UNSENT, dropped_kind, subject};
+use crate::session::Session;
 use crate::session::queue::Outgoing;
 use crate::session::share::Shared;
 
@@ -47,21 +50,28 @@ impl Context {
             client: None,
             topic: Some(topic.as_str()),
         };
-        (services.diagnosis).record_sample(subject, kind, || Entry::of_event(&event()));
+        let entry = || Entry::of_event(&event());
+        (services.diagnosis).record_frequent(subject, Some(kind), Some(reason.of(1)), entry);
+    }
+
+    /// Counts the copies of a message that expired before the shard had looked at their receivers.
+    #[cold]
+    pub(crate) fn drop_expired_copies(&mut self, publication: &Publication, copies: usize) {
+        if copies > 0 {
+            self.metrics.dropped_several(Drop::Expired, copies);
+            (self.edge.services.diagnosis).record_expired(publication, copies as u64);
+        }
     }
 
     /// Counts a message that was still queued when the client's connection ended.
     pub(crate) fn drop_unsent(&mut self, client: &Arc<ClientInfo>, item: &Outgoing) {
         if self.left_of(&item.body).is_err() {
-            self.metrics.dropped(Drop::Expired);
-            return;
+            return self.count_drop(client, item.body.topic.as_str(), Drop::Expired, EXPIRED);
         }
-        self.metrics.dropped(Drop::Disconnected);
-        let why = "the client's connection ended before the message was sent";
         self.emit_client(client, dropped_kind(item.qos), |event| {
-            event.topic(&item.body.topic).detail(why)
+            event.topic(&item.body.topic).detail(UNSENT)
         });
-        self.record_drop(client, &item.body, why);
+        self.count_drop(client, item.body.topic.as_str(), Drop::Disconnected, UNSENT);
     }
 
     /// Notices that the first trace has started, or the last one has ended.
@@ -93,11 +103,26 @@ impl Context {
         }
     }
 
-    pub(crate) fn record_drop(&self, client: &ClientInfo, message: &Message, why: &str) {
-        let subject = subject(client, Some(message.topic.as_str()));
-        let kind = dropped_kind(message.qos);
-        (self.edge.services.diagnosis).record_sample(subject, kind, || Entry {
-            topic: subject.topic.map(Into::into),
+    /// Remembers the connection of a session that ends with it, and so cannot store why its client is offline.
+    pub(crate) fn remember_end(&self, session: &Session, ending: &Ending) {
+        let (services, client) = (&self.edge.services, &session.client);
+        let ended = EndedConnection {
+            connected_ms: Hlc(session.epoch).millis(),
+            ended_ms: services.clock.now_ms(),
+            reason: ending.end_reason(),
+            reason_code: ending.reason.map(|reason| reason.0),
+            address: client.peer,
+            node: services.node.id,
+        };
+        (services.diagnosis).remember_end(&client.tenant, client.client.as_str(), ended);
+    }
+
+    /// Counts a dropped message in the metrics and in the node's history. Emits no event.
+    pub(crate) fn count_drop(&mut self, client: &ClientInfo, topic: &str, reason: Drop, why: &str) {
+        self.metrics.dropped(reason);
+        let (subject, dropped) = (subject(client, Some(topic)), Some(reason.of(1)));
+        (self.edge.services.diagnosis).record_frequent(subject, None, dropped, || Entry {
+            topic: Some(topic.into()),
             detail: why.to_owned(),
             ..Entry::of_client(Step::Dropped, client)
         });

@@ -105,6 +105,8 @@ pub struct Entry {
     pub payload: Option<(usize, Vec<u8>)>,
     /// The MQTT 5 reason code, also if the client has an older version.
     pub reason: Option<u8>,
+    /// Why messages were dropped, as the label `reason` of `bifrust_messages_dropped` names it.
+    pub drop_reason: Option<&'static str>,
     /// Further details as text.
     pub detail: String,
     /// What the tenant may read, if `detail` is only for the operator.
@@ -135,6 +137,7 @@ impl Entry {
             packet_id: None,
             payload: None,
             reason: None,
+            drop_reason: None,
             detail: String::new(),
             told: None,
         }

@@ -24,7 +24,9 @@ pub(super) fn loser(entry: &Entry) -> Option<&str> {
         entry.event,
         None | Some(Qos0Dropped | Qos1Dropped | Qos2Dropped | Overflowed | OversizePacketDropped)
     );
-    (entry.client.as_deref()).filter(|_| entry.step == Step::Dropped && is_of_receiver)
+    // A refused message names its publisher. An offline session gets no QoS 0 messages by design.
+    let is_loss = !matches!(entry.drop_reason, Some("refused" | "offline_qos0"));
+    (entry.client.as_deref()).filter(|_| entry.step == Step::Dropped && is_of_receiver && is_loss)
 }
 
 /// Decides which drops of a node are logged.

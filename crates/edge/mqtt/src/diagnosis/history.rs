@@ -1,24 +1,17 @@
 //! The recent trouble of a node's clients: refusals, abnormal ends, drops.
-//!
-//! When the history is full, the tenant with the most entries loses its oldest one. So no tenant can push out the
-//! entries of one that has fewer. Anybody can claim any tenant name in a CONNECT, so all names that the registry does not
-//! know count as one tenant.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::collections::BTreeMap;
 
 use ahash::RandomState;
-use bifrust_model::{EventKind, TenantName, TenantNumber};
+use bifrust_model::{EventKind, TenantName};
 use hashbrown::HashMap;
 
-use super::{Entry, Subject};
+use super::fair_map::{FairMap, Key, Owner};
+use super::{Entry, Step};
 
 /// Maximum number of entries of a node. One takes about 400 bytes, and 1.4 KiB at most.
 const ENTRIES_MAX: usize = 8_192;
-
-/// Number of pairs of client and kind that the sampler can remember.
-const SAMPLER_SLOTS: usize = 8_192;
 
 /// One kind of trouble of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,97 +20,108 @@ pub struct Trouble {
     pub last: Entry,
     /// When it was first recorded, in milliseconds since 1970.
     pub first_ms: u64,
-    /// How often it was recorded. Trouble with messages is recorded once per second at most.
+    /// The number of messages if the entry has a drop reason, and otherwise the number of occurrences.
     pub count: u64,
 }
 
-/// The trouble of a tenant that has the same step, event and reason code.
+/// The trouble of a tenant that has the same step, event, reason code and drop reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cause {
     /// The newest entries, newest first.
     pub examples: Vec<Trouble>,
     /// Number of entries. Each is about one client, or about one topic if no client was involved.
     pub entries: u64,
-    /// How often it was recorded in all.
+    /// The sum of their counts, including those of entries that had to make room.
     pub count: u64,
 }
 
-/// A known tenant; `None` for all others.
-pub(super) type Owner = Option<TenantNumber>;
+/// What the entries of a [`Cause`] have in common.
+type CauseKey = (Step, Option<EventKind>, Option<u8>, Option<&'static str>);
+
+fn cause_of(entry: &Entry) -> CauseKey {
+    (entry.step, entry.event, entry.reason, entry.drop_reason)
+}
+
+/// Where the history has put an entry.
+#[derive(Clone, Copy)]
+pub(super) struct Filed {
+    owner: Owner,
+    key: Key,
+    cause: CauseKey,
+}
 
 struct Stored {
     tenant: TenantName,
-    /// A hash of what repetitions have in common.
-    key: u64,
     trouble: Trouble,
 }
 
-#[derive(Default)]
 pub(super) struct History {
-    /// By owner, then from old to new.
-    entries: BTreeMap<(Owner, u64), Stored>,
-    /// The place in `entries` of each key.
-    places: HashMap<u64, (Owner, u64), RandomState>,
-    /// The number of entries of each owner, and the same ordered by that number.
-    sizes: BTreeMap<Owner, usize>,
-    by_size: BTreeSet<(usize, Owner)>,
-    next: u64,
+    entries: FairMap<Stored>,
+    /// The counts of the entries that had to make room, so that the totals stay right for a fleet with more clients than
+    /// the history has entries. Only for tenants that still have entries, which bounds it.
+    forgotten: BTreeMap<Owner, HashMap<CauseKey, u64, RandomState>>,
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self {
+            entries: FairMap::new(ENTRIES_MAX),
+            forgotten: BTreeMap::new(),
+        }
+    }
 }
 
 impl History {
-    pub(super) fn add(&mut self, owner: Owner, tenant: &TenantName, last: Entry) {
-        let about = last.client.as_ref().ok_or(&last.topic);
-        let alike = (owner, tenant, about, last.step, last.event, last.reason);
-        let key = self.places.hasher().hash_one(alike);
-        let place = (owner, self.next);
-        self.next += 1;
-        let earlier = self.places.insert(key, place);
-        let (first_ms, count) = match earlier.and_then(|place| self.entries.remove(&place)) {
-            Some(Stored { trouble, .. }) => (trouble.first_ms, trouble.count + 1),
-            None => {
-                self.resize(owner, 1);
-                (last.at_ms, 1)
-            }
-        };
+    /// Adds an entry that stands for `count` occurrences or messages.
+    pub(super) fn add(
+        &mut self,
+        owner: Owner,
+        tenant: &TenantName,
+        last: Entry,
+        count: u64,
+    ) -> Filed {
+        let (about, cause) = (last.client.as_ref().ok_or(&last.topic), cause_of(&last));
+        let key = self.entries.key(owner, (tenant, about, cause));
+        let earlier = self.entries.get(key).map(|stored| &stored.trouble);
         let stored = Stored {
             tenant: tenant.clone(),
-            key,
             trouble: Trouble {
+                first_ms: earlier.map_or(last.at_ms, |it| it.first_ms),
+                count: earlier.map_or(0, |it| it.count) + count,
                 last,
-                first_ms,
-                count,
             },
         };
-        self.entries.insert(place, stored);
-        if self.entries.len() > ENTRIES_MAX {
-            self.evict();
+        if let Some((owner, Stored { trouble, .. })) = self.entries.insert(owner, key, stored) {
+            self.forget(owner, cause_of(&trouble.last), trouble.count);
+        }
+        Filed { owner, key, cause }
+    }
+
+    /// Adds further occurrences to an entry.
+    pub(super) fn repeat(&mut self, filed: Filed, count: u64, last_ms: u64) {
+        match self.entries.get_mut(filed.key) {
+            Some(Stored { trouble, .. }) => {
+                trouble.count += count;
+                trouble.last.at_ms = trouble.last.at_ms.max(last_ms);
+            }
+            None => self.forget(filed.owner, filed.cause, count),
         }
     }
 
-    /// Removes the oldest entry of the owner that has the most.
-    fn evict(&mut self) -> Option<()> {
-        let (_, owner) = *self.by_size.last()?;
-        let (&oldest, _) = self.entries.range((owner, 0)..).next()?;
-        let stored = self.entries.remove(&oldest)?;
-        self.places.remove(&stored.key);
-        self.resize(owner, -1);
-        Some(())
-    }
-
-    fn resize(&mut self, owner: Owner, change: isize) {
-        let before = self.sizes.remove(&owner).unwrap_or(0);
-        self.by_size.remove(&(before, owner));
-        let after = before.saturating_add_signed(change);
-        if after > 0 {
-            self.sizes.insert(owner, after);
-            self.by_size.insert((after, owner));
+    /// The counts of unknown tenants are not kept, because they belong to many names.
+    fn forget(&mut self, owner: Owner, cause: CauseKey, count: u64) {
+        if owner.is_some() && self.entries.has_owner(owner) {
+            let counts = self.forgotten.entry(owner).or_default();
+            *counts.entry(cause).or_default() += count;
+        } else {
+            self.forgotten.remove(&owner);
         }
     }
 
     /// The newest entries of these owners that have the name of the tenant, and fit.
     pub(super) fn find(
         &self,
-        owners: impl Iterator<Item = Owner>,
+        owners: &[Owner],
         tenant: &TenantName,
         max: usize,
         fits: impl Fn(&Entry) -> bool,
@@ -131,73 +135,44 @@ impl History {
     /// All entries of these owners that have the name of the tenant, by cause.
     pub(super) fn causes(
         &self,
-        owners: impl Iterator<Item = Owner>,
+        owners: &[Owner],
         tenant: &TenantName,
         examples_max: usize,
     ) -> Vec<Cause> {
         let mut causes = HashMap::<_, Cause, RandomState>::default();
         for trouble in self.newest_first(owners, tenant) {
-            let last = &trouble.last;
-            let cause = causes
-                .entry((last.step, last.event, last.reason))
-                .or_default();
+            let cause = causes.entry(cause_of(&trouble.last)).or_default();
             cause.entries += 1;
             cause.count += trouble.count;
             if cause.examples.len() < examples_max {
                 cause.examples.push(trouble.clone());
             }
         }
+        let forgotten = owners.iter().filter_map(|owner| self.forgotten.get(owner));
+        for (key, count) in forgotten.flatten() {
+            if let Some(cause) = causes.get_mut(key) {
+                cause.count += count;
+            }
+        }
         causes.into_values().collect()
     }
 
-    fn newest_first(
-        &self,
-        owners: impl Iterator<Item = Owner>,
-        tenant: &TenantName,
-    ) -> std::vec::IntoIter<&Trouble> {
-        let mut found: Vec<_> = owners
-            .flat_map(|owner| self.entries.range((owner, 0)..=(owner, u64::MAX)))
+    fn newest_first(&self, owners: &[Owner], tenant: &TenantName) -> std::vec::IntoIter<&Trouble> {
+        let mut found: Vec<_> = (owners.iter())
+            .flat_map(|owner| self.entries.of(*owner))
             .filter(|(_, stored)| stored.tenant == *tenant)
             .collect();
-        found.sort_unstable_by_key(|((_, at), _)| Reverse(*at));
+        found
+            .sort_unstable_by_key(|(number, stored)| Reverse((stored.trouble.last.at_ms, *number)));
         Vec::from_iter(found.into_iter().map(|(_, stored)| &stored.trouble)).into_iter()
-    }
-}
-
-/// Lets each kind of trouble of a client pass once per second, without a lock. If two of them share a slot, they pass
-/// more often.
-pub(super) struct Sampler {
-    hasher: RandomState,
-    slots: Box<[AtomicU32]>,
-}
-
-impl Default for Sampler {
-    fn default() -> Self {
-        Self {
-            hasher: RandomState::new(),
-            slots: (0..SAMPLER_SLOTS).map(|_| AtomicU32::new(0)).collect(),
-        }
-    }
-}
-
-impl Sampler {
-    pub(super) fn is_due(&self, subject: Subject<'_>, kind: EventKind, now_ms: u64) -> bool {
-        let about = subject.client.ok_or(subject.topic);
-        let hash = self.hasher.hash_one((subject.tenant, about, kind));
-        let slot = &self.slots[hash as usize % SAMPLER_SLOTS];
-        let mark = ((hash >> 32) ^ (now_ms / 1000)) as u32;
-        let is_due = slot.load(Ordering::Relaxed) != mark;
-        if is_due {
-            slot.store(mark, Ordering::Relaxed);
-        }
-        is_due
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bifrust_model::TenantNumber;
+
     use super::*;
-    use crate::diagnosis::Step;
 
     fn name(name: &str) -> TenantName {
         TenantName::new(name).unwrap()
@@ -216,17 +191,15 @@ mod tests {
         let (quiet, noisy) = (Some(TenantNumber(1)), Some(TenantNumber(2)));
         let mut history = History::default();
         for n in 0..100 {
-            history.add(quiet, &name("quiet"), refused(&format!("c{n}"), 0));
+            history.add(quiet, &name("quiet"), refused(&format!("c{n}"), 0), 1);
         }
         for n in 0..2 * ENTRIES_MAX {
-            history.add(noisy, &name("noisy"), refused(&format!("c{n}"), 1));
-            history.add(None, &name(&format!("t{n}")), refused("c", 1));
+            history.add(noisy, &name("noisy"), refused(&format!("c{n}"), 1), 1);
+            history.add(None, &name(&format!("t{n}")), refused("c", 1), 1);
         }
-        assert_eq!(history.entries.len(), ENTRIES_MAX);
-        assert_eq!(history.places.len(), ENTRIES_MAX);
-        let all = |number, tenant| {
-            history.find([number].into_iter(), &name(tenant), usize::MAX, |_| true)
-        };
+        let kept = [quiet, noisy, None].map(|owner| history.entries.of(owner).count());
+        assert_eq!(kept.iter().sum::<usize>(), ENTRIES_MAX);
+        let all = |number, tenant| history.find(&[number], &name(tenant), usize::MAX, |_| true);
         assert_eq!(all(quiet, "quiet").len(), 100);
         let newest = format!("c{}", 2 * ENTRIES_MAX - 1);
         assert_eq!(all(noisy, "noisy")[0].last.client, Some(newest));
@@ -236,33 +209,23 @@ mod tests {
     fn repetitions_are_counted_in_one_entry() {
         let (mut history, tenant) = (History::default(), name("t"));
         for (client, at_ms) in [("a", 1), ("b", 2), ("a", 3)] {
-            history.add(None, &tenant, refused(client, at_ms));
+            history.add(None, &tenant, refused(client, at_ms), 1);
         }
-        let found = history.find(
-            [Some(TenantNumber(7)), None].into_iter(),
-            &tenant,
-            10,
-            |_| true,
-        );
+        let found = history.find(&[Some(TenantNumber(7)), None], &tenant, 10, |_| true);
         let figures = |it: &Trouble| (it.first_ms, it.last.at_ms, it.count);
         let found: Vec<_> = found.iter().map(figures).collect();
         assert_eq!(found, [(1, 3, 2), (2, 2, 1)]);
     }
 
     #[test]
-    fn the_sampler_passes_each_client_once_per_second() {
-        let (sampler, tenant) = (Sampler::default(), name("t"));
-        let is_due = |client, now_ms| {
-            let subject = Subject {
-                tenant: &tenant,
-                client: Some(client),
-                topic: None,
-            };
-            sampler.is_due(subject, EventKind::Qos0Dropped, now_ms)
-        };
-        assert!(is_due("a", 0));
-        assert!(!is_due("a", 999));
-        assert!(is_due("a", 1_000));
-        assert!(is_due("b", 1_000));
+    fn the_total_of_a_cause_includes_the_entries_that_had_to_make_room() {
+        let (mut history, owner, tenant) = (History::default(), Some(TenantNumber(1)), name("t"));
+        let first = history.add(owner, &tenant, refused("first", 0), 1);
+        for n in 0..10_000 {
+            history.add(owner, &tenant, refused(&format!("c{n}"), 1), 3);
+        }
+        history.repeat(first, 9, 2);
+        let causes = history.causes(&[owner], &tenant, 1);
+        assert_eq!((causes.len(), causes[0].count), (1, 30_010));
     }
 }

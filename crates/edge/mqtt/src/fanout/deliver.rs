@@ -11,7 +11,6 @@ use crate::context::outbox::Backlog;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::id::ConnectionId;
 use crate::mailbox::{Completion, Mail, PublishStep};
-use crate::metrics::Drop;
 use crate::subscriptions::LocalMatch;
 
 impl Fanout<'_> {
@@ -87,7 +86,7 @@ impl Fanout<'_> {
         }
         let (message, receivers) = (&publication.message, local.targets.len());
         let Ok(expiry) = self.cx.left_of(message) else {
-            return self.cx.metrics.dropped_several(Drop::Expired, receivers);
+            return self.cx.drop_expired_copies(publication, receivers);
         };
         self.cx.work += DELIVERY_WORK * receivers as u64;
         if self.cx.usage_counters.has_limits()

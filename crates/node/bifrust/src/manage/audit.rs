@@ -2,11 +2,15 @@
 
 use std::process::ExitCode;
 
-use bifrust_api::types::{AuditRecord, CallerInfo, ClusterPage};
+use bifrust_api::types::{AuditDetails, AuditRecord, CallerInfo, ClusterPage, Difference};
 use bifrust_model::TenantName;
 use clap::Args;
+use serde_json::Value;
 
 use super::{Answer, Common, columns, warn_of_missing};
+
+/// Maximum number of changes in a line of the table. `-o json` has all of them.
+const CHANGES_SHOWN: usize = 3;
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -35,6 +39,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let columns = columns!(|it: AuditRecord|
         "TIME" => it.time, "CALLER" => it.caller, "FROM" => it.from,
         "STATUS" => it.status, "METHOD" => it.method, "PATH" => it.path,
+        "SUBJECT" => it.what.subject, "DETAILS" => details(&it.what),
     );
     arguments
         .common
@@ -42,4 +47,43 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .table(&page.items, columns, "there are no records")?;
     warn_of_missing(&client, &page.missing_nodes);
     Ok(ExitCode::SUCCESS)
+}
+
+/// The changes of a request, or else its fields.
+fn details(what: &AuditDetails) -> Option<String> {
+    let fields = what.fields.iter();
+    let fields = fields.map(|(name, value)| format!("{name}={}", text(value)));
+    let fields = fields.collect::<Vec<_>>().join(", ");
+    let shown = what.changes.iter().take(CHANGES_SHOWN).map(change);
+    let more = what.changes.len().saturating_sub(CHANGES_SHOWN) as u64
+        + what.more_changes.values().sum::<u64>();
+    let more = (more > 0).then(|| format!("and {more} more"));
+    let details = shown.chain(more).collect::<Vec<_>>().join("; ") + &fields;
+    Some(details).filter(|details| !details.is_empty())
+}
+
+fn change(change: &Difference) -> String {
+    let Difference {
+        action, kind, name, ..
+    } = change;
+    let item = match change.tenant.as_ref().filter(|_| kind != "tenant") {
+        Some(tenant) => format!("{action} {kind} {tenant}/{name}"),
+        None => format!("{action} {kind} {name}"),
+    };
+    let fields = change.fields.iter().map(|field| match &field.before {
+        Value::Null => format!("{}={}", field.name, text(&field.after)),
+        before => format!("{}={} -> {}", field.name, text(before), text(&field.after)),
+    });
+    match fields.collect::<Vec<_>>().join(", ") {
+        fields if fields.is_empty() => item,
+        fields => format!("{item}: {fields}"),
+    }
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "(not set)".to_owned(),
+        Value::String(text) => text.clone(),
+        value => value.to_string(),
+    }
 }

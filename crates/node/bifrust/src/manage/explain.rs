@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Why a client was refused or disconnected, from what the nodes remember
+    /// Why a client is offline, or was refused or disconnected
     Client { client_id: String },
     /// Why a message does not reach a client; nothing is published
     Message {

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bifrust_channel::debts::{Debts, Effect, NodeStatus, Telling, View};
 use bifrust_channel::publishes::Packed;
 use bifrust_channel::{Lane, Outcome, Parcel, Waiter};
-use bifrust_model::{Hlc, NodeRef};
+use bifrust_model::{Hlc, NodeRef, TenantNumber};
 use bifrust_mqtt::Handed;
 use bifrust_registry::NodeLease as _;
 use bytes::Bytes;
@@ -38,9 +38,13 @@ impl Sharing {
         let parcels: Vec<_> = self.change_debts(|debts| {
             let record = |(Packed { parcel, has_qos }, done)| {
                 let ticket = debts.send(to, has_qos.then_some(parcel.tenant), done);
-                let ended = self.waiter(move |sharing, debts, outcome| match outcome {
-                    Outcome::Handled => debts.handle_arrived(ticket),
-                    _ => debts.handle_dropped(ticket, sharing.stamp()),
+                let (tenant, messages) = (TenantNumber(parcel.tenant), parcel.messages);
+                let ended = self.waiter(move |sharing, debts, outcome| {
+                    if outcome == Outcome::Handled {
+                        return debts.handle_arrived(ticket);
+                    }
+                    sharing.record_dropped(to, tenant, outcome, messages);
+                    debts.handle_dropped(ticket, sharing.stamp());
                 });
                 (parcel, ended)
             };

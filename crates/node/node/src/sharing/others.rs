@@ -116,9 +116,31 @@ impl bifrust_dist::OtherNodes for Sharing {
 }
 
 impl Sharing {
-    fn count_dropped(&self, outcome: Outcome, messages: u32) {
+    fn count_dropped(&self, to: NodeRef, tenant: TenantNumber, outcome: Outcome, messages: u32) {
         if let Some(channels) = self.channels.get() {
             channels.count_dropped(outcome, messages);
+        }
+        self.record_dropped(to, tenant, outcome, messages);
+    }
+
+    /// Adds messages that did not reach another node to the tenant's problems.
+    pub(super) fn record_dropped(
+        &self,
+        to: NodeRef,
+        tenant: TenantNumber,
+        outcome: Outcome,
+        messages: u32,
+    ) {
+        let reason = match outcome {
+            Outcome::Handled => return,
+            Outcome::Full => "node_full",
+            Outcome::TooLarge => "node_too_large",
+            Outcome::Down => "node_down",
+            Outcome::Late => "node_late",
+            Outcome::Reset => "node_reset",
+        };
+        if let Some(services) = self.services.get().filter(|_| messages > 0) {
+            (services.diagnosis).record_undelivered_to_node(tenant, to.id, reason, messages.into());
         }
     }
 
@@ -161,13 +183,13 @@ impl bifrust_inbox::OtherNodes for Sharing {
                 if outcome != Outcome::Handled
                     && let Some(sharing) = own.upgrade()
                 {
-                    sharing.count_dropped(outcome, unqueued);
+                    sharing.count_dropped(to, tenant, outcome, unqueued);
                     sharing.catch_up(to);
                 }
             });
             self.send(Lane::Publishes, (to, address), [(parcel, answered)]);
         } else {
-            self.count_dropped(Outcome::Down, unqueued);
+            self.count_dropped(to, tenant, Outcome::Down, unqueued);
         }
     }
 

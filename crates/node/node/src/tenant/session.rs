@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use bifrust_api::{IntakeError, Restored};
 use bifrust_inbox::saved::{SavedMessage, SavedSession, SavedSubscription};
 use bifrust_inbox::{
-    Cause, Detach, InboxError, Lookup, Open, SessionLimits, SessionRef, Subscribed,
+    Cause, Detach, EndReason, EndReport, EndedConnection, InboxError, Lookup, Open, SessionLimits,
+    SessionRef, Subscribed,
 };
 use bifrust_model::{ClientInfo, Protocol, SessionKey, Tenant};
 use bifrust_session_dict::{Claim, Claimant, ConnectionRef};
@@ -89,6 +90,8 @@ pub(super) struct Restoring {
     /// The session expiry and the limits once it is complete.
     expiry_seconds: u32,
     limits: SessionLimits,
+    /// The client's last connection, as the backup has it.
+    last_end: Option<EndedConnection>,
     is_complete: bool,
     /// Released last.
     _claimed: Claimed,
@@ -246,6 +249,7 @@ impl Restoring {
             is_queue_full: false,
             expiry_seconds,
             limits: saved.limits,
+            last_end: saved.last_end,
             is_complete: false,
             _claimed: claimed,
         };
@@ -367,7 +371,7 @@ impl Restoring {
         if !self.is_complete {
             self.replace_own_limits(self.limits)?;
             insist(TRY_FOR, |done| {
-                let how = leaving(self.expiry_seconds);
+                let how = leaving(self.expiry_seconds, self.last_end);
                 self.services.inbox.detach(&self.session, how, done);
             })?;
             self.is_complete = true;
@@ -418,7 +422,7 @@ impl Restoring {
                     ended => ended,
                 });
             });
-            (self.services.inbox).detach(&self.session, leaving(0), done);
+            (self.services.inbox).detach(&self.session, leaving(0, None), done);
         })
     }
 
@@ -446,11 +450,13 @@ impl Drop for Restoring {
 }
 
 /// A connection ends, and leaves its session with this expiry.
-fn leaving(expiry_seconds: u32) -> Detach {
+fn leaving(expiry_seconds: u32, last_end: Option<EndedConnection>) -> Detach {
+    let saved = last_end.map(Box::new).map(EndReport::Saved);
     Detach {
         cause: Cause::Normal,
         expiry_seconds: Some(expiry_seconds),
         sent_before: 0,
         routed: Vec::new(),
+        report: saved.unwrap_or_else(|| EndReason::Restored.into()),
     }
 }

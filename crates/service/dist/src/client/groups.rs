@@ -151,6 +151,9 @@ impl Dist {
         let left_out = matched.groups.len().saturating_sub(max);
         self.0.groups_left_out.add(left_out as u64);
         self.0.dropped.add(left_out as u64);
+        if let Some(observe) = self.0.left_out_observer.get().filter(|_| left_out > 0) {
+            observe(publication, left_out as u64);
+        }
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
         matched.pick_members(&publication.message, seed, max)
     }

@@ -11,7 +11,7 @@ use bifrust_session_dict::ConnectionRef;
 use super::{CLIENT_BYTES_MAX, Inbox, refusal};
 use crate::schema::Prefix;
 use crate::store::{self, Answer, Attached, Command, Ownership, Query, Reply, WillFate};
-use crate::{Detach, EarlierWill, InboundId, InboxError, Open, Opened, SessionRef};
+use crate::{Detach, EarlierWill, EndReason, InboundId, InboxError, Open, Opened, SessionRef};
 
 /// Subscriptions read per page.
 const PAGE: usize = 1024;
@@ -108,6 +108,7 @@ impl Inbox {
             window: request.window,
             will: request.will,
             certificates: store::AtEnd(request.certificates),
+            address: request.client.peer.filter(|_| self.hub().has_version_5()),
         }));
         let inbox = self.clone();
         let lane = session.clone();
@@ -289,6 +290,7 @@ impl Inbox {
             expiry_seconds: None,
             sent_before: Some(attached.sent_before),
             routed: Vec::new(),
+            report: self.hub().end_report(EndReason::Closed.into()),
         }));
         let inbox = self.clone();
         let lane = session.clone();
@@ -319,6 +321,7 @@ impl Inbox {
             expiry_seconds: how.expiry_seconds,
             sent_before: Some(how.sent_before),
             routed: how.routed,
+            report: self.hub().end_report(how.report),
         }));
         let inbox = self.clone();
         let (lane, epoch) = (key.clone(), session.epoch);

@@ -9,10 +9,10 @@ use bifrust_planted::{planted, ranges::Fault};
 
 use super::fanout::Fanout;
 use super::{Inbox, acknowledged, bounds};
-use crate::Delivery;
 use crate::schema::{EntryHeader, message_len};
 use crate::server::Pushes;
 use crate::store::{AtEnd, Bounds, Command, Insert, Keyed, Target, sort_by_key};
+use crate::{Delivery, Loss, Lost};
 
 /// A payload is stored once if its copies would have this many times [`Config::shared_payload_min`](crate::Config::shared_payload_min)
 /// bytes, because a shared payload costs a few reads for each session.
@@ -62,8 +62,13 @@ impl Deliverer for Inbox {
             pushes,
             targets,
             message,
+            offline,
             ..
         } = sorting;
+        if let Some((first, copies)) = offline {
+            let (tenant, topic) = (publication.tenant.number, &publication.message.topic);
+            (self.hub()).unqueued(tenant, (copies == 1).then_some(first), topic, copies);
+        }
         self.hub().push(pushes.list);
         let Some(message) = message.filter(|_| !targets.is_empty()) else {
             return done(Ok(()));
@@ -179,12 +184,13 @@ impl Inbox {
             return matched;
         }
         let reporting = &self.hub().reporting;
-        let (kind, counter, bound, setting) = if served == sessions_max {
+        let (kind, counter, bound, setting, reason) = if served == sessions_max {
             (
                 EventKind::PersistentFanoutThrottled,
                 &reporting.metrics.fanout_throttled,
                 sessions_max as u64,
                 "MaxPersistentFanout",
+                "persistent_fanout",
             )
         } else {
             (
@@ -192,21 +198,24 @@ impl Inbox {
                 &reporting.metrics.fanout_bytes_throttled,
                 bytes_max,
                 "MaxPersistentFanoutBytes",
+                "persistent_fanout_bytes",
             )
         };
         let left_out = matched - served;
         counter.add(left_out as u64);
-        if let Some(observe) = self.hub().losses.get() {
-            observe(crate::Loss {
-                tenant: &publication.tenant.name,
-                client: None,
-                kind: Some(kind),
-                topic: Some(publication.message.topic.as_str()),
-                why: format_args!(
-                    "{left_out} persistent sessions did not get it: {setting} is {bound}"
-                ),
-            });
-        }
+        self.hub().observe(Loss {
+            tenant: &publication.tenant.name,
+            client: None,
+            kind: Some(kind),
+            topic: Some(publication.message.topic.as_str()),
+            why: format_args!(
+                "{left_out} persistent sessions did not get it: {setting} is {bound}"
+            ),
+            lost: Lost::Messages {
+                reason,
+                count: left_out as u64,
+            },
+        });
         reporting.events.emit(kind, || {
             Event::new(kind, self.hub().clock.event_stamp())
                 .tenant(&publication.tenant.name)
@@ -228,6 +237,8 @@ struct Sorting<'a> {
     message: Option<Arc<Message>>,
     pushes: Pushes,
     targets: Vec<Target>,
+    /// The first offline session that does not get the QoS 0 message, and the number of such sessions.
+    offline: Option<(&'a ClientId, u64)>,
 }
 
 impl<'a> Sorting<'a> {
@@ -239,6 +250,7 @@ impl<'a> Sorting<'a> {
             message: None,
             pushes: Pushes::default(),
             targets: Vec::new(),
+            offline: None,
         }
     }
 
@@ -246,7 +258,7 @@ impl<'a> Sorting<'a> {
     /// of a group.
     fn sort(
         &mut self,
-        client: &ClientId,
+        client: &'a ClientId,
         incarnation: u64,
         subscriptions: &[SubscriptionOptions],
         group: Option<&Group>,
@@ -272,7 +284,7 @@ impl<'a> Sorting<'a> {
             }
             // Another node may have the connection. The node that leads the range knows.
             if !self.queues_qos0 && hub.others.get().is_none() {
-                hub.reporting.metrics.unqueued.add(1);
+                self.offline.get_or_insert((client, 0)).1 += 1;
                 return;
             }
         }

@@ -390,6 +390,7 @@ impl Bed {
             expiry_seconds,
             sent_before: 0,
             routed: Vec::new(),
+            report: crate::EndReason::Disconnect.into(),
         };
         wait(|done| self.inbox.detach(session, how, done)).unwrap();
     }

@@ -1,17 +1,22 @@
 //! The main row of a session: its user, its connection and its expiry.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{Hlc, NodeRef};
 use bifrust_session_dict::ConnectionRef;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::connection::{ConnectionRecord, NodeRecord};
+use super::{Reader, put_address, put_ended, take_address, take_ended};
 use super::{connection_from_record, connection_record, node_from_record, node_record};
-use crate::SessionLimits;
+use crate::{EndReason, EndedConnection, SessionLimits};
 
 const VERSION: u8 = 1;
+
+/// Room for an address and an ended connection, in bytes.
+const CONNECTIONS_BYTES: usize = 80;
 
 /// The state of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +50,10 @@ pub(crate) struct Meta {
     pub(crate) limits: SessionLimits,
     /// Identifies the certificates of the latest connection.
     pub(crate) certificates: Vec<u128>,
+    /// The client's address while it is connected. `None` before cluster version 5.
+    pub(crate) address: Option<SocketAddr>,
+    /// The latest connection that has ended. `None` before cluster version 5.
+    pub(crate) last_end: Option<EndedConnection>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -82,6 +91,9 @@ struct MetaRecord {
     /// 16 bytes for each.
     #[prost(bytes = "vec", tag = "16")]
     certificates: Vec<u8>,
+    /// The address, followed by the ended connection if there is one. Empty without both, as older programs write it.
+    #[prost(bytes = "bytes", tag = "17")]
+    connections: Bytes,
 }
 
 impl Meta {
@@ -103,14 +115,30 @@ impl Meta {
             bytes_max: self.limits.bytes,
             refuses_publishers: self.limits.refuses_publishers,
             certificates: (self.certificates.iter().flat_map(|it| it.to_be_bytes())).collect(),
+            connections: self.encode_connections(),
         };
         record::encode(VERSION, &record)
+    }
+
+    fn encode_connections(&self) -> Bytes {
+        if self.address.is_none() && self.last_end.is_none() {
+            return Bytes::new();
+        }
+        let mut out = BytesMut::with_capacity(CONNECTIONS_BYTES);
+        put_address(&mut out, self.address);
+        if let Some(ended) = &self.last_end {
+            put_ended(&mut out, ended);
+        }
+        out.freeze()
     }
 
     pub(crate) fn decode(value: Bytes) -> Result<Self, RecordError> {
         let record: MetaRecord = record::decode(value, VERSION)?;
         let node = record.node.as_ref().ok_or(RecordError::Invalid("node"))?;
         let (certificates, _) = record.certificates.as_chunks();
+        let mut rest = Reader::new(record.connections);
+        let address = (!rest.is_at_end()).then(|| take_address(&mut rest));
+        let last_end = (!rest.is_at_end()).then(|| take_ended(&mut rest));
         Ok(Self {
             user: record.user.map(Into::into),
             incarnation: record.incarnation,
@@ -138,7 +166,26 @@ impl Meta {
                 .copied()
                 .map(u128::from_be_bytes)
                 .collect(),
+            address: address.transpose()?.flatten(),
+            last_end: last_end.transpose()?,
         })
+    }
+
+    /// The record of the latest connection, if that connection ends at `now`.
+    pub(crate) fn ended(
+        &self,
+        now: Hlc,
+        reason: EndReason,
+        reason_code: Option<u8>,
+    ) -> EndedConnection {
+        EndedConnection {
+            connected_ms: self.attached_at.millis(),
+            ended_ms: now.millis(),
+            reason,
+            reason_code,
+            address: self.address,
+            node: self.node.id,
+        }
     }
 
     /// Whether the session has expired at `now_ms`.
@@ -160,6 +207,7 @@ mod tests {
             user in proptest::option::of("[a-z]{0,5}"), numbers: [u64; 6], id: u128,
             expires_ms: Option<u64>, expiry_seconds: u32, window: u16, shard: u16, slot: u32,
             flags: [bool; 3], limits: (Option<u32>, Option<u64>, bool),
+            address in crate::schema::any_address(), last_end in proptest::option::of(crate::schema::any_ended()),
         ) {
             let node = NodeRef { id: NodeId(id), incarnation: Incarnation(numbers[0]) };
             let owner = ConnectionRef { node, shard, slot, generation: expiry_seconds };
@@ -178,6 +226,8 @@ mod tests {
                 has_will: flags[2],
                 limits: SessionLimits { messages: limits.0, bytes: limits.1, refuses_publishers: limits.2 },
                 certificates: vec![id; usize::from(shard % 3)],
+                address,
+                last_end,
             };
             prop_assert_eq!(Meta::decode(meta.encode()).unwrap(), meta);
         }

@@ -18,8 +18,8 @@ use super::moves::PassingOn;
 use super::others::{Away, OtherNodes};
 use super::{Awaited, Leads, Online, Presence, RouteEnd, Routes, Task, Tenants, Timer};
 use crate::metrics::Metrics;
-use crate::store::Effect;
-use crate::{Delivery, LossObserver, Owner, Push, SessionRanges};
+use crate::store::{AtEnd, Effect};
+use crate::{Delivery, EndReport, LossObserver, Owner, Push, SessionRanges};
 
 /// Where events and metrics are reported.
 pub(crate) struct Reporting {
@@ -61,6 +61,11 @@ impl Hub {
     /// Whether all nodes know the commands and rows of cluster version 5.
     pub(crate) fn has_version_5(&self) -> bool {
         self.tenants.cluster_version() >= bifrust_registry::PROTOCOL_0_3
+    }
+
+    /// The report for a detach command, if all nodes can read it.
+    pub(crate) fn end_report(&self, report: EndReport) -> AtEnd<Option<EndReport>> {
+        AtEnd(self.has_version_5().then_some(report))
     }
 
     fn lead(&self, range: RangeId, keys: Bounds) {
@@ -126,7 +131,12 @@ impl Hub {
                     lost,
                     topic,
                 } => self.overflowed(&session, qos, lost, topic),
-                Effect::Unqueued => self.reporting.metrics.unqueued.add(1),
+                Effect::Unqueued {
+                    tenant,
+                    client,
+                    topic,
+                    copies,
+                } => self.unqueued(tenant, client.as_ref(), &topic, copies),
                 Effect::MemberEnded {
                     member,
                     incarnation,
@@ -142,7 +152,8 @@ impl Hub {
                     session,
                     cause,
                     queued,
-                } => self.ended(&session, cause, queued),
+                    last_end,
+                } => self.ended(&session, cause, queued, last_end.as_deref()),
                 Effect::Discarded { session, messages } => self.discarded(&session, messages),
                 Effect::SessionDue {
                     session,

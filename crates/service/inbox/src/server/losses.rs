@@ -5,16 +5,23 @@ use std::fmt::Arguments;
 use std::sync::Arc;
 
 use bifrust_model::{
-    ClientInfo, Event, EventKind, Message, Protocol, Qos, SessionKey, Tenant, Topic, TopicFilter,
+    ClientId, ClientInfo, Event, EventKind, Message, Protocol, Qos, SessionKey, Tenant,
+    TenantNumber, Topic, TopicFilter,
 };
 
 use super::Hub;
-use crate::Loss;
 use crate::store::{Discarded, EndCause, Overflow};
+use crate::{EndedConnection, Loss, Lost};
 
 impl Hub {
     /// Reports the end of a session that has no connection which could report it.
-    pub(super) fn ended(&self, session: &SessionKey, cause: EndCause, queued: u32) {
+    pub(super) fn ended(
+        &self,
+        session: &SessionKey,
+        cause: EndCause,
+        queued: u32,
+        last_end: Option<&EndedConnection>,
+    ) {
         let kind = EventKind::MqttSessionStop;
         let cause = match cause {
             EndCause::Expired => "its client did not come back within the session expiry",
@@ -24,6 +31,7 @@ impl Hub {
         };
         self.lost(
             session,
+            Lost::Session(last_end),
             Some(kind),
             None,
             format_args!("the session ended with {queued} messages in its queue: {cause}"),
@@ -41,13 +49,14 @@ impl Hub {
         let (is_settled, now_ms) = (self.clock.is_settled(), self.clock.now_ms());
         for message in messages {
             if is_settled && message.expires_ms.is_some_and(|at| at <= now_ms) {
-                self.reporting.metrics.expired.add(1);
+                self.expired(session, 1);
                 continue;
             }
             self.reporting.metrics.session_ended.add(1);
             let kind = dropped_kind(message.qos);
             let why = format_args!("the session ended before its client acknowledged the message");
-            self.lost(session, Some(kind), Some(&message.topic), why);
+            let lost = dropped("session_ended", 1);
+            self.lost(session, lost, Some(kind), Some(&message.topic), why);
             self.reporting.events.emit(kind, || {
                 let mut event = self.event(kind, session);
                 event.topic = Topic::new(message.topic.into()).ok();
@@ -62,8 +71,43 @@ impl Hub {
     /// Counts messages that expired in a queue. They have no events.
     pub(crate) fn expired(&self, session: &SessionKey, messages: u64) {
         self.reporting.metrics.expired.add(messages);
-        let why = format_args!("{messages} messages expired in the session's queue");
-        self.lost(session, None, None, why);
+        let why = format_args!("the message expired in the session's queue");
+        self.lost(session, dropped("expired", messages), None, None, why);
+    }
+
+    /// Counts copies of QoS 0 messages that offline sessions did not get. They have no events. `client` is `None` if
+    /// the copies were for several sessions.
+    pub(crate) fn unqueued(
+        &self,
+        tenant: TenantNumber,
+        client: Option<&ClientId>,
+        topic: &Topic,
+        copies: u64,
+    ) {
+        self.reporting.metrics.unqueued.add(copies);
+        if let Some(tenant) = self.tenants.tenant(tenant) {
+            self.observe(Loss {
+                tenant: &tenant.name,
+                client,
+                kind: None,
+                topic: Some(topic.as_str()),
+                why: format_args!("the message had QoS 0, and the session was offline"),
+                lost: dropped("offline_qos0", copies),
+            });
+        }
+    }
+
+    /// Counts a message of a group that expired before another member could get it.
+    pub(super) fn expired_in_group(&self, tenant: &Tenant, message: &Message) {
+        self.reporting.metrics.expired.add(1);
+        self.observe(Loss {
+            tenant: &tenant.name,
+            client: None,
+            kind: None,
+            topic: Some(message.topic.as_str()),
+            why: format_args!("the message expired before a member of its group got it"),
+            lost: dropped("expired", 1),
+        });
     }
 
     /// Counts and reports a message of a group that no other member gets.
@@ -76,6 +120,14 @@ impl Hub {
     ) {
         self.reporting.metrics.unfinished.add(1);
         let kind = dropped_kind(message.qos);
+        self.observe(Loss {
+            tenant: &tenant.name,
+            client: None,
+            kind: Some(kind),
+            topic: Some(message.topic.as_str()),
+            why: format_args!("{group}: {detail}"),
+            lost: dropped("member_ended", 1),
+        });
         self.reporting.events.emit(kind, || {
             Event::new(kind, self.clock.event_stamp())
                 .tenant(&tenant.name)
@@ -84,22 +136,29 @@ impl Hub {
         });
     }
 
+    /// Tells the node's diagnosis of a loss.
+    pub(crate) fn observe(&self, loss: Loss<'_>) {
+        if let Some(observe) = self.losses.get() {
+            observe(loss);
+        }
+    }
+
     fn lost(
         &self,
         session: &SessionKey,
+        lost: Lost<'_>,
         kind: Option<EventKind>,
         topic: Option<&str>,
         why: Arguments<'_>,
     ) {
-        if let Some(observe) = self.losses.get()
-            && let Some(tenant) = self.tenants.tenant(session.tenant)
-        {
-            observe(Loss {
+        if let Some(tenant) = self.tenants.tenant(session.tenant) {
+            self.observe(Loss {
                 tenant: &tenant.name,
                 client: Some(&session.client),
                 kind,
                 topic,
                 why,
+                lost,
             });
         }
     }
@@ -110,7 +169,7 @@ impl Hub {
         let Some(tenant) = self.tenants.tenant(session.tenant) else {
             return event;
         };
-        // Effects do not carry the user, and a session does not store its client's address and protocol version.
+        // Effects do not carry the user, the address or the protocol version.
         event.client(&Arc::new(ClientInfo {
             tenant: tenant.name.clone(),
             user: None,
@@ -128,13 +187,14 @@ impl Hub {
         topic: Option<Topic>,
     ) {
         self.reporting.metrics.overflowed(qos, lost);
-        let what = match lost {
-            Overflow::Newest => "refused the newest",
-            Overflow::Oldest => "removed its oldest",
+        let (what, reason) = match lost {
+            Overflow::Newest => ("refused the newest", "persistent_full"),
+            Overflow::Oldest => ("removed its oldest", "persistent_oldest"),
         };
         let level = qos.level();
         self.lost(
             session,
+            dropped(reason, 1),
             Some(EventKind::Overflowed),
             topic.as_ref().map(Topic::as_str),
             format_args!("the session's queue is full and {what} QoS {level} message"),
@@ -148,6 +208,10 @@ impl Hub {
             ))
         });
     }
+}
+
+fn dropped(reason: &'static str, count: u64) -> Lost<'static> {
+    Lost::Messages { reason, count }
 }
 
 /// The kind of event for a message that did not reach a receiver.

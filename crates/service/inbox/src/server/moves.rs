@@ -143,7 +143,7 @@ impl Tasks {
             };
             let message = entry.message;
             if message.expiry(hub.clock.now_ms()) == Expiry::Expired {
-                hub.reporting.metrics.expired.add(1);
+                hub.expired_in_group(&tenant, &message);
                 return done(Ok(()));
             }
             if entry.header.qos == Qos::ExactlyOnce {

@@ -9,12 +9,12 @@ use bifrust_model::{ClientId, NodeRef, SessionKey, TopicFilter};
 use bytes::Bytes;
 
 use super::{AsOf, Hub, Outcome, RouteEnd, RouteRepair, Task};
-use crate::WillSender;
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
 use crate::store::{
     Answer, Command, Detach, Due, Expire, Query, Reply, Store, Sweep, Tidy, WillFate,
 };
+use crate::{EndReason, WillSender};
 
 /// Deadlines read per page.
 const SCAN_PAGE: usize = 1024;
@@ -204,6 +204,7 @@ impl Tasks {
             expiry_seconds: None,
             sent_before: None,
             routed: Vec::new(),
+            report: self.hub.end_report(EndReason::NodeFailed.into()),
         }));
         self.settle(&session, command, done);
     }

@@ -11,6 +11,7 @@ use super::heads::Heads;
 use super::will::{self, Release};
 use super::{Effect, EndCause, Ownership, Reply};
 use crate::schema::{Meta, Prefix, SessionDeadline};
+use crate::{EndReason, EndedConnection};
 
 /// How late a command can arrive whose sender was cut off, in milliseconds. A greater difference between the stamps of
 /// two nodes means that one of their clocks is wrong.
@@ -88,7 +89,7 @@ pub(super) fn apply(
     if command.will.is_some() && !repeats_will && !will::has_room(rows, &prefix) {
         return Reply::Refused;
     }
-    let mut lowest_incarnation = 0;
+    let (mut lowest_incarnation, mut last_end) = (0, None);
     match verdict {
         Some((Verdict::Resumes, head)) => {
             resume(head, rows, &command, effects);
@@ -96,6 +97,11 @@ pub(super) fn apply(
         }
         Some((Verdict::Ends(cause), head)) => {
             lowest_incarnation = head.meta.incarnation + 1;
+            head.meta.last_end = end_before(&head.meta, &command);
+            last_end = head
+                .meta
+                .last_end
+                .filter(|_| head.meta.user == command.user);
             let (session, now) = (&command.session, command.stamp);
             end(heads, rows, session, now, Some(cause), effects);
         }
@@ -107,6 +113,7 @@ pub(super) fn apply(
     let incarnation = command.stamp.0.max(lowest_incarnation);
     let session = command.session.clone();
     let mut head = begin(prefix, &command, incarnation);
+    head.meta.last_end = last_end;
     let reply = finish(&mut head, rows, command, effects);
     heads.change(session.tenant).begin();
     heads.insert(session, head);
@@ -162,9 +169,21 @@ fn begin(prefix: Prefix, command: &Attach, incarnation: u64) -> Head {
         has_will: command.will.is_some(),
         limits: Default::default(),
         certificates: command.certificates.0.clone(),
+        address: command.address,
+        last_end: None,
     };
     let deadline = SessionDeadline::of(&meta);
     Head::new(prefix, meta, deadline)
+}
+
+/// The last connection that has ended when this connect arrives. A connection that is taken over detaches first, so a
+/// session still has its owner here only if the owner's node could not report the end.
+fn end_before(meta: &Meta, command: &Attach) -> Option<EndedConnection> {
+    // The address shows that the cluster has version 5, so all replicas write the record.
+    if meta.owner.is_some() && command.address.is_some() {
+        return Some(meta.ended(command.stamp, EndReason::NodeFailed, None));
+    }
+    meta.last_end
 }
 
 /// Replaces the previous connection by the new one.
@@ -177,6 +196,8 @@ fn resume(head: &mut Head, rows: &mut Rows<'_>, command: &Attach, effects: &mut 
     if meta.has_will {
         cancel_or_release(&head.prefix, meta, rows, command, effects);
     }
+    meta.last_end = end_before(meta, command);
+    meta.address = command.address;
     meta.epoch = command.stamp.0.max(meta.epoch + 1);
     meta.owner = Some(command.owner);
     meta.node = command.owner.node;

@@ -1,5 +1,6 @@
 //! Commands to a range of sessions. They contain all times, so applying them needs no clock.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bifrust_dist::RoutingKey;
@@ -10,7 +11,7 @@ use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
 use crate::schema::{EntryHeader, Prefix};
-use crate::{Cause, EarlierWill, SessionLimits, Subscribed, Will};
+use crate::{Cause, EarlierWill, EndReport, SessionLimits, Subscribed, Will};
 
 /// An entry of the range's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,6 +75,8 @@ pub(crate) struct Attach {
     pub(crate) will: Option<Will>,
     /// Empty before cluster version 5.
     pub(crate) certificates: AtEnd<Vec<u128>>,
+    /// The client's address. `None` before cluster version 5, and if no client connects.
+    pub(crate) address: Option<SocketAddr>,
 }
 
 /// The last field of an encoding, which is left out if it has its default. So programs without the field read and write
@@ -92,6 +95,8 @@ pub(crate) struct Detach {
     /// `None` if unknown, for example after a crash.
     pub(crate) sent_before: Option<u64>,
     pub(crate) routed: Vec<u16>,
+    /// `None` before cluster version 5.
+    pub(crate) report: AtEnd<Option<EndReport>>,
 }
 
 /// What happens to the will when its connection ends.

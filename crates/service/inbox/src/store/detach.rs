@@ -8,7 +8,8 @@ use super::head::Head;
 use super::heads::Heads;
 use super::will::{self, Release};
 use super::{Effect, EndCause, Reply};
-use crate::schema::{META, Prefix};
+use crate::EndReport;
+use crate::schema::{META, Meta, Prefix};
 
 /// A session expiry of this value means that the session never expires.
 const NEVER: u32 = u32::MAX;
@@ -29,6 +30,7 @@ pub(super) fn apply(
         return Reply::Done; // The command was already applied.
     }
     let now_ms = command.stamp.millis();
+    note_end(&mut head.meta, command);
     if let Some(expiry_seconds) = command.expiry_seconds {
         head.meta.expiry_seconds = expiry_seconds;
     }
@@ -112,6 +114,18 @@ fn release_will(
         WillFate::Dropped | WillFate::Due => {} // The command was already applied.
     }
     true
+}
+
+/// Without a report, the record of an earlier connection is removed, because it would pass for the record of this one.
+fn note_end(meta: &mut Meta, command: &Detach) {
+    meta.last_end = command.report.0.as_ref().map(|report| match report {
+        EndReport::Now {
+            reason,
+            reason_code,
+        } => meta.ended(command.stamp, *reason, *reason_code),
+        EndReport::Saved(ended) => **ended,
+    });
+    meta.address = None;
 }
 
 fn note_sent(head: &mut Head, sent_before: Option<u64>) {

@@ -48,6 +48,7 @@ pub(super) fn end(
             session: session.clone(),
             cause,
             queued: head.queue.len(),
+            last_end: head.meta.last_end.map(Box::new),
         });
     }
     effects.push(Effect::SweepDue {

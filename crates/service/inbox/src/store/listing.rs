@@ -75,6 +75,8 @@ fn session(read: &dyn Read, key: &SessionKey) -> Result<Option<StoredSession>, S
         expires_ms: meta.expires_ms,
         queued,
         certificates: meta.certificates,
+        address: meta.address,
+        last_end: meta.last_end,
     }))
 }
 

@@ -100,6 +100,7 @@ pub(super) fn attach_at(ms: u64) -> Attach {
         window: 2,
         will: None,
         certificates: AtEnd::default(),
+        address: None,
     }
 }
 
@@ -112,6 +113,7 @@ pub(super) fn detach_at(ms: u64, epoch: u64) -> Detach {
         expiry_seconds: None,
         sent_before: None,
         routed: Vec::new(),
+        report: AtEnd::default(),
     }
 }
 

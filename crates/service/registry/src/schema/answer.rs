@@ -33,6 +33,8 @@ struct Record {
     maintenance: Bytes,
     #[prost(message, optional, tag = "17")]
     rollback: Option<Rollback>,
+    #[prost(bytes = "bytes", repeated, tag = "24")]
+    audit: Vec<Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -59,6 +61,7 @@ const FORGOTTEN: u32 = 4;
 const RECORDS: u32 = 16;
 const MAINTENANCE: u32 = 32;
 const ROLLBACK: u32 = 33;
+const AUDIT: u32 = 48;
 
 impl Wire for Answer {
     fn encode(&self) -> Bytes {
@@ -98,6 +101,11 @@ impl Wire for Answer {
                 rollback: *rollback,
                 ..Record::default()
             },
+            Self::Audit(records) => Record {
+                kind: AUDIT,
+                audit: records.clone(),
+                ..Record::default()
+            },
             Self::Forgotten => Record {
                 kind: FORGOTTEN,
                 ..Record::default()
@@ -121,6 +129,7 @@ impl Wire for Answer {
                 .map(Self::Records),
             MAINTENANCE => maintenance::decode(record.maintenance).map(Self::Maintenance),
             ROLLBACK => Ok(Self::Rollback(record.rollback)),
+            AUDIT => Ok(Self::Audit(record.audit)),
             FORGOTTEN => Ok(Self::Forgotten),
             PAGE => {
                 let tenants = record.tenants.into_iter().map(known);

@@ -5,10 +5,11 @@ use bifrust_model::record::{self, RecordError};
 use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
 
+use super::audit::AppendRecord;
 use super::item::{self, ItemRecord};
 use super::metering::ReportRecord;
 use super::{maintenance, tenant};
-use crate::{Change, Maintenance, Report, Target};
+use crate::{AuditAppend, Change, Maintenance, Report, Target};
 
 const VERSION: u8 = 1;
 
@@ -40,6 +41,8 @@ pub(crate) enum Command {
         number: u64,
         owners: Vec<TenantNumber>,
     },
+    /// Adds records to audit logs. Needs the cluster version [`crate::PROTOCOL_0_3`].
+    Audit(Vec<AuditAppend>),
 }
 
 /// The bounds are in the command, so that all replicas use the same ones.
@@ -72,6 +75,8 @@ struct Record {
     maintenance: Bytes,
     #[prost(uint64, repeated, tag = "17")]
     owners: Vec<u64>,
+    #[prost(message, repeated, tag = "24")]
+    audit: Vec<AppendRecord>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -97,6 +102,7 @@ const MAINTAIN: u32 = 32;
 const RECORD_ROLLBACK: u32 = 33;
 const MARK_ROLLBACK_OVERDUE: u32 = 34;
 const FINISH_ROLLBACK: u32 = 35;
+const AUDIT: u32 = 48;
 
 impl Wire for Command {
     fn encode(&self) -> Bytes {
@@ -140,6 +146,11 @@ impl Wire for Command {
                 owners: owners.iter().map(|owner| owner.0).collect(),
                 ..Record::default()
             },
+            Self::Audit(appends) => Record {
+                kind: AUDIT,
+                audit: appends.iter().map(Into::into).collect(),
+                ..Record::default()
+            },
             Self::FinishDeletion(number) => Record {
                 kind: FINISH_DELETION,
                 number: number.0,
@@ -176,6 +187,9 @@ impl Wire for Command {
                 owners: (record.owners.into_iter().map(tenant::checked_number))
                     .collect::<Result<_, _>>()?,
             }),
+            AUDIT => (record.audit.into_iter().map(TryInto::try_into))
+                .collect::<Result<_, _>>()
+                .map(Self::Audit),
             METER => {
                 let report = record.report.ok_or(RecordError::Invalid("report"))?;
                 report.try_into().map(Self::Meter)

@@ -1,6 +1,7 @@
 //! Queries, as nodes send them to the leader of the range.
 
 use bifrust_kv::Wire;
+use bifrust_model::TenantNumber;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
@@ -19,6 +20,8 @@ struct Record {
     limit: u32,
     #[prost(uint64, tag = "4")]
     revision: u64,
+    #[prost(uint64, tag = "8")]
+    owner: u64,
     #[prost(message, optional, tag = "15")]
     wanted: Option<WantedRecord>,
 }
@@ -31,6 +34,7 @@ const ITEMS: u32 = 4;
 const RECORDS: u32 = 16;
 const MAINTENANCE: u32 = 32;
 const ROLLBACK: u32 = 33;
+const AUDIT: u32 = 48;
 
 impl Wire for Query {
     fn encode(&self) -> Bytes {
@@ -63,6 +67,12 @@ impl Wire for Query {
                 kind: ROLLBACK,
                 ..Record::default()
             },
+            Self::Audit { owner, limit } => Record {
+                kind: AUDIT,
+                owner: owner.0,
+                limit: *limit,
+                ..Record::default()
+            },
             Self::Items(after) => Record {
                 kind: ITEMS,
                 after: after.clone(),
@@ -78,6 +88,10 @@ impl Wire for Query {
             LAST => Ok(Self::Last),
             MAINTENANCE => Ok(Self::Maintenance),
             ROLLBACK => Ok(Self::Rollback),
+            AUDIT => Ok(Self::Audit {
+                owner: TenantNumber(record.owner),
+                limit: record.limit,
+            }),
             PAGE => Ok(Self::Page {
                 after: record.after,
                 limit: record.limit,

@@ -15,7 +15,7 @@ use super::{REGISTRY, Refusal, Reply};
 use crate::schema::command::Bounds;
 use crate::schema::history::{self, Head};
 use crate::schema::item::{self, CLUSTER, Id, Stored};
-use crate::schema::{sequence, tenant};
+use crate::schema::{audit, sequence, tenant};
 use crate::{Change, Item, Kind, TenantState};
 
 /// Number of revisions in the history. A node that is further behind reads all items again.
@@ -111,7 +111,7 @@ impl<'a, 'b> Draft<'a, 'b> {
             self.release_host(&Id::of_key(key)?)?;
             self.writes.insert(key.clone(), None);
         }
-        if keys.len() == REMOVED_MAX {
+        if keys.len() == REMOVED_MAX || self.remove_audit_log(number, REMOVED_MAX - keys.len()) {
             self.commit();
             return Ok(Reply::More);
         }
@@ -123,6 +123,19 @@ impl<'a, 'b> Draft<'a, 'b> {
         self.write(&id, None);
         self.commit();
         Ok(Reply::Done)
+    }
+
+    /// Removes up to `max` rows of a tenant's audit log. Returns whether more may be left.
+    fn remove_audit_log(&mut self, number: TenantNumber, max: usize) -> bool {
+        let first = audit::prefix(number);
+        let end = prefix_end(&first);
+        let (first, end) = (Bound::Included(&first[..]), end.as_ref().map(Vec::as_slice));
+        let mut removed = 0;
+        for (key, _) in (self.rows.range(REGISTRY, first, end, Direction::Forward)).take(max) {
+            self.writes.insert(Bytes::copy_from_slice(&key), None);
+            removed += 1;
+        }
+        removed == max
     }
 
     /// Records these tenants, which have no name, as deleted, unless their deletion is already under way.

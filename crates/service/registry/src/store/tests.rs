@@ -3,6 +3,7 @@ use bifrust_kv::testing::Bed;
 use super::*;
 use crate::schema::sequence;
 
+mod audit;
 mod declare;
 mod rollback;
 

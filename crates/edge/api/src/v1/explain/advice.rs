@@ -6,13 +6,16 @@ use crate::types::{Happening, Trouble};
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 
-pub(super) const NO_HISTORY: &str = "It may have disconnected normally, or use another tenant or client id. Failures before \
+pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failures before \
     CONNECT, such as a wrong port or a failed TLS handshake, have no client id: see the nodes' logs and the metric \
     bifrust_connections_refused_total. To watch the next attempt, run `bifrust trace --client ID`.";
 
 pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
     load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes. At the quota \
     TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB.";
+
+pub(super) const OFFLINE_QOS0: &str =
+    "Publish and subscribe with QoS 1, or turn on the setting QoS0OfflineQueue.";
 
 pub(super) const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and add one that allows the topic. With the tenant's setting \
      DenyUnnamedDirection, rules for only one direction allow nothing in the other.";
@@ -23,15 +26,28 @@ const BY_OPERATOR: &str = "An operator caused this; the audit log says who. The 
 /// One sentence about trouble; `whose` is its subject, such as "The client".
 pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
     let last = &trouble.last;
-    let what = match &*last.step {
-        "refused" => "was refused",
-        "disconnected" => "was disconnected",
-        "session_ended" => "lost its stored session",
-        "denied" => "had a request refused",
-        "dropped" => "lost a message",
-        _ => "had a problem",
+    let is_of_messages = last.drop_reason.is_some() || last.step == "dropped";
+    let messages = match trouble.count {
+        1 => "a message".to_owned(),
+        count => format!("{count} messages"),
     };
-    let mut text = format!("{whose} {what} at {}", last.at);
+    let what = match &*last.step {
+        "denied" if is_of_messages => format!("had {messages} refused"),
+        _ if is_of_messages => format!("lost {messages}"),
+        "refused" => "was refused".to_owned(),
+        "disconnected" => "was disconnected".to_owned(),
+        "session_ended" => "lost its stored session".to_owned(),
+        "denied" => "had a request refused".to_owned(),
+        _ => "had a problem".to_owned(),
+    };
+    let mut text = if is_of_messages && trouble.count > 1 {
+        format!(
+            "{whose} {what} between {} and {}",
+            trouble.first_at, last.at
+        )
+    } else {
+        format!("{whose} {what} at {}", last.at)
+    };
     let cause = last.detail.as_ref().or(last.event.as_ref());
     let _ = write!(text, ": {}", cause.map_or("no details", String::as_str));
     let code = last.reason_code.zip(last.reason.as_ref());
@@ -42,7 +58,8 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
         last.address
             .as_ref()
             .map(|address| format!("from {address}")),
-        (trouble.count > 1).then(|| format!("{} times since {}", trouble.count, trouble.first_at)),
+        (trouble.count > 1 && !is_of_messages)
+            .then(|| format!("{} times since {}", trouble.count, trouble.first_at)),
     ];
     let facts: Vec<_> = facts.into_iter().flatten().collect();
     if !facts.is_empty() {
@@ -51,17 +68,44 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
     text + "."
 }
 
+/// What to do about messages that were dropped without an event.
+fn of_drop(reason: &str) -> Option<&'static str> {
+    Some(match reason {
+        "offline_qos0" => OFFLINE_QOS0,
+        "expired" => {
+            "Publish with a longer Message Expiry Interval, or let the receiver read its messages sooner."
+        }
+        "disconnected" => {
+            "Only a persistent session keeps messages while its client is offline. Use one, with QoS 1."
+        }
+        "refused" => "Publish less often, or raise the setting MsgPubPerSec or the tenant's quota.",
+        _ if reason.starts_with("node_") => {
+            "A node was down or overloaded; run `bifrust status`. A persistent session with QoS 1 keeps its messages meanwhile."
+        }
+        _ => return None,
+    })
+}
+
 /// What to do about an entry.
 pub(super) fn of(entry: &Happening) -> Option<&'static str> {
-    use EventKind as Kind;
-    let name = entry.event.as_deref()?;
+    let Some(name) = entry.event.as_deref() else {
+        return of_drop(entry.drop_reason.as_deref()?);
+    };
     let kind = EventKind::ALL.iter().find(|kind| kind.name() == name)?;
+    of_event(*kind, entry.reason_code, entry.detail.as_deref())
+}
+
+/// What to do about an event with this reason code and detail.
+pub(super) fn of_event(
+    kind: EventKind,
+    reason_code: Option<u8>,
+    detail: Option<&str>,
+) -> Option<&'static str> {
+    use EventKind as Kind;
     // These reasons share their events with takeovers and with users that are not allowed in.
-    match entry.reason_code.map(ReasonCode) {
+    match reason_code.map(ReasonCode) {
         Some(ReasonCode::ADMINISTRATIVE_ACTION) => return Some(BY_OPERATOR),
-        Some(ReasonCode::USE_ANOTHER_SERVER | ReasonCode::SERVER_MOVED)
-            if *kind == Kind::Kicked =>
-        {
+        Some(ReasonCode::USE_ANOTHER_SERVER | ReasonCode::SERVER_MOVED) if kind == Kind::Kicked => {
             return Some(BY_OPERATOR);
         }
         Some(ReasonCode::BANNED) => {
@@ -71,8 +115,7 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
         }
         _ => {}
     }
-    let is_of_certificate =
-        (entry.detail.as_ref()).is_some_and(|it| it.contains("the certificate"));
+    let is_of_certificate = detail.is_some_and(|it| it.contains("the certificate"));
     Some(match kind {
         Kind::UnauthenticatedClient if is_of_certificate => {
             "Check that `bifrust authority list` has the issuer of the client's certificate, or that the client sends all \

@@ -13,8 +13,7 @@ use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::nodes::{NodeRequest, Nodes};
 use crate::types::{Cause, ClusterPage, Trouble};
-use crate::v1::entry::audience;
-use crate::v1::entry::trouble_of;
+use crate::v1::entry::{audience, cause_of, trouble_of};
 
 const EXAMPLES_MAX: usize = 5;
 
@@ -62,7 +61,7 @@ pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
 
 /// List the recent refusals and drops of a tenant, grouped by cause
 ///
-/// Each node remembers them in memory, until it restarts or needs the room. The list has only one page. The tenant need
+/// Dropped messages are counted one by one. Each node remembers its part in memory, until it restarts or needs the room. The list has only one page. The tenant need
 /// not exist.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/problems", tag = "diagnosis", security(("key" = ["viewer"])),
     responses((status = 200, description = "The causes, the most recent first", body = ClusterPage<Cause>)))]
@@ -84,7 +83,7 @@ async fn list_problems(
         let Some(Trouble { last, .. }) = cause.examples.first() else {
             continue;
         };
-        let key = (last.step.clone(), last.event.clone(), last.reason_code);
+        let key = cause_of(last);
         if let Some(Cause {
             count,
             clients,

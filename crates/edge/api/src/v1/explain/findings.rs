@@ -11,14 +11,16 @@ use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::clients::{Found, Target};
 use crate::problem::Problem;
-use crate::types::{Explanation, Finding, Level, MissingNode, Trouble};
+use crate::types::{Explanation, Finding, LastDisconnect, Level, MissingNode, Trouble};
+use crate::v1::entry::cause_of;
 
 /// An explanation in the making.
 pub(super) struct Findings {
     /// Whether the caller has a key of one tenant.
     pub(super) is_of_tenant: bool,
     findings: Vec<Finding>,
-    missing_nodes: Vec<MissingNode>,
+    pub(super) missing_nodes: Vec<MissingNode>,
+    pub(super) last_disconnect: Option<LastDisconnect>,
 }
 
 impl From<Findings> for Explanation {
@@ -26,6 +28,7 @@ impl From<Findings> for Explanation {
         Self {
             findings: all.findings,
             missing_nodes: all.missing_nodes,
+            last_disconnect: all.last_disconnect,
         }
     }
 }
@@ -37,6 +40,7 @@ impl Findings {
             is_of_tenant: caller.tenant.is_some(),
             findings: Vec::new(),
             missing_nodes: Vec::new(),
+            last_disconnect: None,
         }
     }
 
@@ -85,8 +89,22 @@ impl Findings {
         }
         let mut all: Vec<_> = (answers.answered.into_iter()).flat_map(|it| it.1).collect();
         all.sort_by(|one, other| other.last.at.cmp(&one.last.at));
-        all.truncate(HISTORY_MAX);
-        all
+        let mut merged: Vec<Trouble> = Vec::new();
+        // The messages of one receiver can be dropped on several nodes.
+        for trouble in all {
+            let is_alike = |it: &&mut Trouble| {
+                it.last.drop_reason.is_some() && cause_of(&it.last) == cause_of(&trouble.last)
+            };
+            match merged.iter_mut().find(is_alike) {
+                Some(newer) => {
+                    newer.count += trouble.count;
+                    newer.first_at = trouble.first_at.min(std::mem::take(&mut newer.first_at));
+                }
+                None => merged.push(trouble),
+            }
+        }
+        merged.truncate(HISTORY_MAX);
+        merged
     }
 
     /// The tenant, if it exists; adds a finding if it does not, or is suspended.

@@ -429,7 +429,7 @@ impl Way<'_> {
 
     fn check_offline(&mut self, granted: Qos) {
         let drops_qos0 = !self.settings.qos0_offline_queue;
-        let advice = "Publish and subscribe with QoS 1, or turn on the setting QoS0OfflineQueue.";
+        let advice = advice::OFFLINE_QOS0;
         if drops_qos0 && (granted == Qos::AtMostOnce || self.qos == Some(Qos::AtMostOnce)) {
             let which = if granted == Qos::AtMostOnce {
                 "subscription"

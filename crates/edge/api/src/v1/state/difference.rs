@@ -13,7 +13,15 @@ use crate::types::{Difference, FieldDifference, Role};
 /// The fields whose values are not shown.
 const HIDDEN: [&str; 3] = ["password_hash", "scram", "secret_sha256"];
 
-pub(super) fn difference_of(change: &Change, warnings: Vec<String>) -> Difference {
+pub(crate) fn action_of(change: &Change) -> &'static str {
+    match (&change.before, &change.after) {
+        (None, _) => "create",
+        (_, None) => "delete",
+        _ => "change",
+    }
+}
+
+pub(crate) fn difference_of(change: &Change, warnings: Vec<String>) -> Difference {
     let (target, after) = (&change.target, fields(change.after.as_ref()));
     let before = fields(change.after.as_ref().and(change.before.as_ref()));
     let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
@@ -37,12 +45,7 @@ pub(super) fn difference_of(change: &Change, warnings: Vec<String>) -> Differenc
     });
     let tenant = target.tenant.as_ref().map(ToString::to_string);
     Difference {
-        action: match (&change.before, &change.after) {
-            (None, _) => "create",
-            (_, None) => "delete",
-            _ => "change",
-        }
-        .to_owned(),
+        action: action_of(change).to_owned(),
         kind: target.kind.name().to_owned(),
         name: match &tenant {
             Some(tenant) if target.kind == Kind::Tenant => tenant.clone(),

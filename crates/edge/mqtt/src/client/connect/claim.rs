@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_inbox::{Cause, Detach, InboxError, Open, Opened, SessionRef, Will};
+use bifrust_inbox::{Cause, Detach, EndReason, InboxError, Open, Opened, SessionRef, Will};
 use bifrust_model::{EventKind, Message, SessionKey, Tenant, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
@@ -177,6 +177,7 @@ impl Handshake<'_> {
             expiry_seconds: None,
             sent_before: opened.next_seq,
             routed: Vec::new(),
+            report: EndReason::ConnectionLost.into(),
         };
         self.client().detach(key, session, detach);
     }

@@ -2,7 +2,6 @@
 
 use super::Delivering;
 use super::write::packet_id_of;
-use crate::metrics::Drop;
 use crate::session::queue::{Body, Outgoing};
 use crate::session::share::Shared;
 
@@ -12,7 +11,7 @@ impl Delivering<'_> {
     pub(crate) fn offer_shared(&mut self, mut shared: Shared) -> Option<Shared> {
         let message = &shared.publication.message;
         let Ok(expiry) = self.cx.left_of(message) else {
-            self.cx.metrics.dropped(Drop::Expired);
+            self.cx.drop_expired_copies(&shared.publication, 1);
             return None;
         };
         if self.client().withholds(message) {

@@ -10,8 +10,10 @@ use super::write::packet_id_of;
 use crate::connection::ending::Ending;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
+use crate::diagnosis::Subject;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
+use crate::reports::UNSENT;
 use crate::session::Session;
 use crate::session::persistent::Persistent;
 use crate::session::queue::{Body, Outgoing};
@@ -21,6 +23,22 @@ use crate::session::window::{Pubrec, packet_id};
 const RETRY_MS: u64 = 500;
 
 impl Delivering<'_> {
+    /// Counts a QoS 0 message that has arrived for a connection that has ended.
+    fn drop_after_end(&mut self, topic: &str) {
+        let closing = self.connection.closing();
+        let Some((session, _)) = closing.and_then(|closing| closing.detach.as_ref()) else {
+            return self.client().count_drop(topic, Drop::Disconnected, UNSENT);
+        };
+        let subject = Subject {
+            tenant: &session.tenant.name,
+            client: Some(session.client.as_str()),
+            topic: Some(topic),
+        };
+        self.cx.metrics.dropped(Drop::Disconnected);
+        let (dropped, why) = (Some(Drop::Disconnected.of(1)), format_args!("{UNSENT}"));
+        (self.cx.edge.services.diagnosis).record_loss(subject, None, dropped, why);
+    }
+
     /// Takes new entries of the session's queue that became durable while the client is connected.
     pub(crate) fn pushed(&mut self, epoch: u64, mut deliveries: Vec<Delivery>) {
         let pace = self.connection.pace();
@@ -30,11 +48,10 @@ impl Delivering<'_> {
             .filter(|session| session.epoch == epoch);
         let Some(session) = session else {
             // The next connection finds the others in the queue.
-            let unqueued = deliveries.iter().filter(|it| it.seq == 0).count();
-            return self
-                .cx
-                .metrics
-                .dropped_several(Drop::Disconnected, unqueued);
+            for unqueued in deliveries.iter().filter(|it| it.seq == 0) {
+                self.drop_after_end(unqueued.message.topic.as_str());
+            }
+            return;
         };
         if let Some(scans) = &mut session.scans {
             scans.note_entries(&deliveries);
@@ -46,13 +63,10 @@ impl Delivering<'_> {
             persistent.look_again();
         }
         let mut direct: Vec<_> = deliveries.extract_if(.., |it| it.seq == 0).collect();
-        let overtaken = direct
-            .extract_if(.., |it| !persistent.admits_unqueued(it))
-            .count();
-        if overtaken > 0 {
-            self.cx
-                .metrics
-                .dropped_several(Drop::Disconnected, overtaken);
+        for overtaken in direct.extract_if(.., |it| !persistent.admits_unqueued(it)) {
+            let why = "the QoS 0 message was published before the client connected, and a newer one overtook it";
+            let topic = overtaken.message.topic.as_str();
+            (self.cx).count_drop(&session.client, topic, Drop::Disconnected, why);
         }
         persistent.take_push(deliveries.into_iter(), pace);
         for delivery in direct {

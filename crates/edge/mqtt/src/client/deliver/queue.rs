@@ -44,21 +44,21 @@ impl Delivering<'_> {
         let offered = session.queue.offer(item, charge, &settings, removed);
         drop(settings);
         for topic in oldest {
-            self.cx.metrics.dropped(Drop::Full);
             let describe = |event: Event| event.topic(&topic).detail(OLDEST_REMOVED);
-            self.client().emit(EventKind::Qos0Dropped, describe);
+            self.client()
+                .emit_drop(EventKind::Qos0Dropped, Drop::Full, describe);
         }
         let describe = |event: Event| event.topic(&topic).detail(QUEUE_FULL);
         match offered {
             Offered::Taken => self.client().mark_dirty(),
             Offered::Refused => {
-                self.cx.metrics.dropped(Drop::Full);
-                self.client().emit(dropped_kind(qos), describe);
+                self.client()
+                    .emit_drop(dropped_kind(qos), Drop::Full, describe);
                 self.client().mark_dirty();
             }
             Offered::Overflow => {
-                self.cx.metrics.dropped(Drop::Full);
-                self.client().emit(dropped_kind(qos), describe);
+                self.client()
+                    .emit_drop(dropped_kind(qos), Drop::Full, describe);
                 self.client().close_later(Ending::of(
                     EventKind::Overflowed,
                     ReasonCode::QUOTA_EXCEEDED,

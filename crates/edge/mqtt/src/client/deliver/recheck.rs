@@ -7,6 +7,7 @@ use bifrust_plugin_api::{Access, Action, Answer};
 use super::Delivering;
 use crate::connection::ending::Ending;
 use crate::context::scheduler::MATCH_WORK;
+use crate::diagnosis::Dropped;
 use crate::mailbox::{Completion, Handoff};
 use crate::reports::dropped_kind;
 use crate::session::queue::{Body, Outgoing};
@@ -137,9 +138,15 @@ impl Delivering<'_> {
 
     pub(super) fn report_forbidden(&mut self, message: &Message, qos: Qos) {
         self.cx.metrics.withheld();
-        self.client().emit(dropped_kind(qos), |event| {
-            let why = "the client's rules have changed since the message was queued, and forbid it";
-            event.topic(&message.topic).detail(why)
-        });
+        let dropped = Dropped {
+            reason: "withheld",
+            count: 1,
+        };
+        self.client()
+            .emit_counted(dropped_kind(qos), Some(dropped), |event| {
+                let why =
+                    "the client's rules have changed since the message was queued, and forbid it";
+                event.topic(&message.topic).detail(why)
+            });
     }
 }

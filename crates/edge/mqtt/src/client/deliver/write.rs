@@ -6,6 +6,7 @@ use bifrust_mqtt_codec::PacketId;
 use super::Delivering;
 use crate::connection::encode::{Unsent, head, write_publish};
 use crate::metrics::Drop;
+use crate::reports::EXPIRED;
 use crate::session::share::Shared;
 use crate::session::window::packet_id;
 
@@ -26,8 +27,7 @@ impl Delivering<'_> {
             // expired.
             Err(_) if dup => Some(0),
             Err(unsent) => {
-                self.cx.metrics.dropped(Drop::Expired);
-                self.client().record_expired(message);
+                (self.client()).count_drop(message.topic.as_str(), Drop::Expired, EXPIRED);
                 return Err(unsent);
             }
         };
@@ -76,9 +76,8 @@ impl Delivering<'_> {
 
     /// MQTT-3.1.2-24, -25: a message that is too large is not sent, and counts as delivered.
     pub(super) fn oversize(&mut self, message: &Message, qos: Qos) {
-        self.cx.metrics.dropped(Drop::Oversize);
         self.client()
-            .emit(EventKind::OversizePacketDropped, |event| {
+            .emit_drop(EventKind::OversizePacketDropped, Drop::Oversize, |event| {
                 event.topic(&message.topic).detail(format!(
                     "a QoS {} message is larger than the client accepts",
                     qos.level()

@@ -187,8 +187,9 @@ impl Publishing<'_> {
             return;
         }
         self.cx.metrics.dropped_several(Drop::Fanout, left_out);
+        let dropped = Some(Drop::Fanout.of(left_out as u64));
         self.client()
-            .emit(EventKind::GroupFanoutThrottled, |event| {
+            .emit_counted(EventKind::GroupFanoutThrottled, dropped, |event| {
                 event.topic(topic).detail(format!(
                 "{left_out} shared subscriptions did not get the message: MaxGroupFanout is {max}"
             ))

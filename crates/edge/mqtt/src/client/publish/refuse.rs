@@ -51,9 +51,8 @@ impl Publishing<'_> {
             event,
             topic,
         } = refusal;
-        self.cx.metrics.dropped(Drop::Refused);
         let why = explain::publish(reason).unwrap_or_default();
-        self.client().emit(event, |event| {
+        self.client().emit_drop(event, Drop::Refused, |event| {
             let event = event.reason(reason.0).detail(why);
             match &topic {
                 Some(topic) => event.topic(topic),
@@ -143,12 +142,12 @@ impl Publishing<'_> {
     /// Reports a QoS 0 message that is too large for durable stores. Its client gets no answer, and
     /// only the durable receivers miss it.
     pub(super) fn publish_oversize(&mut self, message: &Message) {
-        self.cx.metrics.dropped(Drop::Oversize);
-        self.client().emit(EventKind::ResourceThrottled, |event| {
-            event
-                .topic(&message.topic)
-                .detail("the message is too large to be stored")
-        });
+        self.client()
+            .emit_drop(EventKind::ResourceThrottled, Drop::Oversize, |event| {
+                event
+                    .topic(&message.topic)
+                    .detail("the message is too large to be stored")
+            });
     }
 
     /// Gives up the acknowledgement of a publish that ends its connection.

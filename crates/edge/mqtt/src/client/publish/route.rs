@@ -157,11 +157,10 @@ impl Publishing<'_> {
         is_refused: bool,
     ) {
         let kind = undelivered_kind(qos);
-        self.cx.metrics.dropped(Drop::Undelivered);
         let is_v5 = self.connection.is_v5();
         let refusal =
             (is_refused && is_v5 && token.is_some()).then_some(ReasonCode::QUOTA_EXCEEDED);
-        self.client().emit(kind, |event| {
+        self.client().emit_drop(kind, Drop::Undelivered, |event| {
             let event = match refusal {
                 Some(reason) => event.reason(reason.0),
                 None => event,

@@ -221,3 +221,48 @@ fn sessions_that_never_end_have_no_deadline() {
     let (_, effects) = bed.apply(Command::Detach(Box::new(detach_at(20, opened.epoch))));
     assert_eq!(effects, []);
 }
+
+#[test]
+fn a_session_remembers_how_its_last_connection_ended() {
+    use crate::{EndReason, EndReport};
+
+    let mut bed = Bed::new(Store::default());
+    let address = |port: u16| Some(([192, 0, 2, 1], port).into());
+    let connect = |ms: u16, clean_start| {
+        Command::Attach(Box::new(Attach {
+            address: address(ms),
+            clean_start,
+            ..attach_at(ms.into())
+        }))
+    };
+    let last_end = |bed: &Bed<Store>| {
+        let (prefix, from, limit) = (Default::default(), Default::default(), 1);
+        let Answer::Sessions(page) = bed.query(Query::Sessions {
+            prefix,
+            from,
+            limit,
+        }) else {
+            panic!("the answer is no page");
+        };
+        (page.sessions[0].last_end).map(|it| (it.connected_ms, it.ended_ms, it.reason, it.address))
+    };
+    // Before cluster version 5, the rows must be those that older programs write.
+    bed.apply(Command::Attach(Box::new(attach_at(5))));
+    bed.apply(Command::Attach(Box::new(attach_at(6))));
+    assert_eq!(last_end(&bed), None);
+
+    let epoch = attached(bed.apply(connect(10, false))).epoch;
+    bed.apply_twice(Command::Detach(Box::new(Detach {
+        report: AtEnd(Some(EndReport::from(EndReason::KeepAliveTimeout))),
+        ..detach_at(20, epoch)
+    })));
+    let timed_out = Some((10, 20, EndReason::KeepAliveTimeout, address(10)));
+    assert_eq!(last_end(&bed), timed_out);
+    bed.apply_twice(connect(30, true));
+    assert_eq!(last_end(&bed), timed_out, "a clean start keeps it");
+    bed.apply_twice(connect(40, false));
+    assert_eq!(
+        last_end(&bed),
+        Some((30, 40, EndReason::NodeFailed, address(30)))
+    );
+}

@@ -6,7 +6,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
-use crate::schema::{Entry, Reader, SessionDeadline, WillDeadline, message_len};
+use crate::schema::{
+    Entry, Reader, SessionDeadline, WillDeadline, message_len, put_address, take_address,
+};
 use crate::store::AtEnd;
 use crate::store::query::{Answer, Due, MovablePage, RouteChange};
 use crate::{QueueSize, SessionPage, StoredSession};
@@ -90,13 +92,22 @@ in_order! {
     QueueSize { messages, qos0_messages, bytes }
 }
 
-/// The certificates of all sessions follow the page, because nodes of cluster version 4 read this answer too.
+/// The certificates of all sessions follow the page, and then their addresses and ended connections, because nodes of
+/// cluster version 4 read this answer too.
 impl Field for SessionPage {
     fn put(&self, out: &mut BytesMut) {
         self.sessions.put(out);
         self.last.put(out);
-        if self.sessions.iter().any(|it| !it.certificates.is_empty()) {
+        let has_connections =
+            (self.sessions.iter()).any(|it| it.address.is_some() || it.last_end.is_some());
+        if has_connections || self.sessions.iter().any(|it| !it.certificates.is_empty()) {
             Vec::from_iter(self.sessions.iter().map(|it| it.certificates.clone())).put(out);
+        }
+        if has_connections {
+            for session in &self.sessions {
+                put_address(out, session.address);
+                session.last_end.put(out);
+            }
         }
     }
 
@@ -106,11 +117,17 @@ impl Field for SessionPage {
         for (session, certificates) in sessions.iter_mut().zip(all) {
             session.certificates = certificates;
         }
+        if !from.is_at_end() {
+            for session in &mut sessions {
+                session.address = take_address(from)?;
+                session.last_end = Field::take(from)?;
+            }
+        }
         Ok(Self { sessions, last })
     }
 }
 
-/// Without `certificates`, which the page has.
+/// Without `certificates`, `address` and `last_end`, which the page has.
 impl Field for StoredSession {
     fn put(&self, out: &mut BytesMut) {
         self.key.put(out);
@@ -138,6 +155,8 @@ impl Field for StoredSession {
             expires_ms: Field::take(from)?,
             queued: Field::take(from)?,
             certificates: Vec::new(),
+            address: None,
+            last_end: None,
         })
     }
 }

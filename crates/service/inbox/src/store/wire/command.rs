@@ -6,14 +6,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
-use crate::SessionLimits;
-use crate::schema::{Reader, message_len};
+use crate::schema::{Reader, message_len, put_address, put_reason, take_address, take_reason};
 use crate::store::command::{
     Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
     Detach, End, EndRetained, Expire, Insert, InsertMoved, InsertRetained, Keyed, Reconcile,
     ReleaseInbound, ReleaseWill, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy,
     Unsubscribe, WillFate, WillSent,
 };
+use crate::{EndReport, SessionLimits};
 
 const VERSION: u8 = 1;
 
@@ -102,8 +102,7 @@ in_order! {
     Keyed { key, floor }
     Bounds { messages, bytes, queues_qos0, drops_oldest_qos0 }
     Target { client, incarnation, header }
-    Attach { session, stamp, user, owner, clean_start, expiry_seconds, window, will, certificates }
-    Detach { session, epoch, stamp, will, expiry_seconds, sent_before, routed }
+    Detach { session, epoch, stamp, will, expiry_seconds, sent_before, routed, report }
     Subscribe { session, epoch, stamp, subscriptions, max_filters }
     Unsubscribe { session, epoch, stamp, filters }
     ConfirmRoutes { session, incarnation, changed_at, gone }
@@ -127,6 +126,67 @@ in_order! {
     SessionLimits { messages, bytes, refuses_publishers }
     SetLimits { session, incarnation, limits }
     CheckRoom { session, incarnation, bounds }
+}
+
+/// The address comes last and is left out if there is none, so commands without it keep their earlier encoding.
+impl Field for Attach {
+    fn put(&self, out: &mut BytesMut) {
+        self.session.put(out);
+        self.stamp.put(out);
+        self.user.put(out);
+        self.owner.put(out);
+        self.clean_start.put(out);
+        self.expiry_seconds.put(out);
+        self.window.put(out);
+        self.will.put(out);
+        if self.address.is_none() {
+            return self.certificates.put(out);
+        }
+        self.certificates.0.put(out);
+        put_address(out, self.address);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        Ok(Self {
+            session: Field::take(from)?,
+            stamp: Field::take(from)?,
+            user: Field::take(from)?,
+            owner: Field::take(from)?,
+            clean_start: Field::take(from)?,
+            expiry_seconds: Field::take(from)?,
+            window: Field::take(from)?,
+            will: Field::take(from)?,
+            certificates: Field::take(from)?,
+            address: if from.is_at_end() {
+                None
+            } else {
+                take_address(from)?
+            },
+        })
+    }
+}
+
+impl Field for EndReport {
+    fn put(&self, out: &mut BytesMut) {
+        matches!(self, Self::Saved(_)).put(out);
+        match self {
+            Self::Now {
+                reason,
+                reason_code,
+            } => put_reason(out, *reason, *reason_code),
+            Self::Saved(ended) => ended.put(out),
+        }
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        if bool::take(from)? {
+            return Field::take(from).map(Self::Saved);
+        }
+        take_reason(from).map(|(reason, reason_code)| Self::Now {
+            reason,
+            reason_code,
+        })
+    }
 }
 
 impl Field for WillFate {

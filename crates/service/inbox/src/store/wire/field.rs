@@ -12,7 +12,7 @@ use bifrust_model::{
 use bifrust_session_dict::ConnectionRef;
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::schema::{EntryHeader, Reader, WillRow, put_bytes, put_varint};
+use crate::schema::{EntryHeader, Reader, WillRow, put_bytes, put_ended, put_varint, take_ended};
 use crate::store::AtEnd;
 
 /// Most values of a list for which memory is reserved. Its length is not trustworthy, and a value can be much larger than
@@ -348,6 +348,16 @@ impl Field for crate::Will {
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         Ok(WillRow::decode(from.bytes()?)?.0)
+    }
+}
+
+impl Field for crate::EndedConnection {
+    fn put(&self, out: &mut BytesMut) {
+        put_ended(out, self);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        take_ended(from)
     }
 }
 

@@ -115,8 +115,18 @@ fn any_sessions() -> impl Strategy<Value = Answer> {
                 expires_ms,
                 queued: numbers[3],
                 certificates: expires_ms.map(u128::from).into_iter().collect(),
+                address: None,
+                last_end: None,
             },
         );
+    let last_end = proptest::option::of(crate::schema::any_ended());
+    let session = (session, crate::schema::any_address(), last_end).prop_map(
+        |(session, address, last_end)| StoredSession {
+            address,
+            last_end,
+            ..session
+        },
+    );
     (vec(session, 0..4), proptest::option::of(any_session()))
         .prop_map(|(sessions, last)| Answer::Sessions(SessionPage { sessions, last }))
 }

@@ -21,10 +21,10 @@ fn any_attach() -> impl Strategy<Value = Command> {
         any::<[u32; 3]>(),
         proptest::option::of("[a-z]{0,4}"),
         proptest::option::of(any_will()),
-        (any::<bool>(), 0..3usize),
+        (any::<bool>(), 0..3usize, crate::schema::any_address()),
     )
         .prop_map(
-            |(session, numbers, id, shorts, ints, user, will, (clean_start, kind))| {
+            |(session, numbers, id, shorts, ints, user, will, (clean_start, kind, address))| {
                 let kind = [Command::Attach, Command::TakeOver, Command::TakeOverAgain][kind];
                 kind(Box::new(Attach {
                     session,
@@ -44,6 +44,7 @@ fn any_attach() -> impl Strategy<Value = Command> {
                     window: shorts[1],
                     will,
                     certificates: crate::store::AtEnd(vec![id; usize::from(shorts[0] % 3)]),
+                    address,
                 }))
             },
         )
@@ -221,6 +222,10 @@ fn any_small() -> impl Strategy<Value = Command> {
                         },
                         expiry_seconds: (limit % 3 == 0).then_some(limit),
                         sent_before: (limit % 5 == 0).then_some(number),
+                        report: crate::store::AtEnd((limit % 7 < 4).then_some(EndReport::Now {
+                            reason: crate::EndReason::Kicked,
+                            reason_code: u8::try_from(packet_id % 512).ok(),
+                        })),
                         routed,
                     })),
                 }
@@ -297,6 +302,7 @@ fn the_bytes_of_commands_do_not_change() {
         expiry_seconds: None,
         sent_before: Some(5),
         routed: vec![6],
+        report: Default::default(),
     }));
     assert_eq!(
         detach.encode()[..],

@@ -1,0 +1,238 @@
+//! The audit record of one request, and the forms in which the operator and each tenant read it.
+
+use std::net::IpAddr;
+use std::time::SystemTime;
+
+use axum::http::request::Parts;
+use axum::response::Response;
+use bifrust_model::{TenantName, TenantNumber};
+use bifrust_registry::AuditSection;
+use serde::Serialize;
+use serde_json::json;
+
+use super::is_denial;
+use crate::audit_notes::{ChangeList, Notes};
+use crate::audit_records::LogOwner;
+use crate::budget::RETAINED_MESSAGE_PATH;
+use crate::caller::Caller;
+use crate::guard::subject::Head;
+use crate::holder::{Account, Holder};
+use crate::problem::Problem;
+use crate::types::{AuditDetails, AuditRecord, Role};
+
+/// Maximum number of characters of a text in a record.
+const TEXT_MAX: usize = 2048;
+
+/// Maximum number of characters of a text in a record that the registry stores.
+const SUMMARY_TEXT_MAX: usize = 256;
+
+/// The operations that publish a message.
+const PUBLISHING: [(&str, &str); 4] = [
+    ("POST", "/v1/tenants/{tenant}/messages"),
+    ("PUT", RETAINED_MESSAGE_PATH),
+    ("POST", "/bifromq/pub"),
+    ("POST", "/bifromq/retain"),
+];
+
+/// One request. It has no body, because bodies contain passwords and payloads.
+#[derive(Serialize)]
+pub(crate) struct Record {
+    #[serde(skip)]
+    pub(super) holder: Holder,
+    /// The tenant that may read the record.
+    #[serde(skip)]
+    pub(crate) reader: LogOwner,
+    /// The changes of each tenant that the request has changed.
+    #[serde(skip)]
+    of_tenants: Vec<((TenantName, TenantNumber), ChangeList)>,
+    #[serde(skip)]
+    is_publish: bool,
+    time: String,
+    caller: Option<String>,
+    role: Option<Role>,
+    /// The caller's address, or `socket` for the Unix socket.
+    from: String,
+    method: String,
+    /// With the query.
+    pub(super) path: String,
+    /// The header `tenant_id` of BifroMQ's operations.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant_id: Option<String>,
+    pub(super) status: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    id: String,
+    #[serde(flatten)]
+    what: AuditDetails,
+}
+
+pub(super) fn now() -> String {
+    humantime::format_rfc3339_millis(SystemTime::now()).to_string()
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_MAX).collect()
+}
+
+impl Record {
+    /// `holder` counts for the request until its caller is known. `ip` is `None` on the Unix socket.
+    pub(crate) fn of(holder: Holder, ip: Option<IpAddr>, request: &Parts) -> Self {
+        let tenant = request.headers.get("tenant_id");
+        Self {
+            holder,
+            reader: None,
+            of_tenants: Vec::new(),
+            is_publish: false,
+            time: now(),
+            caller: None,
+            role: None,
+            from: ip.map_or_else(|| "socket".into(), |ip| ip.to_string()),
+            method: shortened(request.method.as_str()),
+            path: shortened(&request.uri.to_string()),
+            tenant_id: tenant.and_then(|name| name.to_str().ok()).map(shortened),
+            status: 0,
+            error: None,
+            id: format!("{:016x}", fastrand::u64(..)),
+            what: AuditDetails::default(),
+        }
+    }
+
+    pub(crate) fn set_caller(&mut self, caller: &Caller) {
+        // With its tenant, because a tenant's admin can give a key the name of any other key.
+        self.caller = Some(match &caller.tenant {
+            Some(tenant) => format!("{tenant}/{}", caller.name),
+            None => caller.name.clone(),
+        });
+        self.role = Some(caller.role);
+        self.holder = Holder::of(caller);
+    }
+
+    /// Adds what the request asked for and what its operation has changed.
+    pub(in crate::guard) fn describe(
+        &mut self,
+        operation: Option<String>,
+        head: Head,
+        notes: Notes,
+        number_of: impl Fn(&TenantName) -> Option<TenantNumber>,
+    ) {
+        self.is_publish = PUBLISHING.contains(&(&self.method, &head.route));
+        let (subject, mut fields) = head.describe(notes.body);
+        if !notes.changes.described.is_empty() {
+            fields.clear();
+        }
+        self.what = AuditDetails {
+            operation,
+            subject: Some(subject),
+            fields,
+            changes: notes.changes.described,
+            more_changes: notes.changes.counted,
+        };
+        let numbered = |(name, changes)| number_of(&name).map(|number| ((name, number), changes));
+        self.of_tenants = notes.of_tenants.into_iter().filter_map(numbered).collect();
+    }
+
+    /// Writes the record into the node's log.
+    pub(super) fn log(&self) {
+        let what = &self.what;
+        tracing::info!(
+            target: "bifrust::audit",
+            caller = self.caller,
+            from = self.from,
+            method = self.method,
+            path = self.path,
+            tenant_id = self.tenant_id,
+            status = self.status,
+            error = self.error,
+            subject = what.subject,
+            fields = (!what.fields.is_empty()).then(|| json!(what.fields).to_string()),
+            changes = (!what.changes.is_empty()).then(|| json!(what.changes).to_string()),
+            more_changes = (!what.more_changes.is_empty()).then(|| json!(what.more_changes).to_string()),
+            "API request"
+        );
+    }
+
+    fn is_of_tenant(&self) -> bool {
+        matches!(self.holder, Holder::Account(Account::Tenant(_)))
+    }
+
+    pub(super) fn section(&self, is_change: bool) -> AuditSection {
+        let is_invalid = (400..500).contains(&self.status) && self.what.changes.is_empty();
+        if !is_change || is_invalid {
+            AuditSection::Attempts
+        } else if self.is_publish {
+            AuditSection::Messages
+        } else if self.is_of_tenant() {
+            AuditSection::TenantChanges
+        } else {
+            AuditSection::OperatorChanges
+        }
+    }
+
+    fn summary(&self, what: AuditDetails) -> AuditRecord {
+        let cut = |text: &str| text.chars().take(SUMMARY_TEXT_MAX).collect();
+        AuditRecord {
+            id: self.id.clone(),
+            time: self.time.clone(),
+            caller: self.caller.clone(),
+            from: self.from.clone(),
+            method: cut(&self.method),
+            path: cut(&self.path),
+            status: self.status,
+            error: self.error.as_deref().map(cut),
+            what,
+        }
+    }
+
+    /// A tenant learns neither the names nor the addresses of the operator's keys, and no changes but its own.
+    fn summary_for_tenant(&self, what: AuditDetails, changes: ChangeList) -> AuditRecord {
+        let summary = self.summary(AuditDetails {
+            changes: changes.described,
+            more_changes: changes.counted,
+            ..what
+        });
+        if self.is_of_tenant() {
+            return summary;
+        }
+        AuditRecord {
+            caller: Some("operator".to_owned()),
+            from: String::new(),
+            error: None,
+            ..summary
+        }
+    }
+
+    /// The record for the cluster's log, and one for each tenant that the request names or has changed.
+    pub(super) fn into_summaries(mut self) -> Vec<(LogOwner, AuditRecord)> {
+        let mut of_tenants = std::mem::take(&mut self.of_tenants);
+        let is_unchanged = |reader: &_| of_tenants.iter().all(|(tenant, _)| tenant != reader);
+        if let Some(reader) = self.reader.clone().filter(is_unchanged) {
+            of_tenants.push((reader, ChangeList::default()));
+        }
+        let (what, is_alone) = (std::mem::take(&mut self.what), of_tenants.len() == 1);
+        let mut all = Vec::new();
+        for (tenant, changes) in of_tenants {
+            // A request that concerns several tenants may name another one.
+            let what = AuditDetails {
+                operation: what.operation.clone(),
+                subject: if is_alone {
+                    what.subject.clone()
+                } else {
+                    Some(format!("tenant {}", tenant.0))
+                },
+                fields: what.fields.clone(), // Empty if there are changes.
+                ..AuditDetails::default()
+            };
+            all.push((Some(tenant), self.summary_for_tenant(what, changes)));
+        }
+        all.push((None, self.summary(what)));
+        all
+    }
+
+    /// Keeps the reason only of a denial: other errors may quote the body.
+    pub(crate) fn set_response(&mut self, response: &Response) {
+        self.status = response.status().as_u16();
+        let problem = response.extensions().get::<Problem>();
+        let denial = problem.filter(|problem| is_denial(problem.status));
+        self.error = denial.map(|problem| shortened(&problem.detail));
+    }
+}

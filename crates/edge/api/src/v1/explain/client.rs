@@ -1,0 +1,237 @@
+//! Answers "why is this client offline" and "why was it refused or disconnected".
+
+use bifrust_inbox::{EndReason, StoredSession};
+use bifrust_kv::Clock;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::advice;
+use super::findings::{Findings, find};
+use super::history::Whose;
+use super::last_connection::{Recalled, last_disconnect};
+use crate::caller::Caller;
+use crate::clients::{Found, wall_ms_of};
+use crate::extract::{Json, OfTenant, Query, Running};
+use crate::handler::{Routes, routes};
+use crate::parse::client_id;
+use crate::problem::Problem;
+use crate::types::{Explanation, Happening, LastDisconnect, Level, Trouble};
+use crate::v1::entry::time;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(explain_client))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct AboutClient {
+    /// The client id.
+    #[param(min_length = 1)]
+    client_id: String,
+}
+
+/// Explain why a client is offline, or was refused or disconnected
+///
+/// A persistent session stores how its last connection ended. Each node remembers the last connections of other clients,
+/// and recent refusals and dropped messages, in memory until it restarts or needs the room. The tenant need not exist.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/explain/client", tag = "diagnosis", security(("key" = ["viewer"])),
+    params(AboutClient),
+    responses((status = 200, description = "The findings", body = Explanation)))]
+async fn explain_client(
+    Running(broker): Running,
+    caller: Caller,
+    OfTenant(tenant): OfTenant,
+    Query(AboutClient { client_id: id }): Query<AboutClient>,
+) -> Result<Json<Explanation>, Problem> {
+    let (client, clock) = (client_id(&id)?, &broker.services.clock);
+    let mut all = Findings::for_caller(&caller);
+    // The history can explain a failure of the stores, so it is shown without the state too.
+    let found = find(&broker, &tenant, &id).await;
+    let found = found.map(|found| found.map(|(_, found)| found).unwrap_or_default());
+    add_state(&mut all, &format!("{client:?}"), &found);
+    let is_state_known = found.is_ok();
+    let Found { connection, stored } = found.unwrap_or_default();
+    // Read after the state, so that they have the end of a connection that was found missing.
+    let history = all
+        .history(&broker, &tenant, Whose::Client(id.clone()))
+        .await;
+    let mut recalled = Recalled::default();
+    let last = match &stored {
+        Some(stored) => stored.last_end.map(|ended| last_disconnect(clock, &ended)),
+        None => {
+            recalled = Recalled::by_all(&broker, &tenant, &id).await;
+            recalled.last.take()
+        }
+    };
+    let mut cause = None;
+    if connection.is_some() {
+        if let Some(last) = &last {
+            all.ok("last_disconnect", last.sentence("The previous connection"));
+        }
+    } else if let Some(stored) = stored.as_ref().filter(|it| it.owner.is_some()) {
+        add_unreported(&mut all, clock, stored);
+    } else {
+        cause = history
+            .iter()
+            .position(|it| is_cause(&it.last, last.as_ref()));
+        let is_explained = cause.is_some();
+        match (&last, &stored) {
+            (Some(last), _) => add_last(&mut all, last, is_explained, &recalled),
+            (None, _) if is_explained => {}
+            (None, Some(stored)) => add_unrecorded(&mut all, clock, stored),
+            (None, None) => add_unknown(&mut all, &recalled),
+        }
+    }
+    all.last_disconnect = last;
+    add_history(&mut all, history, cause);
+    if is_state_known {
+        all.tenant(&broker, &tenant).await?;
+    }
+    Ok(Json(all.into()))
+}
+
+fn add_state(all: &mut Findings, client: &str, found: &Result<Found, Problem>) {
+    match found {
+        Ok(Found {
+            connection: Some(connection),
+            ..
+        }) => {
+            let (node, since) = (connection.node(), time(connection.connected_ms));
+            let text = format!("{client} is connected to node {node} since {since}.");
+            all.ok("connected", text);
+        }
+        Ok(Found { stored, .. }) => {
+            let has = if stored.is_some() { "a" } else { "no" };
+            let text = format!("{client} is not connected, and has {has} stored session.");
+            all.add(Level::Warning, "not_connected", text, "");
+        }
+        Err(Problem { detail, .. }) => {
+            let text = format!("It is unknown whether {client} is connected: {detail}.");
+            all.add(
+                Level::Warning,
+                "state_unknown",
+                text,
+                "Run `bifrust status`.",
+            );
+        }
+    }
+}
+
+/// Whether trouble keeps the client offline now. Trouble from before its last connection does not.
+fn is_cause(trouble: &Happening, last: Option<&LastDisconnect>) -> bool {
+    match (&*trouble.step, last) {
+        ("refused" | "disconnected", None) => true,
+        ("refused", Some(last)) => trouble.at >= last.at,
+        ("disconnected", Some(last)) => {
+            // The history has no normal disconnects, and no ends that a node could not report.
+            let is_in_history = !matches!(
+                last.end_reason(),
+                EndReason::Disconnect | EndReason::DisconnectWithWill | EndReason::NodeFailed
+            );
+            let is_same_end = is_in_history
+                && trouble.at >= last.connected_at
+                && (&trouble.node, trouble.reason_code) == (&last.node, last.reason_code);
+            is_same_end || trouble.at > last.at
+        }
+        _ => false,
+    }
+}
+
+/// `is_explained`: an entry of the history has the cause, with more details and its own advice.
+fn add_last(all: &mut Findings, last: &LastDisconnect, is_explained: bool, recalled: &Recalled) {
+    let is_normal = matches!(
+        last.end_reason(),
+        EndReason::Disconnect | EndReason::Created | EndReason::Restored
+    );
+    let level = if is_normal || is_explained {
+        Level::Warning
+    } else {
+        Level::Problem
+    };
+    let advice = if is_explained { "" } else { last.advice() };
+    all.add(
+        level,
+        "last_disconnect",
+        last.sentence("The last connection"),
+        advice,
+    );
+    if let Some((horizon, why)) = recalled.horizon().filter(|(at, _)| **at > *last.at) {
+        let text = format!(
+            "A later connection that ended before {horizon} may be forgotten, because {why}."
+        );
+        all.add(Level::Warning, "history_incomplete", text, "");
+    }
+}
+
+/// The session still names a connection, but no node has it.
+fn add_unreported(all: &mut Findings, clock: &Clock, stored: &StoredSession) {
+    let (node, since) = (
+        stored.node.id,
+        time(wall_ms_of(clock, stored.connected_at.0)),
+    );
+    let from = stored
+        .address
+        .map(|it| format!(" from {it}"))
+        .unwrap_or_default();
+    let began = format!("The last connection{from} to node {node} began at {since}");
+    if (all.missing_nodes.iter()).any(|it| it.node == node.to_string()) {
+        let text = format!("{began}. That node is down or cannot be reached.");
+        let advice = "Run `bifrust status`. The client has to connect to another node.";
+        all.add(Level::Problem, "node_down", text, advice);
+    } else {
+        let text = format!(
+            "{began}. It has just ended, or the node was restarted; the reason is not stored yet."
+        );
+        all.add(
+            Level::Warning,
+            "disconnecting",
+            text,
+            "Ask again in a few seconds.",
+        );
+    }
+}
+
+/// The session's last connection ended before cluster version 5.
+fn add_unrecorded(all: &mut Findings, clock: &Clock, stored: &StoredSession) {
+    let (node, since) = (
+        stored.node.id,
+        time(wall_ms_of(clock, stored.connected_at.0)),
+    );
+    let text = format!(
+        "The last connection to node {node} began at {since}. The reason for its end is not stored, because it ended \
+         before all nodes ran version 0.3.0."
+    );
+    all.add(Level::Warning, "no_history", text, "");
+}
+
+/// Says what it means that nothing is known.
+fn add_unknown(all: &mut Findings, recalled: &Recalled) {
+    let forgotten = match recalled.horizon() {
+        Some((at, why)) => format!("ended before {at}, where the history begins because {why}"),
+        None => {
+            "ended normally, which is not remembered until all nodes run version 0.3.0".to_owned()
+        }
+    };
+    let elsewhere = match &all.missing_nodes[..] {
+        [] => "a node that has been stopped".to_owned(),
+        [one] => format!("node {}, which does not answer", one.node),
+        several => format!("one of the {} nodes that do not answer", several.len()),
+    };
+    let text = format!(
+        "No connection of this client is known. Either it has never connected to this tenant, or its last connection \
+         {forgotten}, or it was connected to {elsewhere}."
+    );
+    all.add(Level::Warning, "no_history", text, advice::NO_HISTORY);
+}
+
+/// `cause` is the position of the entry that keeps the client offline.
+fn add_history(all: &mut Findings, history: Vec<Trouble>, cause: Option<usize>) {
+    for (position, trouble) in history.into_iter().enumerate() {
+        let level = if cause == Some(position) {
+            Level::Problem
+        } else {
+            Level::Warning
+        };
+        all.add_trouble(level, "The client", trouble);
+    }
+}

@@ -1,0 +1,210 @@
+//! Finds the last connection of a client, and puts its end into words.
+//!
+//! A persistent session stores that connection. For other clients, the node that had it remembers it in memory.
+
+use std::future::ready;
+
+use bifrust_inbox::{EndReason, EndedConnection};
+use bifrust_kv::Clock;
+use bifrust_model::{EventKind, TenantName};
+use bifrust_mqtt::Diagnosis;
+use bifrust_mqtt_codec::ReasonCode;
+use bifrust_registry::PROTOCOL_0_3;
+use serde::{Deserialize, Serialize};
+
+use super::advice;
+use crate::broker::Broker;
+use crate::clients::wall_ms;
+use crate::nodes::{NodeRequest, Nodes};
+use crate::types::LastDisconnect;
+use crate::v1::entry::time;
+
+/// The name of a reason in the API, its words, and the event whose advice fits it.
+fn words(reason: EndReason) -> (&'static str, &'static str, Option<EventKind>) {
+    use EventKind as Kind;
+    match reason {
+        EndReason::Disconnect => ("disconnect", "the client sent a normal DISCONNECT", None),
+        EndReason::DisconnectWithWill => (
+            "disconnect_with_will",
+            "the client sent DISCONNECT with an error or with the request to publish its will",
+            None,
+        ),
+        EndReason::ConnectionLost => (
+            "connection_lost",
+            "the network connection ended without DISCONNECT",
+            Some(Kind::ClientChannelError),
+        ),
+        EndReason::KeepAliveTimeout => (
+            "keep_alive_timeout",
+            "the client sent no packet for 1.5 times its keep alive",
+            Some(Kind::Idle),
+        ),
+        EndReason::TakenOver => (
+            "taken_over",
+            "a newer connection with the same client id took over",
+            Some(Kind::Kicked),
+        ),
+        EndReason::Kicked => (
+            "kicked",
+            "an operator disconnected the client",
+            Some(Kind::Kicked),
+        ),
+        EndReason::Redirected => (
+            "redirected",
+            "the broker told the client to use another node",
+            Some(Kind::ServerRedirected),
+        ),
+        EndReason::NodeStopped => ("node_stopped", "the client's node was stopped", None),
+        EndReason::NodeFailed => (
+            "node_failed",
+            "the client's node crashed or was cut off from the cluster",
+            None,
+        ),
+        EndReason::ProtocolError => (
+            "protocol_error",
+            "the client broke a rule of MQTT or exceeded a limit",
+            Some(Kind::ProtocolError),
+        ),
+        EndReason::QueueFull => (
+            "queue_full",
+            "the client did not read its messages fast enough",
+            Some(Kind::Overflowed),
+        ),
+        EndReason::Closed => ("closed", "the broker closed the connection", None),
+        EndReason::Created => ("created", "an operator created the session", None),
+        EndReason::Restored => ("restored", "the session was restored from a backup", None),
+    }
+}
+
+/// An ended connection as the API shows it.
+pub(crate) fn last_disconnect(clock: &Clock, ended: &EndedConnection) -> LastDisconnect {
+    let (reason, text, _) = words(ended.reason);
+    LastDisconnect {
+        at: time(wall_ms(clock, ended.ended_ms)),
+        connected_at: time(wall_ms(clock, ended.connected_ms)),
+        reason: reason.to_owned(),
+        text: match ended.reason_code {
+            Some(code) => format!("{text} (0x{code:02X} {})", ReasonCode(code).name()),
+            None => text.to_owned(),
+        },
+        reason_code: ended.reason_code,
+        address: ended.address.map(|address| address.to_string()),
+        node: ended.node.to_string(),
+    }
+}
+
+impl LastDisconnect {
+    /// A reason that only a newer node knows counts as `closed`.
+    pub(super) fn end_reason(&self) -> EndReason {
+        let known = (EndReason::ALL.into_iter()).find(|it| words(*it).0 == self.reason);
+        known.unwrap_or(EndReason::Closed)
+    }
+
+    /// `which` is the subject, such as "The last connection".
+    pub(super) fn sentence(&self, which: &str) -> String {
+        let Self {
+            at,
+            connected_at,
+            text,
+            node,
+            ..
+        } = self;
+        let from = self.address.as_ref().map(|it| format!(" from {it}"));
+        let from = from.unwrap_or_default();
+        let began = format!("{which}{from} to node {node} began at {connected_at}");
+        match self.end_reason() {
+            EndReason::Created | EndReason::Restored => {
+                format!("No connection has ended since {at}, when {text}.")
+            }
+            EndReason::NodeFailed => format!("{began} and was given up at {at}: {text}."),
+            _ => format!("{began} and ended at {at}: {text}."),
+        }
+    }
+
+    pub(super) fn advice(&self) -> &'static str {
+        let reason = self.end_reason();
+        match (reason, words(reason).2) {
+            (EndReason::Disconnect | EndReason::DisconnectWithWill, _) => {
+                "The client ended the connection itself, so its own log has the cause."
+            }
+            (EndReason::NodeStopped | EndReason::NodeFailed, _) => {
+                "The client has to connect again. Check that it retries, and that it can reach the other nodes."
+            }
+            (EndReason::Created | EndReason::Restored, _) => advice::NO_HISTORY,
+            // Without a fitting event, only the reason code can lead to advice.
+            (_, kind) => {
+                advice::of_event(kind.unwrap_or(EventKind::ByServer), self.reason_code, None)
+                    .unwrap_or_default()
+            }
+        }
+    }
+}
+
+/// Asks a node what it remembers of a client without a stored session. Needs cluster version 5.
+#[derive(Serialize, Deserialize)]
+struct Recall {
+    tenant: String,
+    client: String,
+}
+
+impl NodeRequest for Recall {
+    const NAME: &'static str = "history.last_connection";
+    type Answer = Recalled;
+}
+
+/// What one node remembers, or all of them together.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Recalled {
+    pub(super) last: Option<LastDisconnect>,
+    /// When the node started; of several nodes, the one that started last.
+    started_at: Option<String>,
+    /// Up to when connections of the tenant were forgotten to make room.
+    forgotten_until: Option<String>,
+}
+
+impl Recalled {
+    pub(super) async fn by_all(broker: &Broker, tenant: &TenantName, client: &str) -> Self {
+        let mut all = Self::default();
+        if broker.services.registry.cluster_version() < PROTOCOL_0_3 {
+            return all;
+        }
+        let (tenant, client) = (tenant.to_string(), client.to_owned());
+        // The request for the history of trouble names the nodes that do not answer.
+        for (_, one) in broker
+            .nodes
+            .ask_all(&Recall { tenant, client })
+            .await
+            .answered
+        {
+            let both = all.last.into_iter().chain(one.last);
+            all = Self {
+                last: both.max_by(|one, other| one.connected_at.cmp(&other.connected_at)),
+                started_at: all.started_at.max(one.started_at),
+                forgotten_until: all.forgotten_until.max(one.forgotten_until),
+            };
+        }
+        all
+    }
+
+    /// The time up to which connections may be forgotten, and why.
+    pub(super) fn horizon(&self) -> Option<(&str, &'static str)> {
+        let started = (self.started_at.as_deref()).map(|at| (at, "a node was started then"));
+        let forgotten =
+            (self.forgotten_until.as_deref()).map(|at| (at, "older connections had to make room"));
+        started.max(forgotten)
+    }
+}
+
+pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis, clock: &Clock) {
+    let (diagnosis, clock) = (diagnosis.clone(), clock.clone());
+    nodes.serve(move |Recall { tenant, client }| {
+        let found = TenantName::new(&tenant).map(|it| diagnosis.last_connection(&it, &client));
+        let at = |node_ms| time(wall_ms(&clock, node_ms));
+        let recalled = found.map(|found| Recalled {
+            last: found.last_end.map(|ended| last_disconnect(&clock, &ended)),
+            started_at: Some(at(found.started_ms)),
+            forgotten_until: found.forgotten_ms.map(at),
+        });
+        ready(recalled.unwrap_or_default())
+    });
+}

@@ -1,0 +1,50 @@
+//! Writes and reads the audit logs. Both need the cluster version [`PROTOCOL_0_3`].
+
+use bifrust_kv::Ack;
+use bifrust_model::TenantNumber;
+use bytes::Bytes;
+
+use super::OWN_LANE;
+use crate::schema::command::Command;
+use crate::schema::item::CLUSTER;
+use crate::schema::tenant;
+use crate::store::{Answer, Query, Reply};
+use crate::{AuditAppend, PROTOCOL_0_3, Registry, Then};
+
+impl Registry {
+    /// Whether all nodes of the cluster can store audit logs.
+    pub fn stores_audit_logs(&self) -> bool {
+        self.cluster_version() >= PROTOCOL_0_3
+    }
+
+    /// Stores records durably, and tells `done` whether that is certain. A repetition may store them a second time.
+    pub fn append_audit_records(&self, appends: Vec<AuditAppend>, done: Then<bool>) {
+        if !self.stores_audit_logs() {
+            return done(false);
+        }
+        let replied = Box::new(move |reply| done(matches!(reply, Ok(Reply::Done))));
+        let command = Command::Audit(appends);
+        (self.range).execute(OWN_LANE, &tenant::PREFIX, command, Ack::Durable, replied);
+    }
+
+    /// Reads the newest `limit` records of each section of a tenant's log, or of the cluster's log. `done` gets `None` if
+    /// the registry cannot be read.
+    pub fn audit_records(
+        &self,
+        tenant: Option<TenantNumber>,
+        limit: u32,
+        done: Then<Option<Vec<Bytes>>>,
+    ) {
+        if !self.stores_audit_logs() {
+            return done(Some(Vec::new()));
+        }
+        let answered = Box::new(move |answer| {
+            done(match answer {
+                Ok(Answer::Audit(records)) => Some(records),
+                _ => None,
+            });
+        });
+        let owner = tenant.unwrap_or(CLUSTER);
+        (self.range).query(&tenant::PREFIX, Query::Audit { owner, limit }, answered);
+    }
+}
