@@ -12,6 +12,7 @@ mod groups;
 mod list;
 mod requests;
 mod session;
+mod subscribers;
 mod time;
 
 pub(crate) use self::act::{disconnect_all, end_idle_sessions, end_refused_sessions};

@@ -1,6 +1,7 @@
 //! What the operations on tenants, users, keys and placement rules share: changing the registry, and listing it.
 
 pub(crate) mod fields;
+mod pager;
 pub(crate) mod plans;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -11,6 +12,7 @@ use bifrust_model::TenantName;
 use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState};
 use serde::Serialize;
 
+use self::pager::Pager;
 use crate::broker::answer;
 use crate::caller::Caller;
 use crate::page::Paging;
@@ -22,15 +24,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 
 /// Number of attempts for a change whose item someone else changes at the same time.
 pub(crate) const TRIES: u32 = 10;
-
-/// Maximum number of tenants that one page of users or keys searches.
-const SEARCHED_MAX: usize = 2_000;
-
-/// Size of a page of users or keys, as JSON, at which it ends. One user can have 32 KiB of rules.
-const PAGE_BYTES_MAX: usize = 1 << 20;
-
-/// Number of items that are copied from the registry at once.
-const COPIED_MAX: usize = 64;
 
 /// Makes the changes that `plan` derives from the present state, all or none. Calls it again after a conflict.
 pub(crate) async fn update(
@@ -175,46 +168,24 @@ pub(crate) fn page<T: Serialize>(
     paging: &Paging,
     show: impl Fn(Target, Item) -> Option<T>,
 ) -> Result<Page<T>, Problem> {
-    let limit = paging.limit()?;
-    let wrong = || Problem::invalid("after must be the value of `next` in the previous page");
-    let position = paging.after.as_deref().unwrap_or("/");
-    let (tenant, name) = position.split_once('/').ok_or_else(wrong)?;
-    let tenant = (!tenant.is_empty()).then(|| TenantName::new(tenant));
-    let tenant = tenant.transpose().map_err(|_| wrong())?;
-    let mut at = Target {
-        tenant: only.cloned().or(tenant),
-        kind,
-        name: name.to_owned(),
-    };
-    let (mut items, mut bytes) = (Vec::new(), 0);
-    'page: for _ in 0..SEARCHED_MAX {
-        loop {
-            let some = registry.list(&at, COPIED_MAX);
-            let is_last = some.len() < COPIED_MAX;
-            for (name, item) in some {
-                at.name = name;
-                if let Some(shown) = show(at.clone(), item) {
-                    bytes += serde_json::to_vec(&shown).map_or(0, |json| json.len());
-                    items.push(shown);
-                }
-                if items.len() == limit || bytes >= PAGE_BYTES_MAX {
-                    break 'page;
-                }
-            }
-            if is_last {
-                break;
-            }
-        }
-        let following = registry.tenants(at.tenant.as_ref(), 1).pop();
-        let Some(following) = following.filter(|_| only.is_none() && kind != Kind::Ban) else {
-            return Ok(Page { items, next: None });
-        };
-        at.tenant = Some(following.name.clone());
-        at.name.clear();
+    let mut pager = Pager::new(registry, kind, only, paging)?;
+    while pager.step(&show) {}
+    Ok(pager.page)
+}
+
+/// Like [`page`], for a `show` that may leave out most items. Other requests get the thread between the steps.
+pub(crate) async fn search<T: Serialize>(
+    registry: &Registry,
+    kind: Kind,
+    only: Option<&TenantName>,
+    paging: &Paging,
+    show: impl Fn(Target, Item) -> Option<T>,
+) -> Result<Page<T>, Problem> {
+    let mut pager = Pager::new(registry, kind, only, paging)?;
+    while pager.step(&show) {
+        tokio::task::yield_now().await;
     }
-    let tenant = at.tenant.as_ref().map_or("", TenantName::as_str);
-    let next = Some(format!("{tenant}/{}", at.name));
-    Ok(Page { items, next })
+    Ok(pager.page)
 }
 
 #[cfg(test)]
@@ -222,6 +193,7 @@ mod tests {
     use bifrust_registry::User;
     use serde_json::json;
 
+    use super::pager::PAGE_BYTES_MAX;
     use super::testing::Fixture;
     use super::*;
 

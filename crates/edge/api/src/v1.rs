@@ -25,6 +25,7 @@ pub(crate) mod cluster;
 mod copies;
 mod entry;
 mod explain;
+mod features;
 mod keys;
 mod listeners;
 mod login;
@@ -39,6 +40,7 @@ pub(crate) mod restore;
 mod restore_items;
 mod retained;
 mod retained_tree;
+mod search;
 mod selection;
 mod sessions;
 mod settings;
@@ -77,6 +79,7 @@ pub(crate) fn routes() -> Routes {
         compat::routes(),
         copies::routes(),
         explain::routes(),
+        features::routes(),
         restore::routes(),
         keys::routes(),
         listeners::routes(),

@@ -9,6 +9,7 @@ pub(crate) mod create;
 mod list;
 mod missed;
 pub(crate) mod publisher;
+mod selection;
 pub(crate) mod stored;
 pub(crate) mod sys;
 
@@ -21,6 +22,7 @@ use bifrust_session_dict::ConnectionRef;
 use bifrust_transport::ListenerKind;
 use tokio::sync::oneshot;
 
+pub use self::selection::{Addresses, Selection};
 use crate::connection::Phase;
 use crate::diagnosis::{Diagnosis, TooManyTraces, Watch};
 use crate::id::ConnectionId;
@@ -35,26 +37,6 @@ const PIECE: usize = 2048;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node is stopping")]
 pub struct Stopping;
-
-/// Selects clients. The default selects all.
-#[derive(Clone, Debug, Default)]
-pub struct Selection {
-    /// Only those of this tenant.
-    pub tenant: Option<TenantNumber>,
-    /// Only those of this user.
-    pub user: Option<String>,
-    /// Only those whose client identifier starts with this text.
-    pub prefix: String,
-}
-
-impl Selection {
-    fn has(&self, session: &Session) -> bool {
-        let client = &session.client;
-        (self.tenant).is_none_or(|tenant| tenant == session.tenant.number)
-            && (self.user.as_deref()).is_none_or(|user| Some(user) == client.user.as_deref())
-            && client.client.as_str().starts_with(&self.prefix)
-    }
-}
 
 /// A connected client.
 #[derive(Clone, Debug)]

@@ -68,7 +68,7 @@ pub use admin::create::{Uncreated, create_session, unserved_connection};
 pub use admin::publisher::{Draft, Publisher, Unpublished};
 pub use admin::stored::change_stored_subscription;
 pub use admin::sys::{SysConfig, SysTopics};
-pub use admin::{Admin, ConnectedClient, Selection, Stopping};
+pub use admin::{Addresses, Admin, ConnectedClient, Selection, Stopping};
 pub use bifrust_transport::{
     ListenerKind, Network, NetworkError, Offered, Proxies, Tls, TlsError, TlsMaterial,
     WebSocketRules,

@@ -3,5 +3,6 @@
 
 pub mod escape;
 pub mod problem;
+pub mod search;
 pub mod suggest;
 pub mod text_file;

@@ -9,6 +9,7 @@ use bifrust_providers::{
     ListedUser, NO_PASSWORD, OTHER_USERS, ScramVerifier, User, UserFile, UserFileContent,
     hash_password, is_password,
 };
+use bifrust_text::search::Search;
 use serde_json::{Value, json};
 
 use crate::arguments::{UserAdd, UserCommand, UserList, UserName};
@@ -172,6 +173,8 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
     };
     let mut users = content.users;
     users.retain(|user| (list.tenant.as_ref()).is_none_or(|only| only.as_str() == user.tenant));
+    let search = Search::new(list.search.as_deref().unwrap_or_default());
+    users.retain(|user| search.matches(&user.name));
     if output.is_json() && !list.json {
         let listed = |user: &User| json!(types::User::from(ListedUser::from(user)));
         return output.table::<Value>(&users.iter().map(listed).collect::<Vec<_>>(), &[], "");

@@ -239,6 +239,11 @@ fn the_commands_set_print_list_and_delete() {
     let listed = api.cli_json(&["retained", "list", "lamp/+"]);
     assert!((3000..=3600).contains(&listed[0]["expiry_seconds"].as_u64().expect("seconds")));
     assert!(run(&["list"], "").contains("lamp/2"));
+    assert_eq!(run(&["count", "lamp/#"], ""), "2 retained messages\n");
+    assert_eq!(
+        run(&["count", "--older-than", "1d"], ""),
+        "0 retained messages\n"
+    );
     assert_eq!(
         run(&["delete", "lamp/#"], ""),
         "deleted 2 retained messages\n"

@@ -84,6 +84,7 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("subscription remove", "c a/#", 0),
     ("retained set", "t -m 1", 0),
     ("retained list", "", 0),
+    ("retained count", "", 0),
     ("retained get", "t", 0),
     ("backup", "--to backup", 0),
     ("retained delete", "t", 0),

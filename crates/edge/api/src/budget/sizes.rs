@@ -24,9 +24,10 @@ const BODIES: [(&str, usize); 8] = [
 ];
 
 /// Reads that collect much data from the registry, the stores or all nodes.
-const READS: [(&str, usize); 17] = [
+const READS: [(&str, usize); 18] = [
     (RETAINED_MESSAGE_PATH, 4 * MIB),
     ("/v1/tenants/{tenant}/retained", 4 * MIB),
+    ("/v1/tenants/{tenant}/retained/count", 4 * MIB),
     ("/v1/tenants/{tenant}/retained/levels", 4 * MIB),
     ("/v1/tenants/{tenant}/clients/{client_id}/queue", 4 * MIB),
     ("/v1/tenants/{tenant}/clients", MIB),

@@ -51,6 +51,12 @@ impl Turns {
         Err(Problem::unavailable(why))
     }
 
+    /// Waits only for the earlier jobs of this holder, for a job that shares its threads with others in small steps.
+    pub(crate) async fn among_own(&self, holder: Holder) -> Result<OwnedMutexGuard<()>, Problem> {
+        let own = tokio::time::timeout(TURN_WITHIN, self.queue_of(holder).lock_owned()).await;
+        own.map_err(|_| Problem::unavailable(format!("too many requests wait to {}", self.purpose)))
+    }
+
     async fn take(&self, holder: Holder) -> (MutexGuard<'_, ()>, OwnedMutexGuard<()>) {
         let own = self.queue_of(holder).lock_owned().await;
         (self.all.lock().await, own)
@@ -74,6 +80,17 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_job_among_its_own_waits_for_no_other_holder() {
+        let turns = Turns::new("test");
+        let running = turns.among_own(Holder::User(1)).await;
+        let mut waiting = [1, 2].map(|user| Box::pin(turns.among_own(Holder::User(user))));
+        let next = waiting.each_mut().map(|it| it.now_or_never().is_some());
+        assert_eq!(next, [false, true]);
+        drop(running);
+        assert!(waiting[0].as_mut().now_or_never().is_some());
+    }
 
     #[test]
     fn a_job_waits_for_only_one_job_of_another_holder() {

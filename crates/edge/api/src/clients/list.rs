@@ -5,12 +5,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bifrust_inbox::{Sessions, StoredSession};
-use bifrust_model::{ClientId, NodeId, SessionKey, Subscription, TenantNumber, TopicFilter};
+use bifrust_model::{ClientId, NodeId, SessionKey, Subscription, TenantNumber, Topic, TopicFilter};
+use bifrust_mqtt::Selection;
 use futures_util::future::join_all;
 
 use super::ask::{ask, ask_all, read};
 use super::find::Found;
 use super::requests::{Filters, ListClients, ListSlow, ListSubscriptions};
+use super::subscribers::stored_subscribers;
 use crate::broker::Broker;
 use crate::nodes::{Answers, NoAnswer};
 use crate::problem::Problem;
@@ -18,11 +20,17 @@ use crate::problem::Problem;
 /// Maximum number of stored sessions that one request looks at. A page ends early if few of them match.
 const SESSIONS_MAX: usize = 8192;
 
-/// The same for a list of subscriptions, which needs a query for each session.
+/// Maximum number of queries of one search. Each skips up to 8,192 sessions that do not match.
+const QUERIES_MAX: usize = 64;
+
+/// Maximum number of sessions in one page of subscriptions, which needs a query for each session.
 const SUBSCRIBERS_MAX: usize = 512;
 
+/// Number of a session's subscriptions that are read at once to find those that match a topic.
+const COMPARED_AT_ONCE: usize = 1000;
+
 /// Number of sessions whose subscriptions are read at once.
-const AT_ONCE: usize = 16;
+pub(super) const AT_ONCE: usize = 16;
 
 /// A page of a list.
 pub(crate) struct Listed<K, V> {
@@ -98,21 +106,30 @@ pub(crate) async fn list_clients(
     limit: usize,
 ) -> Result<Listed<SessionKey, Found>, Problem> {
     let (mut merged, mut missing) = (Merged::<_, Found>::new(), Vec::new());
-    if connected != Some(true) && node.is_none() {
-        let (mut last, mut seen) = (after.clone(), 0);
+    let selection = Selection::from(filters.clone());
+    // Only connections have an address.
+    if connected != Some(true) && node.is_none() && selection.addresses.is_none() {
+        let (search, mut last, mut seen, mut queries) = (&selection.search, after.clone(), 0, 0);
         loop {
             let (inbox, which) = (&broker.services.inbox, filters.sessions());
             let wanted = (limit + 1).max(seen);
-            let page = read(|done| inbox.stored_sessions(&which, last.as_ref(), wanted, done));
+            let page =
+                read(|done| inbox.search_sessions(&which, search, last.as_ref(), wanted, done));
             let page = page.await?;
+            seen += if search.is_empty() {
+                wanted
+            } else {
+                page.sessions.len()
+            };
             for stored in page.sessions {
                 if filters.has(&stored) && (connected.is_none() || stored.owner.is_none()) {
                     let found = merged.entries.entry(stored.key.clone()).or_default();
                     found.stored = Some(stored);
                 }
             }
-            (last, seen) = (page.last, seen + wanted);
-            if last.is_none() || merged.entries.len() > limit || seen >= SESSIONS_MAX {
+            (last, queries) = (page.last, queries + 1);
+            let has_read_enough = seen >= SESSIONS_MAX || queries >= QUERIES_MAX;
+            if last.is_none() || merged.entries.len() > limit || has_read_enough {
                 break merged.goes_on(last);
             }
         }
@@ -135,7 +152,10 @@ pub(crate) async fn list_clients(
             let last = part.items.last().filter(|_| part.has_more);
             merged.goes_on(last.and_then(|last| last.key()));
             for connection in part.items {
-                let Some(key) = connection.key() else {
+                let Some(key) = connection
+                    .key()
+                    .filter(|_| connection.is_found_by(&selection))
+                else {
                     continue;
                 };
                 // During a takeover, two nodes can have the client.
@@ -155,8 +175,10 @@ pub(crate) async fn slow_subscribers(
     filters: Filters,
     limit: usize,
 ) -> Listed<SessionKey, Found> {
+    let selection = Selection::from(filters.clone());
     let Answers { answered, missing } = ask_all(broker, &ListSlow { filters, limit }).await;
     let mut all: Vec<_> = answered.into_iter().flat_map(|(_, it)| it.items).collect();
+    all.retain(|connection| connection.is_found_by(&selection));
     all.sort_by_key(|connection| Reverse(connection.queued_messages));
     let entries = all.into_iter().take(limit).filter_map(|connection| {
         let key = connection.key()?;
@@ -171,11 +193,13 @@ pub(crate) async fn slow_subscribers(
     }
 }
 
-/// Lists the subscriptions of a tenant, in the order of client ids and filters.
+/// Lists the subscriptions of a tenant, in the order of client ids and filters. With a topic, lists only those that
+/// match the topic.
 pub(crate) async fn list_subscriptions(
     broker: &Broker,
     tenant: TenantNumber,
     filters: Filters,
+    topic: Option<&Topic>,
     after: Option<(ClientId, Position)>,
     limit: usize,
 ) -> Result<Listed<(ClientId, Position), Subscription>, Problem> {
@@ -187,9 +211,12 @@ pub(crate) async fn list_subscriptions(
         let client = client.clone();
         (SessionKey { tenant, client }, Option::clone(filter))
     };
-    let mut merged = stored_subscriptions(broker, &filters, after.as_ref().map(key), limit).await?;
+    let of_topic = topic.map(|topic| (tenant, topic));
+    let mut merged =
+        stored_subscriptions(broker, &filters, of_topic, after.as_ref().map(key), limit).await?;
     let request = ListSubscriptions {
         filters,
+        topic: topic.map(ToString::to_string),
         after: after.map(|(client, last)| (client.to_string(), last.map(|it| it.to_string()))),
         limit,
     };
@@ -200,7 +227,9 @@ pub(crate) async fn list_subscriptions(
             if let (Ok(client), Some(subscription)) = (ClientId::new(client), encoded.decode()) {
                 let key = (client, Position::Filter(subscription.filter.clone()));
                 last = Some(key.clone());
-                merged.entries.insert(key, subscription);
+                if topic.is_none_or(|topic| subscription.filter.matches(topic.as_str())) {
+                    merged.entries.insert(key, subscription);
+                }
             }
         }
         merged.goes_on(last.filter(|_| part.has_more));
@@ -212,6 +241,7 @@ pub(crate) async fn list_subscriptions(
 async fn stored_subscriptions(
     broker: &Broker,
     filters: &Filters,
+    topic: Option<(TenantNumber, &Topic)>,
     after: Option<(SessionKey, Option<TopicFilter>)>,
     limit: usize,
 ) -> Result<Merged<(ClientId, Position), Subscription>, Problem> {
@@ -223,7 +253,19 @@ async fn stored_subscriptions(
         sessions.extend(begun.map(|session| (session, Some(filter.clone()))));
     }
     let after = after.as_ref().map(|(key, _)| key);
-    let page = read(|done| inbox.stored_sessions(&which, after, SUBSCRIBERS_MAX, done)).await?;
+    let (page, per_session) = match topic {
+        Some((tenant, topic)) => {
+            let wanted = (limit + 1).min(SUBSCRIBERS_MAX);
+            let page = stored_subscribers(broker, tenant, topic, &filters.prefix, after, wanted);
+            (page.await?, COMPARED_AT_ONCE)
+        }
+        None => {
+            let page = read(|done| inbox.stored_sessions(&which, after, SUBSCRIBERS_MAX, done));
+            (page.await?, limit + 1)
+        }
+    };
+    let is_wanted =
+        |it: &Subscription| topic.is_none_or(|(_, topic)| it.filter.matches(topic.as_str()));
     sessions.extend(page.sessions.into_iter().map(|session| (session, None)));
     sessions.retain(|(session, _)| filters.has(session));
     let mut merged = Merged::new();
@@ -231,12 +273,12 @@ async fn stored_subscriptions(
         let mut reads = Vec::new();
         for (session, after) in chunk {
             reads.push(read(|done| {
-                inbox.stored_subscriptions(session, after.clone(), limit + 1, done);
+                inbox.stored_subscriptions(session, after.clone(), per_session, done);
             }));
         }
         for ((session, _), result) in chunk.iter().zip(join_all(reads).await) {
             let (client, (subscriptions, last)) = (&session.key.client, result?);
-            for subscription in subscriptions {
+            for subscription in subscriptions.into_iter().filter(is_wanted) {
                 let position = Position::Filter(subscription.filter.clone());
                 (merged.entries).insert((client.clone(), position), subscription);
             }

@@ -16,6 +16,7 @@ use bifrust_mqtt::{
 };
 use bifrust_plugin_api::{Answer, Redirect};
 use bifrust_session_dict::ConnectionRef;
+use bifrust_text::search::Search;
 use serde::{Deserialize, Serialize};
 
 use super::time::wall_ms_of;
@@ -127,6 +128,10 @@ impl Connection {
         key(self.tenant_number, &self.client)
     }
 
+    pub(super) fn is_found_by(&self, selection: &Selection) -> bool {
+        selection.finds(&self.client, self.address)
+    }
+
     fn text_bytes(&self) -> usize {
         self.client.len() + self.user.as_ref().map_or(0, String::len)
     }
@@ -165,6 +170,12 @@ pub(crate) struct Filters {
     pub(crate) tenant: Option<u64>,
     pub(crate) user: Option<String>,
     pub(crate) prefix: String,
+    /// A node of version 0.2.0 ignores this field and the next, so the asking node checks them again.
+    #[serde(default)]
+    pub(crate) search: String,
+    /// The text of [`bifrust_mqtt::Addresses`], which the asking node has checked.
+    #[serde(default)]
+    pub(crate) address: Option<String>,
 }
 
 impl From<Filters> for Selection {
@@ -173,6 +184,8 @@ impl From<Filters> for Selection {
             tenant: filters.tenant.map(TenantNumber),
             user: filters.user,
             prefix: filters.prefix,
+            search: Search::new(&filters.search),
+            addresses: filters.address.and_then(|text| text.parse().ok()),
         }
     }
 }
@@ -290,8 +303,9 @@ requests! {
         = "clients.list", 10, Result<Part<Connection>, Stopping>;
     /// The clients with the longest queues.
     ListSlow { filters: Filters, limit: usize } = "clients.slow", 10, Result<Part<Connection>, Stopping>;
-    /// Subscriptions of transient sessions, after a client or after one of its filters.
-    ListSubscriptions { filters: Filters, after: Option<(String, Option<String>)>, limit: usize }
+    /// Subscriptions of transient sessions, after a client or after one of its filters. A node of version 0.2.0
+    /// sends no topic, and ignores one.
+    ListSubscriptions { filters: Filters, topic: Option<String>, after: Option<(String, Option<String>)>, limit: usize }
         = "clients.subscriptions", 10, Result<Part<(String, Encoded)>, Stopping>;
     /// Subscriptions of one transient session.
     SubscriptionsOf { place: Place, after: Option<String>, limit: usize }
@@ -408,7 +422,12 @@ fn serve_reads(nodes: &Nodes, local: &Local) {
         let (selection, limit) = (request.filters.into(), request.limit);
         let after = (request.after)
             .and_then(|(client, last)| Some((ClientId::new(&client).ok()?, last.and_then(filter))));
-        let all = Admin::of(&local.mailboxes).list_subscriptions(selection, after, limit + 1);
+        let all = Admin::of(&local.mailboxes).list_subscriptions(
+            selection,
+            request.topic,
+            after,
+            limit + 1,
+        );
         let all = all.await?.into_iter();
         let all = all.map(|(client, it)| (client.to_string(), Encoded::of(&it)));
         Ok(Part::of(all, limit, |(client, it)| {

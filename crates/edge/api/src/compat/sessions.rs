@@ -269,7 +269,7 @@ async fn bifromq_kill(
         let filters = Filters {
             tenant: Some(tenant.number.0),
             user,
-            prefix: String::new(),
+            ..Filters::default()
         };
         clients::disconnect_all(&broker, filters, kick).await?;
     }

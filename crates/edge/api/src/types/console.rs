@@ -121,6 +121,19 @@ pub struct TenantUseList {
     pub total: usize,
 }
 
+/// Which optional features a tenant can use.
+#[derive(Serialize, ToSchema)]
+pub struct Features {
+    /// Hosts, authorities, methods and sinks: `self_service.enabled` in the config of this node.
+    pub self_service: bool,
+    /// Secrets and private keys in those objects: `self_service.key_file` in the config of this node.
+    pub secrets: bool,
+    /// The tenant's setting `RetainEnabled`.
+    pub retained_messages: bool,
+    /// The tenant's setting `SharedSubscriptionEnabled`.
+    pub shared_subscriptions: bool,
+}
+
 /// A port for MQTT clients with a password.
 #[derive(Serialize, ToSchema)]
 pub struct Listener {

@@ -93,6 +93,14 @@ pub struct RetainedMessage {
     pub properties: MessageProperties,
 }
 
+/// How many retained messages match a filter.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct CountedRetained {
+    pub count: u64,
+    /// False if the count has ended after 5 s. More messages may match then.
+    pub is_complete: bool,
+}
+
 /// The outcome of a deletion.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct DeletedRetained {

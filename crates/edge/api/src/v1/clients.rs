@@ -7,7 +7,8 @@ use bifrust_model::{NodeId, SessionKey, TenantNumber};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::selection::{Named, Whose};
+use super::search;
+use super::selection::{Named, Wanted, Whose};
 use super::subscriptions::subscription_of;
 use crate::broker::Broker;
 use crate::caller::Caller;
@@ -148,12 +149,13 @@ fn page(
 ///
 /// Like the list of one tenant. The clients of a tenant stay together, and older tenants come first.
 #[utoipa::path(get, path = "/v1/clients", tag = "clients", security(("key" = ["viewer"])),
-    params(Whose, Where, Paging),
+    params(Whose, Wanted, Where, Paging),
     responses((status = 200, description = "A page of clients", body = ClusterPage<Client>)))]
 async fn list_all_clients(
     Running(broker): Running,
     caller: Caller,
     Query(whose): Query<Whose>,
+    Query(wanted): Query<Wanted>,
     Query(place): Query<Where>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<ClusterPage<Client>>, Problem> {
@@ -167,7 +169,9 @@ async fn list_all_clients(
     if place.0 != Some(true) {
         broker.read_registry().await?; // A stored session has only the number of its tenant.
     }
-    let listed = clients::list_clients(&broker, whose.of(None), place, after, limit).await?;
+    let filters = wanted.narrow(whose.of(None))?;
+    let _turn = search::turn(&caller, wanted.is_search()).await?;
+    let listed = clients::list_clients(&broker, filters, place, after, limit).await?;
     let next = |key: SessionKey| format!("{}/{}", key.tenant.0, key.client);
     Ok(page(&broker, listed, next))
 }
@@ -177,13 +181,14 @@ async fn list_all_clients(
 /// Connected clients of all nodes and stored sessions, in the order of their ids. A client that exists while all pages
 /// are read is on exactly one of them.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/clients", tag = "clients", security(("key" = ["viewer"])),
-    params(Whose, Where, Paging),
+    params(Whose, Wanted, Where, Paging),
     responses((status = 200, description = "A page of clients", body = ClusterPage<Client>)))]
 async fn list_clients(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
     caller: Caller,
     Query(whose): Query<Whose>,
+    Query(wanted): Query<Wanted>,
     Query(place): Query<Where>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<ClusterPage<Client>>, Problem> {
@@ -193,21 +198,26 @@ async fn list_clients(
         return Ok(Json(ClusterPage::empty()));
     };
     let after = after.map(|client| SessionKey { tenant, client });
-    let listed =
-        clients::list_clients(&broker, whose.of(Some(tenant)), place, after, limit).await?;
+    let filters = wanted.narrow(whose.of(Some(tenant)))?;
+    let _turn = search::turn(&caller, wanted.is_search()).await?;
+    let listed = clients::list_clients(&broker, filters, place, after, limit).await?;
     Ok(page(&broker, listed, |key| key.client.to_string()))
 }
 
 /// List the slow subscribers of all tenants
 #[utoipa::path(get, path = "/v1/slow-subscribers", tag = "clients", security(("key" = ["viewer"])),
-    params(Whose, Longest),
+    params(Whose, Wanted, Longest),
     responses((status = 200, description = "The clients with the longest queues", body = ClusterPage<Client>)))]
 async fn list_all_slow_subscribers(
     Running(broker): Running,
+    caller: Caller,
     Query(whose): Query<Whose>,
+    Query(wanted): Query<Wanted>,
     Query(longest): Query<Longest>,
 ) -> Result<Json<ClusterPage<Client>>, Problem> {
-    let listed = clients::slow_subscribers(&broker, whose.of(None), longest.limit()?).await;
+    let filters = wanted.narrow(whose.of(None))?;
+    let _turn = search::turn(&caller, wanted.is_search()).await?;
+    let listed = clients::slow_subscribers(&broker, filters, longest.limit()?).await;
     Ok(page(&broker, listed, |_| String::new()))
 }
 
@@ -215,19 +225,23 @@ async fn list_all_slow_subscribers(
 ///
 /// The connected clients for which messages wait, those with the most first. The list has only one page.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/slow-subscribers", tag = "clients", security(("key" = ["viewer"])),
-    params(Whose, Longest),
+    params(Whose, Wanted, Longest),
     responses((status = 200, description = "The clients with the longest queues", body = ClusterPage<Client>)))]
 async fn list_slow_subscribers(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
     Query(whose): Query<Whose>,
+    Query(wanted): Query<Wanted>,
     Query(longest): Query<Longest>,
 ) -> Result<Json<ClusterPage<Client>>, Problem> {
     let limit = longest.limit()?;
     let Some(tenant) = broker.find_tenant(&tenant).await? else {
         return Ok(Json(ClusterPage::empty()));
     };
-    let listed = clients::slow_subscribers(&broker, whose.of(Some(tenant.number)), limit).await;
+    let filters = wanted.narrow(whose.of(Some(tenant.number)))?;
+    let _turn = search::turn(&caller, wanted.is_search()).await?;
+    let listed = clients::slow_subscribers(&broker, filters, limit).await;
     Ok(page(&broker, listed, |_| String::new()))
 }
 

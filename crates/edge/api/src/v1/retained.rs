@@ -1,6 +1,6 @@
 //! Lists, reads, stores and deletes retained messages.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -14,6 +14,7 @@ use utoipa::IntoParams;
 use super::entry::time;
 use super::messages::decode_properties;
 use super::messages::draft_of;
+use super::search;
 use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::clients::wall_ms;
@@ -23,15 +24,23 @@ use crate::holder::Holder;
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{
-    DeletedRetained, NewMessage, Page, PayloadEncoding, RetainedMessage, RetainedTopic,
+    CountedRetained, DeletedRetained, NewMessage, Page, PayloadEncoding, RetainedMessage,
+    RetainedTopic,
 };
 
 /// Maximum length of a topic or filter in bytes: the highest value of the setting `MaxTopicLength`.
 const TOPIC_BYTES_MAX: usize = 16_384;
 
+/// Number of messages that a count reads at once.
+const COUNTED_AT_ONCE: usize = 1_024;
+
+/// A count ends after this time, because it reads each message.
+const COUNT_FOR: Duration = Duration::from_secs(5);
+
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_retained, delete_retained))
+        .routes(routes!(count_retained))
         .routes(routes!(
             get_retained_message,
             set_retained_message,
@@ -52,6 +61,17 @@ pub(super) fn filter_of(member: &str, text: &str) -> Result<TopicFilter, Problem
         return Err(invalid(&"leave out the prefix of the shared subscription"));
     }
     Ok(filter)
+}
+
+/// Checks the parameter `topic`.
+pub(super) fn topic_of(text: &str) -> Result<Topic, Problem> {
+    let topic = Topic::new(text.into()).map_err(|error| Problem::invalid(error.to_string()))?;
+    if text.len() > TOPIC_BYTES_MAX {
+        return Err(Problem::invalid(format!(
+            "topic: longer than {TOPIC_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(topic)
 }
 
 fn head_of(message: &Message, broker: &Broker) -> RetainedTopic {
@@ -106,6 +126,51 @@ async fn list_retained(
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
+struct Aged {
+    /// Only messages that were published longer ago than this.
+    older_than_seconds: Option<u32>,
+}
+
+/// Count retained messages
+///
+/// Says how many messages a deletion with the same parameters would remove.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/retained/count", tag = "messages", security(("key" = ["viewer"])),
+    params(Listed, Aged),
+    responses((status = 200, description = "The number of messages", body = CountedRetained)))]
+async fn count_retained(
+    Running(broker): Running,
+    caller: Caller,
+    OfTenant(name): OfTenant,
+    Query(listed): Query<Listed>,
+    Query(aged): Query<Aged>,
+) -> Result<Json<CountedRetained>, Problem> {
+    let filter = filter_of("filter", listed.filter.as_deref().unwrap_or("#"))?;
+    let tenant = broker.existing_tenant(&name).await?.number;
+    let before_ms = match aged.older_than_seconds {
+        None | Some(0) => u64::MAX,
+        Some(seconds) => (broker.services.clock.now_ms()).saturating_sub(u64::from(seconds) * 1000),
+    };
+    let _turn = search::turn(&caller, true).await?;
+    let (mut count, mut from, began) = (0, None, Instant::now());
+    loop {
+        let page = broker
+            .scan_retained(tenant, &filter, from, COUNTED_AT_ONCE)
+            .await?;
+        let old = page
+            .messages
+            .iter()
+            .filter(|it| it.stamp.millis() < before_ms);
+        count += old.count() as u64;
+        from = page.next;
+        if from.is_none() || began.elapsed() > COUNT_FOR {
+            let is_complete = from.is_none();
+            return Ok(Json(CountedRetained { count, is_complete }));
+        }
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Named {
     /// The topic name, without wildcards.
     #[param(min_length = 1, example = "sensors/1")]
@@ -115,9 +180,7 @@ struct Named {
 impl Named {
     /// The filter that matches only this topic.
     fn filter(&self) -> Result<TopicFilter, Problem> {
-        let topic = Topic::new(self.topic.as_str().into());
-        topic.map_err(|error| Problem::invalid(error.to_string()))?;
-        filter_of("topic", &self.topic)
+        filter_of("topic", topic_of(&self.topic)?.as_str())
     }
 
     fn absent(&self) -> Problem {
@@ -221,15 +284,13 @@ struct Selected {
     filter: Option<String>,
     /// All topics, also those that begin with `$`. Give either this or `filter`.
     all: Option<bool>,
-    /// Only messages that were published longer ago than this.
-    older_than_seconds: Option<u32>,
 }
 
 /// Delete many retained messages
 ///
 /// Subscribers are not told. A message that is published meanwhile may stay.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/retained", tag = "messages", security(("key" = ["operator"])),
-    params(Selected),
+    params(Selected, Aged),
     responses(
         (status = 200, description = "The messages are deleted", body = DeletedRetained),
         (status = 503, description = "Some messages may remain; repeat the request")))]
@@ -237,13 +298,14 @@ async fn delete_retained(
     Running(broker): Running,
     OfTenant(name): OfTenant,
     Query(selected): Query<Selected>,
+    Query(aged): Query<Aged>,
 ) -> Result<Json<DeletedRetained>, Problem> {
     if selected.filter.is_some() == selected.all.unwrap_or(false) {
         return Err(Problem::invalid("give either filter or all=true"));
     }
     let filter = (selected.filter.as_deref()).map(|filter| filter_of("filter", filter));
     let filter = filter.transpose()?;
-    let age = Duration::from_secs(selected.older_than_seconds.unwrap_or(0).into());
+    let age = Duration::from_secs(aged.older_than_seconds.unwrap_or(0).into());
     let tenant = broker.existing_tenant(&name).await?.number;
     let deleted = broker.remove_retained(tenant, filter, age).await?;
     Ok(Json(DeletedRetained { deleted }))

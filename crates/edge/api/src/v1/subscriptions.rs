@@ -9,7 +9,10 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::clients::client_of;
+use super::retained::topic_of;
+use super::search;
 use super::selection::{Named, Whose};
+use crate::caller::Caller;
 use crate::clients::{self, Change, Outcome, Position, Target};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
@@ -89,24 +92,38 @@ fn decode_position(text: &str) -> Option<(ClientId, Position)> {
     Some((client_id(client).ok()?, position))
 }
 
+/// Selects subscriptions by a topic.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Receiving {
+    /// Only subscriptions whose filters match this topic, including shared ones. The topic has no wildcards.
+    #[param(min_length = 1, example = "sensors/1")]
+    topic: Option<String>,
+}
+
 /// List the subscriptions of a tenant
 ///
 /// Those of connected clients of all nodes and of stored sessions, in the order of client ids and filters.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/subscriptions", tag = "subscriptions",
-    security(("key" = ["viewer"])), params(Whose, Paging),
+    security(("key" = ["viewer"])), params(Whose, Receiving, Paging),
     responses((status = 200, description = "A page of subscriptions", body = ClusterPage<Subscription>)))]
 async fn list_subscriptions(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
+    caller: Caller,
     Query(whose): Query<Whose>,
+    Query(receiving): Query<Receiving>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<ClusterPage<Subscription>>, Problem> {
     let (limit, after) = (paging.limit()?, paging.position(decode_position)?);
+    let topic = receiving.topic.as_deref().map(topic_of).transpose()?;
     let Some(tenant) = broker.find_tenant(&tenant).await?.map(|it| it.number) else {
         return Ok(Json(ClusterPage::empty()));
     };
     let filters = whose.of(Some(tenant));
-    let listed = clients::list_subscriptions(&broker, tenant, filters, after, limit).await?;
+    let _turn = search::turn(&caller, topic.is_some()).await?;
+    let listed =
+        clients::list_subscriptions(&broker, tenant, filters, topic.as_ref(), after, limit).await?;
     let entries = listed.entries.iter();
     let items =
         entries.map(|((client, _), subscription)| subscription_of(client.as_str(), subscription));

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use self::files::FileUser;
+use super::search;
 use crate::broker::Broker;
 use crate::budget::Turns;
 use crate::caller::Caller;
@@ -166,6 +167,14 @@ struct Named {
     user: UserName,
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Wanted {
+    /// Only users whose name contains this text, in any letter case.
+    #[param(max_length = 1024)]
+    search: Option<String>,
+}
+
 /// What the users files of the nodes have under the name of this user.
 async fn in_files(broker: &Broker, target: &Target) -> Result<Option<FileUser>, Problem> {
     let found = files::find(&broker.nodes, vec![files::key_of(target)]).await?;
@@ -175,30 +184,37 @@ async fn in_files(broker: &Broker, target: &Target) -> Result<Option<FileUser>, 
 /// List the users of all tenants
 ///
 /// The list has the users of the registry, and those in the users files of all nodes that no user of the registry hides.
-#[utoipa::path(get, path = "/v1/users", tag = "users", security(("key" = ["viewer", "filtered"])), params(Paging),
+#[utoipa::path(get, path = "/v1/users", tag = "users", security(("key" = ["viewer", "filtered"])), params(Wanted, Paging),
     responses((status = 200, description = "Users by tenant and name", body = ClusterPage<User>)))]
 async fn list_all_users(
     Running(broker): Running,
     caller: Caller,
+    Query(wanted): Query<Wanted>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<ClusterPage<User>>, Problem> {
-    let page = showing::page(&broker, caller.tenant.as_ref(), &paging).await;
+    let search = search::parse(wanted.search.as_deref())?;
+    let _turn = search::turn(&caller, !search.is_empty()).await?;
+    let page = showing::page(&broker, caller.tenant.as_ref(), &search, &paging).await;
     page.map(Json)
 }
 
 /// List the users of a tenant
 ///
 /// The list has the users of the registry, and those in the users files of all nodes that no user of the registry hides.
-#[utoipa::path(get, path = "/v1/tenants/{tenant}/users", tag = "users", security(("key" = ["viewer"])), params(Paging),
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/users", tag = "users", security(("key" = ["viewer"])), params(Wanted, Paging),
     responses((status = 200, description = "Users by name", body = ClusterPage<User>)))]
 async fn list_users(
     Running(broker): Running,
+    caller: Caller,
     OfTenant(tenant): OfTenant,
+    Query(wanted): Query<Wanted>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<ClusterPage<User>>, Problem> {
-    let page = showing::page(&broker, Some(&tenant), &paging).await?;
+    let search = search::parse(wanted.search.as_deref())?;
+    let _turn = search::turn(&caller, !search.is_empty()).await?;
+    let page = showing::page(&broker, Some(&tenant), &search, &paging).await?;
     // A tenant with users only in files is created by its first client.
-    if page.items.is_empty() {
+    if page.items.is_empty() && search.is_empty() {
         declared::existing(&broker.services.registry, &Target::tenant(&tenant))?;
     }
     Ok(Json(page))

@@ -51,20 +51,19 @@ impl Admin<'_> {
     ) -> Result<Vec<ConnectedClient>, Stopping> {
         let state = (selection, after, Lowest::new(limit));
         let search = self.search(state, |(selection, after, found), shard, id| {
-            let session = shard
-                .connections
-                .session(id)
-                .filter(|session| selection.has(session));
+            let session = shard.connections.session(id);
+            let work = session.as_ref().map_or(0, |it| selection.work(it));
+            let session = session.filter(|session| selection.has(session));
             let key = session.map(|session| session.key()).filter(|key| {
                 Some(key) > after.as_ref() && found.highest().is_none_or(|highest| key < highest)
             });
             let Some(key) = key else {
-                return 0;
+                return work;
             };
             if let Some(client) = describe(shard, id) {
                 found.insert(key, client);
             }
-            ENTRY_WORK
+            work + ENTRY_WORK
         });
         Ok(search.await?.2.into_values())
     }
@@ -77,31 +76,35 @@ impl Admin<'_> {
     ) -> Result<Vec<ConnectedClient>, Stopping> {
         let state = (selection, Lowest::new(limit));
         let search = self.search(state, |(selection, found), shard, id| {
-            let session = shard.connections.session(id).filter(|session| {
+            let session = shard.connections.session(id);
+            let work = session.as_ref().map_or(0, |it| selection.work(it));
+            let session = session.filter(|session| {
                 let stored = session.persistent.as_ref().map_or(0, |it| it.unsent());
                 session.queue.len() + stored > 0 && selection.has(session)
             });
             let Some(key) = session.map(|session| session.key()) else {
-                return 0;
+                return work;
             };
             if let Some(client) = describe(shard, id).filter(|it| it.queued_messages > 0) {
                 found.insert((Reverse(client.queued_messages), key), client);
             }
-            ENTRY_WORK
+            work + ENTRY_WORK
         });
         Ok(search.await?.1.into_values())
     }
 
     /// The first `limit` subscriptions of transient sessions, in the order of client identifiers and filters. The list
-    /// begins after the filter of a client, or after all its filters. The selection must name a tenant.
+    /// begins after the filter of a client, or after all its filters. The selection must name a tenant. With a
+    /// topic, the list has only the subscriptions that match it.
     pub async fn list_subscriptions(
         self,
         selection: Selection,
+        topic: Option<String>,
         after: Option<(ClientId, Option<TopicFilter>)>,
         limit: usize,
     ) -> Result<Vec<(ClientId, Subscription)>, Stopping> {
-        let state = (selection, after, Lowest::new(limit));
-        let search = self.search(state, |(selection, after, found), shard, id| {
+        let state = (selection, topic, after, Lowest::new(limit));
+        let search = self.search(state, |(selection, topic, after, found), shard, id| {
             let Some(session) = shard
                 .connections
                 .session(id)
@@ -121,14 +124,16 @@ impl Admin<'_> {
             let mut work = 0;
             for subscription in session.subscriptions.all() {
                 work += ENTRY_WORK;
-                if Some(&subscription.filter) > after_filter {
+                let matches = |topic| subscription.filter.matches(topic);
+                if Some(&subscription.filter) > after_filter && topic.as_deref().is_none_or(matches)
+                {
                     let key = (client.clone(), subscription.filter.clone());
                     found.insert(key, (client.clone(), subscription));
                 }
             }
             work
         });
-        Ok(search.await?.2.into_values())
+        Ok(search.await?.3.into_values())
     }
 
     /// The client of a connection; `None` if it has ended.

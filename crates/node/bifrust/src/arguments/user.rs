@@ -98,6 +98,9 @@ pub(crate) struct UserList {
     /// Only the users of this tenant
     #[arg(long, value_name = "NAME", value_parser = bifrust_model::TenantName::new)]
     pub(crate) tenant: Option<bifrust_model::TenantName>,
+    /// Only the users whose name contains this text, in any letter case
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(crate) search: Option<String>,
     /// A JSON object per user
     #[arg(long)]
     pub(crate) json: bool,

@@ -22,7 +22,8 @@ const SLOW_SHOWN: usize = 20;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  bifrust client list --tenant acme --prefix sensor-
+  bifrust client list --tenant acme --search pump
+  bifrust client list --tenant acme --address 10.1.0.0/16
   bifrust client list --slow --all-tenants
   bifrust client show sensor-17 --tenant acme
   bifrust client kick sensor-17 --tenant acme --end-session
@@ -153,6 +154,12 @@ struct List {
     all_tenants: bool,
     #[command(flatten)]
     whose: Whose,
+    /// Only clients whose id contains this text, in any letter case
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    search: Option<String>,
+    /// Only clients that are connected from this address: IP, IP:PORT, or a network such as 10.1.0.0/16
+    #[arg(long, conflicts_with = "disconnected")]
+    address: Option<String>,
     /// Only connected clients
     #[arg(long)]
     connected: bool,
@@ -281,6 +288,8 @@ fn list(
     flags: &List,
 ) -> anyhow::Result<ExitCode> {
     let (mut query, mut limit) = (flags.whose.query(), flags.limit.map(NonZeroUsize::get));
+    query.push(("search", flags.search.as_deref()));
+    query.push(("address", flags.address.as_deref()));
     let (topic, none) = if flags.slow {
         limit = limit.or(Some(SLOW_SHOWN));
         ("slow-subscribers", "no messages wait for connected clients")

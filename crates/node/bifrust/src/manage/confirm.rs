@@ -7,7 +7,7 @@ use clap::Args;
 /// The flag `--yes`.
 #[derive(Args, Debug)]
 pub(crate) struct Confirm {
-    /// Do not ask before a tenant is deleted. Without a terminal, the command never asks
+    /// Do not ask before data is deleted. Without a terminal, the command never asks
     #[arg(long, short)]
     yes: bool,
 }

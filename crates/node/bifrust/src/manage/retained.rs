@@ -10,11 +10,13 @@ use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bifrust_api::types::{
-    DeletedRetained, MessageProperties, NewMessage, PayloadEncoding, RetainedMessage, RetainedTopic,
+    CountedRetained, DeletedRetained, MessageProperties, NewMessage, PayloadEncoding,
+    RetainedMessage, RetainedTopic,
 };
 use clap::{Args, Subcommand};
 use ureq::http::Method;
 
+use super::confirm::Confirm;
 use super::output::Column;
 use super::{Answer, Client, Common, InTenant, Output, Unread, columns};
 use crate::escape::printable;
@@ -34,6 +36,7 @@ const COLUMNS: &[Column<RetainedTopic>] = columns!(|it: RetainedTopic|
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   bifrust retained list 'sensors/#' --tenant acme
+  bifrust retained count 'sensors/#' --tenant acme
   bifrust retained get sensors/1 --tenant acme
   bifrust retained set config/lamp -m on --tenant acme
   bifrust retained delete 'sensors/#' --older-than 30d --tenant acme")]
@@ -57,11 +60,22 @@ enum Command {
         #[arg(long, value_name = "N")]
         limit: Option<NonZeroUsize>,
     },
+    /// Count the retained messages that match a filter
+    Count {
+        /// Only topics that match this filter; # does not match topics that begin with $
+        #[arg(default_value = "#")]
+        filter: String,
+        /// Only messages that were published longer ago than this, such as 10m or 7d
+        #[arg(long, value_name = "TIME", value_parser = super::whole_seconds)]
+        older_than: Option<Duration>,
+    },
     /// Print the payload of a topic's retained message; with `-o json`, the whole message
     Get { topic: String },
     /// Store a retained message, which only later subscriptions get unless --publish is given
     Set(Set),
     /// Delete the retained message of a topic, or those that match a filter; subscribers are not told
+    ///
+    /// In a terminal, the command counts the messages of a filter with wildcards, and asks first.
     Delete(Delete),
 }
 
@@ -105,6 +119,8 @@ struct Delete {
     /// Only messages that were published longer ago than this, such as 10m or 7d
     #[arg(long, value_name = "TIME", value_parser = super::whole_seconds)]
     older_than: Option<Duration>,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
@@ -121,6 +137,10 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 COLUMNS,
                 &format!("no retained message matches in the tenant {name}"),
             )?;
+        }
+        Command::Count { filter, older_than } => {
+            let counted = count(&client, &tenant, filter, *older_than)?;
+            output.done(&counted, &in_words(&counted))?;
         }
         Command::Get { topic } => {
             let query = [("topic", Some(&**topic))];
@@ -204,7 +224,47 @@ fn set(client: &Client, output: &Output, tenant: &str, flags: &Set) -> anyhow::R
     )
 }
 
+fn count(
+    client: &Client,
+    tenant: &str,
+    filter: &str,
+    older_than: Option<Duration>,
+) -> anyhow::Result<Answer<CountedRetained>> {
+    let seconds = older_than.map(|age| age.as_secs().to_string());
+    let query = [
+        ("filter", Some(filter)),
+        ("older_than_seconds", seconds.as_deref()),
+    ];
+    client.get(&format!("{tenant}/retained/count"), &query)
+}
+
+fn in_words(counted: &CountedRetained) -> String {
+    let bound = if counted.is_complete { "" } else { "at least " };
+    let plural = if counted.count == 1 { "" } else { "s" };
+    format!("{bound}{} retained message{plural}", counted.count)
+}
+
+/// Asks before a deletion that can hit many topics.
+fn confirm(client: &Client, tenant: &str, flags: &Delete) -> anyhow::Result<()> {
+    let filter = flags.filter.as_deref().unwrap_or("#");
+    if !flags.confirm.is_needed() || !filter.contains(['+', '#']) {
+        return Ok(());
+    }
+    // A node of version 0.2.0 cannot count. The deletion reports any other error.
+    let messages = count(client, tenant, filter, flags.older_than).map_or_else(
+        |_| "an unknown number of retained messages".to_owned(),
+        |counted| in_words(&counted),
+    );
+    let which = if flags.all {
+        ", and those whose topics begin with $".to_owned()
+    } else {
+        format!(" of {}", printable(filter))
+    };
+    flags.confirm.ask(&format!("Delete {messages}{which}?"))
+}
+
 fn delete(client: &Client, output: &Output, tenant: &str, flags: &Delete) -> anyhow::Result<()> {
+    confirm(client, tenant, flags)?;
     let seconds = flags.older_than.map(|age| age.as_secs().to_string());
     let query = [
         ("filter", flags.filter.as_deref()),

@@ -23,6 +23,7 @@ const COLUMNS: &[Column<Subscription>] = columns!(|it: Subscription|
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   bifrust subscription list --tenant acme
+  bifrust subscription list --topic sensors/17/temperature --tenant acme
   bifrust subscription add sensor-17 'config/#' --qos 1 --tenant acme
   bifrust subscription remove sensor-17 'config/#' --tenant acme")]
 pub(crate) struct Arguments {
@@ -41,10 +42,13 @@ enum Command {
     /// Exit code 1 if a node did not answer, so that the list is incomplete.
     List {
         /// Only those of this client
-        #[arg(value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["user", "prefix"])]
+        #[arg(value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["user", "prefix", "topic"])]
         client_id: Option<String>,
         #[command(flatten)]
         whose: Whose,
+        /// Only those that match this topic, including shared ones: who gets its messages
+        #[arg(long)]
+        topic: Option<String>,
         /// Maximum number of subscriptions [default: all]
         #[arg(long, value_name = "N")]
         limit: Option<NonZeroUsize>,
@@ -100,11 +104,13 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::List {
             client_id,
             whose,
+            topic,
             limit,
         } => {
             let (path, limit) = (path(client_id.as_deref())?, limit.map(NonZeroUsize::get));
-            let (items, code) =
-                list_of_cluster::<Subscription>(&client, &path, &whose.query(), limit)?;
+            let mut query = whose.query();
+            query.push(("topic", topic.as_deref()));
+            let (items, code) = list_of_cluster::<Subscription>(&client, &path, &query, limit)?;
             output.table(&items, COLUMNS, "no subscriptions")?;
             return Ok(code);
         }

@@ -148,7 +148,8 @@ pub(crate) fn list(client: &Client, output: &Output, list: &UserList) -> anyhow:
         None => "users".to_owned(),
     };
     let (mut users, mut missing) = (Vec::<Answer<User>>::new(), Vec::new());
-    client.pages(&path, &[], None, |page| {
+    let query = [("search", list.search.as_deref())];
+    client.pages(&path, &query, None, |page| {
         users.extend(page.items);
         if missing.is_empty() {
             missing = page.missing_nodes;
@@ -177,9 +178,9 @@ pub(crate) fn list(client: &Client, output: &Output, list: &UserList) -> anyhow:
         "SUBSCRIBE" => rights(it, Direction::Subscribe),
         "SOURCE" => source(it),
     );
-    output.table(
-        &users,
-        columns,
-        "there are no users; `bifrust user add` adds one",
-    )
+    let none = match list.search {
+        Some(_) => "no user matches",
+        None => "there are no users; `bifrust user add` adds one",
+    };
+    output.table(&users, columns, none)
 }

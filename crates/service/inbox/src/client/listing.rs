@@ -3,6 +3,8 @@
 
 use bifrust_kv::Then;
 use bifrust_model::{SessionKey, Subscription, TopicFilter};
+use bifrust_registry::PROTOCOL_0_3;
+use bifrust_text::search::Search;
 use bytes::Bytes;
 
 use super::{CLIENT_BYTES_MAX, FILTER_BYTES_MAX, Inbox};
@@ -26,6 +28,19 @@ impl Inbox {
         limit: usize,
         done: Then<Result<SessionPage, InboxError>>,
     ) {
+        self.search_sessions(which, &Search::default(), after, limit, done);
+    }
+
+    /// Like [`Self::stored_sessions`], but only those whose client identifiers match the search. The node that has the
+    /// rows compares them, as soon as all nodes can do that.
+    pub fn search_sessions(
+        &self,
+        which: &Sessions,
+        search: &Search,
+        after: Option<&SessionKey>,
+        limit: usize,
+        done: Then<Result<SessionPage, InboxError>>,
+    ) {
         let prefix = match which {
             Sessions::All => Vec::new(),
             Sessions::Of(_, start) if start.len() > CLIENT_BYTES_MAX || start.contains('\0') => {
@@ -39,7 +54,7 @@ impl Inbox {
             from
         });
         let from = from.unwrap_or_default().max(prefix.clone());
-        self.read_sessions(prefix.into(), from.into(), limit, done);
+        self.read_sessions(prefix.into(), from.into(), search.clone(), limit, done);
     }
 
     /// The client's persistent session, if it has one.
@@ -53,7 +68,7 @@ impl Inbox {
         }
         let prefix = Bytes::copy_from_slice(Prefix::new(key).as_bytes());
         let read = move |page: Result<SessionPage, _>| done(page.map(|mut it| it.sessions.pop()));
-        self.read_sessions(prefix.clone(), prefix, 1, Box::new(read));
+        self.read_sessions(prefix.clone(), prefix, Search::default(), 1, Box::new(read));
     }
 
     /// Reads a page from the range that has `from`, and goes on in the next range if the page has room.
@@ -61,13 +76,25 @@ impl Inbox {
         &self,
         prefix: Bytes,
         from: Bytes,
+        search: Search,
         limit: usize,
         done: Then<Result<SessionPage, InboxError>>,
     ) {
-        let query = Query::Sessions {
-            prefix: prefix.clone(),
-            from: from.clone(),
-            limit,
+        let is_compared_here =
+            search.is_empty() || self.hub().tenants.cluster_version() < PROTOCOL_0_3;
+        let query = if is_compared_here {
+            Query::Sessions {
+                prefix: prefix.clone(),
+                from: from.clone(),
+                limit,
+            }
+        } else {
+            Query::Search {
+                prefix: prefix.clone(),
+                from: from.clone(),
+                limit,
+                part: search.as_str().into(),
+            }
         };
         let inbox = self.clone();
         let answered = move |answer| {
@@ -76,6 +103,9 @@ impl Inbox {
             };
             let now_ms = inbox.hub().clock.now_ms();
             (page.sessions).retain(|session| session.expires_ms.is_none_or(|at| at > now_ms));
+            if is_compared_here {
+                (page.sessions).retain(|session| search.matches(session.key.client.as_str()));
+            }
             let range_end: Option<Bytes> = range_end;
             let goes_on = |end: &Bytes| page.last.is_none() && end.starts_with(&prefix);
             let Some(next) = range_end.filter(goes_on) else {
@@ -89,7 +119,7 @@ impl Inbox {
                     page
                 }));
             };
-            inbox.read_sessions(prefix, next, left, Box::new(joined));
+            inbox.read_sessions(prefix, next, search, left, Box::new(joined));
         };
         (self.inner.client).query_range(&from, query, Box::new(answered));
     }

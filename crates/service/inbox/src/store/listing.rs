@@ -6,8 +6,9 @@ use bifrust_kv::prefix_end;
 use bifrust_model::record::RecordError;
 use bifrust_model::{Qos, SessionKey};
 use bifrust_storage::{Direction, Read, StorageError};
+use bifrust_text::search::Search;
 
-use super::query::{readable, unreadable};
+use super::query::{Answer, readable, unreadable};
 use crate::schema::{
     BODY, Cursor, DEADLINE, DeadlineKey, Entry, EntryRow, META, Meta, Prefix, number_at_end,
     parse_deadline,
@@ -20,26 +21,30 @@ const ROWS_MAX: usize = 8192;
 /// A page ends when its client identifiers and user names have this many bytes.
 const TEXT_BYTES_MAX: usize = 256 << 10;
 
-/// Reads up to `limit` sessions whose keys start with `prefix`, from the key `from` on.
+/// Reads up to `limit` sessions whose keys start with `prefix`, from the key `from` on. Only the sessions that
+/// match the search cost more than their deadline row.
 pub(super) fn sessions(
     read: &dyn Read,
     prefix: &[u8],
     from: &[u8],
     limit: usize,
-) -> Result<SessionPage, StorageError> {
+    search: &Search,
+) -> Result<Answer, StorageError> {
     let mut page = SessionPage::default();
     if !from.starts_with(prefix) {
-        return Ok(page);
+        return Ok(Answer::Sessions(page));
     }
     let end = prefix_end(prefix);
     let end = end.as_ref().map(Vec::as_slice);
     // Each session has one deadline row, which comes before the other deadline rows of its client.
     let rows = read.range(DEADLINE, Bound::Included(from), end, Direction::Forward);
-    let mut text_bytes = 0;
-    for (count, row) in (1..).zip(rows) {
+    let (mut count, mut text_bytes) = (0, 0);
+    for row in rows {
         let (key, what) = parse_deadline(&row?.0)
             .ok_or_else(|| unreadable(RecordError::Invalid("deadline key")))?;
+        count += 1 + search.work(key.client.as_str());
         if what == DeadlineKey::Session
+            && search.matches(key.client.as_str())
             && let Some(session) = session(read, &key)?
         {
             text_bytes += key.client.as_str().len() + session.user.as_deref().map_or(0, str::len);
@@ -50,7 +55,7 @@ pub(super) fn sessions(
             break;
         }
     }
-    Ok(page)
+    Ok(Answer::Sessions(page))
 }
 
 fn session(read: &dyn Read, key: &SessionKey) -> Result<Option<StoredSession>, StorageError> {

@@ -1,11 +1,13 @@
 //! Answers queries from the rows, on reader threads.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bifrust_kv::next_key;
 use bifrust_model::record::RecordError;
 use bifrust_model::{ClientId, Expiry, NodeRef, Qos, SessionKey, Subscription, TopicFilter};
 use bifrust_storage::{Direction, Read, StorageError};
+use bifrust_text::search::Search;
 use bytes::Bytes;
 
 use super::{listing, movable};
@@ -55,6 +57,13 @@ pub(crate) enum Query {
         prefix: Bytes,
         from: Bytes,
         limit: usize,
+    },
+    /// Like `Sessions`, but only those whose client identifiers contain `part`. Needs cluster version 5.
+    Search {
+        prefix: Bytes,
+        from: Bytes,
+        limit: usize,
+        part: Arc<str>,
     },
     /// Counts the messages in a session's queue.
     QueueSize {
@@ -213,7 +222,13 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             prefix,
             from,
             limit,
-        } => listing::sessions(read, &prefix, &from, limit).map(Answer::Sessions),
+        } => listing::sessions(read, &prefix, &from, limit, &Search::default()),
+        Query::Search {
+            prefix,
+            from,
+            limit,
+            part,
+        } => listing::sessions(read, &prefix, &from, limit, &Search::new(&part)),
         Query::QueueSize {
             session,
             incarnation,

@@ -21,12 +21,22 @@ pub(super) fn filters_select_clients(site: &Site<'_>) {
         ("prefix=a-&user=bob", &["a-kept"]),
         ("prefix=a-kept%00", &[]),
         ("user=nobody", &[]),
+        ("search=E", &["a-kept", "a-stored", "b-live"]),
+        ("search=TOR", &["a-stored"]),
+        ("search=-L&connected=true", &["b-live"]),
+        ("search=t&user=bob", &["a-kept"]),
+        ("search=other", &[]),
+        ("address=127.0.0.0/8", &["a-kept", "b-live"]),
+        ("address=192.0.2.1", &[]),
     ] {
         for limit in [1, 2, 100] {
             let listed = site.ids(&format!("clients?limit={limit}&{query}"));
             assert_eq!(listed, expected, "{query} in pages of {limit}");
         }
     }
+    site.api
+        .get(&site.path("clients?address=10.1."))
+        .problem(400);
     let all = site.api.list("/v1/clients?prefix=a-&limit=1");
     assert_eq!(
         members(&all, "client_id"),

@@ -156,6 +156,22 @@ pub(super) fn those_of_a_tenant_are_listed_in_pages(site: &Site<'_>) {
             assert_eq!(listed, expected, "{query} in pages of {limit}");
         }
     }
+    site.store("f-member", &["$share/g/t"]);
+    let of_group = [["#", "$share/g/t"].repeat(5), vec!["$share/g/t"]].concat();
+    for (topic, expected) in [
+        ("t/2", ["#", "t/2"].repeat(5)),
+        ("t", of_group),
+        ("$t", Vec::new()),
+    ] {
+        for limit in [1, 3, 1000] {
+            let path = site.path(&format!("subscriptions?limit={limit}&topic={topic}"));
+            let listed = members(&site.api.list(&path), "filter");
+            assert_eq!(listed, expected, "{topic} in pages of {limit}");
+        }
+    }
+    site.api
+        .get(&site.path("subscriptions?topic=t/%23"))
+        .problem(400);
     for id in ["a", "b", "c"] {
         assert_eq!(site.filters_of(id), filters);
     }

@@ -1,14 +1,13 @@
 //! The users in the users files of all nodes. The files should be equal, but nothing enforces that, so each node is asked.
 
 use std::collections::BTreeMap;
-use std::future::ready;
-use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::NodeId;
 use bifrust_providers::{ListedUser, PasswordAuth};
 use bifrust_registry::Target;
+use bifrust_text::search::Search;
 use serde::{Deserialize, Serialize};
 
 use crate::nodes::{NoAnswer, NodeRequest, Nodes};
@@ -38,6 +37,9 @@ pub(super) enum ReadFile {
         position: Key,
         /// Whether the list ends with the tenant of the position.
         is_one_tenant: bool,
+        /// The text that the names contain.
+        #[serde(default)]
+        search: String,
         limit: usize,
     },
 }
@@ -47,6 +49,9 @@ pub(super) enum ReadFile {
 pub(super) struct Part {
     users: Vec<ListedUser>,
     has_more: bool,
+    /// The size of the users as JSON.
+    #[serde(skip)]
+    bytes: usize,
 }
 
 impl NodeRequest for ReadFile {
@@ -58,47 +63,63 @@ impl NodeRequest for ReadFile {
 
 pub(in crate::v1) fn serve(nodes: &Nodes, passwords: Option<Arc<PasswordAuth>>) {
     nodes.serve(move |request: ReadFile| {
-        ready((passwords.as_ref()).map_or_else(Part::default, |it| request.answer(it)))
+        let passwords = passwords.clone();
+        async move {
+            match passwords {
+                Some(passwords) => request.answer(&passwords).await,
+                None => Part::default(),
+            }
+        }
     });
 }
 
 impl ReadFile {
-    fn answer(&self, passwords: &PasswordAuth) -> Part {
+    async fn answer(&self, passwords: &PasswordAuth) -> Part {
+        let mut part = Part::default();
         match self {
             Self::Named(keys) => {
-                let users = keys
-                    .iter()
-                    .filter_map(|(tenant, name)| passwords.file_user(tenant, name));
-                Part::of(users, keys.len())
+                for (tenant, name) in keys {
+                    if let Some(user) = passwords.file_user(tenant, name) {
+                        part.add(user, keys.len());
+                    }
+                    if part.has_more {
+                        break;
+                    }
+                }
             }
             Self::After {
                 position: (tenant, name),
                 is_one_tenant,
+                search,
                 limit,
             } => {
-                let next = |user: &ListedUser| passwords.next_file_user(&user.tenant, &user.name);
-                let users = successors(passwords.next_file_user(tenant, name), next);
-                Part::of(
-                    users.take_while(|it| !is_one_tenant || it.tenant == *tenant),
-                    *limit,
-                )
+                let search = Search::new(search);
+                let mut next = passwords.next_file_user(tenant, name);
+                while let Some(user) = next.filter(|it| !is_one_tenant || it.tenant == *tenant) {
+                    next = passwords.next_file_user(&user.tenant, &user.name);
+                    if search.matches(&user.name) {
+                        part.add(user, *limit);
+                    }
+                    if part.has_more {
+                        break;
+                    }
+                    // A search may read the whole file, and this thread also serves other requests.
+                    tokio::task::consume_budget().await;
+                }
             }
         }
+        part
     }
 }
 
 impl Part {
-    fn of(users: impl Iterator<Item = ListedUser>, limit: usize) -> Self {
-        let (mut part, mut bytes) = (Self::default(), 0);
-        for user in users {
-            if part.users.len() >= limit || bytes >= PART_BYTES_MAX {
-                part.has_more = true;
-                break;
-            }
-            bytes += serde_json::to_vec(&user).map_or(0, |json| json.len());
-            part.users.push(user);
+    /// Adds a user, or notes that the part has no room for it.
+    fn add(&mut self, user: ListedUser, limit: usize) {
+        self.has_more = self.users.len() >= limit || self.bytes >= PART_BYTES_MAX;
+        if !self.has_more {
+            self.bytes += serde_json::to_vec(&user).map_or(0, |json| json.len());
+            self.users.push(user);
         }
-        part
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bifrust_model::TenantName;
 use bifrust_registry::{Item, Kind, Registry, Target};
+use bifrust_text::search::Search;
 
 use super::files::{self, FileUser, Key, ReadFile};
 use crate::broker::Broker;
@@ -57,6 +58,7 @@ fn with_setting(registry: &Registry, mut user: User) -> User {
 pub(super) async fn page(
     broker: &Broker,
     only: Option<&TenantName>,
+    search: &Search,
     paging: &Paging,
 ) -> Result<ClusterPage<User>, Problem> {
     let (registry, limit) = (&broker.services.registry, paging.limit()?);
@@ -71,14 +73,19 @@ pub(super) async fn page(
             .or_else(|| split("/"))
             .unwrap_or_default(),
         is_one_tenant: only.is_some(),
+        search: search.as_str().to_owned(),
         limit,
     };
     let mut files = files::read(&broker.nodes, &request).await;
+    // A node of version 0.2.0 ignores the search.
+    files.users.retain(|(_, name), _| search.matches(name));
     let show = |target: Target, item| match item {
-        Item::User(user) => Some(of_registry(registry, &target, user, false)),
+        Item::User(user) if search.matches(&target.name) => {
+            Some(of_registry(registry, &target, user, false))
+        }
         _ => None,
     };
-    let registered = declared::page(registry, Kind::User, only, paging, show)?;
+    let registered = declared::search(registry, Kind::User, only, paging, show).await?;
     let mut all = BTreeMap::new();
     for mut user in registered.items {
         let key = (user.tenant.clone(), user.name.clone());

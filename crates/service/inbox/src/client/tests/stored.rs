@@ -1,5 +1,7 @@
 //! What operators read and change.
 
+use bifrust_text::search::Search;
+
 use super::*;
 use crate::{EndedSessions, PendingWills, Sessions, StoredSession};
 
@@ -45,6 +47,20 @@ fn sessions_are_listed_in_pages() {
     assert_eq!(list(Sessions::All), ["a", "a\u{1}", "ab", "b", "c"]);
     assert_eq!(list(of(3, "a")), ["a", "a\u{1}", "ab"]);
     assert!(list(of(3, "a\0")).is_empty() && list(of(2, "")).is_empty());
+}
+
+#[test]
+fn a_search_skips_the_sessions_that_do_not_match() {
+    let bed = Bed::new();
+    for client in ["a", "b", "c", "d-Pump-1", "e", "f-pump-2"] {
+        bed.leave_stored(client);
+    }
+    let search = Search::new("PUMP");
+    let page = wait(|done| (bed.inbox).search_sessions(&Sessions::All, &search, None, 3, done));
+    let page = page.unwrap();
+    let clients = page.sessions.iter().map(|it| it.key.client.as_str());
+    assert_eq!(clients.collect::<Vec<_>>(), ["d-Pump-1", "f-pump-2"]);
+    assert_eq!(page.last, None, "only matches count against the limit");
 }
 
 #[test]

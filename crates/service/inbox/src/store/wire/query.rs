@@ -40,6 +40,7 @@ by_kind! {
         11 => HasRows(session)
         12 => Limits(session)
         13 => Movable { session, incarnation, from, before, limit }
+        14 => Search { prefix, from, limit, part }
     }
 }
 
@@ -57,7 +58,7 @@ mod tests {
 
     fn any_query() -> impl Strategy<Value = Query> {
         (
-            0u8..11,
+            0u8..12,
             any_session(),
             any::<[u64; 5]>(),
             any::<[usize; 2]>(),
@@ -109,6 +110,12 @@ mod tests {
                         from: from.to_be_bytes().to_vec().into(),
                         limit,
                     },
+                    11 => Query::Search {
+                        prefix: key.unwrap_or_default().into(),
+                        from: from.to_be_bytes().to_vec().into(),
+                        limit,
+                        part: session.client.as_str().into(),
+                    },
                     8 => Query::QueueSize {
                         session,
                         incarnation,
@@ -128,7 +135,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_answered(kind in 0u8..14, bytes: Vec<u8>) {
+        fn any_bytes_are_answered(kind in 0u8..15, bytes: Vec<u8>) {
             let bytes = [&[VERSION, kind][..], &bytes].concat();
             let _ = Query::decode(bytes.into()); // no panic
         }
