@@ -71,6 +71,7 @@ nav:
       - docs/tenants-and-security/auth-http.md
       - docs/tenants-and-security/auth-jwt.md
       - docs/tenants-and-security/auth-ldap.md
+      - docs/tenants-and-security/console-logins.md
       - docs/tenants-and-security/cluster-key.md
       - SECURITY.md
   - Integrating:

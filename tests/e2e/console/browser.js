@@ -15,9 +15,10 @@ export const PAGES = [
   ["t/acme/clients", "archive-1"],
   ["t/acme/client?id=billing-1", "readings/6"],
   ["t/acme/topics?topic=plant/hall-a/pump-3", "pump-12"],
+  ["t/acme/subscriptions?topic=plant/hall-a/pump-1", "archive-2"],
   ["t/acme/groups", "7 waiting"],
   ["t/acme/trace", "No trace runs"],
-  ["t/acme/mqtt", "No messages yet"],
+  ["t/acme/mqtt", "User name"],
   ["t/acme/users", "plant/%c/#"],
   ["t/acme/keys", "dashboard"],
   ["t/acme/usage", "From (UTC)"],
@@ -35,6 +36,15 @@ export async function assertAccessible(tab, what) {
     violations.map((it) => `${what}: ${it.id} at ${it.nodes[0].html}`),
     [],
   );
+}
+
+/** Connects the topic explorer of a tenant. */
+export async function explore(tab, tenant, user, password, filter = "#") {
+  await tab.visit(`t/${tenant}/mqtt`, "User name");
+  await tab.getByLabel("User name").fill(user);
+  await tab.getByLabel("Password").fill(password);
+  await tab.getByLabel("Topic filter").fill(filter);
+  await tab.click("Connect");
 }
 
 export function launch() {

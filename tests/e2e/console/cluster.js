@@ -29,7 +29,7 @@ export function token(tenant, sub, claims = {}, secret = SECRET) {
   return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
 }
 
-function config(node, all) {
+function config(node, all, hasSelfService) {
   const own = `data = "${node.folder}"
 [listen]
 tcp = "${node.host}:${node.tcp}"
@@ -46,7 +46,7 @@ address = "${node.api}"
 tenant_address = "${node.host}:${node.tcp + 4}"
 requests_per_second = 100000
 [self_service]
-enabled = true
+enabled = ${hasSelfService}
 key_file = "${node.folder}.key"
 allowed_networks = ["${node.host}/32"]
 `;
@@ -65,7 +65,7 @@ export class Cluster {
   folder = mkdtempSync(join(tmpdir(), "bifrust-console-"));
   host = `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(2, 255)}`;
 
-  static async start(count) {
+  static async start(count, { hasSelfService = true } = {}) {
     const cluster = new Cluster();
     const { host, folder } = cluster;
     cluster.nodes = Array.from({ length: count }, (_, at) => {
@@ -77,7 +77,7 @@ export class Cluster {
     process.on("exit", () => cluster.nodes.forEach((node) => node.child?.kill("SIGKILL")));
     const key = randomBytes(32).toString("base64");
     for (const node of cluster.nodes) {
-      writeFileSync(`${node.folder}.toml`, config(node, cluster.nodes));
+      writeFileSync(`${node.folder}.toml`, config(node, cluster.nodes, hasSelfService));
       writeFileSync(`${node.folder}.key`, key, { mode: 0o600 });
     }
     await Promise.all(cluster.nodes.map((node) => cluster.startNode(node)));

@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { after, afterEach, before, describe, it } from "node:test";
-import { HOSTILE, PAGES, assertAccessible, launch, open } from "./browser.js";
+import { HOSTILE, PAGES, assertAccessible, explore, launch, open } from "./browser.js";
 import { Cluster, until } from "./cluster.js";
 import { closeDevices, device, fleet, sample } from "./devices.js";
 
@@ -61,7 +61,7 @@ describe("the console", () => {
     await first.context().close();
   });
 
-  it("shows each page without a serious fault of accessibility: light on a desktop, dark on a phone", async () => {
+  it("shows each page without a fault of accessibility: light on a desktop, dark on a phone", async () => {
     await until("the use is metered", async () => (await cluster.api("GET", "/v1/usage/records")).items.length);
     for (const [colorScheme, width] of [
       ["dark", 390],
@@ -116,14 +116,11 @@ describe("the console", () => {
 
   it("publishes and subscribes with its MQTT client, and shows refusals", async () => {
     await cluster.api("PUT", "/v1/tenants/acme/users/web", { password: "pw", publish: ["web/#"] });
-    await tab.visit("t/acme/mqtt", "No messages yet");
-    await tab.getByLabel("User name").fill("acme/web");
-    await tab.getByLabel("Password").fill("wrong");
-    await tab.click("Connect");
+    await explore(tab, "acme", "acme/web", "wrong", "");
     await tab.sees("the password is wrong");
     await tab.getByLabel("Password").fill("pw");
     await tab.click("Connect");
-    await tab.getByLabel("Topic filter").fill("web/#");
+    await tab.getByLabel("Another filter").fill("web/#");
     await tab.click("Subscribe");
     await tab.sees("Unsubscribe");
     await tab.click("Publish");
@@ -131,23 +128,21 @@ describe("the console", () => {
     await tab.getByLabel("Topic", { exact: true }).fill("web/1");
     await tab.getByLabel("Payload").fill(HOSTILE);
     await tab.click("Publish");
-    await tab.sees(HOSTILE, "table");
+    await tab.getByRole("treeitem", { name: "web" }).click();
+    await tab.sees(HOSTILE, "[role=tree]");
     await gateway.publishAsync("web/2", Buffer.alloc(200_000, 0xfe), { qos: 1 });
-    await tab.sees(/fe fe .*195\.3 KiB/, "table");
+    await tab.getByRole("treeitem", { name: "2 fe fe" }).click();
+    await tab.sees("195.3 KiB");
     await assertAccessible(tab, "the connected client");
   });
 
   it("publishes with QoS 0 and without retain for a tenant that allows no more", async () => {
     await cluster.api("POST", "/v1/tenants", { name: "small", settings: { MaximumQoS: 0, RetainEnabled: false } });
     await cluster.api("PUT", "/v1/tenants/small/users/web", { password: "pw" });
-    await tab.visit("t/small/mqtt", "No messages yet");
-    await tab.getByLabel("User name").fill("small/web");
-    await tab.getByLabel("Password").fill("pw");
-    await tab.click("Connect");
-    await tab.click("Subscribe");
+    await explore(tab, "small", "small/web", "pw");
     await tab.sees("Unsubscribe");
     await tab.click("Publish");
-    await tab.sees("world", "table");
+    await tab.sees("world", "[role=tree]");
     await tab.getByLabel("Retain").selectOption("yes");
     await tab.click("Publish");
     await tab.sees("RetainEnabled is off");
@@ -256,10 +251,10 @@ describe("the console", () => {
 
   it("shows a tenant's viewer nothing else, lets it change nothing, and ends its login with its key", async () => {
     const viewer = await logIn(await newKey("guest", "viewer", "acme"), cluster.nodes[1].tenantUrl);
-    const harmless = ["Search", "Explain", "Open", "Connect", "Export CSV"];
+    const harmless = ["Search", "Explain", "Open", "Connect", "Export CSV", "Refresh"];
     for (const [page, text] of PAGES.filter(([page]) => page.startsWith("t/") && !page.includes("trace"))) {
       await viewer.visit(page, text);
-      const buttons = await viewer.locator("main button:not(.tree *)").allInnerTexts();
+      const buttons = await viewer.locator("main button:not(.tree *, th *)").allInnerTexts();
       assert.deepEqual(
         buttons.filter((it) => !harmless.includes(it)),
         [],
@@ -318,7 +313,7 @@ describe("the console", () => {
     await tab.visit("t/acme/clients", "meter-00001");
     await tab.getByRole("link", { name: "Next page" }).click();
     await tab.sees("meter-00060");
-    await tab.getByLabel("Client id begins with").fill("meter-0777");
+    await tab.getByLabel("Part of the client id").fill("ER-0777");
     await tab.keyboard.press("Enter");
     await tab.getByRole("link", { name: "meter-07777" }).click();
     await tab.sees("meters", "dl");

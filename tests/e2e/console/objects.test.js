@@ -22,7 +22,7 @@ const file = (name) => join(cluster.folder, name);
 const stored = async (path) => (await cluster.api("GET", `/v1/tenants/acme/${path}`)).fields;
 const connect = (id, options) => device(cluster.nodes[0], "acme", id, options);
 const withSecret = (id) => connect(id, { password: token("acme", "devices", {}, SECRET) });
-const buttons = (tab) => tab.locator("main button").allInnerTexts();
+const buttons = (tab) => tab.locator("main button:not(th *)").allInnerTexts();
 const control = (tab, label) => tab.locator("dialog").getByLabel(label, { exact: true });
 const seesRow = (tab, hasText) => tab.locator("tr", { hasText }).first().waitFor();
 

@@ -1,108 +1,36 @@
-// Measures the console on three nodes with 15,000 clients, 100,000 retained topics and 10,000 tenants:
+// Measures the console on three nodes:
 //
-//   BIFRUST_BIN=target/measure/bifrust node tests/e2e/console/scale.js
+//   BIFRUST_BIN=target/measure/bifrust node tests/e2e/console/scale.js [--size 1] [search] [explorer] [pages]
 //
-// It needs 16,000 open files. Exit code 1 if a figure misses its goal.
+// search     100,000 users and 100,000 stored sessions
+// explorer   20,000 topics and 2,000 messages per second
+// pages      15,000 clients, 100,000 retained topics and 10,000 tenants; needs 16,000 open files
+//
+// Without a name, all parts run. `--size 0.01` makes each a hundredth as large. Exit code 1 if a figure misses its goal.
 
-import { setTimeout as sleep } from "node:timers/promises";
-import { PAGES, launch, open } from "./browser.js";
+import { parseArgs } from "node:util";
+import { launch } from "./browser.js";
 import { Cluster } from "./cluster.js";
-import { closeDevices, each, fleet, sample } from "./devices.js";
+import { closeDevices } from "./devices.js";
+import explorer from "./scale/explorer.js";
+import pages from "./scale/pages.js";
+import search from "./scale/search.js";
 
-const [CONSOLES, SECONDS, ROUNDS] = [50, 30, 3];
+const PARTS = { search, explorer, pages };
 
-function report(what, values, unit, goal) {
-  const worst = Math.max(...values);
-  console.log(
-    `${what}: ${values.map((it) => it.toFixed(1)).join(", ")} ${unit}${worst > goal ? `, above ${goal}` : ""}`,
-  );
-  if (worst > goal) process.exitCode = 1;
+const { values, positionals } = parseArgs({
+  options: { size: { type: "string", default: "1" } },
+  allowPositionals: true,
+});
+const scaled = (count) => Math.ceil(count * Number(values.size));
+
+for (const name of positionals.length ? positionals : Object.keys(PARTS)) {
+  if (!(name in PARTS)) throw new Error(`there is no part ${name}; use ${Object.keys(PARTS).join(", ")}`);
+  const [cluster, browser] = await Promise.all([Cluster.start(3), launch()]);
+  try {
+    await PARTS[name]({ cluster, browser, scaled });
+  } finally {
+    closeDevices();
+    await Promise.all([browser.close(), cluster.stop()]);
+  }
 }
-
-async function timed(action) {
-  const began = performance.now();
-  await action();
-  return performance.now() - began;
-}
-
-const [cluster, browser] = await Promise.all([Cluster.start(3), launch()]);
-const gateway = await sample(cluster);
-await cluster.api("PATCH", "/v1/tenants/acme", { quotas: { TotalRetainTopics: 200_000 } });
-const tenants = Array.from({ length: 10_000 }, (_, at) => [`tenant-${at}`, {}]);
-await cluster.api("POST", "/v1/state/apply", { tenants: Object.fromEntries(tenants) });
-await each(
-  100_000,
-  (at) => gateway.publishAsync(`site-${at % 200}/meter-${at}`, "21.5", { qos: 1, retain: true }),
-  100,
-);
-await fleet(cluster.nodes, "acme", 15_000);
-await sleep(10_000);
-
-const [firsts, sizes] = [[], []];
-let tab;
-for (let round = 0; round < ROUNDS; round++) {
-  await tab?.context().close();
-  tab = await open(browser, cluster.cli("console", "--tenant", "acme"));
-  await tab.sees("TotalRetainTopics");
-  firsts.push(await tab.evaluate(() => performance.now()));
-  sizes.push(
-    await tab.evaluate(() => performance.getEntries().reduce((sum, it) => sum + (it.transferSize ?? 0), 0) / 1000),
-  );
-}
-report("the first page shows data after", firsts, "ms", 1000);
-report("the first page loads", sizes, "KB", 150);
-
-tab = await open(browser, cluster.cli("console"));
-const pages = [
-  ...PAGES,
-  ["t/acme/clients?prefix=meter-1499", "meter-14999"],
-  ["t/acme/topics?below=site-7", "Show more"],
-];
-const times = pages.map(() => []);
-for (let round = 0; round < ROUNDS; round++) {
-  for (const [at, [page, text]] of pages.entries()) times[at].push(await timed(() => tab.visit(page, text)));
-}
-pages.forEach(([page], at) => report(page, times[at], "ms", 1000));
-
-/** The requests that a page repeats by itself within SECONDS, each with its time. */
-async function recordRequests([page, text]) {
-  const own = await open(browser, cluster.cli("console"));
-  await own.visit(page, text);
-  const [requests, began] = [[], performance.now()];
-  own.on("request", (request) => requests.push({ url: request.url(), at: performance.now() - began }));
-  await sleep(SECONDS * 1000 + 1000);
-  await own.context().close();
-  return { page, requests };
-}
-
-/** The share of a core that the nodes take in all while this many consoles send these requests. */
-async function percent(requests, consoles, headers) {
-  const [before, began] = [cluster.cpuSeconds(), performance.now()];
-  const repeat = async ({ url, at }, offset) => {
-    await sleep((at + offset) % (SECONDS * 1000));
-    const response = await fetch(url, { headers });
-    await response.arrayBuffer();
-    if (!response.ok) throw new Error(`${url}: ${response.status}`);
-  };
-  const sent = Array.from({ length: consoles }, (_, number) => requests.map((it) => repeat(it, number * 397)));
-  await Promise.all([...sent.flat(), sleep(SECONDS * 1000)]);
-  return (100_000 * (cluster.cpuSeconds() - before)) / (performance.now() - began);
-}
-
-// 50 browsers would take both cores themselves, so one browser's requests are repeated with its cookie.
-const [{ name, value }] = await tab.context().cookies();
-const headers = { Cookie: `${name}=${value}`, "X-BifRust-Console": "1" };
-const recorded = await Promise.all(PAGES.map(recordRequests));
-await tab.context().close();
-const idle = await percent([], 0, headers);
-console.log(`without consoles, the three nodes take ${idle.toFixed(1)} % of a core`);
-for (const { page, requests } of recorded.filter((it) => it.requests.length)) {
-  report(
-    `${CONSOLES} consoles on ${page} add`,
-    [(await percent(requests, CONSOLES, headers)) - idle],
-    "% of a core",
-    5,
-  );
-}
-closeDevices();
-await Promise.all([browser.close(), cluster.stop()]);

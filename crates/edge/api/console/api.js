@@ -4,7 +4,7 @@
 
 const ANSWER_WITHIN_MS = 40_000;
 
-/** Gets the event `ended` when the node no longer accepts the login. */
+/** Gets the event `ended` when the node no longer accepts the login, and `left` when the console stops using it. */
 export const login = new EventTarget();
 
 export class ApiError extends Error {

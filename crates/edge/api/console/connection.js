@@ -7,6 +7,8 @@ const KEEP_ALIVE_SECONDS = 150;
 /** Browsers run the timers of a hidden tab only once per minute. */
 const PING_EVERY_MS = 5000;
 
+const QOS_1_AND_RETAIN_AS_PUBLISHED = 0x09;
+
 const REASONS = new Map([
   [0x85, "the client id is not valid"],
   [0x86, "the user name or the password is wrong"],
@@ -18,6 +20,7 @@ const REASONS = new Map([
   [0x95, "the packet is too large"],
   [0x97, "a quota is used up"],
   [0x98, "an operator has asked for it"],
+  [0xa2, "the tenant's setting WildcardSubscriptionEnabled is off"],
 ]);
 
 /** @param {number} code */
@@ -76,7 +79,7 @@ export class Connection {
 
   /** @param {string} filter */
   subscribe(filter) {
-    return this.#request(mqtt.SUBSCRIBE, 2, (id) => [...id, 0, ...mqtt.text(filter), 1]);
+    return this.#request(mqtt.SUBSCRIBE, 2, (id) => [...id, 0, ...mqtt.text(filter), QOS_1_AND_RETAIN_AS_PUBLISHED]);
   }
 
   /** @param {string} filter */
@@ -118,6 +121,7 @@ export class Connection {
    * @param {(id: number[]) => number[]} body
    */
   #request(type, flags, body) {
+    if (this.#socket.readyState !== WebSocket.OPEN) return Promise.reject(new Error(this.#whyEnded));
     this.#lastId = (this.#lastId % 0xffff) + 1;
     this.#send(type, flags, body(mqtt.twoBytes(this.#lastId)));
     return this.#answer(this.#lastId);

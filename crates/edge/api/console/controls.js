@@ -2,6 +2,7 @@
 
 import { fill, h } from "./dom.js";
 import { reason } from "./format.js";
+import { returnFocus } from "./keep.js";
 import { note, row, withCode } from "./parts.js";
 
 /** @import { Child, Tone } from "./types.js" */
@@ -118,7 +119,10 @@ export function dialog(title, content, size) {
       content(() => element.close()),
     ),
   );
-  element.onclose = () => element.remove();
+  element.onclose = () => {
+    element.remove();
+    returnFocus();
+  };
   document.body.append(element);
   element.showModal();
 }

@@ -1,5 +1,8 @@
 // Makes elements. Nothing in the console parses HTML, so users' text cannot become markup.
 
+import { isInUse, postpone } from "./interaction.js";
+import { keepControls, selectAgain, selectionIn } from "./keep.js";
+
 /** @import { Child } from "./types.js" */
 
 /** Characters that are invisible, or change the direction of the text around them. */
@@ -15,21 +18,44 @@ export function visible(text, kept = "") {
 }
 
 /**
- * Replaces the content of an element.
+ * @param {Child} child
+ * @param {string} [kept] invisible characters that stay as they are
+ * @returns {(Node | string)[]}
+ */
+export function nodesOf(child, kept) {
+  if (Array.isArray(child)) return child.flatMap((it) => nodesOf(it, kept));
+  if (child instanceof Node) return [child];
+  return child || child === 0 ? [visible(String(child), kept)] : [];
+}
+
+/**
+ * Replaces the content of an element, and keeps the reader's focus, typed text and selection. If a button in it is held
+ * down, the new content appears after the click.
  * @template {Element} E
  * @param {E} parent
  * @param {Child[]} children
  */
 export function fill(parent, ...children) {
-  const kept = parent.localName === "pre" ? "\n\t" : "";
-  /** @type {(child: Child) => (Node | string)[]} */
-  const nodes = (child) => {
-    if (Array.isArray(child)) return child.flatMap(nodes);
-    if (child instanceof Node) return [child];
-    return child || child === 0 ? [visible(String(child), kept)] : [];
-  };
-  parent.replaceChildren(...nodes(children));
+  const isShown = parent.isConnected && parent.hasChildNodes();
+  const mustWait = isShown && isInUse(parent);
+  postpone(parent, mustWait ? () => fill(parent, children) : null);
+  if (mustWait) return parent;
+  const [restore, selection] = isShown ? [keepControls(parent), selectionIn(parent)] : [];
+  parent.replaceChildren(...nodesOf(children, parent.localName === "pre" ? "\n\t" : ""));
+  restore?.();
+  if (selection) selectAgain(parent, selection);
   return parent;
+}
+
+/**
+ * Replaces the content of an element at once, and keeps nothing. Text that was typed for one page, tenant or login must
+ * not appear in the next.
+ * @param {Element} parent
+ * @param {Child[]} children
+ */
+export function startOver(parent, ...children) {
+  parent.replaceChildren();
+  fill(parent, children);
 }
 
 /**

@@ -132,6 +132,7 @@ export const KINDS = {
     about: "A client that requests one of these names by TLS logs in to this tenant. Only the operator grants a name.",
     onDelete: "The name no longer leads to this tenant, and its certificate and key are deleted.",
     store: storeAt("/v1/tenants/{tenant}/hosts"),
+    needs: ["self_service", "secrets"],
     isGranted: true,
     hasState: true,
     forms: [
@@ -149,6 +150,7 @@ export const KINDS = {
     onDelete: "Its devices are disconnected.",
     endsSessions: "Also end the persistent sessions of revoked certificates",
     store: storeAt("/v1/tenants/{tenant}/authorities"),
+    needs: ["self_service"],
     hasState: true,
     counts: ["Accepted", "Refused"],
     guide: proofCard,
@@ -176,6 +178,7 @@ export const KINDS = {
     about: "Authenticate clients by tokens or by your HTTP service. Changing a method disconnects its clients.",
     onDelete: "The clients that it has accepted are disconnected.",
     store: storeAt("/v1/tenants/{tenant}/methods"),
+    needs: ["self_service", "secrets"],
     hasState: true,
     counts: ["Accepted", "Refused"],
     forms: [
@@ -220,6 +223,7 @@ export const KINDS = {
     about: "Where the events of this tenant go.",
     onDelete: "The events that wait for it are dropped.",
     store: storeAt("/v1/tenants/{tenant}/sinks"),
+    needs: ["self_service", "secrets"],
     hasState: true,
     counts: ["Sent", "Dropped"],
     forms: [

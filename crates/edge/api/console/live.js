@@ -1,8 +1,10 @@
 // Parts of a page that load their data, and keep it up to date while the page is visible.
 
 import { ApiError } from "./api.js";
-import { fill, h } from "./dom.js";
+import { fill, h, nodesOf } from "./dom.js";
 import { reason } from "./format.js";
+import { isAnythingPressed, postpone } from "./interaction.js";
+import { selectionIn } from "./keep.js";
 import { empty, firstSteps, muted, note, withCode } from "./parts.js";
 
 /** @import { Child, View } from "./types.js" */
@@ -13,27 +15,19 @@ const RETRY_SECONDS = 2;
 const LATE_MS = 4000;
 
 /**
- * Replaces the content of an element. The focus and the scrolling of tables stay where they were.
+ * Like `fill`, for content that changes by itself. It waits while anything on the page is held down, because new rows could
+ * move that away from the pointer. It also waits, and says so, while it would change the text that the reader has selected.
  * @param {HTMLElement} element
  * @param {Child} content
  */
 export function redraw(element, content) {
-  const controls = () => [
-    .../** @type {NodeListOf<HTMLElement>} */ (element.querySelectorAll("a, button, input, select, [tabindex]")),
-  ];
-  const before = controls();
-  const focused = before.findIndex((it) => it === document.activeElement);
-  const scrolled = before.map((it) => it.scrollLeft);
-  fill(element, content);
-  const after = controls();
-  scrolled.forEach((left, at) => left && after[at]?.scrollTo({ left }));
-  after[focused]?.focus({ preventScroll: true });
-}
-
-/** @param {HTMLElement} element */
-function hasSelection(element) {
-  const selection = getSelection();
-  return !!selection && !selection.isCollapsed && element.contains(selection.anchorNode);
+  const selection = selectionIn(element);
+  const text = () => nodesOf(content).map((it) => (it instanceof Node ? it.textContent : it));
+  const isHeld = !!selection && !text().join("").includes(selection.context);
+  element.classList.toggle("held", isHeld);
+  const mustWait = isHeld || (element.isConnected && isAnythingPressed());
+  if (mustWait) postpone(element, () => redraw(element, content));
+  else fill(element, content);
 }
 
 /**
@@ -83,10 +77,8 @@ export function live(view, seconds, load, draw) {
       if (own !== loads) return;
       trouble.hidden = true;
       const text = JSON.stringify(data);
-      if (text !== shown && !(seconds && hasSelection(content))) {
-        redraw(content, draw(data));
-        shown = text;
-      }
+      if (text !== shown) (shown ? redraw : fill)(content, draw(data));
+      shown = text;
     } catch (error) {
       if (own !== loads) return;
       explain(error);

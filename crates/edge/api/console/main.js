@@ -2,9 +2,8 @@
 
 import { ApiError, call, login } from "./api.js";
 import { toasts } from "./controls.js";
-import { fill, h } from "./dom.js";
+import { fill, h, startOver } from "./dom.js";
 import { reason } from "./format.js";
-import { redraw } from "./live.js";
 import { confirmLink, followOtherTabs, logIn, logOut, loginPage, renewIfDue } from "./login.js";
 import { card, empty, header, link, note } from "./parts.js";
 import { href, parse } from "./routes.js";
@@ -59,7 +58,7 @@ async function showPage(isSame) {
   showMenu(view, route);
   document.title = [route?.title, tenant, "BifRust"].filter(Boolean).join(" · ");
   if (!route) {
-    fill(
+    startOver(
       main,
       header("No such page", ""),
       card(null, empty("This address names no page.", link(home(caller), "Go to the start"))),
@@ -69,8 +68,8 @@ async function showPage(isSame) {
   const module = await route.load().catch(() => null);
   if (signal.aborted) return;
   if (!module) return reloadWhenBack(main, signal);
-  if (isSame) return redraw(main, module.render(view));
-  fill(main, module.render(view));
+  if (isSame) return void fill(main, module.render(view));
+  startOver(main, module.render(view));
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
 }
@@ -81,7 +80,7 @@ async function showPage(isSame) {
  * @param {AbortSignal} signal
  */
 function reloadWhenBack(main, signal) {
-  fill(main, note("bad", "The node does not answer. Trying again."));
+  startOver(main, note("bad", "The node does not answer. Trying again."));
   const timer = setInterval(
     () =>
       call("get", "/v1/caller", {}).then(
@@ -96,9 +95,10 @@ function reloadWhenBack(main, signal) {
 /** @param {HTMLElement} content */
 function showWithoutLogin(content) {
   session = null;
+  login.dispatchEvent(new Event("left"));
   leavePage();
   document.title = "Log in · BifRust";
-  fill(document.body, content);
+  startOver(document.body, content);
 }
 
 /** @param {string} problem */
@@ -106,9 +106,9 @@ const showLogin = (problem) => showWithoutLogin(loginPage(problem, enter));
 
 async function enter() {
   const caller = await call("get", "/v1/caller", {});
-
+  login.dispatchEvent(new Event("left"));
   session = { caller, ...shell(caller, () => logOut().then(() => showLogin(""))) };
-  fill(document.body, session.frame, toasts);
+  startOver(document.body, session.frame, toasts);
   renewIfDue();
   await showPage();
 }
@@ -123,7 +123,7 @@ async function start() {
     await enter();
   } catch (error) {
     if (!secret && error instanceof ApiError && error.isTemporary) {
-      fill(document.body, h("main", { class: "login" }, note("bad", `${reason(error)} Trying again.`)));
+      startOver(document.body, h("main", { class: "login" }, note("bad", `${reason(error)} Trying again.`)));
       setTimeout(start, RETRY_MS);
     } else {
       showLogin(!secret && error instanceof ApiError && error.status === 401 ? "" : reason(error));

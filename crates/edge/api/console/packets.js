@@ -4,6 +4,8 @@ export const [CONNECT, CONNACK, PUBLISH, PUBACK, SUBSCRIBE, SUBACK, UNSUBSCRIBE,
   1, 2, 3, 4, 8, 9, 10, 11, 12, 14,
 ];
 
+const UTF_8 = new TextDecoder("utf-8", { ignoreBOM: true });
+
 /** @typedef {{type: number, flags: number, body: Uint8Array}} Packet */
 
 /** @param {number} value */
@@ -71,17 +73,42 @@ export const numberAt = (bytes, at) => ((bytes[at] ?? 0) << 8) | (bytes[at + 1] 
  */
 export const afterProperties = (body, at) => body.subarray(span(body, at)?.[1] ?? body.length);
 
-/** @param {Packet} packet a PUBLISH */
+/**
+ * `content` has the properties and the payload of the message.
+ * @param {Packet} packet a PUBLISH
+ */
 export function message({ flags, body }) {
   const [end, qos] = [2 + numberAt(body, 0), (flags >> 1) & 3];
-  const topic = new TextDecoder("utf-8", { ignoreBOM: true }).decode(body.subarray(2, end));
   return {
-    topic,
+    topic: UTF_8.decode(body.subarray(2, end)),
     qos,
     retain: !!(flags & 1),
     id: qos && numberAt(body, end),
-    payload: afterProperties(body, qos ? end + 2 : end),
+    content: body.subarray(qos ? end + 2 : end),
   };
+}
+
+/** The properties of a message (3.3.2.3), named as in the HTTP API. @param {Uint8Array} content */
+export function properties(content) {
+  /** @type {import("./types.js").Schemas["MessageProperties"] & {expiry_seconds?: number}} */
+  const found = {};
+  const [begin, end] = span(content, 0) ?? [0, 0];
+  let at = begin;
+  const take = (/** @type {number} */ size) => content.subarray(at, (at += size));
+  const binary = () => take(numberAt(take(2), 0));
+  const string = () => UTF_8.decode(binary());
+  while (at < end) {
+    const [id] = take(1);
+    if (id === 0x01) found.payload_is_utf8 = take(1)[0] === 1;
+    else if (id === 0x02) found.expiry_seconds = numberAt(take(2), 0) * 0x1_0000 + numberAt(take(2), 0);
+    else if (id === 0x03) found.content_type = string();
+    else if (id === 0x08) found.response_topic = string();
+    else if (id === 0x09) found.correlation_data_base64 = btoa(String.fromCharCode(...binary()));
+    else if (id === USER_PROPERTY) (found.user_properties ??= []).push({ name: string(), value: string() });
+    // This client asks for neither topic aliases nor subscription identifiers.
+    else break;
+  }
+  return found;
 }
 
 /** The sizes of those properties of CONNACK that are numbers (3.2.2.3). The others are one text, or a pair of texts. */

@@ -3,6 +3,7 @@
 import { h } from "./dom.js";
 import { cut } from "./format.js";
 import { nodeLabel } from "./names.js";
+import { makeSortable } from "./sort.js";
 
 /** @import { Child, Column, Schemas, Tone, View } from "./types.js" */
 
@@ -88,9 +89,17 @@ export function table(items, layout, ifEmpty) {
     {},
     rows.map((cells) => h("tr", {}, cells)),
   );
+  if (items.length > 1) makeSortable(headings, body);
+  // The style sheet shows this caption if `partial` follows the table.
+  const caption =
+    items.length > 1 && h("caption", {}, `Sorting applies only to the ${items.length} rows on this page.`);
+  const head = h("thead", {}, h("tr", {}, headings));
   // Focusable, so that the keyboard can scroll it.
-  return h("div", { class: "scroll", tabindex: 0 }, h("table", {}, h("thead", {}, h("tr", {}, headings)), body));
+  return h("div", { class: "scroll", tabindex: 0 }, h("table", {}, caption, head, body));
 }
+
+/** Follows a table that shows only a part of its list. @param {Child[]} content */
+export const partial = (...content) => h("div", { class: "row partial" }, content);
 
 /** Leaves out those without a value. @param {Record<string, Child>} values */
 export function facts(values) {
@@ -125,7 +134,7 @@ export function incomplete(nodes) {
 export function pager(view, page, next, kept = {}) {
   const first = view.get("after") && h("a", { class: "button", href: view.href(page, kept) }, "First page");
   const further = next && h("a", { class: "button", href: view.href(page, { ...kept, after: next }) }, "Next page");
-  return (first || further) && row(first, further);
+  return (first || further) && partial(first, further);
 }
 
 /** @param {Pick<Schemas["Client"], "connected">} client */
@@ -133,6 +142,6 @@ export const presence = (client) => (client.connected ? badge("good", "connected
 
 /** What to do in a tenant without clients. @param {View} view */
 export function firstSteps(view) {
-  const [users, client] = [link(view.href("users"), "Add a user"), link(view.href("mqtt"), "MQTT client")];
+  const [users, client] = [link(view.href("users"), "Add a user"), link(view.href("mqtt"), "topic explorer")];
   return [users, " to get lines for your first client, or publish a message with the ", client, " of this console."];
 }

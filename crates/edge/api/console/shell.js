@@ -5,9 +5,17 @@ import { fill, h } from "./dom.js";
 import { muted, row } from "./parts.js";
 import { OF_OPERATOR, OF_TENANT, href } from "./routes.js";
 
-/** @import { Route, Schemas, View } from "./types.js" */
+/** @import { Child, Route, Schemas, View } from "./types.js" */
 
 const THEME = "bifrust-theme";
+
+/** The groups of a tenant's menu, with the names of their pages. Other pages come before the groups. */
+const GROUPS = {
+  Traffic: ["clients", "mqtt", "topics", "subscriptions", "groups"],
+  Troubleshooting: ["problems", "why", "trace"],
+  Access: ["users", "roles", "authorities", "methods", "bans", "hosts", "keys"],
+  Administration: ["sinks", "usage", "settings", "audit"],
+};
 
 export const brand = () =>
   h("div", { class: "brand" }, h("img", { src: "icon.svg", alt: "", width: 24, height: 24 }), "BifRust");
@@ -22,6 +30,51 @@ function switchTheme() {
   const present = localStorage.getItem(THEME) ?? (isDark ? "dark" : "light");
   localStorage.setItem(THEME, present === "dark" ? "light" : "dark");
   restoreTheme();
+}
+
+/**
+ * The links to the pages that the reader may open.
+ * @param {View} view
+ * @param {Route | undefined} shown
+ * @param {string} tenant empty for the pages of the operator
+ * @returns {Child}
+ */
+function entries(view, shown, tenant) {
+  const routes = (tenant ? OF_TENANT : OF_OPERATOR).filter((it) => !it.parent && view.may(it.role ?? "viewer"));
+  const entry = (/** @type {Route} */ it) => {
+    const isCurrent = tenant === view.tenant && it.name === (shown?.parent ?? shown?.name);
+    return h("a", { href: href(tenant, it.name), "aria-current": isCurrent && "page" }, it.title);
+  };
+  const groups = Object.entries(tenant ? GROUPS : {});
+  const others = routes.filter((it) => !groups.some(([, names]) => names.includes(it.name)));
+  const grouped = groups.map(([title, names]) => {
+    const links = names.flatMap((name) => routes.filter((it) => it.name === name)).map(entry);
+    return h("div", { role: "group", "aria-label": title }, h("p", { "aria-hidden": "true" }, title), links);
+  });
+  return [others.map(entry), grouped];
+}
+
+/**
+ * Sections of which one is open, because all of them together are too high for a laptop's screen.
+ * @param {[Child, Child][]} all the title and the links of each
+ * @param {number} first the one that is open at first
+ */
+function folding(all, first) {
+  const sections = all
+    .filter(([, links]) => links)
+    .map(([title, links], at) => ({
+      toggle: Object.assign(h("button", { type: "button", class: "owner" }, title), { onclick: () => open(at) }),
+      content: h("div", {}, links),
+    }));
+  /** @param {number} chosen */
+  function open(chosen) {
+    sections.forEach(({ toggle, content }, at) => {
+      toggle.ariaExpanded = String(at === chosen);
+      content.hidden = at !== chosen;
+    });
+  }
+  open(first);
+  return sections.map((it) => [it.toggle, it.content]);
 }
 
 /**
@@ -49,19 +102,20 @@ export function shell(caller, logOut) {
    */
   function showMenu(view, shown) {
     tenant = caller.tenant ?? (view.tenant || tenant);
-    /** @type {(of: string, routes: Route[]) => HTMLElement[]} */
-    const entries = (of, routes) =>
-      routes
-        .filter((it) => !it.parent && view.may(it.role ?? "viewer"))
-        .map((it) => {
-          const isCurrent = of === view.tenant && it.name === (shown?.parent ?? shown?.name);
-          return h("a", { href: href(of, it.name), "aria-current": isCurrent && "page" }, it.title);
-        });
-    fill(
-      menu,
-      !caller.tenant && [h("p", {}, "Cluster"), entries("", OF_OPERATOR)],
-      tenant && [h("p", {}, "Tenant ", h("b", {}, tenant)), entries(tenant, OF_TENANT)],
-    );
+    const ofTenant = tenant && entries(view, shown, tenant);
+    const title = ["Tenant\u00a0", h("b", {}, tenant)];
+    if (caller.tenant) fill(menu, h("p", { class: "owner" }, title), ofTenant);
+    else
+      fill(
+        menu,
+        folding(
+          [
+            ["Cluster", entries(view, shown, "")],
+            [title, ofTenant],
+          ],
+          view.tenant ? 1 : 0,
+        ),
+      );
     menu.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
   }
 

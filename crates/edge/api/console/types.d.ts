@@ -132,6 +132,8 @@ export interface Kind {
   hasState?: boolean;
   /** The headings of its successes and failures. */
   counts?: [string, string];
+  /** The features without which it cannot be added, or lacks some fields. */
+  needs?: (keyof Schemas["Features"])[];
   /** What an admin needs before adding one. */
   guide?(view: View): Child;
 }

@@ -1,7 +1,8 @@
 // Finds the clients of a tenant.
 
 import { call } from "../api.js";
-import { field, form, input, select } from "../controls.js";
+import { input, select } from "../controls.js";
+import { searchForm } from "../filters.js";
 import { count, time } from "../format.js";
 import { live } from "../live.js";
 import { nodeLabel } from "../names.js";
@@ -13,12 +14,14 @@ import { card, clientLink, empty, header, incomplete, link, name, pager, presenc
 const REFRESH_SECONDS = 30;
 
 const PAGE = 50;
+const FILTERS = ["search", "user", "address", "state"];
 const STATES = { "": "All", connected: "Connected", offline: "Offline", slow: "Longest queues" };
 
 /** @param {View} view */
 function load(view) {
   const [path, state] = [{ tenant: view.tenant }, view.get("state")];
-  const query = { prefix: view.get("prefix"), user: view.get("user") || undefined, limit: PAGE };
+  const [search, user, address] = FILTERS.map((it) => view.get(it) || undefined);
+  const query = { search, user, address: address?.trim(), limit: PAGE };
   if (state === "slow") return call("get", "/v1/tenants/{tenant}/slow-subscribers", { path, query });
   const [connected, after] = [state ? state === "connected" : undefined, view.get("after") || undefined];
   return call("get", "/v1/tenants/{tenant}/clients", { path, query: { ...query, connected, after } });
@@ -46,15 +49,15 @@ const layout = (view) => [
  */
 function nothing(view, hasMore) {
   if (hasMore) return empty("No match on this page", "The list goes on.");
-  const id = view.get("prefix");
+  const id = view.get("search");
   if (id)
     return empty(
       "No client matches",
-      "If it was refused, ",
+      "If that is the whole id of a client that was refused, ",
       link(view.href("client", { id }), "its history"),
       " says why.",
     );
-  if (view.get("user") || view.get("state")) return empty("No client matches", "Try fewer filters.");
+  if (FILTERS.some(view.get)) return empty("No client matches", "Try fewer filters.");
   return empty(
     "No client is connected",
     link(view.href("users"), "Add a user"),
@@ -64,24 +67,23 @@ function nothing(view, hasMore) {
 
 /** @param {View} view */
 export function render(view) {
-  const kept = { prefix: view.get("prefix"), user: view.get("user"), state: view.get("state") };
-  const [prefix, user, state] = [input(kept.prefix, { type: "search" }), input(kept.user), select(STATES, kept.state)];
-  const fields = [field("Client id begins with", prefix), field("User", user), field("State", state)];
-  return [
-    header("Clients", "Connected clients of all nodes, and stored sessions."),
-    card(
-      null,
-      form(fields, "Search", () => view.go({ prefix: prefix.value, user: user.value, state: state.value })),
-      live(
-        view,
-        REFRESH_SECONDS,
-        () => load(view),
-        ({ items, next, missing_nodes }) => [
-          incomplete(missing_nodes),
-          table(items, layout(view), nothing(view, !!next)),
-          pager(view, "clients", next, kept),
-        ],
-      ),
-    ),
-  ];
+  const kept = Object.fromEntries(FILTERS.map((it) => [it, view.get(it)]));
+  const address = input(view.get("address"), { type: "search", placeholder: "10.1.2.3 or 10.1.0.0/16" });
+  const filters = searchForm(view, {
+    search: ["Part of the client id"],
+    user: ["User"],
+    address: ["Connected from", address],
+    state: ["State", select(STATES, view.get("state"))],
+  });
+  const list = live(
+    view,
+    REFRESH_SECONDS,
+    () => load(view),
+    ({ items, next, missing_nodes }) => [
+      incomplete(missing_nodes),
+      table(items, layout(view), nothing(view, !!next)),
+      pager(view, "clients", next, kept),
+    ],
+  );
+  return [header("Clients", "Connected clients of all nodes, and stored sessions."), card(null, filters, list)];
 }

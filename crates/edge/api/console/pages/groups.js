@@ -2,6 +2,7 @@
 
 import { call } from "../api.js";
 import { h } from "../dom.js";
+import { unlessTurnedOn } from "../features.js";
 import { count, counted } from "../format.js";
 import { live } from "../live.js";
 import { nodeLabel } from "../names.js";
@@ -64,6 +65,7 @@ export function render(view) {
       "Shared groups",
       "Consumers that share the messages of a filter. A member's queue also has those of its other subscriptions.",
     ),
+    unlessTurnedOn(view, "shared_subscriptions"),
     live(view, REFRESH_SECONDS, load, ({ items, next, missing_nodes }) => [
       incomplete(missing_nodes),
       items.length ? items.map((it) => groupCard(view, it)) : card(null, nothing(next)),

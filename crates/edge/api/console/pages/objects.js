@@ -3,6 +3,7 @@
 import { unlessMissing } from "../api.js";
 import { ask, button, buttonFor, field, input, select, toast } from "../controls.js";
 import { fill, h } from "../dom.js";
+import { unlessTurnedOn } from "../features.js";
 import { EXPIRY, denied, unnamedInWords } from "../fields.js";
 import { count, cut, time } from "../format.js";
 import { KINDS } from "../kinds.js";
@@ -162,6 +163,7 @@ export const page = (route, main, single) => ({
     const { add, list } = section(view, kind, route);
     return [
       header(kind.title, withCode(kind.about), add()),
+      kind.needs && unlessTurnedOn(view, ...kind.needs),
       card(null, list),
       below && card(below.title, muted(below.about), section(view, below, route).list),
       view.may("admin") && kind.guide?.(view),

@@ -4,7 +4,7 @@ import { call } from "../api.js";
 import { ask, button, field, form, input, select } from "../controls.js";
 import { bytes, count } from "../format.js";
 import { live } from "../live.js";
-import { badge, card, empty, header, link, muted, table } from "../parts.js";
+import { badge, card, empty, header, link, muted, partial, table } from "../parts.js";
 import { href } from "../routes.js";
 
 /** @import { Column, Schemas, View } from "../types.js" */
@@ -74,7 +74,7 @@ export function render(view) {
         ({ items, total }) => [
           table(items, LAYOUT, nothing),
           total > items.length &&
-            muted(`The largest ${items.length} of ${count(total)}. Search by name for the others.`),
+            partial(muted(`The largest ${items.length} of ${count(total)}. Search by name for the others.`)),
         ],
       ),
     ),

@@ -3,6 +3,7 @@
 import { call, unlessMissing } from "../api.js";
 import { ask, button, copyable, dialog, field, input, toast } from "../controls.js";
 import { denied, ruleField, rules, unnamedInWords } from "../fields.js";
+import { searchForm } from "../filters.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, incomplete, link, muted, name, note, pager, row, table } from "../parts.js";
 import { snippets } from "../snippets.js";
@@ -110,10 +111,8 @@ function edit(view, user, refresh) {
 /** @param {View} view */
 export function render(view) {
   const tenant = view.tenant;
-  const load = () =>
-    unlessMissing(
-      call("get", "/v1/tenants/{tenant}/users", { path: { tenant }, query: { after: view.get("after") || undefined } }),
-    );
+  const query = { search: view.get("search") || undefined, after: view.get("after") || undefined };
+  const load = () => unlessMissing(call("get", "/v1/tenants/{tenant}/users", { path: { tenant }, query }));
   const remove = (/** @type {Schemas["User"]} */ { name: user, hides_file_user }) =>
     ask(
       {
@@ -148,9 +147,11 @@ export function render(view) {
         ["Source", source],
         ["Actions", actions, "actions"],
       ],
-      empty("No users yet", advice),
+      query.search
+        ? empty("No user matches", page?.next ? "The search goes on." : "Try a shorter part of the name.")
+        : empty("No users yet", advice),
     ),
-    pager(view, "users", page?.next),
+    pager(view, "users", page?.next, { search: query.search }),
   ]);
   const add = view.may("admin") && button("Add user", () => edit(view, null, list.refresh), "primary");
   return [
@@ -159,6 +160,6 @@ export function render(view) {
       "Who may connect with a password, and to which topics. Only the operator can remove a user from the users file.",
       add,
     ),
-    card(null, list),
+    card(null, searchForm(view, { search: ["Part of the name"] }), list),
   ];
 }
