@@ -2,10 +2,9 @@
 
 import { ApiError, call, login } from "./api.js";
 import { toasts } from "./controls.js";
-import { fill, h } from "./dom.js";
+import { fill, h, startOver } from "./dom.js";
 import { reason } from "./format.js";
 import { addBanner } from "./health.js";
-import { redraw } from "./live.js";
 import { confirmLink, followOtherTabs, logIn, logOut, loginPage, renewIfDue } from "./login.js";
 import { card, empty, header, link, note } from "./parts.js";
 import { href, parse } from "./routes.js";
@@ -60,7 +59,7 @@ async function showPage(isSame) {
   showMenu(view, route);
   document.title = [route?.title, tenant, "BifRust"].filter(Boolean).join(" · ");
   if (!route) {
-    fill(
+    startOver(
       main,
       header("No such page", ""),
       card(null, empty("This address names no page.", link(home(caller), "Go to the start"))),
@@ -70,8 +69,8 @@ async function showPage(isSame) {
   const module = await route.load().catch(() => null);
   if (signal.aborted) return;
   if (!module) return reloadWhenBack(main, signal);
-  if (isSame) return redraw(main, module.render(view));
-  fill(main, module.render(view));
+  if (isSame) return void fill(main, module.render(view));
+  startOver(main, module.render(view));
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
 }
@@ -82,7 +81,7 @@ async function showPage(isSame) {
  * @param {AbortSignal} signal
  */
 function reloadWhenBack(main, signal) {
-  fill(main, note("bad", "The node does not answer. Trying again."));
+  startOver(main, note("bad", "The node does not answer. Trying again."));
   const timer = setInterval(
     () =>
       call("get", "/v1/caller", {}).then(
@@ -97,9 +96,10 @@ function reloadWhenBack(main, signal) {
 /** @param {HTMLElement} content */
 function showWithoutLogin(content) {
   session = null;
+  login.dispatchEvent(new Event("left"));
   leavePage();
   document.title = "Log in · BifRust";
-  fill(document.body, content);
+  startOver(document.body, content);
 }
 
 /** @param {string} problem */
@@ -107,9 +107,9 @@ const showLogin = (problem) => showWithoutLogin(loginPage(problem, enter));
 
 async function enter() {
   const caller = await call("get", "/v1/caller", {});
-
+  login.dispatchEvent(new Event("left"));
   session = { caller, ...shell(caller, () => logOut().then(() => showLogin(""))) };
-  fill(document.body, session.frame, toasts);
+  startOver(document.body, session.frame, toasts);
   if (!caller.tenant) addBanner(session.main);
   renewIfDue();
   await showPage();
@@ -125,7 +125,7 @@ async function start() {
     await enter();
   } catch (error) {
     if (!secret && error instanceof ApiError && error.isTemporary) {
-      fill(document.body, h("main", { class: "login" }, note("bad", `${reason(error)} Trying again.`)));
+      startOver(document.body, h("main", { class: "login" }, note("bad", `${reason(error)} Trying again.`)));
       setTimeout(start, RETRY_MS);
     } else {
       showLogin(!secret && error instanceof ApiError && error.status === 401 ? "" : reason(error));

@@ -26,6 +26,7 @@ mod copies;
 mod dashboard;
 mod entry;
 mod explain;
+mod features;
 mod keys;
 mod listeners;
 mod login;
@@ -41,6 +42,7 @@ mod restore_items;
 mod retained;
 mod retained_tree;
 mod roles;
+mod search;
 mod selection;
 mod sessions;
 mod settings;
@@ -80,6 +82,7 @@ pub(crate) fn routes() -> Routes {
         copies::routes(),
         dashboard::routes(),
         explain::routes(),
+        features::routes(),
         restore::routes(),
         keys::routes(),
         listeners::routes(),

@@ -3,6 +3,7 @@
 
 pub mod escape;
 pub mod problem;
+pub mod search;
 pub mod suggest;
 pub mod text_file;
 pub mod units;

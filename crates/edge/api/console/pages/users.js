@@ -3,6 +3,7 @@
 import { call, unlessMissing } from "../api.js";
 import { ask, button, copyable, dialog, field, input, toast } from "../controls.js";
 import { denied, ruleField, rules, unnamedInWords } from "../fields.js";
+import { searchForm } from "../filters.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, incomplete, link, muted, name, note, pager, row, table } from "../parts.js";
 import { byRoles, listField } from "../roles.js";
@@ -128,10 +129,8 @@ function edit(view, user, refresh) {
 /** @param {View} view */
 export function render(view) {
   const tenant = view.tenant;
-  const load = () =>
-    unlessMissing(
-      call("get", "/v1/tenants/{tenant}/users", { path: { tenant }, query: { after: view.get("after") || undefined } }),
-    );
+  const query = { search: view.get("search") || undefined, after: view.get("after") || undefined };
+  const load = () => unlessMissing(call("get", "/v1/tenants/{tenant}/users", { path: { tenant }, query }));
   const remove = (/** @type {Schemas["User"]} */ { name: user, hides_file_user }) =>
     ask(
       {
@@ -166,9 +165,11 @@ export function render(view) {
         ["Source", source],
         ["Actions", actions, "actions"],
       ],
-      empty("No users yet", advice),
+      query.search
+        ? empty("No user matches", page?.next ? "The search goes on." : "Try a shorter part of the name.")
+        : empty("No users yet", advice),
     ),
-    pager(view, "users", page?.next),
+    pager(view, "users", page?.next, { search: query.search }),
   ]);
   const add = view.may("admin") && button("Add user", () => edit(view, null, list.refresh), "primary");
   return [
@@ -178,6 +179,6 @@ export function render(view) {
       transferButtons(view, list.refresh),
       add,
     ),
-    card(null, list),
+    card(null, searchForm(view, { search: ["Part of the name"] }), list),
   ];
 }

@@ -28,6 +28,7 @@ const BODIES: [(&str, usize); 9] = [
 const READS: &[(&str, usize)] = &[
     (RETAINED_MESSAGE_PATH, 4 * MIB),
     ("/v1/tenants/{tenant}/retained", 4 * MIB),
+    ("/v1/tenants/{tenant}/retained/count", 4 * MIB),
     ("/v1/tenants/{tenant}/retained/levels", 4 * MIB),
     ("/v1/tenants/{tenant}/clients/{client_id}/queue", 4 * MIB),
     ("/v1/audit", 4 * MIB),
@@ -66,7 +67,7 @@ impl Sizes {
         let find = |table: &[(&str, usize)]| Some(table.iter().find(|it| it.0 == path)?.1);
         Self {
             body_max: find(&BODIES).unwrap_or(BODY_BYTES_MAX),
-            working: find(&READS).filter(|_| method.is_safe()).unwrap_or(0),
+            working: find(READS).filter(|_| method.is_safe()).unwrap_or(0),
         }
     }
 }
@@ -78,7 +79,7 @@ mod tests {
     #[test]
     fn each_listed_path_has_an_operation() {
         let document = crate::openapi::document();
-        for (path, _) in BODIES.iter().chain(&READS) {
+        for (path, _) in BODIES.iter().chain(READS) {
             assert!(document["paths"][*path].is_object(), "{path}");
         }
     }
