@@ -57,6 +57,13 @@ pub(crate) static LISTS: &[List] = &[
         get: |user| user.acl.as_deref(),
         set: |user, list| user.acl = list,
     },
+    List {
+        name: "roles",
+        // The import checks the names against the tenant's roles.
+        check: |_| Ok(()),
+        get: |user| user.roles.as_deref(),
+        set: |user, list| user.roles = list,
+    },
 ];
 
 fn check_rule(text: &str) -> Result<(), String> {

@@ -215,6 +215,7 @@ fn an_export_keeps_its_cells_text_and_imports_to_the_same_users() {
         password_hash: "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu".to_owned(),
         publish: Some(vec!["a;=1-1".to_owned(), "b/%c, \"c\"".to_owned()]),
         subscribe: Some(Vec::new()),
+        roles: Some(vec!["pumps".to_owned()]),
         ..User::default()
     };
     for format in [Format::Csv, Format::Json] {

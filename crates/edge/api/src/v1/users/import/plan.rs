@@ -7,6 +7,7 @@ use bifrust_registry::{Change, Item, Kind, Quota, Registry, Target, TenantState,
 
 use crate::types::{Direction, UserImport, UserImportOutcomes, UserImportState};
 use crate::user_table::{LISTS, Password, Remarks, Row};
+use crate::v1::roles;
 use crate::v1::users::files::FileUser;
 use crate::v1::users::{Hashes, stored};
 
@@ -15,7 +16,7 @@ const UNKNOWN_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$.....................
 
 const KEPT: &str = "these users exist, and stay as they are; to change them, import with `replace`";
 
-const OLDER_NODE: &str = "an acl, and a hash of another kind than argon2id, can be stored only when all nodes run \
+const OLDER_NODE: &str = "roles, an acl, and a hash of another kind than argon2id, can be stored only when all nodes run \
      version 0.3.0; finish the upgrade first";
 
 /// An import apart from its file.
@@ -98,6 +99,7 @@ impl Plan {
             password: UNKNOWN_HASH.to_owned(),
             scram: None,
         };
+        let has_default_role = roles::has_default(&self.registry, &self.tenant);
         for row in rows {
             let hashes = self.password_to_hash(row).map(|_| &unknown);
             report.plain_passwords += u64::from(hashes.is_some());
@@ -109,7 +111,7 @@ impl Plan {
                     return Ok(());
                 };
                 new_rows += u64::from(change.before.is_none());
-                self.check_change(row.line, &change, &mut remarks)
+                self.check_change(row.line, &change, has_default_role, &mut remarks)
             });
             if let Err(why) = checked {
                 remarks.error(Some(row.line), &why);
@@ -135,6 +137,7 @@ impl Plan {
         &self,
         line: u64,
         change: &Change,
+        has_default_role: bool,
         remarks: &mut Remarks,
     ) -> Result<(), String> {
         let Some(item @ Item::User(user)) = &change.after else {
@@ -144,11 +147,18 @@ impl Plan {
         if item.protocol() > self.registry.cluster_version() {
             return Err(OLDER_NODE.to_owned());
         }
-        let mut warn = |message| remarks.warn(Some(line), message);
+        roles::check(&self.registry, std::slice::from_ref(change)).map_err(|(_, why)| why)?;
+        let mut warn = |message: &str| remarks.warn(Some(line), message);
+        if let Some(warning) = roles::placeholder_warning_of(item) {
+            warn(&warning);
+        }
         if LISTS.iter().all(|list| (list.get)(user).is_none()) {
-            warn("these users have no topic rules, so they may use all topics of the tenant");
+            if !has_default_role {
+                warn("these users have no topic rules, so they may use all topics of the tenant");
+            }
         } else if Direction::unnamed(user.publish.is_some(), user.subscribe.is_some()).is_some()
             && user.acl.is_none()
+            && user.roles.is_none()
             && !self.registry.denies_unnamed_direction(&self.tenant)
         {
             warn(
@@ -271,6 +281,15 @@ mod tests {
         assert_eq!(stored, Err(ChangeError::OlderNode));
         fixture.registry.set_cluster_version(PROTOCOL_0_3);
         assert_eq!(errors(&plan, &file), "");
+        fixture.stop();
+    }
+
+    #[tokio::test]
+    async fn a_role_that_the_tenant_lacks_is_an_error() {
+        let fixture = Fixture::new().await;
+        fixture.registry.set_cluster_version(PROTOCOL_0_3);
+        let file = "user_id,password,roles\na,x,pumps";
+        assert!(errors(&plan(&fixture, false), file).contains("no topic role \"pumps\""));
         fixture.stop();
     }
 
