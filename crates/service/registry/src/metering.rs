@@ -4,7 +4,7 @@ use bifrust_model::{NodeRef, TenantName, TenantNumber};
 
 /// The number of the records that have the sums of all tenants. No tenant has it. Only a read that asks for this number
 /// gets these records.
-pub const ALL_TENANTS: TenantNumber = TenantNumber(0);
+pub const ALL_TENANTS: TenantNumber = TenantNumber(u64::MAX);
 
 /// The use of one tenant over some time. Rows have the same format.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]

@@ -50,11 +50,15 @@ export default function (shared) {
     const newKey = async (name, tenant) =>
       (await cluster.api("POST", "/v1/keys", { name, role: "admin", tenant })).secret;
     [operatorKey, tenantKey] = [await newKey("on-call"), await newKey("own", "plant")];
-    const create = "openssl req -new -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /dev/null";
+    const create = "openssl req -new -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    const sh = (command) => execSync(command, { cwd: cluster.folder, encoding: "utf8", stdio: "pipe" });
+    const proofName = cluster.cli("tenant", "proof-name", "plant");
     for (const [name, days] of Object.entries({ "old-ca": 3, "new-ca": 90 })) {
-      execSync(`${create} -subj /CN=${name} -days ${days} -out ${name}.pem`, { cwd: cluster.folder, stdio: "pipe" });
+      sh(`${create} -subj /CN=${name} -days ${days} -keyout ${name}.key -out ${name}.pem`);
       const certificate = readFileSync(join(cluster.folder, `${name}.pem`), "utf8");
-      await cluster.api("PUT", `/v1/tenants/plant/authorities/${name}`, { certificate });
+      const proof = sh(`${create} -subj /CN=${proofName} -keyout proof.key -CA ${name}.pem -CAkey ${name}.key \
+        -addext basicConstraints=CA:FALSE`);
+      await cluster.api("PUT", `/v1/tenants/plant/authorities/${name}`, { certificate, proof });
     }
     const before = (await cluster.api("GET", "/v1/dashboard")).last_hour.dropped.persistent_full ?? 0;
     const away = await device(cluster.nodes[1], "plant", "away", { isStored: true });
@@ -86,6 +90,7 @@ export default function (shared) {
     await tab.getByRole("row", { name: /old-ca .* authority of plant/ }).waitFor();
     assert.doesNotMatch(await tab.innerText("main"), /new-ca/);
     await tab.sees(/In all: [1-9][\d,]* published/);
+    assert.match(cluster.cli("dashboard", "--week"), /^DAY \(UTC\) +PUBLISHED/);
     assert.match(cluster.cli("dashboard"), /health: healthy[^]*Last backup: +\d{4}-[^]*broker-2[^]*old-ca +authority/);
     await seesMetric("healthy");
     await inspect("healthy");

@@ -24,8 +24,7 @@ const NO_CREDENTIALS: Problem = Problem::fixed(
 
 const CUT_OFF: Problem = Problem::fixed(
     StatusCode::SERVICE_UNAVAILABLE,
-    "this node is cut off from the other nodes of its cluster, so it cannot answer this request; ask another node, or \
-     try again later",
+    "this node is cut off from the other nodes of its cluster, so it cannot answer this request; ask another node",
 );
 
 /// What the operator may still read on a node that is cut off. These answers describe the cluster and the caller, and
