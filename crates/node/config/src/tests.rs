@@ -263,6 +263,7 @@ fn a_part_that_is_set_itself_takes_that() {
     let loaded = sources(text).load().unwrap();
     assert_eq!(loaded.config.storage.cache_bytes, 64 << 20);
     let told: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert!(told[0].starts_with("b.toml:4: storage.cache_bytes: 67108864 is more than the share"));
+    // The other two are about passwords on the default listeners.
+    assert_eq!(told.len(), 3, "{told:?}");
+    assert!(told[2].starts_with("b.toml:4: storage.cache_bytes: 67108864 is more than the share"));
 }

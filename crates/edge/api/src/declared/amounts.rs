@@ -27,7 +27,7 @@ fn converted(name: &str, unit: Option<Unit>, value: Value) -> Result<Value, Stri
     };
     unit.parse(text).map(Value::from).map_err(|error| {
         let quoted: String = text.chars().take(QUOTED_MAX).collect();
-        format!("{name}: {quoted:?} {error}")
+        format!("{name} is {quoted:?}, which {error}")
     })
 }
 

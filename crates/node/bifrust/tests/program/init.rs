@@ -4,9 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::time::{Duration, Instant};
 
+use bifrust_e2e::Api;
 use bifrust_e2e::authority::{Authority, Subject};
-use bifrust_e2e::broker::{Output, bifrust, run_command};
+use bifrust_e2e::broker::{Output, START_WITHIN, bifrust, run_command};
 use bifrust_e2e::nodes::free_address;
 use tempfile::TempDir;
 
@@ -109,7 +111,8 @@ fn one_node_serves_only_tls_clients_with_the_password() {
 #[test]
 fn three_nodes_form_a_cluster_and_only_the_owner_can_read_their_secrets() {
     let place = TempDir::new().expect("a folder");
-    let hosts = [(); 3].map(|()| free_address().ip().to_string()).join(",");
+    let ips = [(); 3].map(|()| free_address().ip());
+    let hosts = ips.map(|ip| ip.to_string()).join(",");
     let printed = succeed(
         place.path(),
         &format!("bifrust init --to etc --host {hosts}"),
@@ -128,7 +131,23 @@ fn three_nodes_form_a_cluster_and_only_the_owner_can_read_their_secrets() {
         );
     }
     // The message goes from the first node to the third one.
-    assert_eq!(follow(place.path(), &printed, "").len(), 3);
+    let mut nodes = follow(place.path(), &printed, "");
+    // The scrape of the first user's tenant has series for each node that runs.
+    let api = Api::at((ips[1], 8091).into());
+    let nodes_in_scrape = || {
+        let scrape = api.get("/v1/tenants/default/metrics").text();
+        scrape
+            .matches("bifrust_tenant_failed_logins_total{node=")
+            .count()
+    };
+    assert_eq!((nodes.len(), nodes_in_scrape()), (3, 3));
+    nodes.pop();
+    // The registry may have to elect another leader first.
+    let deadline = Instant::now() + START_WITHIN;
+    while nodes_in_scrape() != 2 {
+        assert!(Instant::now() < deadline, "no scrape without the dead node");
+        std::thread::sleep(Duration::from_millis(200));
+    }
 }
 
 #[test]

@@ -141,9 +141,10 @@ fn settings_without_effect_are_warned_of() {
         .load()
         .unwrap();
     let told: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
-    assert_eq!(told.len(), 2, "{told:?}");
+    // Two more are about passwords on the default listeners.
+    assert_eq!(told.len(), 4, "{told:?}");
     assert!(told[0].starts_with("b.toml:2: settings.MaxResendTimes: "));
-    assert!(told[1].starts_with("b.toml:4: api.address: "));
+    assert!(told[3].starts_with("b.toml:4: api.address: "));
 }
 
 #[test]
