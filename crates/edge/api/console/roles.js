@@ -1,7 +1,7 @@
 // Shows and edits the topic roles of users and authorities.
 
 import { h } from "./dom.js";
-import { area, editor, lines, rules } from "./fields.js";
+import { area, editor, lines, ruleField, rules } from "./fields.js";
 import { muted, name } from "./parts.js";
 
 /** @import { Child, FieldType } from "./types.js" */
@@ -12,14 +12,14 @@ import { muted, name } from "./parts.js";
  * @param {string[] | null | undefined} items
  * @param {string} [hint]
  */
-export const listField = (label, items, hint) =>
+const listField = (label, items, hint) =>
   editor(label, area(items?.join("\n"), hint), (text) => lines(text).map((it) => it.trim()));
 
 /** A list of a role. Unlike in other rules, a missing list allows nothing. @type {FieldType<string[]>} */
 export const OF_ROLE = { show: (items) => !!items?.length && rules(items), edit: listField };
 
 /** The roles that an authority names. @type {FieldType<string[]>} */
-export const ROLE_NAMES = { show: (names) => names && rules(names), edit: listField };
+export const ROLE_NAMES = { show: (names) => names && rules(names), edit: ruleField };
 
 /**
  * What a user or an authority may use in one direction, if roles apply to it.

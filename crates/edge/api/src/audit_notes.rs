@@ -1,8 +1,8 @@
 //! Collects what an operation has been sent and what it changes, for its audit record.
 //!
 //! No handler takes part, so none can forget to. The guard runs each operation that can change something within
-//! [`collect`]. The extractors of bodies call [`note_body`], and `declared::commit` calls [`note_changes`]. Work that an
-//! operation moves to another task is not noted; its record still has the subject and the fields of the request.
+//! [`collect`]. The extractors of bodies call [`note_body`], and `declared::commit` calls [`note_changes`]. Work that
+//! goes on after the response is noted only if it runs in [`spawn`].
 
 mod values;
 
@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bifrust_model::TenantName;
 use bifrust_registry::{Change, Kind};
+use tokio::task::JoinHandle;
 
 pub(crate) use self::values::{Fields, fields_of_json, is_shown, shown_parameter};
 use crate::types::Difference;
@@ -32,6 +33,8 @@ pub(crate) struct Notes {
     pub(crate) changes: ChangeList,
     /// The part of the changes that concerns each tenant.
     pub(crate) of_tenants: HashMap<TenantName, ChangeList>,
+    /// Work that goes on after the response.
+    pub(crate) background: Option<JoinHandle<Self>>,
 }
 
 /// The changes in one record.
@@ -83,6 +86,13 @@ pub(crate) struct Prepared {
 pub(crate) async fn collect<T>(operation: impl Future<Output = T>) -> (T, Notes) {
     let noted = async { (operation.await, NOTES.with(RefCell::take)) };
     NOTES.scope(RefCell::default(), noted).await
+}
+
+/// Starts work that goes on after the response. When it ends, its changes get a second record.
+pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) {
+    let task = tokio::spawn(async { collect(work).await.1 });
+    // Outside of `collect`, the work runs without a record.
+    let _ = NOTES.try_with(|notes| notes.borrow_mut().background = Some(task));
 }
 
 /// Does nothing outside of [`collect`], as do the following functions.
@@ -148,10 +158,7 @@ mod tests {
         let user = |number: u32| {
             let user = User {
                 password_hash: "HASH".to_owned(),
-                scram: None,
-                publish: None,
-                subscribe: None,
-                acl: None,
+                ..User::default()
             };
             create(Target::user(&tenant, &number.to_string()), Item::User(user))
         };

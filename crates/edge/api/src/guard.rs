@@ -30,6 +30,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
+use tokio::task::JoinHandle;
 
 pub(crate) use self::audit::Audit;
 use self::audit::{Record, is_denial};
@@ -62,6 +63,9 @@ const TOO_MANY_FAILURES: Problem = Problem::fixed(
     StatusCode::TOO_MANY_REQUESTS,
     "this address has sent too many requests without a valid API key",
 );
+
+/// The only read that gets an audit record, because it hands out the password hashes of all users of a tenant.
+const HASH_EXPORT_PATH: &str = "/v1/tenants/{tenant}/user-export/with-hashes";
 
 /// The rules and the state of the guard.
 pub(crate) struct Guard {
@@ -249,7 +253,7 @@ impl Guard {
         outbound::counted(refusal.unwrap_or(response), Some(charge), payer)
     }
 
-    async fn serve(&self, peer: Peer, request: Request, next: Next) -> Response {
+    async fn serve(self: &Arc<Self>, peer: Peer, request: Request, next: Next) -> Response {
         let (mut parts, body) = request.into_parts();
         let mut record = Record::of(peer.stranger(), peer.ip(), &parts);
         let admitted = self.admit(peer, &parts).await;
@@ -270,17 +274,19 @@ impl Guard {
             }
         };
         let allowed = allowed.await;
-        let is_change = allowed.is_ok() && !parts.method.is_safe();
+        let (mut is_recorded, mut background) = (false, None);
         let mut response = match allowed {
             Ok(_running) => {
                 let (method, head) = (parts.method.clone(), Head::of(&mut parts).await);
+                is_recorded = !method.is_safe() || head.route == HASH_EXPORT_PATH;
                 let run = self.run(own.clone(), Request::from_parts(parts, body), next);
                 let run = Box::pin(audit_notes::collect(run));
-                let (response, notes) = match &own {
+                let (response, mut notes) = match &own {
                     Some(tenant) => self.paces.run(tenant.number, run).await,
                     None => run.await,
                 };
-                if is_change {
+                background = notes.background.take();
+                if is_recorded {
                     self.describe(&mut record, &method, head, notes);
                 }
                 response
@@ -294,8 +300,11 @@ impl Guard {
         if own.is_some_and(|own| self.number_of(&own.name) != Some(own.number)) {
             response = UNKNOWN_KEY.into_response();
         }
-        if is_change || is_denial(response.status()) {
+        if is_recorded || is_denial(response.status()) {
             record.set_response(&response);
+            if let Some(work) = background {
+                tokio::spawn(self.clone().record_later(record.sequel(), work));
+            }
             self.audit.write(record, place.ok().flatten()).await;
         }
         self.outcomes.of(response.status()).add(1);
@@ -303,6 +312,16 @@ impl Guard {
         (response.headers_mut())
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
+    }
+
+    /// Records the changes that an operation makes after its response.
+    async fn record_later(self: Arc<Self>, mut record: Record, work: JoinHandle<Notes>) {
+        let Ok(notes) = work.await else {
+            return; // The node is stopping.
+        };
+        record.finish(notes, |tenant| self.number_of(tenant));
+        let place = self.audit.reserve().ok().flatten();
+        self.audit.write(record, place).await;
     }
 
     /// Records a request to a legacy route. If the route's checks identify the caller, they put it into the response.

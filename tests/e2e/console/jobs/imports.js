@@ -85,6 +85,10 @@ export default function (shared) {
     await tab.sees("The import of 3 users is complete", "dialog");
     await tab.click("Close", "dialog");
     assert.equal(await exported(tab, true), file);
+    await until("the audit log has the imported users and the export", async () => {
+      const { items } = await cluster.api("GET", "/v1/tenants/copied/audit");
+      return items.some((it) => it.changes?.length === 3) && items.some((it) => it.path.includes("with-hashes"));
+    });
 
     const viewer = await open(browser, cluster.cli("console", "--tenant", "copied", "--role", "viewer"));
     await viewer.visit("t/copied/users", "pump");

@@ -6,7 +6,7 @@ import { denied, ruleField, rules, unnamedInWords } from "../fields.js";
 import { searchForm } from "../filters.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, incomplete, link, muted, name, note, pager, row, table } from "../parts.js";
-import { byRoles, listField } from "../roles.js";
+import { byRoles } from "../roles.js";
 import { snippets } from "../snippets.js";
 import { transferButtons } from "../transfer.js";
 
@@ -91,11 +91,12 @@ function edit(view, user, refresh) {
     ruleField("May publish to", user?.publish),
     ruleField("May subscribe to", user?.subscribe),
   ];
-  const roles = listField("Topic roles", user?.roles, "one name per line");
+  const roles = ruleField("Topic roles", user?.roles);
   const text = [
     isInFile && "Saving adds a user to the registry, which hides the one in the users file and keeps its rules. ",
     "One topic filter per line, with %u for the user and %c for the client id. An empty field allows no topic. ",
     "A star sets no list, which allows all topics unless roles or the setting DenyUnnamedDirection apply.",
+    " Topic roles take one name per line, or a star for no list.",
     user?.acl && " If you change both fields, they replace the user's acl.",
   ];
   const fields = [

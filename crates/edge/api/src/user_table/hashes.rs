@@ -68,6 +68,11 @@ impl Algorithm {
 }
 
 impl HashOptions {
+    /// Whether the options say that the file has hashes.
+    pub(super) fn expects_hashes(&self) -> bool {
+        (self.algorithm).map_or(self.salt_position.is_some(), |it| it != Algorithm::Plain)
+    }
+
     /// Fails if the options contradict each other.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         match (

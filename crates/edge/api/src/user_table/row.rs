@@ -61,7 +61,7 @@ impl Row {
         let password = match (plain.is_empty(), hash.is_empty()) {
             (true, true) => None,
             (true, false) => Some(options.password(hash, &salt, remarks)?),
-            (false, true) => Some(plain_password(line, plain, &salt, remarks)?),
+            (false, true) => Some(plain_password(line, plain, &salt, options, remarks)?),
             (false, false) => return Err("give password or password_hash, not both".to_owned()),
         };
         if matches!(&password, Some(Password::Plain(text)) if text.len() > PASSWORD_BYTES_MAX) {
@@ -127,14 +127,19 @@ fn plain_password(
     line: u64,
     text: String,
     salt: &str,
+    options: &HashOptions,
     remarks: &mut Remarks,
 ) -> Result<Password, String> {
-    if !salt.is_empty() || (text.starts_with('$') && check_password_hash(&text).is_ok()) {
+    // The lengths of MD5, SHA-1, SHA-256 and SHA-512.
+    let is_like_hash = [32, 40, 64, 128].contains(&text.len()) && from_hex(&text).is_some();
+    let is_hash = (is_like_hash && options.expects_hashes())
+        || (text.starts_with('$') && check_password_hash(&text).is_ok());
+    if !salt.is_empty() || is_hash {
         return Err("the column `password` is for plain passwords, but this user has a salt or a hash; name the \
              column `password_hash`"
             .to_owned());
     }
-    if [64, 128].contains(&text.len()) && from_hex(&text).is_some() {
+    if is_like_hash {
         remarks.warn(
             Some(line),
             "the plain password looks like a hash; if it is one, name the column `password_hash`",

@@ -245,3 +245,12 @@ fn an_export_keeps_its_cells_text_and_imports_to_the_same_users() {
         }
     }
 }
+
+#[test]
+fn a_hash_in_the_column_of_plain_passwords_is_refused_if_the_options_name_hashes() {
+    let file = format!("username,password\na,{}", "ab".repeat(32));
+    let errors = with_prefix(file.clone()).remarks.errors;
+    assert!(errors[0].to_string().contains("`password_hash`"));
+    let remarks = read(file.into(), &HashOptions::default()).remarks;
+    assert_eq!((remarks.errors.len(), remarks.warnings.len()), (0, 1));
+}

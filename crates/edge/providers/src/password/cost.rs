@@ -11,6 +11,9 @@ const PBKDF2_ITERATIONS_MAX: u32 = 600_000;
 const ARGON2ID_KIB_MAX: u32 = 64 << 10;
 const ARGON2ID_PASSES_MAX: u32 = 6;
 
+/// Enough for one hash at these limits and a few of the broker's own.
+const REFUSAL_TIME_MAX: Duration = Duration::from_millis(400);
+
 /// What the time of a check depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Cost {
@@ -44,12 +47,17 @@ impl Cost {
         usize::try_from(time.as_micros() / Self::OWN.time().as_micros()).unwrap_or(usize::MAX)
     }
 
+    /// Whether one refusal may compute all these hashes, without holding up the logins of other tenants for long.
+    pub(super) fn fit_one_check(costs: impl Iterator<Item = Self>) -> bool {
+        costs.map(Self::time).sum::<Duration>() <= REFUSAL_TIME_MAX
+    }
+
     /// Whether the hash is of another kind than the broker's own, and quicker to crack.
     pub(super) fn is_weak(self) -> bool {
         !matches!(self, Self::Argon2id(_)) && self.time() < Self::OWN.time()
     }
 
-    pub(super) fn is_within_import_limit(self) -> bool {
+    fn is_within_import_limit(self) -> bool {
         match self {
             Self::Digest(_) => true,
             Self::Pbkdf2(_, iterations) => iterations <= PBKDF2_ITERATIONS_MAX,

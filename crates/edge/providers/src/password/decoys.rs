@@ -44,7 +44,8 @@ pub(super) fn choose(mut candidates: Vec<Decoy>) -> Vec<Arc<Hash>> {
     for Decoy { hash, .. } in candidates {
         let cost = hash.cost();
         // One very costly hash in the users file must not slow down all refusals of its tenant.
-        let is_affordable = chosen.is_empty() || cost.is_within_import_limit();
+        let costs = chosen.iter().map(|it| it.cost()).chain([cost]);
+        let is_affordable = chosen.is_empty() || Cost::fit_one_check(costs);
         if is_affordable && chosen.len() < DECOYS_MAX && chosen.iter().all(|it| it.cost() != cost) {
             chosen.push(hash);
         }

@@ -105,6 +105,9 @@ pub(crate) struct UserAdd {
     /// Take all topic roles away; the user keeps only what its own rules allow, and without rules nothing
     #[arg(long, conflicts_with_all = ["file", "roles"])]
     pub(crate) no_roles: bool,
+    /// Remove the list of topic roles; a user without rules then gets the default roles, or else all topics
+    #[arg(long, conflicts_with_all = ["file", "roles", "no_roles"])]
+    pub(crate) reset_roles: bool,
 }
 
 #[derive(Args, Debug)]

@@ -1,5 +1,6 @@
 //! The audit record of one request, and the forms in which the operator and each tenant read it.
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
@@ -70,6 +71,10 @@ pub(super) fn now() -> String {
     humantime::format_rfc3339_millis(SystemTime::now()).to_string()
 }
 
+fn new_id() -> String {
+    format!("{:016x}", fastrand::u64(..))
+}
+
 fn shortened(text: &str) -> String {
     text.chars().take(TEXT_MAX).collect()
 }
@@ -92,7 +97,7 @@ impl Record {
             tenant_id: tenant.and_then(|name| name.to_str().ok()).map(shortened),
             status: 0,
             error: None,
-            id: format!("{:016x}", fastrand::u64(..)),
+            id: new_id(),
             what: AuditDetails::default(),
         }
     }
@@ -124,11 +129,53 @@ impl Record {
             operation,
             subject: Some(subject),
             fields,
-            changes: notes.changes.described,
-            more_changes: notes.changes.counted,
+            ..AuditDetails::default()
         };
+        self.set_changes(notes.changes, notes.of_tenants, number_of);
+    }
+
+    /// A second record of this request, for the changes that its operation makes after the response.
+    pub(in crate::guard) fn sequel(&self) -> Self {
+        Self {
+            holder: self.holder.clone(),
+            reader: self.reader.clone(),
+            of_tenants: Vec::new(),
+            caller: self.caller.clone(),
+            from: self.from.clone(),
+            method: self.method.clone(),
+            path: self.path.clone(),
+            tenant_id: self.tenant_id.clone(),
+            error: None,
+            time: now(),
+            id: new_id(),
+            what: AuditDetails {
+                operation: self.what.operation.clone(),
+                subject: self.what.subject.clone(),
+                ..AuditDetails::default()
+            },
+            ..*self
+        }
+    }
+
+    /// Completes a [sequel](Self::sequel) when its work has ended.
+    pub(in crate::guard) fn finish(
+        &mut self,
+        notes: Notes,
+        number_of: impl Fn(&TenantName) -> Option<TenantNumber>,
+    ) {
+        self.time = now();
+        self.set_changes(notes.changes, notes.of_tenants, number_of);
+    }
+
+    fn set_changes(
+        &mut self,
+        all: ChangeList,
+        of_tenants: HashMap<TenantName, ChangeList>,
+        number_of: impl Fn(&TenantName) -> Option<TenantNumber>,
+    ) {
+        (self.what.changes, self.what.more_changes) = (all.described, all.counted);
         let numbered = |(name, changes)| number_of(&name).map(|number| ((name, number), changes));
-        self.of_tenants = notes.of_tenants.into_iter().filter_map(numbered).collect();
+        self.of_tenants = of_tenants.into_iter().filter_map(numbered).collect();
     }
 
     /// Writes the record into the node's log.

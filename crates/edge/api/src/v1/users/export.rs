@@ -10,7 +10,6 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use crate::broker::Broker;
-use crate::caller::Caller;
 use crate::declared;
 use crate::extract::{OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
@@ -58,14 +57,10 @@ async fn export_users(
         content((String = "text/csv"), (Vec<Object> = "application/json")))))]
 async fn export_users_with_hashes(
     Running(broker): Running,
-    caller: Caller,
     OfTenant(tenant): OfTenant,
     Query(options): Query<Options>,
 ) -> Result<Response, Problem> {
-    let response = export(&broker, tenant.clone(), &options, true).await?;
-    // The audit log has only changes.
-    tracing::info!(%tenant, caller = caller.name, "an export of users with their password hashes has begun");
-    Ok(response)
+    export(&broker, tenant, &options, true).await
 }
 
 async fn export(

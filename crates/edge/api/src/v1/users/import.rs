@@ -17,6 +17,7 @@ use utoipa::IntoParams;
 use self::job::Job;
 use self::plan::Plan;
 use super::files::{self, FileUser, ReadFile};
+use crate::audit_notes;
 use crate::broker::Broker;
 use crate::budget::Turns;
 use crate::caller::Caller;
@@ -120,7 +121,7 @@ async fn import_users(
         caller,
         progress,
     };
-    tokio::spawn(job.run(rows));
+    audit_notes::spawn(job.run(rows));
     Ok((StatusCode::ACCEPTED, Json(report)))
 }
 
@@ -197,6 +198,7 @@ async fn file_users(
             position,
             is_one_tenant: true,
             limit: usize::MAX,
+            search: String::new(),
         };
         let read = files::read(nodes, &request).await;
         if read.missing.iter().any(|it| it.1 == NoAnswer::TooLarge) {

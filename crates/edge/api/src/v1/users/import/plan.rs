@@ -16,6 +16,9 @@ const UNKNOWN_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$.....................
 
 const KEPT: &str = "these users exist, and stay as they are; to change them, import with `replace`";
 
+const PLACEHOLDERS: &str = "in the rules of these users, ${clientid} and ${username} are plain text; write %c for the \
+     client id and %u for the user name";
+
 const OLDER_NODE: &str = "roles, an acl, and a hash of another kind than argon2id, can be stored only when all nodes run \
      version 0.3.0; finish the upgrade first";
 
@@ -149,8 +152,8 @@ impl Plan {
         }
         roles::check(&self.registry, std::slice::from_ref(change)).map_err(|(_, why)| why)?;
         let mut warn = |message: &str| remarks.warn(Some(line), message);
-        if let Some(warning) = roles::placeholder_warning_of(item) {
-            warn(&warning);
+        if roles::placeholder_warning_of(item).is_some() {
+            warn(PLACEHOLDERS);
         }
         if LISTS.iter().all(|list| (list.get)(user).is_none()) {
             if !has_default_role {
@@ -223,12 +226,11 @@ fn user_after(
         let hidden = hidden.agreed()?.clone();
         (user.publish, user.subscribe, user.acl) = (hidden.publish, hidden.subscribe, hidden.acl);
     }
-    // The verifier of an earlier password must never stay.
-    let kept = user
-        .scram
-        .take()
-        .filter(|_| user.password_hash == *password_hash);
-    user.scram = row.scram.clone().or(scram).or(kept);
+    // The verifier of an earlier password must never stay, also if an edited export still has it.
+    let earlier = user.scram.take();
+    let given = (row.scram.clone()).filter(|it| Some(it) != earlier.as_ref());
+    let kept = earlier.filter(|_| user.password_hash == *password_hash);
+    user.scram = given.or(scram).or(kept);
     user.password_hash.clone_from(password_hash);
     row.set_lists(&mut user);
     Ok(user)
@@ -331,5 +333,8 @@ mod tests {
             after(&format!("user_id,password_hash,subscribe\na,{BCRYPT},down")),
             expected
         );
+        let mut edited = table(&format!("user_id,password_hash\na,{BCRYPT}")).rows.remove(0);
+        edited.scram.clone_from(&old.scram);
+        assert_eq!(user_after(&edited, Some(&old), None, None).unwrap().scram, None);
     }
 }
