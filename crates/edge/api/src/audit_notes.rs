@@ -155,10 +155,18 @@ mod tests {
             before: None,
             after: Some(item),
         };
-        let user = |number: u32| {
+        let user = |number: u32, hash: &str| {
             let user = User {
+<<<<<<< ours
                 password_hash: "HASH".to_owned(),
                 ..User::default()
+=======
+                password_hash: hash.to_owned(),
+                scram: None,
+                publish: None,
+                subscribe: None,
+                acl: None,
+>>>>>>> theirs
             };
             create(Target::user(&tenant, &number.to_string()), Item::User(user))
         };
@@ -168,8 +176,8 @@ mod tests {
             expires_at: None,
         });
         let steps = [
-            (0..120).map(user).collect(),
-            vec![user(0), user(500)], // The first one exists.
+            (0..120).map(|number| user(number, "HASH")).collect(),
+            vec![user(0, "other"), user(500, "other")], // The first user exists.
             vec![create(Target::key(None, "deploy"), key)],
         ];
         let (made, notes) = collect(async {

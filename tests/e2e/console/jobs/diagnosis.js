@@ -45,7 +45,7 @@ export default function (shared) {
   });
 
   it("says why a client is offline", async () => {
-    const { cluster, tab } = shared;
+    const { tab } = shared;
     await tab.visit(clientPage(HOSTILE), "Last disconnect");
     await tab.sees("The client sent a normal DISCONNECT.", "main dl");
     await tab.sees("broker-1", "main dl");
