@@ -3,8 +3,8 @@
 
 Starts three nodes and imports a file of users as EMQX stores them, with SHA-256 and a salt. Meanwhile the users of
 another tenant log in for the first time, one after another. Then each imported user connects with its old password, and
-the file is imported again as spreadsheets save it, which must find all users unchanged. The exit code is 1 if the import
-takes more than a minute, or if a login is refused.
+the file is imported again as spreadsheets save it, which must find all users unchanged. The exit code is 1 if the
+import takes more than a minute, or if a login is refused.
 
     cargo build --profile measure -p bifrust && benches/import_users.py
 """
