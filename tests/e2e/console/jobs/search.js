@@ -51,8 +51,9 @@ export default function (shared) {
     await live.subscribeAsync(["plant/+/state", "other/#"], { qos: 1 });
     await (await device(cluster.nodes[2], "find", HOSTILE)).subscribeAsync("$share/workers/plant/#");
     await (await device(cluster.nodes[2], "find-other", "foreign-pump")).subscribeAsync("#");
-    const subscriptions = [{ filter: "plant/1/state" }, { filter: "plant/2/state" }];
-    await cluster.api("PUT", "/v1/tenants/find/clients/hall-PUMP-9/session", { subscriptions });
+    const stored = await device(cluster.nodes[0], "find", "hall-PUMP-9", { isStored: true });
+    await stored.subscribeAsync(["plant/1/state", "plant/2/state"]);
+    await stored.endAsync();
     await tab.visit("t/find/clients", HOSTILE);
     await search(tab, "Part of the client id", "pUmP");
     await seesColumn(tab, ["hall-PUMP-9", "hall-Pump-10"]);

@@ -15,8 +15,9 @@ const nameOf = (number) => `Device-${String(number).padStart(6, "0")}`;
 async function call(node, key, path, method = "GET", body = undefined) {
   const headers = { Authorization: `Bearer ${key}` };
   const response = await fetch(`${node.url}/v1/tenants/${path}`, { method, headers, body: JSON.stringify(body) });
-  if (!response.ok) throw new Error(`${path}: ${await response.text()}`);
-  return response.json();
+  const text = await response.text();
+  if (!response.ok) throw new Error(`${path}: ${text}`);
+  return text && JSON.parse(text);
 }
 
 async function populate(cluster, count) {
@@ -29,7 +30,7 @@ async function populate(cluster, count) {
   const quotas = { TotalUsers: 2 * count };
   await cluster.api("POST", "/v1/state/apply", { tenants: { fleet: { quotas, users } } });
   await each(count, (at) => {
-    const session = { subscriptions: [{ filter: `commands/${at}` }] };
+    const session = { user: nameOf(at), subscriptions: [{ filter: `commands/${at}` }] };
     return call(cluster.nodes[at % 3], cluster.key, `fleet/clients/${nameOf(at)}/session`, "PUT", session);
   });
 }

@@ -65,7 +65,7 @@ export function details(view, tree) {
     h("div"),
     h("div", { class: "stack" }),
   ];
-  let [numbers, fields] = [select({}), ""];
+  let [numbers, fields] = [select(/** @type {Record<string, string>} */ ({})), ""];
   /** What is drawn. @type {{branch?: Branch | null, messages?: number, topics?: number}} */
   let shown = {};
 

@@ -38,7 +38,8 @@ export class TopicList {
    * @param {() => void} chosen is called after the reader has chosen a topic
    */
   constructor(session, chosen) {
-    [this.#session, this.#chosen] = [session, chosen];
+    this.#session = session;
+    this.#chosen = chosen;
     this.element.onscroll = () => this.#paint();
     this.element.onkeydown = (event) => this.#handleKey(event.key) && event.preventDefault();
   }
