@@ -157,16 +157,8 @@ mod tests {
         };
         let user = |number: u32, hash: &str| {
             let user = User {
-<<<<<<< ours
-                password_hash: "HASH".to_owned(),
-                ..User::default()
-=======
                 password_hash: hash.to_owned(),
-                scram: None,
-                publish: None,
-                subscribe: None,
-                acl: None,
->>>>>>> theirs
+                ..User::default()
             };
             create(Target::user(&tenant, &number.to_string()), Item::User(user))
         };

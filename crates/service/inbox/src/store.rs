@@ -102,13 +102,7 @@ pub(crate) enum Effect {
         topic: Option<Topic>,
     },
     /// Copies of QoS 0 messages were not queued, because their sessions are offline.
-    Unqueued {
-        tenant: TenantNumber,
-        /// `None` if the copies were for several sessions.
-        client: Option<ClientId>,
-        topic: Topic,
-        copies: u64,
-    },
+    Unqueued { tenant: TenantNumber, copies: u64 },
     /// A message for a member of a group was not queued, because the member's session has ended.
     MemberEnded {
         member: SessionKey,

@@ -65,9 +65,8 @@ impl Deliverer for Inbox {
             offline,
             ..
         } = sorting;
-        if let Some((first, copies)) = offline {
-            let (tenant, topic) = (publication.tenant.number, &publication.message.topic);
-            (self.hub()).unqueued(tenant, (copies == 1).then_some(first), topic, copies);
+        if offline > 0 {
+            self.hub().unqueued(publication.tenant.number, offline);
         }
         self.hub().push(pushes.list);
         let Some(message) = message.filter(|_| !targets.is_empty()) else {
@@ -237,8 +236,8 @@ struct Sorting<'a> {
     message: Option<Arc<Message>>,
     pushes: Pushes,
     targets: Vec<Target>,
-    /// The first offline session that does not get the QoS 0 message, and the number of such sessions.
-    offline: Option<(&'a ClientId, u64)>,
+    /// The number of offline sessions that do not get the QoS 0 message.
+    offline: u64,
 }
 
 impl<'a> Sorting<'a> {
@@ -250,7 +249,7 @@ impl<'a> Sorting<'a> {
             message: None,
             pushes: Pushes::default(),
             targets: Vec::new(),
-            offline: None,
+            offline: 0,
         }
     }
 
@@ -258,7 +257,7 @@ impl<'a> Sorting<'a> {
     /// of a group.
     fn sort(
         &mut self,
-        client: &'a ClientId,
+        client: &ClientId,
         incarnation: u64,
         subscriptions: &[SubscriptionOptions],
         group: Option<&Group>,
@@ -284,7 +283,7 @@ impl<'a> Sorting<'a> {
             }
             // Another node may have the connection. The node that leads the range knows.
             if !self.queues_qos0 && hub.others.get().is_none() {
-                self.offline.get_or_insert((client, 0)).1 += 1;
+                self.offline += 1;
                 return;
             }
         }

@@ -131,12 +131,7 @@ impl Hub {
                     lost,
                     topic,
                 } => self.overflowed(&session, qos, lost, topic),
-                Effect::Unqueued {
-                    tenant,
-                    client,
-                    topic,
-                    copies,
-                } => self.unqueued(tenant, client.as_ref(), &topic, copies),
+                Effect::Unqueued { tenant, copies } => self.unqueued(tenant, copies),
                 Effect::MemberEnded {
                     member,
                     incarnation,

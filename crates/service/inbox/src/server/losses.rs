@@ -5,8 +5,8 @@ use std::fmt::Arguments;
 use std::sync::Arc;
 
 use bifrust_model::{
-    ClientId, ClientInfo, Event, EventKind, Message, Protocol, Qos, SessionKey, Tenant,
-    TenantNumber, Topic, TopicFilter,
+    ClientInfo, Event, EventKind, Message, Protocol, Qos, SessionKey, Tenant, TenantNumber, Topic,
+    TopicFilter,
 };
 
 use super::Hub;
@@ -75,22 +75,16 @@ impl Hub {
         self.lost(session, dropped("expired", messages), None, None, why);
     }
 
-    /// Counts copies of QoS 0 messages that offline sessions did not get. They have no events. `client` is `None` if
-    /// the copies were for several sessions.
-    pub(crate) fn unqueued(
-        &self,
-        tenant: TenantNumber,
-        client: Option<&ClientId>,
-        topic: &Topic,
-        copies: u64,
-    ) {
+    /// Counts copies of QoS 0 messages that offline sessions did not get. They have no events. The history gets one entry
+    /// for the whole tenant, because an entry for each sleeping device would push out the refusals and disconnects.
+    pub(crate) fn unqueued(&self, tenant: TenantNumber, copies: u64) {
         self.reporting.metrics.unqueued.add(copies);
         if let Some(tenant) = self.tenants.tenant(tenant) {
             self.observe(Loss {
                 tenant: &tenant.name,
-                client,
+                client: None,
                 kind: None,
-                topic: Some(topic.as_str()),
+                topic: None,
                 why: format_args!("the message had QoS 0, and the session was offline"),
                 lost: dropped("offline_qos0", copies),
             });

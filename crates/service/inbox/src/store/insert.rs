@@ -209,21 +209,11 @@ impl Place<'_> {
     }
 
     /// Adds to the previous effect if it can, so that a broadcast to many offline sessions has only one.
-    fn note_unqueued(&self, of_topic: &Topic, effects: &mut Vec<Effect>) {
+    fn note_unqueued(&self, effects: &mut Vec<Effect>) {
         match effects.last_mut() {
-            Some(Effect::Unqueued {
-                tenant,
-                client,
-                topic,
-                copies,
-            }) if *tenant == self.tenant && topic == of_topic => {
-                client.take_if(|client| client != self.client);
-                *copies += 1;
-            }
+            Some(Effect::Unqueued { tenant, copies }) if *tenant == self.tenant => *copies += 1,
             _ => effects.push(Effect::Unqueued {
                 tenant: self.tenant,
-                client: Some(self.client.clone()),
-                topic: of_topic.clone(),
                 copies: 1,
             }),
         }
@@ -241,7 +231,7 @@ impl Place<'_> {
         let message = values.message;
         let is_unqueued = header.qos == Qos::AtMostOnce && self.head.meta.owner.is_some();
         if header.qos == Qos::AtMostOnce && !is_unqueued && !self.bounds.queues_qos0 {
-            self.note_unqueued(&message.topic, effects);
+            self.note_unqueued(effects);
             return false;
         }
         let publisher = &message.publisher;

@@ -333,8 +333,13 @@ mod tests {
             after(&format!("user_id,password_hash,subscribe\na,{BCRYPT},down")),
             expected
         );
-        let mut edited = table(&format!("user_id,password_hash\na,{BCRYPT}")).rows.remove(0);
+        let mut edited = table(&format!("user_id,password_hash\na,{BCRYPT}"))
+            .rows
+            .remove(0);
         edited.scram.clone_from(&old.scram);
-        assert_eq!(user_after(&edited, Some(&old), None, None).unwrap().scram, None);
+        assert_eq!(
+            user_after(&edited, Some(&old), None, None).unwrap().scram,
+            None
+        );
     }
 }
