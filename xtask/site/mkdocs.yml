@@ -31,6 +31,8 @@ nav:
   - All pages: docs/README.md
   - Getting started:
       - docs/getting-started/tour.md
+      - docs/getting-started/concepts.md
+      - docs/getting-started/init.md
       - docs/getting-started/postgresql.md
       - docs/getting-started/install.md
       - docs/getting-started/containers.md
@@ -45,9 +47,13 @@ nav:
       - docs/operating/sizing.md
       - docs/operating/kubernetes.md
       - docs/operating/cluster.md
+      - docs/operating/scaling.md
+      - docs/operating/sub-clusters.md
       - docs/operating/zones.md
       - docs/operating/transports.md
       - docs/operating/outgoing.md
+      - docs/operating/health.md
+      - docs/operating/dashboard.md
       - docs/operating/monitoring.md
       - docs/operating/backup.md
       - docs/operating/upgrades.md
@@ -56,6 +62,7 @@ nav:
       - docs/operating/managing-clients.md
       - docs/operating/managing-messages.md
       - docs/operating/troubleshooting.md
+      - docs/operating/audit-log.md
       - docs/operating/time.md
       - docs/operating/checking-replicas.md
       - docs/operating/fitness.md
@@ -69,8 +76,12 @@ nav:
       - docs/tenants-and-security/objects.md
       - docs/tenants-and-security/authorities.md
       - docs/tenants-and-security/users.md
+      - docs/tenants-and-security/import-users.md
+      - docs/tenants-and-security/roles.md
       - docs/tenants-and-security/quotas.md
       - docs/tenants-and-security/metering.md
+      - docs/tenants-and-security/tenant-metrics.md
+      - docs/tenants-and-security/tenant-use.md
       - docs/tenants-and-security/auth-chains.md
       - docs/tenants-and-security/auth-http.md
       - docs/tenants-and-security/auth-jwt.md
@@ -90,12 +101,14 @@ nav:
       - docs/integrating/connect-kafka.md
       - docs/integrating/connect-http.md
       - docs/integrating/event-sinks.md
+      - docs/integrating/delivery-events.md
       - docs/integrating/otlp.md
       - docs/integrating/embedding.md
       - docs/integrating/plugins.md
   - Reference:
       - docs/reference/guarantees.md
       - docs/reference/config.md
+      - docs/reference/limits.md
       - docs/reference/api-operations.md
       - docs/reference/metrics.md
       - docs/reference/events.md
@@ -109,9 +122,11 @@ nav:
       - Design:
           - docs/internals/design/storage.md
           - docs/internals/design/delivery.md
+          - docs/internals/design/groups.md
           - docs/internals/design/connections.md
           - docs/internals/design/tenants.md
           - docs/internals/design/cluster.md
+          - docs/internals/design/rollbacks.md
           - docs/internals/design/management.md
           - docs/internals/design/connect.md
           - docs/internals/design/packaging.md
