@@ -88,35 +88,40 @@ const QUOTAS_HEAD: &str = "\
 
 <!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
-A quota limits what one tenant may use. Tenants have no limits until an operator sets some, for one tenant or in a [plan](plans.md); changes reach connected clients within a second.
+A quota limits what one tenant may use. Set quotas for one tenant or in a [plan](plans.md), and compare them with the tenant's current usage:
 
 ```console
 $ bifrust tenant set acme --quota TotalConnections=1000 --quota TotalInboundBytesPerSecond=1MB
 $ bifrust usage --tenant acme
 ```
 
-Totals hold for the whole cluster, and rates for each node. A rate allows one second's worth at once. The first 21 names are BifroMQ's.
-Each refusal and each pause of a client is an event `OUT_OF_TENANT_RESOURCE` with the name of the quota, and is counted in `bifrust_quota_exceeded_total`. Events that wait or are refused are only counted.
+A quota that is not set does not limit the tenant, unless the table says otherwise. A change applies to connected clients within a second.
+
+Totals apply to the whole cluster, and rates apply to each node. A rate allows a burst of one second's worth. The first 21 quotas have the same names as in BifroMQ.
+
+When the broker refuses or pauses a client because of a quota, it reports the event `OUT_OF_TENANT_RESOURCE` with the quota's name, and counts it in `bifrust_quota_exceeded_total`.
+When a quota delays or refuses the tenant's events, the broker only counts that.
 
 | Quota | Unit | What counts | When it is exceeded |
 |---|---|---|---|
 ";
 
 const QUOTAS_END: &str = "
-MQTT 3 has fewer reason codes: CONNACK says 0x03 and SUBACK 0x80. A refused PUBLISH gets no answer, and the connection ends after
+MQTT 3 has fewer reason codes, so its clients get 0x03 in CONNACK and 0x80 in SUBACK. The broker does not answer their refused PUBLISH, and closes the connection after
 `limits.publish_timeout_seconds`.
 
 ## What still works at a limit
 
-Lowering a limit removes nothing and disconnects nobody. At or above a limit, a client can still replace its own connection, resume its stored session,
-repeat a subscription, clear a retained message, and replace one with a message that is not larger, unless a session would store it in queues that are
-at their quota.
+Lowering a limit removes nothing and disconnects nobody. At or above a limit, a client can still replace its own connection, resume its persistent session,
+repeat a subscription, and clear a retained message. It can also replace a retained message with one that is not larger, unless a persistent session would have to store
+the new message while the tenant's queues are at their quota.
 
-No quota skips a subscriber of a message that was acknowledged, except [of one that clears a retained message](#how-far-a-total-can-be-exceeded). Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, the client pauses: the broker
-does not read from it until the tenant is within its rate again, for at most a minute at a time. So a rate of 0 slows clients down without stopping them
-entirely. Use is charged afterwards, so the message that causes a pause can be far above the rate.
-A client that only acknowledges messages is not paused. One that also publishes can be: the broker then reads none of its acknowledgements,
-so its own queue may reach its limit. During a long pause the broker sends PINGRESP unasked, so that the client keeps its connection.
+A quota never makes a subscriber miss an acknowledged message, except [a message that clears a retained one](#how-far-a-total-can-be-exceeded). Where BifroMQ skips subscribers or refuses an UNSUBSCRIBE, BifRust *pauses* the client.
+The broker does not read from a paused client until the tenant is within its rate again, for at most a minute at a time. A rate of 0 therefore slows clients down, but does not stop them
+entirely. The broker charges a message after handling it, so the message that causes a pause can be far above the rate.
+
+The broker does not pause a client that only acknowledges messages. If a paused publisher also subscribes, the broker reads none of its acknowledgements,
+so that client's own queue may fill up. During a long pause, the broker sends PINGRESP without a request, so that the client keeps its connection.
 
 ## Rates and reconnects
 
@@ -124,10 +129,10 @@ A client cannot raise a rate by reconnecting. This holds for the quotas, and for
 
 | Moment | Rule |
 |---|---|
-| a client connects | Its first PUBLISH waits until the rates allow it. For `TotalInboundMessagesPerSecond` it waits at most 2 s, unless [short-lived connections](#fleets-and-short-lived-connections) exceed that quota. CONNACK and an earlier SUBSCRIBE do not wait for the quotas. What the client id has used of the three settings on this node still counts. A node remembers that for at least its last 3,500 limited clients |
+| a client connects | Its first PUBLISH waits until the rates allow it. For `TotalInboundMessagesPerSecond` it waits at most 2 s, unless [short-lived connections](#fleets-and-short-lived-connections) exceed that quota. CONNACK, and a SUBSCRIBE before that PUBLISH, do not wait for the quotas. For the three settings, the node still counts what earlier connections with this client id have used on it. A node remembers this usage for at least its last 3,500 limited clients |
 | a paused client closes its connection | The broker goes on reading the connection at the allowed rate. If a write to the client fails, the broker closes the connection 10 s later at the latest, and sends the will |
-| the broker closes a paused connection, as in a takeover | The publishes that have arrived are handled at once, up to 10 s of the rate in advance. The rest are not acknowledged, and are dropped, counted as `refused` and reported. A node that stops or is drained drops none for a rate |
-| the same, while the tenant is more than 10 s above a quota | The first of these publishes is still handled if the tenant's reserve allows it. The reserve holds 60 messages of up to 1 KiB, and grows by one each second |
+| the broker closes a paused connection, as in a takeover | The broker handles the publishes that have arrived at once, up to 10 s of the rate in advance. It drops the rest without an acknowledgement, and counts and reports them as `refused`. A node that stops or is drained does not drop publishes because of a rate |
+| the broker closes a paused connection while the tenant is more than 10 s above a quota | The broker still handles the first waiting publish if the tenant's reserve allows it. The reserve holds 60 messages of up to 1 KiB, and grows by one each second |
 | a will is sent | The will counts as a message, and is never delayed or dropped. A will that its client cancels by returning does not count |
 
 A pause lasts at most a minute, so each connection can still publish once a minute. Set `TotalConnections` and `TotalConnectPerSecond` together with the rates.
@@ -149,18 +154,18 @@ the delayed wills of short-lived connections already amount to 30 s of the quota
 
 ## How far a total can be exceeded
 
-| Case | Excess |
+A tenant can exceed a total in these cases, so leave some margin if you rely on a quota:
+
+| Case | The tenant can exceed the total by |
 |---|---|
-| a cluster | what the tenant adds within 1.5 s: each node needs that long to learn the figures of the others. Room becomes free with the same delay |
-| a node that has not answered for 3 s, or runs an older program | what the tenant uses on that node. During those 3 s its clients still count, even if it has stopped |
+| a cluster | what the tenant adds within 1.5 s, because each node needs that long to learn the figures of the others. Capacity becomes free with the same delay |
+| a node that has not answered for 3 s | what the tenant uses on that node. During those 3 s, the node's clients still count, even if the node has stopped |
 | a start, or a new leader of a range | what the tenant adds until the stored rows have been counted, which takes as long as reading them |
-| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. Wills, messages that clear a retained one, retained messages for new subscriptions and queued ones of QoS 0 cannot be refused. At the limit, they go only into queues that hold at most 64 KiB; for other sessions they are dropped and reported, as at a full queue |
-| `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The estimate is 1.5 KiB per client; 0.5 KiB per subscription of a transient session, and its filter, twice if that has wildcards; and what connections hold: waiting and unacknowledged messages, incomplete packets, topic aliases, long names, and rules from a token or an HTTP method. The last part is up to 2 s old |
+| `TotalPersistentSessionSpaceBytes` | messages that were accepted before the limit was reached. The broker also cannot refuse wills, messages that clear a retained one, retained messages for new subscriptions, and queued QoS 0 messages. At the limit, it stores these only in queues that hold at most 64 KiB. For other sessions, it drops and reports them, as it does when a queue is full |
+| `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The broker [estimates this memory](../reference/limits.md#memory-of-sessions), and a part of the estimate is up to 2 s old |
 
-The limits of retained topics and bytes also hold for wills. [Messages of the API](../operating/managing-messages.md) count like those of clients; where a client
+The limits of retained topics and bytes also hold for wills. [Messages of the API](../operating/managing-messages.md) count like those of clients. Where a client
 would pause or get 0x97, the API answers 429. [What a tenant can use](tenant-use.md) lists the limits of all operations and objects.
-
-`tests/e2e/tests/cluster/quotas.rs` and `self_service/` beside it exceed each quota.
 ";
 
 const EVENTS_HEAD: &str = "\
