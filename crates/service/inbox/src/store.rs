@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows};
-use bifrust_model::{ClientId, Message, Qos, SessionKey, TenantNumber, Topic, TopicFilter};
+use bifrust_model::{Message, Qos, SessionKey, TenantNumber, Topic, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bifrust_storage::{Keyspace, Read, StorageError};

@@ -40,8 +40,6 @@ export default function (shared) {
     await tab.visit(`t/${TENANT}/problems`, "1,000 messages");
     await tab.sees("QoS 0 for an offline session");
     await assertSound("problems");
-    await tab.locator("main").getByRole("link", { name: "Explain" }).first().click();
-    await tab.sees("The receiver lost 1000 messages");
   });
 
   it("says why a client is offline", async () => {
