@@ -203,20 +203,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             after,
             limit,
         } => publishers(read, &session, incarnation, after.as_ref(), limit),
-        Query::Will { session, epoch } => {
-            let prefix = Prefix::new(&session);
-            let row = read.get(META, &prefix.will(epoch))?;
-            let deadline = read.get(DEADLINE, &prefix.due_will(epoch))?;
-            let (Some(row), Some(deadline)) = (row, deadline) else {
-                return Ok(Answer::Will(None));
-            };
-            let mut will = readable(WillRow::decode(row))?.0;
-            let deadline = readable(WillDeadline::decode(deadline))?;
-            if let Some(due) = deadline.due {
-                will.message.stamp = due;
-            }
-            Ok(Answer::Will(Some((will, deadline.owner))))
-        }
+        Query::Will { session, epoch } => will(read, &session, epoch),
         Query::Deadlines { from, limit } => deadlines(read, from, limit),
         Query::Sessions {
             prefix,
@@ -234,6 +221,21 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             incarnation,
         } => listing::queue_size(read, &session, incarnation).map(Answer::QueueSize),
     }
+}
+
+fn will(read: &dyn Read, session: &SessionKey, epoch: u64) -> Result<Answer, StorageError> {
+    let prefix = Prefix::new(session);
+    let row = read.get(META, &prefix.will(epoch))?;
+    let deadline = read.get(DEADLINE, &prefix.due_will(epoch))?;
+    let (Some(row), Some(deadline)) = (row, deadline) else {
+        return Ok(Answer::Will(None));
+    };
+    let mut will = readable(WillRow::decode(row))?.0;
+    let deadline = readable(WillDeadline::decode(deadline))?;
+    if let Some(due) = deadline.due {
+        will.message.stamp = due;
+    }
+    Ok(Answer::Will(Some((will, deadline.owner))))
 }
 
 pub(crate) fn has_rows(read: &dyn Read, session: &SessionKey) -> Result<bool, StorageError> {
