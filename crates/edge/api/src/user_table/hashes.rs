@@ -70,7 +70,10 @@ impl Algorithm {
 impl HashOptions {
     /// Whether the options say that the file has hashes.
     pub(super) fn expects_hashes(&self) -> bool {
-        (self.algorithm).map_or(self.salt_position.is_some(), |it| it != Algorithm::Plain)
+        match self.algorithm {
+            Some(algorithm) => algorithm != Algorithm::Plain,
+            None => self.salt_position.is_some(),
+        }
     }
 
     /// Fails if the options contradict each other.

@@ -72,7 +72,11 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
         scram: (add.scram || add.no_scram || add.no_password).then_some(add.scram),
         publish: changed(&add.publish, add.publish_nothing)?,
         subscribe: changed(&add.subscribe, add.subscribe_nothing)?,
-        roles: (rules(&add.roles, add.no_roles).map(Some)).or(add.reset_roles.then_some(None)),
+        roles: if add.reset_roles {
+            Some(None)
+        } else {
+            rules(&add.roles, add.no_roles).map(Some)
+        },
     };
     let user: Answer<User> = client.send(Method::PUT, &path, &[], &changes)?;
     let what = if is_new { "added" } else { "changed" };
