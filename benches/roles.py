@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """How long does one change of a topic role take to reach all its clients?
 
-Starts three nodes, stores 100,000 users with one role, and connects clients that each have a subscription. Then the role
-loses its rules. The script prints how long the request takes, and how long it takes until no node has a subscription left.
-The clients log in as 30 of the users, because each user's first login costs a password hash.
+Starts three nodes, stores 100,000 users with one role, and connects clients that each have a subscription. Then the
+role loses its rules. The script prints how long the request takes, and how long it takes until no node has a
+subscription left. The clients log in as 30 of the users, because each user's first login
+costs a password hash.
 
     cargo build --profile measure -p bifrust && benches/roles.py
 """

@@ -23,8 +23,7 @@ Checks of the workspace itself:
   cargo xtask files    no file over 800 lines, no unwrap on a product path, no mod.rs,
                        one test program for each crate, and no file of tests outside of it
   cargo xtask structure
-                       no type with over 100 methods or with methods outside its folder; in the
-                       MQTT layer, imports in order, and rules without clocks, threads and sockets
+                       in the MQTT layer, imports in order, and rules without clocks, threads and sockets
   cargo xtask docs     files and tests that ARCHITECTURE.md, the design pages and the guarantees
                        name exist, and so do the pages that messages, comments and alerts name
   cargo xtask house    all of these

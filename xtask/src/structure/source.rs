@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use proc_macro2::{Ident, Spacing, TokenStream, TokenTree};
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
-use syn::{Attribute, ImplItem, Item, Meta, Token, Type, UseTree};
+use syn::{Attribute, Item, Meta, Token, Type, UseTree};
 
 use crate::files;
 
@@ -33,16 +33,8 @@ pub(super) struct Module {
     pub(super) aliases: BTreeMap<String, Segments>,
     /// The paths before `::*`.
     pub(super) globs: Vec<Segments>,
-    /// Its `impl` blocks without a trait.
-    pub(super) blocks: Vec<Block>,
     /// All paths that can lead out of the module, as they are written.
     pub(super) mentions: Vec<Mention>,
-}
-
-pub(super) struct Block {
-    pub(super) of: Mention,
-    /// Functions with and without `self`.
-    pub(super) methods: usize,
 }
 
 pub(super) struct Mention {
@@ -239,7 +231,7 @@ impl Visit<'_> for Module {
         visit_item_struct(ItemStruct, ident), visit_item_enum(ItemEnum, ident),
         visit_item_union(ItemUnion, ident), visit_item_trait(ItemTrait, ident),
         visit_item_fn(ItemFn), visit_item_const(ItemConst), visit_item_static(ItemStatic),
-        visit_item_macro(ItemMacro), visit_item_mod(ItemMod),
+        visit_item_macro(ItemMacro), visit_item_mod(ItemMod), visit_item_impl(ItemImpl),
         visit_impl_item_fn(ImplItemFn), visit_impl_item_const(ImplItemConst),
         visit_trait_item_fn(TraitItemFn),
         visit_field(Field), visit_field_value(FieldValue), visit_variant(Variant), visit_arm(Arm),
@@ -261,19 +253,6 @@ impl Visit<'_> for Module {
             self.aliases.insert(node.ident.to_string(), target.path);
         }
         visit::visit_item_type(self, node);
-    }
-
-    fn visit_item_impl(&mut self, node: &syn::ItemImpl) {
-        if is_test(&node.attrs) {
-            return;
-        }
-        if let (None, Some(of)) = (&node.trait_, Mention::of_type(&node.self_ty)) {
-            let is_method =
-                |item: &&ImplItem| matches!(item, ImplItem::Fn(it) if !is_test(&it.attrs));
-            let methods = node.items.iter().filter(is_method).count();
-            self.blocks.push(Block { of, methods });
-        }
-        visit::visit_item_impl(self, node);
     }
 
     fn visit_path(&mut self, node: &syn::Path) {

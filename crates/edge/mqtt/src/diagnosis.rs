@@ -27,6 +27,7 @@ use bifrust_kv::Clock;
 use bifrust_model::{EventKind, TenantName};
 use bifrust_registry::Registry;
 
+use crate::metrics::Dropped;
 use fair_map::Owner;
 use first_drops::FirstDrops;
 use history::{Filed, History};
@@ -62,14 +63,6 @@ pub(crate) struct Subject<'a> {
     pub(crate) client: Option<&'a str>,
     /// A topic name, or a filter without its shared prefix.
     pub(crate) topic: Option<&'a str>,
-}
-
-/// Messages that did not reach their receivers. A message counts once for each receiver.
-#[derive(Clone, Copy)]
-pub(crate) struct Dropped {
-    /// See [`Entry::drop_reason`].
-    pub(crate) reason: &'static str,
-    pub(crate) count: u64,
 }
 
 impl Diagnosis {

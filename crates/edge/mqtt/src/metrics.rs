@@ -7,8 +7,6 @@ use bifrust_model::Qos;
 use bifrust_plugin_api::{Counter, Gauge, Histogram, Meter, Meters};
 use bifrust_transport::Refused;
 
-use crate::diagnosis::Dropped;
-
 /// A shard times the first message of each QoS in a tick, and then one in this many.
 const TIMED_EVERY: u64 = 1024;
 
@@ -89,6 +87,14 @@ impl Drop {
         let reason = self.label();
         Dropped { reason, count }
     }
+}
+
+/// Messages that did not reach their receivers. A message counts once for each receiver.
+#[derive(Clone, Copy)]
+pub(crate) struct Dropped {
+    /// The label `reason` of `bifrust_messages_dropped`.
+    pub(crate) reason: &'static str,
+    pub(crate) count: u64,
 }
 
 /// The counter of messages that were dropped for this reason.

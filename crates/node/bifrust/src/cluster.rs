@@ -56,7 +56,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
         ClusterCommand::Share => {
             node.post::<Unread>("cluster/share", &())?;
             "this node shares its data with the cluster from its next start on: restart it, then let the others \
-             join it as docs/operating/cluster.md describes\n"
+             join it as docs/operating/upgrades.md describes\n"
                 .to_owned()
         }
         ClusterCommand::Evict { node: named, force } => {

@@ -7,8 +7,9 @@ use bifrust_model::{Event, EventKind};
 use super::Client;
 
 use crate::connection::ending::Ending;
-use crate::diagnosis::{Dropped, Entry};
+use crate::diagnosis::Entry;
 use crate::metrics::Drop;
+use crate::metrics::Dropped;
 use crate::reports::{is_trouble, subject};
 
 impl Client<'_> {

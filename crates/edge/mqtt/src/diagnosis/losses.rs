@@ -6,9 +6,8 @@ use bifrust_dist::Publication;
 use bifrust_inbox::{Loss, LossObserver, Lost};
 use bifrust_model::{ClientId, EventKind, NodeId, TenantName, TenantNumber};
 
-use super::{Diagnosis, Dropped, Entry, Step, Subject};
-use crate::metrics::Drop;
-use crate::reports::EXPIRED;
+use super::{Diagnosis, Entry, Step, Subject};
+use crate::metrics::{Drop, Dropped};
 
 impl Diagnosis {
     /// Records what persistent sessions lose.
@@ -72,7 +71,7 @@ impl Diagnosis {
             of_topic(&publication.tenant.name, publication.message.topic.as_str()),
             None,
             Some(Drop::Expired.of(copies)),
-            format_args!("{EXPIRED}"),
+            format_args!("the message expired before it was passed to its receivers"),
         );
     }
 

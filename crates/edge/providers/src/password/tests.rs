@@ -386,7 +386,11 @@ fn the_replacement_of_a_weak_hash_keeps_the_clients_and_any_other_hash_does_not(
         let mut alice = user("acme", "alice", "any");
         alice.password = hash.to_owned();
         let before = bed.auth.version();
-        (bed.auth).change_users(vec![(acme.clone(), "alice".to_owned(), Some(alice))]);
+        (bed.auth).change_users(vec![(
+            acme.clone(),
+            "alice".to_owned(),
+            Some((alice, None)),
+        )]);
         let accounts = &bed.auth.inner.accounts;
         accounts.with(&acme, "alice", |account| account.review(before))
     };

@@ -7,8 +7,8 @@ use bifrust_plugin_api::{Access, Action, Answer};
 use super::Delivering;
 use crate::connection::ending::Ending;
 use crate::context::scheduler::MATCH_WORK;
-use crate::diagnosis::Dropped;
 use crate::mailbox::{Completion, Handoff};
+use crate::metrics::Dropped;
 use crate::reports::dropped_kind;
 use crate::session::queue::{Body, Outgoing};
 
