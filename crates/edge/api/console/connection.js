@@ -55,7 +55,8 @@ export class Connection {
     };
     const pings = setInterval(() => this.#send(mqtt.PINGREQ, 0, []), PING_EVERY_MS);
     this.#socket.onerror = () => {
-      this.#whyEnded = "the WebSocket failed; check its address, its certificate, and the listener's allowed_origins";
+      this.#whyEnded =
+        "the WebSocket failed; check its address, that this browser trusts the CA of its certificate, and the listener's allowed_origins";
     };
     this.#socket.onclose = () => {
       clearInterval(pings);

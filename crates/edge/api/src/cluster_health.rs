@@ -10,6 +10,7 @@
 
 mod data;
 mod kind;
+mod starts;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watch;
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::data::RangeSurvey;
 use self::kind::Kind;
+use self::starts::Starts;
 use crate::health::Readiness;
 use crate::types::HealthState::{Degraded, Down, Healthy};
 use crate::types::{Cluster, ClusterHealth, HealthCause, Node};
@@ -57,6 +59,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) cluster: Option<&'a Cluster>,
     /// `None` while the membership shows no trouble with the data, and in the first second of such trouble.
     pub(crate) survey: Option<&'a RangeSurvey>,
+    pub(crate) starts: &'a Starts,
     /// The names of nodes by id. They include nodes that the membership has forgotten.
     pub(crate) names: &'a BTreeMap<String, String>,
 }
@@ -110,6 +113,7 @@ impl ClusterView<'_> {
         let mut causes = self.data_causes();
         causes.extend(self.own_cause(&causes));
         causes.extend(self.mqtt_cause(&causes));
+        causes.extend(self.starting_cause(&causes));
         causes.extend(self.fitness_causes());
         causes.extend(self.drain_cause());
         causes.extend(self.differing_files_cause());
@@ -184,6 +188,21 @@ impl ClusterView<'_> {
             "clients cannot connect, because no node with the role mqtt accepts them: {names}"
         );
         Some(Kind::NoMqttNode.cause(Down, message))
+    }
+
+    /// Names the other nodes that do not serve yet, unless the `known` causes keep an operator waiting anyway.
+    fn starting_cause(&self, known: &[HealthCause]) -> Option<HealthCause> {
+        if known.iter().any(|cause| cause.state != Healthy) {
+            return None;
+        }
+        let is_starting =
+            |node: &&Node| node.id != self.cluster.node && !self.seen.starts.has(node);
+        let starting = self.running().filter(is_starting);
+        // An autoscaler starts nodes without data all the time.
+        let has_data = starting.clone().any(has_storing_role);
+        let nodes = self.subject(ids(starting), "is", "are")?;
+        let state = if has_data { Degraded } else { Healthy };
+        Some(Kind::NotRunning.cause(state, format!("{nodes} starting")))
     }
 
     fn fitness_causes(&self) -> impl Iterator<Item = HealthCause> {

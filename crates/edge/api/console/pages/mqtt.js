@@ -17,13 +17,15 @@ import { href } from "../routes.js";
 
 const DRAW_EVERY_MS = 250;
 
+const NO_FILTER = "The explorer has no subscription, so no message arrives. Enter a filter that this user may use.";
+
 /** @param {Session} session */
 function subscribing(session) {
   const [filter, list] = [input("", { required: true, placeholder: "$SYS/#" }), row()];
   const entry = (/** @type {string} */ it) =>
     button(["Unsubscribe\u00a0", name(it)], () => session.unsubscribe(it).then(draw));
   /** @returns {void} */
-  const draw = () => void fill(list, [...session.filters].map(entry));
+  const draw = () => void fill(list, session.filters.size ? [...session.filters].map(entry) : NO_FILTER);
   draw();
   const add = () => session.subscribe(filter.value).then(draw);
   return card("Subscribe", form(field("Another filter", filter), "Subscribe", add), list);

@@ -12,6 +12,8 @@ struct Scene {
     cluster: Value,
     survey: RangeSurvey,
     readiness: Readiness,
+    /// The node that has not finished its start.
+    starting: &'static str,
 }
 
 impl Scene {
@@ -46,6 +48,7 @@ impl Scene {
             cluster,
             survey,
             readiness: Readiness::Ready,
+            starting: "",
         }
     }
 
@@ -89,6 +92,7 @@ impl Scene {
             own: OwnNode::default(),
             cluster: Some(&cluster),
             survey: Some(&self.survey),
+            starts: &Starts::of(cluster.nodes.iter().filter(|it| it.id != self.starting)),
             names: &cluster.nodes.iter().filter_map(named).collect(),
         })
     }
@@ -275,4 +279,13 @@ fn the_manual_lists_each_kind_and_has_its_page() {
         let heading = format!("# {}", anchor.replace('-', " "));
         assert!(read(page).to_lowercase().contains(&heading), "{link}");
     }
+}
+
+#[test]
+fn the_cluster_is_degraded_until_a_node_with_data_has_started() {
+    let mut scene = Scene::sub_clusters(&[]);
+    scene.starting = "s2";
+    scene.assert(Degraded, &["node s2 is starting"]);
+    scene.starting = "m2";
+    scene.assert(Healthy, &["node m2 is starting"]);
 }

@@ -9,7 +9,7 @@ use bifrust_storage::Store;
 use serde::{Deserialize, Serialize};
 
 use super::data::needs_survey;
-use super::{Observation, OwnNode, RangeSurvey, assess};
+use super::{Observation, OwnNode, RangeSurvey, Starts, assess};
 use crate::cluster::ClusterSlot;
 use crate::health::Health;
 use crate::node_names;
@@ -44,6 +44,7 @@ pub(crate) struct Findings {
     health: Health,
     own: OwnNode,
     survey: Option<Arc<RangeSurvey>>,
+    starts: Arc<Starts>,
 }
 
 impl Findings {
@@ -54,6 +55,7 @@ impl Findings {
             own: self.own,
             cluster: cluster.filter(|cluster| shares_data(cluster)),
             survey: self.survey.as_deref(),
+            starts: &self.starts,
             names: &node_names::all(),
         })
     }
@@ -97,19 +99,22 @@ impl HealthWatch {
             let meter = Meter::new("bifrust_health", help).label("state", state.name());
             (state, meters.gauge(meter))
         });
-        self.publish(None);
+        self.publish(None, Arc::default());
         self.run(gauges)
     }
 
     async fn run(self, gauges: [(HealthState, Gauge); 3]) {
-        let mut surveyor = Surveyor::default();
+        let (mut surveyor, mut starts) = (Surveyor::default(), Arc::<Starts>::default());
         loop {
             let cluster = membership(&self.slot).await.ok().filter(shares_data);
+            if let Some(cluster) = &cluster {
+                starts = Arc::new(starts.updated(&self.nodes, cluster).await);
+            }
             match cluster.filter(needs_survey) {
                 Some(cluster) => surveyor.update(&self.nodes, cluster.nodes.len()).await,
                 None => surveyor = Surveyor::default(),
             }
-            self.publish(surveyor.last.clone());
+            self.publish(surveyor.last.clone(), starts.clone());
             let present = current_health(&self.slot).await.state;
             for (state, gauge) in &gauges {
                 gauge.set((*state == present).into());
@@ -118,7 +123,7 @@ impl HealthWatch {
         }
     }
 
-    fn publish(&self, survey: Option<Arc<RangeSurvey>>) {
+    fn publish(&self, survey: Option<Arc<RangeSurvey>>, starts: Arc<Starts>) {
         self.slot.set_findings(Findings {
             health: self.health.clone(),
             own: OwnNode {
@@ -127,6 +132,7 @@ impl HealthWatch {
                 is_disk_hanging: self.store.busy_for() >= HANGING_AFTER,
             },
             survey,
+            starts,
         });
     }
 }

@@ -15,6 +15,12 @@ const NO_SALT_POSITION: &str = "the file does not say whether the salt stands be
      salt position `prefix` or `suffix`, as in EMQX's `password_hash_algorithm.salt_position`. For PBKDF2, give the \
      algorithm and the iterations instead";
 
+const UNUSED_SALT: &str = "the file has salts, but the salt position `disable` ignores them; if EMQX uses the salts, the \
+     passwords will not match";
+
+const MISSING_SALT: &str = "a salt position is given, but some hashes have no salt; if their salts were lost, these \
+     passwords will not match";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 enum Algorithm {
@@ -129,6 +135,13 @@ impl HashOptions {
             (None | Some(Algorithm::Sha512), 128) => "sha512",
             (_, digits) => return Err(wrong_length(digits)),
         };
+        match (self.salt_position, salt.is_empty()) {
+            (Some(SaltPosition::Disable), false) => remarks.warn(None, UNUSED_SALT),
+            (Some(SaltPosition::Prefix | SaltPosition::Suffix), true) => {
+                remarks.warn(None, MISSING_SALT)
+            }
+            _ => {}
+        }
         let (position, salt) = match self.salt_position {
             None if !salt.is_empty() => return Err(NO_SALT_POSITION.to_owned()),
             _ if salt.is_empty() => ("suffix", ""),

@@ -41,10 +41,12 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         "STATUS" => it.status, "METHOD" => it.method, "PATH" => it.path,
         "SUBJECT" => it.what.subject, "DETAILS" => details(&it.what),
     );
-    arguments
-        .common
-        .output
-        .table(&page.items, columns, "there are no records")?;
+    let none = if page.missing_nodes.is_empty() {
+        "there are no records"
+    } else {
+        "no records could be read"
+    };
+    arguments.common.output.table(&page.items, columns, none)?;
     warn_of_missing(&client, &page.missing_nodes);
     Ok(ExitCode::SUCCESS)
 }

@@ -176,6 +176,15 @@ impl Client {
         self.send(Method::GET, path, query, &())
     }
 
+    /// Like [`Self::get`], but returns `None` if nothing is at this path.
+    pub(crate) fn find<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Option<T>> {
+        let is_missing = |error: &Refusal| error.status == StatusCode::NOT_FOUND;
+        match self.get(path, &[]) {
+            Err(error) if error.downcast_ref().is_some_and(is_missing) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     pub(crate) fn post<T: DeserializeOwned>(
         &self,
         path: &str,

@@ -297,7 +297,15 @@ fn list(
         let connected = flags.connected.then_some("true");
         let connected = connected.or_else(|| flags.disconnected.then_some("false"));
         query.extend([("connected", connected), ("node", flags.node.as_deref())]);
-        ("clients", "no clients")
+        let is_search = flags.search.is_some() || flags.address.is_some();
+        (
+            "clients",
+            if is_search {
+                "no matching clients"
+            } else {
+                "no clients"
+            },
+        )
     };
     let (path, none) = if flags.all_tenants {
         // The flags may stand on both sides of the verb, where clap does not see their conflict.

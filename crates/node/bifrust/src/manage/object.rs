@@ -19,6 +19,8 @@ use crate::escape::printable;
 pub(crate) trait Flags: Args + Serialize {
     /// The word for one object, and for all of them.
     const WORDS: (&str, &str);
+    /// Whether `set` says that it has created the object, and which entries of its lists it has replaced.
+    const REPORTS_CHANGES: bool = false;
     /// What a list shows.
     const COLUMNS: &[Column<TenantObject>];
     /// The end of the help of `set`.
@@ -131,9 +133,14 @@ impl<F: Flags> Arguments<F> {
                     );
                 }
                 let query = [("end_sessions", flags.ends_sessions().then_some("true"))];
+                let before = (F::REPORTS_CHANGES.then(|| client.find::<TenantObject>(&path(name))))
+                    .transpose()?;
                 let object: Answer<TenantObject> =
                     client.send(ureq::http::Method::PUT, &path(name), &query, &fields)?;
                 warn(&object);
+                if let Some(before) = before {
+                    report_changes(one, before.as_ref(), &object);
+                }
                 let stored = format!("stored the {one} {} {owner}", object.name);
                 match object.ended_sessions {
                     Some(count) => {
@@ -200,6 +207,24 @@ fn last_revocations(client: &Client, list: &str) -> Option<u64> {
     let all: Vec<Answer<TenantObject>> = client.list(list, &[], None).ok()?;
     let [only] = &all[..] else { return None };
     only.facts["revoked"].as_u64()
+}
+
+/// A flag replaces a whole list, and a mistyped name creates an object. Both are easy to overlook.
+fn report_changes(kind: &str, before: Option<&TenantObject>, after: &TenantObject) {
+    let name = printable(&after.name);
+    let Some(before) = before else {
+        return eprintln!("note: {name}: this {kind} is new");
+    };
+    for (field, old) in &before.fields {
+        let kept = after.fields.get(field).and_then(Value::as_array);
+        let is_gone = |entry: &&Value| kept.is_none_or(|kept| !kept.contains(entry));
+        for entry in old.as_array().into_iter().flatten().filter(is_gone) {
+            eprintln!(
+                "note: {name}: removed from {field}: {}",
+                printable(&entry.to_string())
+            );
+        }
+    }
 }
 
 fn warn(object: &TenantObject) {

@@ -5,9 +5,9 @@ use std::io::Write as _;
 use base64::Engine as _;
 use bifrust_api::types::{Direction, Rule, User, UserChanges, UserSource};
 use bifrust_providers::OTHER_USERS;
-use ureq::http::{Method, StatusCode};
+use ureq::http::Method;
 
-use super::{Answer, Client, Output, Refusal, Unread, checked, columns, segment, warn_of_missing};
+use super::{Answer, Client, Output, Unread, checked, columns, segment, warn_of_missing};
 use crate::arguments::{UserAdd, UserList, UserName};
 use crate::escape::printable;
 use crate::password;
@@ -30,19 +30,11 @@ fn locate(client: &Client, name: &UserName) -> anyhow::Result<(String, String)> 
     Ok((format!("{tenant}/{user}"), path))
 }
 
-/// The user at this path; `None` if there is none.
-fn find(client: &Client, path: &str) -> anyhow::Result<Option<User>> {
-    let is_missing = |error: &Refusal| error.status == StatusCode::NOT_FOUND;
-    match client.get(path, &[]) {
-        Err(error) if error.downcast_ref().is_some_and(is_missing) => Ok(None),
-        found => found.map(Some),
-    }
-}
-
 pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
     let (name, path) = locate(client, &add.name)?;
     // Asked first, so that nobody types a password for a node that does not answer.
-    let is_new = find(client, &path)?.is_none_or(|it| it.source == UserSource::File);
+    let before = client.find::<User>(&path)?;
+    let is_new = (before.as_ref()).is_none_or(|it| it.source == UserSource::File);
     let password = if add.no_password {
         // Nodes of older versions read users of the registry too, and need a hash. So the user gets a password that
         // nobody knows.
@@ -94,6 +86,16 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
             printable(&name)
         );
     }
+    let has_role = |role: &&String| {
+        (user.roles.iter().flatten().chain(&user.default_roles)).any(|it| it == *role)
+    };
+    for role in (before.iter().flat_map(|it| &it.default_roles)).filter(|it| !has_role(it)) {
+        let (name, role) = (printable(&name), printable(role));
+        eprintln!(
+            "warning: {name}: the default role {role} no longer applies, and neither do its denials; to keep the role, \
+             add --role {role}"
+        );
+    }
     print_rights(&user);
     Ok(())
 }
@@ -104,7 +106,7 @@ pub(crate) fn remove(client: &Client, output: &Output, name: &UserName) -> anyho
         &client.delete::<Unread>(&path, &[])?,
         &format!("removed {name}"),
     )?;
-    let in_file = |path: &str| match find(client, path) {
+    let in_file = |path: &str| match client.find::<User>(path) {
         Ok(user) => user.filter(|it| it.source == UserSource::File),
         // The user is removed, so the command must not fail.
         Err(error) => {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use bifrust_api::types::{UserImport, UserImportState};
+use bifrust_api::types::{TenantObject, UserImport, UserImportState};
 use clap::Args;
 use ureq::http::{Method, StatusCode};
 
@@ -239,6 +239,18 @@ pub(crate) fn export(
         if is_json { "json" } else { "csv" }
     );
     let bytes = client.bytes(Method::GET, &path, &[])?;
+    let roles = format!("{}/roles", arguments.tenant.path(client)?);
+    let roles: Vec<TenantObject> = client.list(&roles, &[], None)?;
+    for role in roles
+        .iter()
+        .filter(|it| it.fields.get("default") == Some(&true.into()))
+    {
+        eprintln!(
+            "warning: the file does not contain the default role {}; in a tenant without that role, the users that have no \
+             rules may use all topics",
+            printable(&role.name)
+        );
+    }
     let Some(file) = arguments.file.as_ref().filter(|it| *it != Path::new("-")) else {
         let mut stdout = std::io::stdout().lock();
         // Names of users can contain what a terminal would take for commands.

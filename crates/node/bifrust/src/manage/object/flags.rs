@@ -125,6 +125,7 @@ pub(crate) struct TopicRole {
 
 impl Flags for TopicRole {
     const WORDS: (&str, &str) = ("role", "roles");
+    const REPORTS_CHANGES: bool = true;
     const COLUMNS: &[Column<TenantObject>] = columns!(|it: TenantObject|
         "NAME" => it.name,
         "DEFAULT" => it.fields.get("default").is_some_and(|it| *it == true),

@@ -120,6 +120,12 @@ impl Plan {
                 remarks.error(Some(row.line), &why);
             }
         }
+        if self.registry.known(&self.tenant).is_none() && self.tenant.as_str() != DEFAULT_TENANT {
+            let tenant = &self.tenant;
+            let warning =
+                format!("the tenant {tenant} does not exist yet, so the import creates it");
+            remarks.warn(None, &warning);
+        }
         if let Err(why) = self.check_quota(new_rows) {
             remarks.error(None, &why);
         }
