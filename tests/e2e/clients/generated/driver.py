@@ -80,5 +80,7 @@ assert [it.tenant for it in call("list_largest_tenants", prefix="ac").items] == 
 assert 'bifrust_tenant_connections{tenant="acme"} 0' in call("get_tenant_metrics", "acme")
 chosen = models.ChosenSettings.from_dict({"settings": {"MaxInflight": None}})
 assert "MaxInflight" in [it.name for it in call("choose_settings", "acme", body=chosen).items]
+assert call("get_features", "acme").retained_messages
+assert len(call("get_metered_traffic").messages_in) == 7 * 24
 call("delete_tenant", "acme")
 assert not uncalled, f"not called: {uncalled}"

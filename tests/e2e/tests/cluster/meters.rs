@@ -188,6 +188,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "bifrust_tenant_webhook_bytes_sent_total",
         "tests/e2e/tests/cluster/self_service/bills.rs",
     ),
+    (
+        "bifrust_tenant_failed_logins_total",
+        "tests/e2e/tests/node/sinks/deliveries.rs",
+    ),
 ];
 
 /// Adds whether each metric of a node has a value above 0. Of the series by tenant, only those of [`ACME`] count.
@@ -264,7 +268,13 @@ fn each_metric_moves() {
     let _clients = work(&broker);
     let (deadline, mut moved) = (Instant::now() + PATIENCE, BTreeMap::new());
     let listed = || ELSEWHERE.iter().map(|(name, _)| name);
+    let mut sampled = broker.connect(&Connect::v5("sampled"));
+    sampled.subscribe("sampled", 1);
+    let mut sampler = broker.connect(&Connect::v5("sampler"));
     loop {
+        // Only some deliveries are timed.
+        sampler.publish(&Publish::new("sampled", "x").qos(1));
+        sampled.receive();
         (0..3).for_each(|node| note_moved(&Api::at(broker.api_of(node)), &mut moved));
         let is_missing =
             |(name, has_moved): &(&String, &bool)| !**has_moved && listed().all(|it| it != name);

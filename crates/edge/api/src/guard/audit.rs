@@ -109,9 +109,15 @@ impl Audit {
             line.push(b'\n');
             place.send(line);
         }
-        let (section, has_succeeded) = (record.section(is_change), record.status < 400);
+        // An operation on the cluster may stop this node, and must be answered before the port closes.
+        let may_wait = record.status < 400
+            && !record
+                .path
+                .trim_start_matches("/v1")
+                .starts_with("/cluster/");
+        let section = record.section(is_change);
         let receipt = self.records.add(section, record.into_summaries());
-        if section.has_changes() && has_succeeded {
+        if section.has_changes() && may_wait {
             self.records.until_stored(receipt).await;
         }
     }

@@ -164,7 +164,11 @@ fn events_are_not_stored_beyond_the_space_of_persistent_sessions() {
     let mut device = tenant.connect(&broker, 0, Connect::v5("device"));
     crate::sinks::wait_for("a refused event", || {
         subscribe(&mut device, 0..1);
-        broker.log().find("TotalPersistentSessionSpaceBytes")
+        // The audit record of the tenant's creation names the quota too.
+        let is_refusal = |line: &str| {
+            line.contains("TotalPersistentSessionSpaceBytes") && !line.contains("bifrust::audit")
+        };
+        broker.log().lines().position(is_refusal)
     });
     assert!(broker.metric(&dropped("topic", "refused")) > 0.0);
 }
