@@ -241,6 +241,7 @@ fn unfit_nodes_and_missing_copies_degrade_a_cluster() {
 fn a_single_node_depends_on_its_readiness_and_its_disk() {
     let health = |readiness, is_disk_full, is_disk_hanging| {
         let health = assess(&Observation {
+            starts: &Starts::default(),
             readiness,
             own: OwnNode {
                 has_listeners: true,
