@@ -398,6 +398,16 @@ mod timed {
         let mut has_waited = false;
         for round in 0..20 {
             let mut running = begin_restore(&broker, &file);
+            // On a busy machine, the command takes longer to start than any of the following delays.
+            let started = || {
+                broker
+                    .log()
+                    .matches("the restore of a tenant has started")
+                    .count() as u64
+            };
+            while started() <= round && running.try_wait().expect("our child").is_none() {
+                thread::sleep(Duration::from_millis(1));
+            }
             thread::sleep(Duration::from_millis(round * 5));
             let is_running = running.try_wait().expect("our child").is_none();
             let mut worker = broker.connect(&kept("acme", "worker"));

@@ -27,8 +27,9 @@ const TEXT_MAX: usize = 2048;
 /// Maximum number of characters of a text in a record that the registry stores.
 const SUMMARY_TEXT_MAX: usize = 256;
 
-/// The operations that publish a message.
-const PUBLISHING: [(&str, &str); 4] = [
+/// The operations that carry messages. They are so frequent that they would push all other changes out of a log.
+const PUBLISHING: [(&str, &str); 5] = [
+    ("PUT", "/v1/restore/{id}/{number}"),
     ("POST", "/v1/tenants/{tenant}/messages"),
     ("PUT", RETAINED_MESSAGE_PATH),
     ("POST", "/bifromq/pub"),
