@@ -69,7 +69,8 @@ export default function (shared) {
   it("finds users of the registry and of a users file by a part of their name", async () => {
     const { cluster, tab } = shared;
     const user = (name) => `[[user]]\ntenant = "find"\nname = "${name}"\npassword = "none"\n`;
-    writeFileSync(`${cluster.nodes[2].folder}.users`, user("a-lamp") + user("b-lamp") + user("Tiefkühler"));
+    const users = user("a-lamp") + user("b-lamp") + user("Tiefkühler");
+    writeFileSync(`${cluster.nodes[2].folder}.users`, users);
     await cluster.api("PUT", "/v1/tenants/find/users/K%C3%9CHLRAUM", { password: "pw" });
     await until("the file is read", () => cluster.api("GET", "/v1/tenants/find/users/a-lamp").catch(() => null));
     await tab.visit("t/find/users", "a-lamp");
@@ -80,6 +81,8 @@ export default function (shared) {
     const page = await cluster.api("GET", "/v1/tenants/find/users?search=TIEF&limit=1");
     assert.deepEqual([page.items[0]?.name, page.next], ["Tiefkühler", null], "the node with the file skips the others");
     assert.match(cluster.cli("user", "list", "--search", "B-LAMP"), /^TENANT.*\nfind +b-lamp[^\n]*$/);
+    // The cluster counts as degraded while the files of its nodes differ.
+    for (const node of cluster.nodes) writeFileSync(`${node.folder}.users`, users);
   });
 
   it("shows who subscribes to a topic", async () => {
