@@ -65,7 +65,7 @@ pub(crate) fn shown_parameter(name: &str, text: &str) -> Value {
     cut(text).into()
 }
 
-/// The fields of a JSON object, and those of the objects in it as `outer.inner`. Without `has_values`, the body is too
+/// The fields of a JSON object, and the fields of nested objects as `outer.inner`. Without `has_values`, the body is too
 /// complex to be parsed a second time, and only the outer names are read.
 pub(crate) fn fields_of_json(json: &[u8], has_values: bool) -> Fields {
     if !has_values {

@@ -38,7 +38,7 @@ impl NodeRequest for AskRangesQuickly {
     type Answer = Vec<Range>;
 }
 
-/// What the [`HealthWatch`] has found at its last look. The default is that of a node that has only begun to start.
+/// What the [`HealthWatch`] has found at its last look. The default describes a node that has only begun to start.
 #[derive(Clone, Default)]
 pub(crate) struct Findings {
     health: Health,

@@ -14,7 +14,7 @@ pub(crate) const NOTICE_SECONDS: u64 = 30 * 86_400;
 /// Maximum number of listed certificates.
 const LISTED_MAX: usize = 100;
 
-/// Maximum number of listed certificates of one tenant, so that it cannot hide those of the others.
+/// Maximum number of listed certificates of one tenant, so that no tenant can hide the certificates of others.
 const OF_TENANT_MAX: usize = 5;
 
 /// The certificate of a tenant's authority or host.

@@ -12,9 +12,9 @@ use crate::session::Session;
 /// Selects clients. The default selects all.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
-    /// Only those of this tenant.
+    /// Only the clients of this tenant.
     pub tenant: Option<TenantNumber>,
-    /// Only those of this user.
+    /// Only the clients of this user.
     pub user: Option<String>,
     /// Only those whose client identifier starts with this text.
     pub prefix: String,

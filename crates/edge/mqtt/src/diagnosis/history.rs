@@ -31,7 +31,7 @@ pub struct Cause {
     pub examples: Vec<Trouble>,
     /// Number of entries. Each is about one client, or about one topic if no client was involved.
     pub entries: u64,
-    /// The sum of their counts, including those of entries that had to make room.
+    /// The sum of their counts, including the counts of evicted entries.
     pub count: u64,
 }
 

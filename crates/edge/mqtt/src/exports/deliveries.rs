@@ -40,7 +40,7 @@ impl DeliveryTenants {
     }
 }
 
-/// A step in the delivery of a message to a subscriber. The names are those of BifroMQ's events.
+/// A step in the delivery of a message to a subscriber. The steps are named after BifroMQ's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryStep {
     /// A PUBLISH of QoS 0 was written to the connection.

@@ -37,7 +37,7 @@ pub(super) struct Decoy {
     hash: Arc<Hash>,
 }
 
-/// The decoys for a refusal, out of those of the users file and the registry. The first has the most usual cost.
+/// The decoys for a refusal, chosen from the users file and the registry. The first has the most usual cost.
 pub(super) fn choose(mut candidates: Vec<Decoy>) -> Vec<Arc<Hash>> {
     candidates.sort_by_key(|decoy| Reverse(decoy.users));
     let mut chosen: Vec<Arc<Hash>> = Vec::new();

@@ -113,7 +113,7 @@ impl GivenCertificate {
         })
     }
 
-    /// The name under which clients can verify this node: that of its host, or else an alias. The certificate must be
+    /// The name under which clients can verify this node: its host name, or else an alias. The certificate must be
     /// valid for all aliases.
     pub(super) fn name_for_clients<'a>(
         &self,

@@ -85,7 +85,7 @@ fn cluster(host: &Host, all: &[Host]) -> String {
     let (bind, advertise) = (host.listening(CLUSTER_PORT), host.for_nodes());
     let seeds = Value::from(Vec::from_iter(all.iter().map(Host::for_nodes)));
     let expect = all.len();
-    // An empty name stands for that of the machine.
+    // An empty name stands for the machine's host name.
     let name = Some(host.name.as_str()).filter(|name| bifrust_api::node_names::is_valid(name));
     let name = name.unwrap_or_default();
     format!(

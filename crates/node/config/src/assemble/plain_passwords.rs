@@ -9,7 +9,7 @@ use crate::value_kind::auth_method;
 use crate::{Chains, Listener, Transport};
 
 impl Assembly<'_> {
-    /// `listeners` are those of the config, each with the key of its address.
+    /// `listeners` come from the config, each with the key of its address.
     pub(super) fn warn_of_plain_passwords(
         &mut self,
         listeners: &[(String, Listener)],

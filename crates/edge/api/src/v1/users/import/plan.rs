@@ -70,7 +70,7 @@ impl Plan {
         (self.replaces || is_new()).then_some(password)
     }
 
-    /// The outcome of a row in the present state of the registry. `hashes` are those of its [plain
+    /// The outcome of a row in the present state of the registry. `hashes` belong to its [plain
     /// password](Self::password_to_hash).
     pub(super) fn outcome(&self, row: &Row, hashes: Option<&Hashes>) -> Result<Outcome, String> {
         let (old, hidden) = (self.stored(row), self.file_users.get(&row.name));
