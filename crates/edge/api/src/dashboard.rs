@@ -23,7 +23,7 @@ use crate::process;
 use crate::registry::MeterRegistry;
 use crate::types::{LastBackup, NodeResources};
 
-/// Time between two samples of the counters while nobody asks for them.
+/// Time between two samples of the counters while no request reads the dashboard.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
 /// Asks a node for its [`NodeFigures`].

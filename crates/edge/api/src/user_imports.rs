@@ -24,7 +24,7 @@ const BYTES_MAX: usize = 128 << 20;
 /// An import of this size needs no free memory, so that large imports do not hold up small ones.
 const SMALL_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of reports of ended imports. The oldest gives way.
+/// Maximum number of reports of ended imports. A further report replaces the oldest one.
 const ENDED_MAX: usize = 256;
 
 pub(crate) const ALREADY_RUNNING: Problem = Problem::fixed(

@@ -19,7 +19,7 @@ pub(super) fn append(rows: &mut Rows<'_>, append: AuditAppend) -> Result<(), Rec
     if let Some((name, number)) = &append.tenant {
         let present = rows.get(REGISTRY, &tenant::key(name)).map(tenant::decode);
         if present.transpose()? != Some(*number) {
-            return Ok(()); // Nobody would remove the rows of a deleted tenant.
+            return Ok(()); // Rows written after a tenant is deleted would stay for ever.
         }
         owner = *number;
     }
