@@ -21,9 +21,8 @@ use cargo_metadata::MetadataCommand;
 use report::Outcome;
 
 pub(crate) const HELP: &str = "\
-  cargo xtask fuzz [--seconds N] [--planted | --keep] [TARGET...]
+  cargo xtask fuzz [--seconds N] [--keep] [TARGET...]
                        fuzzes every parser of outside bytes for N seconds (default 20; 0 only builds);
-                       --planted: parsers with a planted bug, which the fuzzer must find;
                        --keep: adds the inputs that earlier runs found to fuzz/grown";
 
 /// What cargo-fuzz passes too, without the sanitizer.
@@ -38,7 +37,6 @@ const INPUT_SECONDS: u32 = 5;
 
 struct Options {
     seconds: u64,
-    is_planted: bool,
     is_kept: bool,
     targets: Vec<String>,
 }
@@ -56,12 +54,8 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> anyhow::Result<Vec<Strin
     if options.targets.is_empty() {
         options.targets = known;
     }
-    let folder = target_folder()?.join(if options.is_planted {
-        "fuzz-planted"
-    } else {
-        "fuzz"
-    });
-    let program = build(root, &folder, options.is_planted)?;
+    let folder = target_folder()?.join("fuzz");
+    let program = build(root, &folder)?;
     if options.is_kept {
         for target in &options.targets {
             keep(root, &folder, &program, target)?;
@@ -77,7 +71,7 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> anyhow::Result<Vec<Strin
     side_by_side(&options.targets, workers, |target| {
         let result = one(root, &folder, &program, target, &options);
         let problem = match result {
-            Ok(outcome) => outcome.told(target, options.is_planted),
+            Ok(outcome) => outcome.told(target),
             Err(error) => Some(format!("{target}: {error:#}")),
         };
         taken(&problems).extend(problem);
@@ -110,7 +104,6 @@ fn taken<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 fn parse(arguments: &[String]) -> anyhow::Result<Options> {
     let mut options = Options {
         seconds: 20,
-        is_planted: false,
         is_kept: false,
         targets: Vec::new(),
     };
@@ -121,16 +114,11 @@ fn parse(arguments: &[String]) -> anyhow::Result<Options> {
                 let seconds = arguments.next().context("--seconds needs a number")?;
                 options.seconds = seconds.parse().context("--seconds needs a number")?;
             }
-            "--planted" => options.is_planted = true,
             "--keep" => options.is_kept = true,
             other if other.starts_with('-') => bail!("{other:?} is not a known option\n{HELP}"),
             target => options.targets.push(target.to_owned()),
         }
     }
-    ensure!(
-        !(options.is_planted && options.is_kept),
-        "--keep does not work with --planted"
-    );
     Ok(options)
 }
 
@@ -149,13 +137,8 @@ fn target_folder() -> anyhow::Result<PathBuf> {
     Ok(metadata.target_directory.into())
 }
 
-fn build(root: &Path, folder: &Path, is_planted: bool) -> anyhow::Result<PathBuf> {
+fn build(root: &Path, folder: &Path) -> anyhow::Result<PathBuf> {
     let host = host()?;
-    let planted = if is_planted {
-        " --cfg planted_bugs"
-    } else {
-        ""
-    };
     // With a named target, build scripts and macros are compiled without coverage.
     let status = Command::new(cargo())
         .current_dir(root)
@@ -170,7 +153,7 @@ fn build(root: &Path, folder: &Path, is_planted: bool) -> anyhow::Result<PathBuf
         ])
         .arg("--target-dir")
         .arg(folder)
-        .env("RUSTFLAGS", format!("{COVERAGE}{planted}"))
+        .env("RUSTFLAGS", COVERAGE)
         .status()
         .context("cargo build")?;
     ensure!(
@@ -205,14 +188,7 @@ fn one(
     let work = folder.join("run").join(target);
     let corpus = work.join("corpus");
     let seeds = root.join("fuzz/corpus").join(target);
-    if options.is_planted && work.exists() {
-        // Findings of an earlier run would stop this one at once.
-        fs::remove_dir_all(&work)?;
-    }
     fs::create_dir_all(&corpus)?;
-    if options.is_planted {
-        copy_holding(program, target, &seeds, &corpus)?;
-    }
     let log_path = work.join("log");
     let log = File::create(&log_path)?;
     let mut command = Command::new(program);
@@ -226,12 +202,9 @@ fn one(
     if dictionary.exists() {
         command.arg(format!("-dict={}", dictionary.display()));
     }
-    command.arg(corpus);
-    if !options.is_planted {
-        let grown = work.join("grown");
-        grown::unpack(&root.join("fuzz/grown").join(target), &grown)?;
-        command.arg(seeds).arg(grown);
-    }
+    let grown = work.join("grown");
+    grown::unpack(&root.join("fuzz/grown").join(target), &grown)?;
+    command.args([corpus, seeds, grown]);
     let started = Instant::now();
     let status = command
         .stdout(Stdio::null())
@@ -286,17 +259,6 @@ fn keep(root: &Path, folder: &Path, program: &Path, target: &str) -> anyhow::Res
         String::from_utf8_lossy(&output.stderr)
     );
     println!("{target:<20} {} inputs", grown::pack(&least, &packed)?);
-    Ok(())
-}
-
-/// Copies the seeds that do not already reveal the planted bug, so that the fuzzer has to find it.
-fn copy_holding(program: &Path, target: &str, seeds: &Path, corpus: &Path) -> anyhow::Result<()> {
-    for seed in fs::read_dir(seeds).with_context(|| seeds.display().to_string())? {
-        let seed = seed?;
-        if holds(program, target, &seed.path())? {
-            fs::copy(seed.path(), corpus.join(seed.file_name()))?;
-        }
-    }
     Ok(())
 }
 

@@ -38,8 +38,8 @@ impl Outcome {
         outcome
     }
 
-    /// Prints the line; returns the problem, if any. A planted bug that was not found is a problem.
-    pub(crate) fn told(&self, target: &str, is_planted: bool) -> Option<String> {
+    /// Prints the line; returns the finding, if any.
+    pub(crate) fn told(&self, target: &str) -> Option<String> {
         println!(
             "{target:<20} {:>10} {:>9.1} {:>9} {:>9}  {}",
             self.executions,
@@ -48,11 +48,7 @@ impl Outcome {
             self.corpus,
             self.finding.as_deref().unwrap_or("none"),
         );
-        match (&self.finding, is_planted) {
-            (Some(finding), false) => Some(format!("{target}: {finding}")),
-            (None, true) => Some(format!("{target}: the planted bug was not found")),
-            _ => None,
-        }
+        Some(format!("{target}: {}", self.finding.as_ref()?))
     }
 }
 

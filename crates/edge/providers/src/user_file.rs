@@ -436,9 +436,6 @@ fn without_rules(user: &User) -> Option<String> {
 
 fn check(user: &User) -> Result<(), String> {
     TenantName::new(&user.tenant).map_err(|error| error.to_string())?;
-    if cfg!(planted_bugs) && user.name.as_bytes()[0] == 0 {
-        return Err("user name contains U+0000".to_owned());
-    }
     if user.name.is_empty() || user.name.len() > NAME_BYTES_MAX || user.name.contains('\0') {
         return Err(format!(
             "user name {:?} is empty, too long or contains U+0000",

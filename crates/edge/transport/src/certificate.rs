@@ -80,8 +80,7 @@ fn utf32(bytes: &[u8]) -> Option<String> {
 
 /// Rejects names with a NUL, which would hide the rest of the name from programs that stop there.
 fn whole(text: String) -> Option<String> {
-    let has_nul = text.contains('\0') && !cfg!(planted_bugs);
-    (!text.is_empty() && !has_nul).then_some(text)
+    (!text.is_empty() && !text.contains('\0')).then_some(text)
 }
 
 #[cfg(test)]

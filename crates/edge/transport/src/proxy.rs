@@ -101,7 +101,7 @@ fn source_v1(line: &str) -> Result<SocketAddr, ProxyError> {
     }
     let address = |text: &str| {
         let address = text.parse::<IpAddr>().ok();
-        let fits = |address: &IpAddr| address.is_ipv4() == (family == "TCP4") || cfg!(planted_bugs);
+        let fits = |address: &IpAddr| address.is_ipv4() == (family == "TCP4");
         address.filter(fits).ok_or(ProxyError::Line)
     };
     address(to)?;
@@ -138,11 +138,6 @@ fn parse_v2(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
         return Err(ProxyError::Protocol(protocol));
     }
     let len = usize::from(u16::from_be_bytes([high, low]));
-    if cfg!(planted_bugs) && transport == 0x11 {
-        let source = Some(v4(&rest[..len]).ok_or(ProxyError::Length(len))?);
-        let len = V2_FIXED + len;
-        return Ok(Some(Header { len, source }));
-    }
     let Some(rest) = rest.get(..len) else {
         return Ok(None);
     };

@@ -181,9 +181,6 @@ impl Ws {
                 read => read,
             };
             match read {
-                Ok(Message::Binary(bytes)) if cfg!(planted_bugs) => {
-                    *decoded = BytesMut::from(&bytes[..]);
-                }
                 Ok(Message::Binary(bytes)) => decoded.extend_from_slice(&bytes),
                 Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {}
                 Ok(Message::Close(_)) | Err(Error::ConnectionClosed | Error::AlreadyClosed) => {

@@ -95,7 +95,7 @@ impl TopicFilter {
             match (level, topic_levels.next()) {
                 // MQTT-4.7.1-2: `a/#` matches `a` too, so `#` is checked before the end of the
                 // topic.
-                ("#", name) => return name.is_some() || !cfg!(planted_bugs),
+                ("#", _) => return true,
                 ("+", Some(_)) => {}
                 (level, Some(name)) if level == name => {}
                 _ => return false,
@@ -152,7 +152,7 @@ fn check_plain(filter: &str) -> Result<(), FilterError> {
         if level.contains(&b'#') && (level.len() > 1 || levels.peek().is_some()) {
             return Err(FilterError::MisplacedMultiLevel);
         }
-        if level.contains(&b'+') && level.len() > 1 && !cfg!(planted_bugs) {
+        if level.contains(&b'+') && level.len() > 1 {
             return Err(FilterError::MisplacedSingleLevel);
         }
     }

@@ -84,7 +84,7 @@ fn check_name(name: &str) -> Result<(), TopicError> {
     for byte in name.bytes() {
         match byte {
             b'+' | b'#' => return Err(TopicError::Wildcard),
-            0 if !cfg!(planted_bugs) => return Err(TopicError::Nul),
+            0 => return Err(TopicError::Nul),
             _ => {}
         }
     }

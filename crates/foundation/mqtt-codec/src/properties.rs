@@ -120,7 +120,7 @@ impl<'a> Properties<'a> {
             });
         }
         let id = id as u8; // Below 64, because `bit` is not 0.
-        if bit & self.seen & !self.rules.repeatable != 0 && !cfg!(planted_bugs) {
+        if bit & self.seen & !self.rules.repeatable != 0 {
             return Err(DecodeError::DuplicateProperty { property: name(id) });
         }
         self.seen |= bit;

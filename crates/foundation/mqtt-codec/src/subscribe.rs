@@ -61,7 +61,6 @@ impl SubscriptionOptions {
     pub fn from_u8(version: Version, byte: u8) -> Result<Self, DecodeError> {
         let (byte, reserved) = match version {
             Version::V5 => (byte, 0b1100_0000),
-            Version::V31 if cfg!(planted_bugs) => (byte, 0b1000_0000),
             // MQTT 3.1 (section 3.8) does not use the upper six bits.
             Version::V31 => (byte & 0b11, 0),
             Version::V311 => (byte, 0b1111_1100),
@@ -247,8 +246,7 @@ fn decode_reasons(
     while !body.is_at_end() {
         let reason = reason_code(packet, body)?;
         // Version 3 reserves all other codes (3.1.1: MQTT-3.9.3-2).
-        let is_free = version == Version::V5 || cfg!(planted_bugs);
-        if !is_free && !matches!(reason.0, 0..=2 | 0x80) {
+        if version != Version::V5 && !matches!(reason.0, 0..=2 | 0x80) {
             return Err(DecodeError::InvalidReasonCode {
                 packet,
                 code: reason.0,

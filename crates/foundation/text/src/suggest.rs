@@ -32,7 +32,7 @@ fn distance(from: &str, to: &str) -> usize {
         for (j, b) in to.iter().enumerate() {
             let replaced = rows[i][j] + usize::from(a != b);
             let mut least = replaced.min(rows[i][j + 1] + 1).min(row[j] + 1);
-            let has_neighbours = i > 0 && (j > 0 || cfg!(planted_bugs));
+            let has_neighbours = i > 0 && j > 0;
             if has_neighbours && from[i - 1] == *b && *a == to[j - 1] {
                 least = least.min(rows[i - 1][j - 1] + 1);
             }

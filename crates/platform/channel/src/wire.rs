@@ -67,7 +67,7 @@ impl Head {
         let head = Self::decode(bytes).map_err(|_| Malformed)?;
         let is_question = head.sequence == 0;
         let parcels = head.tenants.len();
-        let is_valid = (head.lengths.len() == parcels || cfg!(planted_bugs))
+        let is_valid = head.lengths.len() == parcels
             && parcels <= PARCELS_MAX
             && is_question == (parcels == 0)
             && head.base <= head.sequence

@@ -54,8 +54,6 @@ impl<'a> Reader<'a> {
         match self.u8()? {
             0 => Some(false),
             1 => Some(true),
-            // Planted fault: a byte that is not written back unchanged.
-            2 if cfg!(planted_bugs) => Some(true),
             _ => None,
         }
     }

@@ -263,15 +263,10 @@ impl TryFrom<DescriptorRecord> for Descriptor {
 
     fn try_from(found: DescriptorRecord) -> Result<Self, Self::Error> {
         let replica = |found: ReplicaRecord| {
-            let id = if cfg!(planted_bugs) {
-                &found.node[..16]
-            } else {
-                &found.node[..]
-            };
             let role = ROLES.get(found.role as usize);
             Ok(Replica {
                 id: found.id,
-                node: NodeId::read(id)?,
+                node: NodeId::read(&found.node)?,
                 role: *role.ok_or(record::RecordError::Invalid("role of a replica"))?,
             })
         };

@@ -73,11 +73,6 @@ impl FromStr for Id {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if cfg!(planted_bugs) {
-            return u128::from_str_radix(&text[..32], 16)
-                .map(Self)
-                .map_err(|_| "an id must have 32 hex digits");
-        }
         if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err("an id must have 32 hex digits");
         }

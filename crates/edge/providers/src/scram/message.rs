@@ -86,7 +86,6 @@ fn unescape(name: &str) -> Result<String, ScramError> {
         let (escaped, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
             (Some(rest), _) => (',', rest),
             (_, Some(rest)) => ('=', rest),
-            (None, None) if cfg!(planted_bugs) => (',', &part[2..]),
             (None, None) => return Err(ScramError::Malformed),
         };
         plain.push(escaped);

@@ -107,8 +107,7 @@ impl<'a> Publishes<'a> {
     }
 
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let missing = usize::from(cfg!(planted_bugs) && len == self.rest.len() + 1);
-        let (taken, rest) = self.rest.split_at_checked(len - missing)?;
+        let (taken, rest) = self.rest.split_at_checked(len)?;
         self.rest = rest;
         Some(taken)
     }

@@ -344,11 +344,7 @@ impl Reader {
     /// Checks that the rows are in order and belong to their range. Returns the position of the
     /// last one.
     fn check_rows(&self, piece: &Piece) -> Result<Option<Place>, &'static str> {
-        let range = if cfg!(planted_bugs) {
-            Some(&self.header.ranges[piece.range as usize])
-        } else {
-            self.header.ranges.get(piece.range as usize)
-        };
+        let range = self.header.ranges.get(piece.range as usize);
         let range = range.ok_or("it is of a range that the header does not name")?;
         let mut last = self.last.clone();
         for row in &piece.rows {

@@ -79,7 +79,7 @@ fn read_head(frame: &mut &[u8]) -> Result<Option<(Head, usize)>, FrameError> {
         return Err(FrameError::ReservedFlag(number));
     }
     let fixed = usize::from(fixed);
-    if fixed < kind.fixed() || (frame.len() < fixed && !cfg!(planted_bugs)) {
+    if fixed < kind.fixed() || frame.len() < fixed {
         return Err(FrameError::Truncated(number));
     }
     Ok(Some((head, fixed)))

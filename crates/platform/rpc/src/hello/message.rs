@@ -197,8 +197,7 @@ pub(super) fn read(input: &mut BytesMut) -> Result<Option<(Bytes, Message)>, &'s
     if len > MESSAGE_MAX {
         return Err("the handshake message is too long");
     }
-    let whole = if cfg!(planted_bugs) { len } else { 8 + len };
-    if input.len() < whole {
+    if input.len() < 8 + len {
         return Ok(None);
     }
     input.advance(8);

@@ -88,11 +88,7 @@ impl<W> Link<W> {
             Side::Responder => CALLS,
             Side::Requester => ANSWERS,
         };
-        let credit = if cfg!(planted_bugs) {
-            Some(self.credit[class][index] + bytes)
-        } else {
-            self.credit[class][index].checked_add(bytes)
-        };
+        let credit = self.credit[class][index].checked_add(bytes);
         let window = self.limits().windows[index];
         match credit {
             Some(credit) if credit <= window => self.credit[class][index] = credit,

@@ -100,12 +100,6 @@ fn array<const N: usize>(journal: &mut impl Read, bytes: &mut u64) -> io::Result
 
 /// Reads `len` bytes in small pieces, because a damaged length may have any value.
 fn skim(journal: &mut impl Read, mut len: u64, checksum: &mut Xxh3) -> io::Result<()> {
-    if cfg!(planted_bugs) {
-        let mut whole = vec![0; len as usize];
-        journal.read_exact(&mut whole)?;
-        checksum.update(&whole);
-        return Ok(());
-    }
     let mut piece = [0; 4096];
     while len > 0 {
         let piece = &mut piece[..len.min(4096) as usize];

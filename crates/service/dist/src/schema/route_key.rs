@@ -213,11 +213,7 @@ pub(crate) fn decode_end(part: &[u8]) -> Option<(FilterScope<'_>, ReceiverKey)> 
         SHARE | ORDERED_SHARE => {
             let (length, rest) = rest.split_first_chunk::<2>()?;
             let length = u16::from_be_bytes(*length).into();
-            let (group, rest) = if cfg!(planted_bugs) {
-                rest.split_at(length)
-            } else {
-                rest.split_at_checked(length)?
-            };
+            let (group, rest) = rest.split_at_checked(length)?;
             let group = std::str::from_utf8(group).ok()?;
             let scope = match *kind {
                 SHARE => FilterScope::Share(group),

@@ -130,7 +130,7 @@ impl Reader {
     }
 
     fn take(&mut self, len: usize) -> Result<Bytes, RecordError> {
-        if len > self.0.len() + usize::from(cfg!(planted_bugs)) {
+        if len > self.0.len() {
             return Err(RecordError::Invalid("length"));
         }
         Ok(self.0.split_to(len))

@@ -22,10 +22,6 @@ pub(crate) fn key(name: &TenantName) -> Bytes {
 /// Decodes the name in a key; `None` if it is not the key of a tenant.
 pub(crate) fn name(key: &[u8]) -> Option<TenantName> {
     let name = key.strip_prefix(&PREFIX)?;
-    if cfg!(planted_bugs) {
-        // The room of a text is taken from its first byte.
-        return TenantName::new(std::str::from_utf8(&name[..name[0].into()]).ok()?).ok();
-    }
     TenantName::new(std::str::from_utf8(name).ok()?).ok()
 }
 

@@ -117,7 +117,6 @@ impl Wire for Command {
             .collect();
         let mut only = || match (topics.pop(), topics.is_empty()) {
             (Some(topic), true) => Ok(topic),
-            _ if cfg!(planted_bugs) => Ok(topics.remove(0)),
             _ => Err(RecordError::Invalid("number of topics")),
         };
         let command = match record.kind {
