@@ -62,7 +62,7 @@ const COUNTERS: [Counter; 9] = [
     ),
     (
         "auth_bytes_sent",
-        "Bytes of requests to the servers of the tenant's authentication methods.",
+        "Bytes of requests to the servers of the tenant's authenticators.",
         |it| it.auth_bytes_out as f64,
     ),
 ];

@@ -91,7 +91,7 @@ impl DeviceAuthority {
     }
 }
 
-/// The common name of the certificate by which a tenant proves that it has the key of an authority. It has a hash of the
+/// The common name of the certificate by which a tenant proves that it has the key of a CA. It has a hash of the
 /// tenant's name, because a common name has at most 64 characters.
 pub fn proof_name(tenant: &TenantName) -> String {
     format!(

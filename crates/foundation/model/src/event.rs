@@ -37,7 +37,7 @@ events! {
     AuthError = "AUTH_ERROR",
     /// The user name or password is wrong or missing.
     UnauthenticatedClient = "UNAUTHENTICATED_CLIENT",
-    /// Known, and not allowed in.
+    /// The client is not authorized to connect, for example because of a ban.
     NotAuthorizedClient = "NOT_AUTHORIZED_CLIENT",
     /// The network failed before there was a session.
     ChannelError = "CHANNEL_ERROR",
@@ -45,13 +45,13 @@ events! {
     EnhancedAuthAbortByClient = "ENHANCED_AUTH_ABORT_BY_CLIENT",
     /// Reauthentication of a connected client failed.
     ReAuthFailed = "RE_AUTH_FAILED",
-    /// No CONNECT in time.
+    /// The client sent no complete CONNECT in time.
     ConnectTimeout = "CONNECT_TIMEOUT",
     /// The client id is not allowed: for example, it is too long or empty.
     IdentifierRejected = "IDENTIFIER_REJECTED",
-    /// Bytes before CONNECT that are not MQTT.
+    /// A new connection sent something other than a valid CONNECT.
     ProtocolError = "PROTOCOL_ERROR",
-    /// A protocol version that is not served.
+    /// The client's MQTT version is unknown or turned off.
     UnacceptedProtocolVer = "UNACCEPTED_PROTOCOL_VER",
     /// A client is connected.
     ClientConnected = "CLIENT_CONNECTED",
@@ -63,11 +63,11 @@ events! {
     OversizePacketDropped = "OVERSIZE_PACKET_DROPPED",
     /// A client's socket has accepted no bytes for a long time.
     SubStalled = "SUB_STALLED",
-    /// A malformed packet.
+    /// The client sent a malformed packet.
     BadPacket = "BAD_PACKET",
     /// The client disconnected.
     ByClient = "BY_CLIENT",
-    /// The server is stopping.
+    /// The broker closed the connection, as it does when it stops or a tenant is suspended.
     ByServer = "BY_SERVER",
     /// A client was sent to another server.
     ServerRedirected = "SERVER_REDIRECTED",
@@ -81,9 +81,9 @@ events! {
     Idle = "IDLE",
     /// The store of persistent sessions refused a request or did not answer.
     InboxTransientError = "INBOX_TRANSIENT_ERROR",
-    /// A topic name over a limit or with a wildcard.
+    /// A topic name exceeds a limit or has a wildcard.
     InvalidTopic = "INVALID_TOPIC",
-    /// A topic filter over a limit or malformed.
+    /// A topic filter exceeds a limit or is malformed.
     InvalidTopicFilter = "INVALID_TOPIC_FILTER",
     /// Another connection took the session over, or an operator disconnected the client.
     Kicked = "KICKED",
@@ -91,9 +91,9 @@ events! {
     NoPubPermission = "NO_PUB_PERMISSION",
     /// The client violated the protocol.
     ProtocolViolation = "PROTOCOL_VIOLATION",
-    /// More in flight than the Receive Maximum.
+    /// The client had more publishes in flight than the broker's Receive Maximum.
     ExceedReceivingLimit = "EXCEED_RECEIVING_LIMIT",
-    /// More publishes per second than allowed; reading slows.
+    /// The client exceeded its rate of publishes, so the broker reads from it more slowly.
     ExceedPubRate = "EXCEED_PUB_RATE",
     /// Too many filters in one SUBSCRIBE.
     TooLargeSubscription = "TOO_LARGE_SUBSCRIPTION",
@@ -137,11 +137,11 @@ events! {
     DistError = "DIST_ERROR",
     /// A message could not be handed to a receiver.
     DeliverError = "DELIVER_ERROR",
-    /// More persistent receivers than allowed.
+    /// A message matched more persistent sessions than `MaxPersistentFanout`.
     PersistentFanoutThrottled = "PERSISTENT_FANOUT_THROTTLED",
-    /// More bytes for persistent receivers than allowed.
+    /// The copies of a message for persistent sessions exceeded `MaxPersistentFanoutBytes`.
     PersistentFanoutBytesThrottled = "PERSISTENT_FANOUT_BYTES_THROTTLED",
-    /// More groups of shared subscriptions than allowed.
+    /// A message matched more shared subscriptions than `MaxGroupFanout`.
     GroupFanoutThrottled = "GROUP_FANOUT_THROTTLED",
     /// A route could not be stored.
     MatchError = "MATCH_ERROR",
@@ -151,7 +151,7 @@ events! {
     Overflowed = "OVERFLOWED",
     /// A quota of the tenant is used up.
     OutOfTenantResource = "OUT_OF_TENANT_RESOURCE",
-    /// A stamp of another node is too far ahead.
+    /// The clocks of the nodes differ too much.
     ClockDrift = "CLOCK_DRIFT",
 }
 

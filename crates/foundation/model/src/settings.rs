@@ -223,7 +223,7 @@ settings! {
     "MaxResendTimes" max_resend_times: u32 = 3;
     /// Accepted and ignored: nothing is resent on a live connection.
     "ResendTimeoutSeconds" resend_timeout_seconds: u32 = 10;
-    /// Accepted and ignored: it may not override the client.
+    /// Accepted and ignored: the client's Receive Maximum applies.
     "MinSendPerSec" min_send_per_sec: u32 = 8;
     /// Messages queued for one session.
     "SessionInboxSize" session_inbox_size: u32 = 10_000, 1..=10_000_000;
@@ -233,15 +233,15 @@ settings! {
     "QoS0OfflineQueue" qos0_offline_queue: bool = false;
     /// When the queue is full, drop the oldest QoS 0 message instead of the newest.
     "QoS0DropOldest" qos0_drop_oldest: bool = true;
-    /// Upper clamp of a session's expiry.
+    /// Maximum session expiry.
     "MaxSessionExpirySeconds" max_session_expiry_seconds: u32 = 604_800;
-    /// Lower clamp of a session's expiry unless it is 0.
+    /// Minimum session expiry, unless the client asks for 0.
     "MinSessionExpirySeconds" min_session_expiry_seconds: u32 = 0;
     /// Expiry of a v3 session with clean session 0.
     "V3SessionExpirySeconds" v3_session_expiry_seconds: u32 = 604_800;
-    /// Lower clamp of the keep alive unless it is 0.
+    /// Minimum keep alive, unless the client asks for 0.
     "MinKeepAliveSeconds" min_keep_alive_seconds: u32 = 0, 0..=65_535;
-    /// Upper clamp of a v5 client's keep alive; 0 is no cap.
+    /// Maximum keep alive of an MQTT 5 client; 0 is no limit.
     "MaxKeepAliveSeconds" max_keep_alive_seconds: u32 = 0, 0..=65_535;
     /// Retained messages sent for one subscription; none is unlimited.
     #[serde(with = "optional_limit")]
@@ -251,7 +251,7 @@ settings! {
     "MaxTopicAlias" max_topic_alias: u32 = 32, 0..=65_535;
     /// Members of one shared group.
     "MaxSharedGroupMembers" max_shared_group_members: u32 = 1000, 1..=100_000;
-    /// Shared groups served per published topic.
+    /// Maximum number of shared subscriptions that get one message.
     "MaxGroupFanout" max_group_fanout: u32 = 1000, 1..=100_000;
     /// Treat an error of the permission check as allowed.
     "ByPassPermCheckError" by_pass_perm_check_error: bool = false;
@@ -277,9 +277,9 @@ settings! {
     "SharedSubscriptionEnabled" shared_subscription_enabled: bool = true;
     /// Highest QoS to publish with.
     "MaximumQoS" maximum_qos: u32 = 2, 0..=2;
-    /// Persistent routes served per published topic.
+    /// Maximum number of persistent sessions that get one message.
     "MaxPersistentFanout" max_persistent_fanout: u32 = i32::MAX as u32, 1..=i32::MAX as u64;
-    /// Bytes that one published message may take in persistent routes together.
+    /// Bytes that one published message may take in all persistent sessions together.
     "MaxPersistentFanoutBytes" max_persistent_fanout_bytes: u64 = i64::MAX as u64, 1..=i64::MAX as u64;
 }
 

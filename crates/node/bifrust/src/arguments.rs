@@ -94,7 +94,7 @@ pub(crate) enum Command {
     },
     /// List, create, change, suspend and delete tenants
     Tenant(manage::tenant::Arguments),
-    /// Try credentials on the authentication methods of a running node
+    /// Try credentials on the authenticators of a running node
     Auth(manage::auth::Arguments),
     /// List, create and delete API keys
     Key(manage::key::Arguments),
@@ -110,7 +110,7 @@ pub(crate) enum Command {
     Method(manage::object::Arguments<manage::object::Method>),
     /// Send a tenant's events to a webhook or to $events topics
     Sink(manage::object::Arguments<manage::object::Sink>),
-    /// Show and set the order of a tenant's authentication methods
+    /// Show and set the order of a tenant's authenticators
     Chain(manage::chain::Arguments),
     /// Refuse and disconnect clients by identifier, user or network
     Ban(manage::object::BanArguments),

@@ -21,8 +21,8 @@ pub(crate) struct Endpoint {
     /// before the host. tcp:// is without TLS on port 8883 too
     #[arg(short = 'L', long, value_name = "URL", conflicts_with_all = ["host", "port"])]
     url: Option<String>,
-    /// PEM file with the authorities that may have signed the broker's certificate; turns TLS on.
-    /// By default the authorities of the system
+    /// PEM file with the CAs that may have signed the broker's certificate; turns TLS on.
+    /// By default the system's CAs
     #[arg(long, value_name = "FILE")]
     cafile: Option<PathBuf>,
     /// PEM file with the client's certificate; turns TLS on

@@ -131,7 +131,7 @@ impl fmt::Display for ValueKind {
             Self::Server => f.write_str("\"HOST\" or \"HOST:PORT\""),
             Self::Networks => f.write_str("a list of networks, as [\"10.0.0.0/8\", \"::1\"]"),
             Self::AuthMethods => f.write_str(
-                "a list of \"certificate\", \"password\", \"anonymous\" and names of methods",
+                "a list of \"certificate\", \"password\", \"anonymous\" and names of authenticators",
             ),
             Self::Claims => f.write_str("a list of claims, as [\"exp\", \"tenant\"]"),
             Self::Rules => {

@@ -36,7 +36,7 @@ pub struct Metered {
     /// Requests to the tenant's webhooks.
     #[prost(uint64, tag = "9")]
     pub webhook_bytes_out: u64,
-    /// Requests to the servers of the tenant's authentication methods.
+    /// Requests to the servers of the tenant's authenticators.
     #[prost(uint64, tag = "10")]
     pub auth_bytes_out: u64,
 }

@@ -202,7 +202,7 @@ pub struct MeteredUse {
     #[serde(default)]
     #[schema(required = true)]
     pub webhook_bytes_out: u64,
-    /// Bytes of requests to the servers of the tenant's authentication methods.
+    /// Bytes of requests to the servers of the tenant's authenticators.
     #[serde(default)]
     #[schema(required = true)]
     pub auth_bytes_out: u64,

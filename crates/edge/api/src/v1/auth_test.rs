@@ -14,7 +14,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(test_auth))
 }
 
-/// Show what each authentication method of this node answers for credentials
+/// Show what each authenticator of this node answers for credentials
 ///
 /// The methods ask their servers as for a real client, so a wrong password counts toward locking an account.
 #[utoipa::path(post, path = "/v1/auth/test", tag = "diagnosis", security(("key" = ["admin"])), request_body = AuthTest,

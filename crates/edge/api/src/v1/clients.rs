@@ -355,7 +355,7 @@ struct EndedSessions {
     ended: u64,
 }
 
-/// End the stored sessions that have had no connection for some time
+/// End the persistent sessions that have had no connection for some time
 ///
 /// Connected clients are not affected.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/clients", tag = "clients", security(("key" = ["operator"])),

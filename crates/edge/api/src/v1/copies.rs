@@ -25,7 +25,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(set_copies))
 }
 
-/// Set the number of copies of the data
+/// Set the number of replicas
 ///
 /// Three copies survive the failure of one node, five that of two. The nodes add or remove copies while they serve;
 /// `GET /v1/cluster` shows the progress. Answers 409 to five copies if fewer than five nodes can store them.

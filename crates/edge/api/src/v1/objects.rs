@@ -147,7 +147,7 @@ operations! {
 
 operations! {
     Authority, AuthorityFields, "/v1/tenants/{tenant}/authorities", "/v1/tenants/{tenant}/authorities/{name}", "devices",
-    /// List the authorities of a tenant
+    /// List the CAs of a tenant
     list_authorities,
     /// Show a certificate authority
     get_authority,
@@ -165,15 +165,15 @@ operations! {
 
 operations! {
     Method, MethodFields, "/v1/tenants/{tenant}/methods", "/v1/tenants/{tenant}/methods/{name}", "login",
-    /// List the methods of a tenant
+    /// List the authenticators of a tenant
     list_methods,
-    /// Show an authentication method
+    /// Show an authenticator
     get_method,
-    /// Create or change an authentication method
+    /// Create or change an authenticator
     ///
     /// A change disconnects its clients. Fields that are left out stay as they are, and null removes one.
     put_method,
-    /// Delete an authentication method, and disconnect its clients
+    /// Delete an authenticator, and disconnect its clients
     delete_method ["admin"]
 }
 
@@ -240,7 +240,7 @@ fn chain_of(OfTenant(tenant): OfTenant) -> Target {
     Target::new(Some(&tenant), Kind::Chain, "")
 }
 
-/// Show the order of a tenant's authentication methods
+/// Show the order of a tenant's authenticators
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/chain", tag = "objects", security(("key" = ["viewer"])),
     responses((status = 200, description = "The chain", body = TenantObject),
         (status = 404, description = "The tenant has the default order")))]
@@ -251,7 +251,7 @@ async fn get_chain(
     showing::one(&broker, chain_of(tenant)).await.map(Json)
 }
 
-/// Set the order of a tenant's authentication methods
+/// Set the order of a tenant's authenticators
 ///
 /// Clients of the tenant's authorities and methods that it leaves out are disconnected.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/chain", tag = "objects", security(("key" = ["admin"])),
@@ -266,7 +266,7 @@ async fn put_chain(
     changing::put(&broker, &caller, chain_of(tenant), fields, false).await
 }
 
-/// Return to the default order of authentication methods
+/// Return to the default order of authenticators
 ///
 /// That is: the tenant's authorities, its JWT methods, the methods of the listener, its HTTP methods.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/chain", tag = "objects", security(("key" = ["admin"])),
@@ -279,7 +279,7 @@ async fn delete_chain(
     changing::delete(&broker, &caller, chain_of(tenant)).await
 }
 
-/// Show the name by which a tenant proves that it has the key of an authority
+/// Show the name by which a tenant proves that it has the key of a CA
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/proof-name", tag = "objects", security(("key" = ["viewer"])),
     responses((status = 200, description = "The name", body = ProofName)))]
 async fn get_proof_name(OfTenant(tenant): OfTenant) -> Json<ProofName> {

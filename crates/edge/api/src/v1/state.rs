@@ -51,7 +51,7 @@ struct Options {
     prune: bool,
 }
 
-/// Show everything that is declared
+/// Export the registry as a document
 ///
 /// The document has the hashes of passwords and of the secrets of keys. The secrets of objects are shown as `(hidden)`.
 #[utoipa::path(get, path = "/v1/state", tag = "state", security(("key" = ["admin"])),
@@ -79,7 +79,7 @@ async fn diff_state(
     differences(&broker, changes, namesakes).await
 }
 
-/// Make the registry as a document says
+/// Apply a document to the registry
 ///
 /// The body is JSON or TOML, whatever its `Content-Type` says. The whole document is checked first. Then the changes are
 /// made in steps of 200, each of which is made completely or not at all. After a failure, repeat the request.

@@ -53,7 +53,7 @@ impl<T: Clone> Cache<T> {
             }),
             hits: around.meters.counter(around.meter(
                 "bifrust_auth_cache_hits",
-                "Checks that a named method answered from its cache.",
+                "Checks that a named authenticator answered from its cache.",
             )),
         })
     }

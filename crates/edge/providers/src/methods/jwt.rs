@@ -45,7 +45,7 @@ pub struct JwtConfig {
 /// What a token must say, and what its claims mean.
 #[derive(Clone, Debug)]
 pub struct TokenRules {
-    /// The required `iss`. Tokens of other issuers go on to the next method.
+    /// The required `iss`. Tokens of other issuers go on to the next authenticator.
     pub issuer: Option<String>,
     /// A value that `aud` must contain. Without it, tokens that have an `aud` are refused (RFC 7519, 4.1.3).
     pub audience: Option<String>,

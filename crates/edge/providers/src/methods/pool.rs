@@ -129,7 +129,7 @@ impl<C: Send + 'static, A: Send + 'static> Pool<C, A> {
             ready: Condvar::new(),
             waiting: around.meters.gauge(around.meter(
                 "bifrust_auth_queued",
-                "Checks that wait for a thread of a named method.",
+                "Checks that wait for a thread of a named authenticator.",
             )),
         }))
     }
@@ -151,15 +151,15 @@ impl<C: Send + 'static, A: Send + 'static> Pool<C, A> {
             breaker: Breaker::new(limits.breaker_failures, limits.breaker_pause),
             is_open: around.meters.gauge(around.meter(
                 "bifrust_auth_breaker_open",
-                "1 while a named method refuses checks because its server keeps failing.",
+                "1 while a named authenticator refuses checks because its server keeps failing.",
             )),
             requests: around.meters.counter(around.meter(
                 "bifrust_auth_requests",
-                "Requests of a named method to its server.",
+                "Requests of a named authenticator to its server.",
             )),
             failures: around.meters.counter(around.meter(
                 "bifrust_auth_request_failures",
-                "Requests of a named method that got no usable answer in time.",
+                "Requests of a named authenticator that got no usable answer in time.",
             )),
         });
         pool

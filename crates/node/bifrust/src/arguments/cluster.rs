@@ -61,9 +61,9 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Set the number of copies of the data: 3 survive the failure of one node, 5 that of two
+    /// Set the number of replicas: 3 tolerate the loss of one node, and 5 the loss of two
     ///
-    /// The nodes add or remove copies while they serve; `status` shows the progress.
+    /// The nodes add or remove replicas while they serve clients; `status` shows the progress.
     Copies {
         /// 3 or 5
         #[arg(value_name = "N")]
@@ -87,10 +87,10 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Let the cluster go on after the nodes with most copies of some data were lost for good
+    /// Recover a cluster that has permanently lost the majority of its replicas
     ///
     /// Shows what would be lost, and asks. Then the nodes that do not answer are given up, each range without a
-    /// majority goes on from its most complete copy, and the remaining nodes restart. Any remaining node can run the
+    /// majority continues from its most complete replica, and the remaining nodes restart. Any remaining node can run the
     /// command, also one that is not ready. Start every node that can be started first, and never use the command
     /// while the others may only be cut off.
     ///

@@ -22,9 +22,9 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Show what each method of a running node's chain answers for credentials
+    /// Show what each authenticator of a running node answers for credentials
     ///
-    /// The password or token comes from --password-file, else from stdin. No client is connected, but the methods ask
+    /// The password or token comes from --password-file, else from stdin. No client is connected, but authenticators ask
     /// their servers, so a wrong password counts toward locking an account.
     ///
     /// Exit code 1 if the client would be refused, or may not use a topic that is named.

@@ -27,10 +27,10 @@ pub(crate) struct Arguments {
 enum Command {
     /// Show the chain
     Show,
-    /// Ask only these methods, in this order
+    /// Ask only these authenticators, in this order
     #[command(after_help = "Example: bifrust chain set certificate login password")]
     Set {
-        /// Names of the tenant's methods, `certificate` for its authorities, `password` and `anonymous`
+        /// Names of the tenant's authenticators, `certificate` for its CAs, `password` and `anonymous`
         #[arg(required = true, value_delimiter = ',')]
         methods: Vec<String>,
     },

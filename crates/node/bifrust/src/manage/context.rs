@@ -26,7 +26,7 @@ pub(crate) enum Command {
         /// File with the API key, which is copied; BIFRUST_API_KEY may hold the key instead
         #[arg(long, value_name = "FILE")]
         api_key_file: Option<PathBuf>,
-        /// PEM file with the authorities that may have signed the node's certificate
+        /// PEM file with the CAs that may have signed the node's certificate
         #[arg(long, value_name = "FILE")]
         cafile: Option<PathBuf>,
     },

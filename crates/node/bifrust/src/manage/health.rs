@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
     /// HTTP port of the node, as HOST:PORT or https://HOST:PORT [default: BIFRUST_API, else api.address of the config]
     #[arg(long, value_name = "ADDR:PORT", value_parser = checked_address)]
     api: Option<String>,
-    /// PEM file with the authorities that may have signed the certificate of a node on another machine
+    /// PEM file with the CAs that may have signed the certificate of a node on another machine
     #[arg(long, value_name = "FILE")]
     cafile: Option<PathBuf>,
 }

@@ -75,7 +75,7 @@ enum Command {
         #[arg(long, value_name = "NAME=VALUE", value_parser = assignment, required = true)]
         setting: Vec<(String, Value)>,
     },
-    /// Print the common name of the certificate by which a tenant proves that it has the key of an authority
+    /// Print the common name of the certificate by which a tenant proves that it has the key of a CA
     ProofName(Named),
     /// Encrypt the secrets of all tenants with the first key in self_service.key_file
     Reencrypt,

@@ -26,7 +26,7 @@ pub(super) struct Target {
     host: String,
     port: u16,
     pub(super) has_tls: bool,
-    /// The authorities that may have signed the node's certificate; `None` for those of the system.
+    /// The CAs that may have signed the node's certificate; `None` for those of the system.
     pub(super) cafile: Option<PathBuf>,
 }
 

@@ -68,7 +68,7 @@ keys! {
     /// The keys of an HTTP service, which webhooks and `[otlp]` both have.
     SERVICE:
     CA_FILE = "ca_file", Path,
-        "PEM file with the authorities that may sign the certificate of the url; those of the system if left out";
+        "PEM file with the CAs that may sign the certificate of the url; those of the system if left out";
     TOKEN_FILE = "token_file", Path, "a file with a token, which requests carry as Authorization: Bearer TOKEN";
     HEADERS_FILE = "headers_file", Path, "a file with further headers of requests, a line NAME: VALUE for each";
     TIMEOUT_SECONDS = "timeout_seconds", Number(1..=300), "time limit of a request", default("10");

@@ -11,7 +11,7 @@ keys! {
     OPTIONS:
     CERT = "cert", Path, "PEM file with the certificate and its chain, for tls and wss";
     KEY = "key", Path, "PEM of its private key";
-    CLIENT_CA = "client_ca", Path, "PEM file with the authorities that sign client certificates", restricting();
+    CLIENT_CA = "client_ca", Path, "PEM file with the CAs that sign client certificates", restricting();
     CLIENT_CRL = "client_crl", Path, "PEM file with revocation lists for client certificates", restricting();
     CLIENT_AUTH = "client_auth", Word(&["off", "optional", "required"]),
         "whether clients need a certificate; required if client_ca is set",
@@ -21,7 +21,7 @@ keys! {
         default("false"), restricting();
     MIN_VERSION = "min_version", Word(&["1.2", "1.3"]), "the oldest accepted version of TLS", default("\"1.2\"");
     AUTH = "auth", AuthMethods,
-        "the chain of authentication methods; the first that applies to a client decides",
+        "the chain of authenticators; the first that applies to a client decides",
         default("[\"password\"]"), restricting();
     CERTIFICATE_TENANT = "certificate_tenant", Word(&["common-name", "organization", "organizational-unit"]),
         "the field of a client's certificate that names its tenant",
@@ -69,7 +69,7 @@ keys! {
     /// The option that `[tenants.NAME]` may override.
     OF_TENANT:
     AUTH, AuthMethods,
-        "the chain of authentication methods for the tenant NAME, in place of those of all listeners",
+        "the chain of authenticators for the tenant NAME, in place of the listeners' chains",
         restricting();
 }
 

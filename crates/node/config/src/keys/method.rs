@@ -17,7 +17,7 @@ keys! {
     /// The keys that all kinds have.
     REQUESTS:
     CA_FILE = "ca_file", Path,
-        "PEM file with the authorities that may sign the server's certificate; those of the system if left out";
+        "PEM file with the CAs that may sign the server's certificate; those of the system if left out";
     TIMEOUT_MS = "timeout_ms", Number(10..=60_000), "time limit of one request in milliseconds", default("2000");
     QUEUE = "queue", Number(2..=1_000_000),
         "maximum number of waiting checks; one tenant may use half of the free places",
@@ -60,7 +60,7 @@ keys! {
     SECRET = "secret", Secret, "the secret of HS256, HS384 and HS512";
     SECRET_FILE = "secret_file", Path, "a file that holds that secret";
     ISSUER = "issuer", A_TEXT,
-        "the required claim iss; tokens of other issuers go on to the next method",
+        "the required claim iss; tokens of other issuers go on to the next authenticator",
         restricting();
     AUDIENCE = "audience", A_TEXT,
         "a value that the claim aud must contain; if left out, tokens with an aud are refused",

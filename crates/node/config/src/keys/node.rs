@@ -55,7 +55,7 @@ keys! {
         "the name of this node in commands, logs and the console; it need not be unique",
         default("the name of the host");
     CLUSTER_ZONE = "cluster.zone", Zone,
-        "the data centre or rack with which this node may fail; the copies of the data are spread over the zones";
+        "the data centre or rack with which this node may fail; replicas are spread over the zones";
     CLUSTER_REPLICA_THREADS = "cluster.replica_threads", Number(1..=64),
         "the most threads that run this node's replicas; all but the first work only under load",
         default("one per 2 cores, from 1 to 16");
@@ -75,7 +75,7 @@ keys! {
         "PEM file with this node's certificate for links between nodes; if left out, one is made at each start";
     CLUSTER_TLS_KEY = "cluster.tls_key", Path, "PEM of its private key";
     CLUSTER_TLS_CA = "cluster.tls_ca", Path,
-        "PEM file with the authorities that sign certificates of this cluster's nodes only",
+        "PEM file with the CAs that sign certificates of this cluster's nodes only",
         restricting();
     CLUSTER_TLS_NAME = "cluster.tls_name", Host,
         "the name that the certificates of all nodes are issued for",
@@ -141,7 +141,7 @@ keys! {
     /// What tenants may set up alone.
     SELF_SERVICE:
     SELF_SERVICE_ENABLED = "self_service.enabled", Switch,
-        "whether tenants can have hosts, authorities, methods and sinks of their own; they apply at each listener without client_ca";
+        "whether tenants can have hosts, CAs, authenticators and sinks of their own; they apply at each listener without client_ca";
     SELF_SERVICE_KEY_FILE = "self_service.key_file", Path,
         "a file with the keys that encrypt the private keys and secrets of tenants, one per line and the same on all nodes; the first one encrypts";
     SELF_SERVICE_ALLOWED_NETWORKS = "self_service.allowed_networks", Networks,
@@ -151,6 +151,6 @@ keys! {
     SELF_SERVICE_WEBHOOK_ORIGIN = "self_service.webhook_origin", Host,
         "the host name of this service; if it is set, a tenant's webhook gets events only after its receiver has confirmed its URL for this name";
     SELF_SERVICE_MAX_REQUESTS = "self_service.max_requests", Number(2..=1_000_000),
-        "maximum number of simultaneous requests of all tenants' methods, and again of their webhooks; until half as many tenants wait for a server, no other tenant does",
+        "maximum number of simultaneous requests of all tenants' authenticators, and separately of their webhooks; half is reserved for the first request of each tenant",
         default("4096");
 }

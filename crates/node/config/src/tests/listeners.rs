@@ -204,7 +204,7 @@ auth = "anonymous"
         told,
         [
             "b.toml:2: listen.auth: \"pass word\" is not valid; expected a list of \
-             \"certificate\", \"password\", \"anonymous\" and names of methods"
+             \"certificate\", \"password\", \"anonymous\" and names of authenticators"
         ]
     );
 }

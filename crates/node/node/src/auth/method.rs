@@ -66,7 +66,7 @@ impl Method {
         let counter = |result: &str| {
             let meter = Meter::new(
                 "bifrust_auth_results",
-                "Clients that a named method accepted, refused, passed on to the next one, or failed to check.",
+                "Clients that a named authenticator accepted, refused, passed on to the next one, or failed to check.",
             );
             let meter = meter.label("method", around.name).label("result", result);
             around.meters.counter(meter)

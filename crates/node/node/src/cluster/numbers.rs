@@ -127,7 +127,7 @@ impl Numbers {
             faulty_links: LinkFault::ALL.map(faulty_links),
             clock_ahead: meters.gauge(Meter::new(
                 "bifrust_cluster_clock_ahead_seconds",
-                "What the system clock is ahead of those of the other nodes; negative if it is behind, 0 up to 2 s.",
+                "How far the system clock is ahead of the other nodes' clocks; negative if it is behind, 0 up to 2 s.",
             )),
             zones: meters.gauge(Meter::new("bifrust_cluster_zones", "Zones with a node that is not down.")),
             zone_may_fail: meters.gauge(Meter::new(

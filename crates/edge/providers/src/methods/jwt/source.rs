@@ -97,7 +97,7 @@ impl Source {
             woken,
             failures: around.meters.counter(around.meter(
                 "bifrust_auth_key_failures",
-                "Failed reads of the keys of a JWT method.",
+                "Failed reads of the keys of a JWT authenticator.",
             )),
         };
         let can_change = !matches!(source, KeySource::Secret(Secret::Text(_)));

@@ -19,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Args, Debug, Serialize)]
 pub(crate) struct Host {
-    /// The server's certificate, followed by those of intermediate authorities
+    /// The server's certificate, followed by the certificates of intermediate CAs
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     certificate: Option<PathBuf>,
@@ -42,7 +42,7 @@ impl Flags for Host {
 
 #[derive(Args, Debug, Serialize)]
 pub(crate) struct Authority {
-    /// The certificate of the authority
+    /// The certificate of the CA
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     certificate: Option<PathBuf>,
@@ -50,7 +50,7 @@ pub(crate) struct Authority {
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     proof: Option<PathBuf>,
-    /// Revocation lists, of the authority and of intermediate ones
+    /// Revocation lists of the CA and of its intermediate CAs
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     revocation_list: Option<PathBuf>,
@@ -65,7 +65,7 @@ pub(crate) struct Authority {
     #[arg(long, value_name = "BOOL")]
     bind_client_id: Option<bool>,
     /// Whether a missing key usage, or any common name outside a name constraint, refuses a device [default for a new
-    /// authority: true]
+    /// CA: true]
     #[arg(long, value_name = "BOOL")]
     strict_certificates: Option<bool>,
     /// A topic filter that its devices may publish to, with %u for the user; '' for none [default: all topics]
@@ -118,7 +118,7 @@ pub(crate) struct TopicRole {
     #[arg(long = "rule", value_name = "RULE")]
     #[serde(serialize_with = "list")]
     rules: Option<Vec<String>>,
-    /// Whether the role applies to all users and authorities that have neither rules nor roles [default: false]
+    /// Whether the role applies to all users and CAs that have neither rules nor roles [default: false]
     #[arg(long, value_name = "BOOL")]
     default: Option<bool>,
 }
@@ -203,7 +203,7 @@ pub(crate) struct Method {
     /// http: whether the service is asked about topics for which it gave no rules [default: true]
     #[arg(long, value_name = "BOOL")]
     check_topics: Option<bool>,
-    /// The authorities that may sign the server's certificate [default: the public ones]
+    /// The CAs that may sign the server's certificate [default: the public ones]
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     ca: Option<PathBuf>,
@@ -243,7 +243,7 @@ pub(crate) struct Sink {
     #[arg(long, value_name = "FILE")]
     #[serde(rename = "token", serialize_with = "secret")]
     token_file: Option<PathBuf>,
-    /// The authorities that may sign the server's certificate [default: the public ones]
+    /// The CAs that may sign the server's certificate [default: the public ones]
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     ca: Option<PathBuf>,
