@@ -17,7 +17,7 @@ const CONFIG_HEAD: &str = "\
 <!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
 A node reads `/etc/bifrust/bifrust.toml` if it is there, or the file that `--config` or `BIFRUST_CONFIG` names. A key `section.name` is `name` in the
-section `[section]`; `[[listeners]]` and `[[sinks]]` may stand several times. Relative paths start at the folder of the file.
+section `[section]`; `[[listeners]]` and `[[sinks]]` may be repeated. Relative paths start at the folder of the file.
 Environment variables override the file: `BIFRUST__SECTION__NAME` for `section.name`; an empty one counts as not set. Flags override both.
 
 | Command | What |
@@ -28,10 +28,10 @@ Environment variables override the file: `BIFRUST__SECTION__NAME` for `section.n
 | `bifrust doctor` | checks whether a node with these values can run well on this machine |
 | `kill -HUP PID` | a running node reads `[settings]` and `[tenants.NAME.settings]` again |
 
-`bifrust start` exits with 2 if the config is wrong, 3 if another process uses the data folder, 4 if a port is taken, and 5 after the node was put out of its cluster.
+`bifrust start` exits with 2 if the config is wrong, 3 if another process uses the data folder, 4 if a port is taken, and 5 after the node was evicted from its cluster.
 
-The keys below `settings` hold for every tenant. `[tenants.NAME.settings]` changes them for one tenant, and [the registry](../tenants-and-security/tenants.md#settings-and-quotas) wins over both. Their names are
-BifroMQ's where BifroMQ has them.
+The keys below `settings` apply to every tenant. `[tenants.NAME.settings]` changes them for one tenant, and [the registry](../tenants-and-security/tenants.md#settings-and-quotas) overrides both.
+Settings that BifroMQ also has keep their names from BifroMQ.
 
 ## Sizes and durations
 
@@ -51,8 +51,8 @@ const METRICS_HEAD: &str = "\
 
 <!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
-`/metrics` on the HTTP port has all metrics in Prometheus' text format. Those of links and of the cluster exist only with a
-`[cluster]` section, those of TLS only with a certificate, those with the label `method` only with [named authentication methods](../tenants-and-security/auth-chains.md), and those of sinks only with an
+`/metrics` on the HTTP port has all metrics in Prometheus' text format. Cluster and link metrics exist only with a
+`[cluster]` section, TLS metrics only with a certificate, metrics with the label `method` only with [named authenticators](../tenants-and-security/auth-chains.md), and sink metrics only with an
 [event sink](../integrating/event-sinks.md) or [OTLP](../integrating/otlp.md), which sends the same metrics to an OpenTelemetry collector. `/healthz` answers 200 while the process
 runs, `/readyz` while it serves clients.
 
@@ -61,9 +61,9 @@ runs, `/readyz` while it serves clients.
 this key. Other tenants find nothing there.
 
 Metrics with the label `tenant` show this node's part, and are up to a second old; add up all nodes. They name at most 20 tenants: those with the
-largest shares of the node's connections, traffic and stored bytes, chosen anew each minute. All others are added up as `other`. Use is counted in the
+largest shares of the node's connections, traffic and stored bytes, chosen anew each minute. All others are added up as `other`. Usage is counted in the
 series that shows the tenant at that moment, so `other` never falls. [Metering](../tenants-and-security/metering.md) has exact figures of every tenant,
-and [each tenant has a scrape of its own](../tenants-and-security/tenant-metrics.md).
+and [each tenant has its own metrics endpoint](../tenants-and-security/tenant-metrics.md).
 
 Histograms have buckets from 0.1 ms to 3 s, and round each value up to 0.1 ms. Each connection shard times its first message of each QoS every 250 ms,
 and then one in 1,024. The delivery time includes the wait for a client that is away, and the difference between the clocks of two nodes.
@@ -201,8 +201,9 @@ fn the_page_of_config_keys_is_up_to_date() {
         let (name, _) = key.split_once('.').unwrap_or(("Top level", key));
         let told = told.trim();
         let (what, default) = match told.strip_suffix(']').and_then(|it| it.rsplit_once(" [")) {
-            Some((what, default)) => (what, default),
-            None => (told, ""),
+            // A list after "as" is an example, not a default.
+            Some((what, default)) if !what.ends_with(", as") => (what, default),
+            _ => (told, ""),
         };
         let row = format!("| `{key}` | {} | {} |\n", cell(what), cell(default));
         match sections.iter_mut().find(|(section, _)| *section == name) {
