@@ -231,7 +231,7 @@ describe("the console", () => {
     await cluster.api("GET", "/v1/tenants/acme/clients/old");
     await tab.click("End session");
     await tab.click("End session", "dialog");
-    await tab.sees("has no stored session");
+    await tab.sees("has no persistent session");
   });
 
   it("exports usage in which no cell begins like a formula", async () => {

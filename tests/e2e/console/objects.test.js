@@ -84,7 +84,7 @@ describe("objects and plans in the console", () => {
   it("registers an authority with the command that it shows, and tells no rules from empty rules", async () => {
     await admin.visit("t/acme/authorities", "bifrust-proof-");
     sh(await admin.getByRole("group", { name: "Command" }).textContent());
-    await press(admin, "Add authority");
+    await press(admin, "Add CA");
     await control(admin, "Certificate from a file").setInputFiles(file("ca.pem"));
     await submit(admin, { Name: "devices", "May publish to": "" }, "Proof: it is missing");
     await submit(admin, { Proof: readFileSync(file("proof.pem"), "utf8") });
@@ -92,7 +92,7 @@ describe("objects and plans in the console", () => {
     writeFileSync(file("ca.cnf"), "[ca]\ndefault_ca=ca\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\n");
     const ca = "openssl ca -config ca.cnf -cert ca.pem -keyfile ca.key";
     sh(`touch index && echo 01 > number && ${ca} -revoke proof.pem && ${ca} -gencrl -crldays 1 -out list.pem`);
-    await press(admin, "Edit the authority devices");
+    await press(admin, "Edit the CA devices");
     await control(admin, "Revocation list from a file").setInputFiles(file("list.pem"));
     await submit(admin, { "May publish to": "*", "May subscribe to": "commands/%u" });
     await seesRow(admin, "Revoked certificates1");
@@ -100,7 +100,7 @@ describe("objects and plans in the console", () => {
     assert.deepEqual([publish, subscribe], [undefined, ["commands/%u"]]);
     await inspect(admin, "authorities");
     sh(`: > index && ${ca} -gencrl -crldays 1 -out empty.pem`);
-    await press(admin, "Edit the authority devices");
+    await press(admin, "Edit the CA devices");
     await control(admin, "Revocation list from a file").setInputFiles(file("empty.pem"));
     await control(admin, "Also end the persistent sessions of revoked certificates").check();
     await submit(admin, {});
@@ -109,9 +109,9 @@ describe("objects and plans in the console", () => {
   });
 
   it("adds a method, and keeps its secret and the changes of others", async () => {
-    await admin.visit("t/acme/methods", "No methods");
-    await act(admin, "Add method", { Name: "login", Secret: SECRET });
-    await press(admin, "Edit the method login");
+    await admin.visit("t/acme/methods", "No authenticators");
+    await act(admin, "Add authenticator", { Name: "login", Secret: SECRET });
+    await press(admin, "Edit the authenticator login");
     assert.equal(await control(admin, "Secret").inputValue(), "");
     await inspect(admin, "dialog");
     await cluster.api("PUT", "/v1/tenants/acme/methods/login", { publish: ["a"] });
@@ -123,7 +123,7 @@ describe("objects and plans in the console", () => {
       publish: ["a"],
     });
     await withSecret("first");
-    await act(admin, "Add method", { Name: "login" }, "The method login exists");
+    await act(admin, "Add authenticator", { Name: "login" }, "The authenticator login exists");
     await press(admin, "Cancel");
   });
 
@@ -132,7 +132,7 @@ describe("objects and plans in the console", () => {
     await connect("user", { password: "pw" });
     await act(admin, "Add chain", { "Order (one per line)": "login\ncertificate" });
     await assert.rejects(connect("user", { password: "pw" }), { code: 0x86 });
-    await act(admin, "Delete the method login", {}, "delete the chain first");
+    await act(admin, "Delete the authenticator login", {}, "delete the chain first");
     await assert.rejects(connect("with-another-secret"), { code: 0x86 });
     await admin.reload();
     await seesRow(admin, /^login.*Last error at/);
@@ -252,7 +252,7 @@ describe("objects and plans in the console", () => {
     await cluster.api("PATCH", "/v1/tenants/acme", { plan: "default" });
     for (const [tab, page, subject, left] of [
       [admin, "t/acme/methods", "chain", "No chain"],
-      [admin, "t/acme/methods", "method login", "No methods"],
+      [admin, "t/acme/methods", "authenticator login", "No authenticators"],
       [operator, "t/acme/hosts", `host ${HOST}`, "No hosts"],
       [operator, "plans", "plan pro", "No plans"],
     ]) {

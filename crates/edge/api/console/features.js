@@ -10,7 +10,7 @@ import { note, withCode } from "./parts.js";
 /** @type {Record<Feature, string>} */
 const IF_OFF = {
   self_service:
-    "Hosts, authorities, methods and sinks are turned off. The operator turns them on with `self_service.enabled` in the config of each node.",
+    "Hosts, CAs, authenticators and sinks are turned off. The operator turns them on with `self_service.enabled` in the config of each node.",
   secrets:
     "Secrets and private keys cannot be stored. The operator allows them with `self_service.key_file` in the config of each node.",
   retained_messages:

@@ -22,7 +22,7 @@ const STEPS = {
 /** Why messages were dropped, by the label of the metric. @type {Record<string, string | undefined>} */
 const DROP_REASONS = {
   full: "queue full",
-  persistent_full: "stored queue full",
+  persistent_full: "persistent queue full",
   persistent_oldest: "oldest removed from a full queue",
   offline_qos0: "QoS 0 for an offline session",
   oversize: "too large",

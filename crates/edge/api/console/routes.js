@@ -25,7 +25,7 @@ export const OF_TENANT = [
   { name: "mqtt", title: "Topic explorer", load: () => import("./pages/mqtt.js") },
   { name: "users", title: "Users", load: () => import("./pages/users.js") },
   objects("roles", "Topic roles", "roles"),
-  objects("authorities", "Authorities", "authorities"),
+  objects("authorities", "CAs", "authorities"),
   objects("methods", "Methods", "methods", "chain"),
   objects("bans", "Bans", "bans"),
   objects("hosts", "Hosts", "hosts"),

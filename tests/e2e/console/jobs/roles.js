@@ -63,7 +63,7 @@ export default function (shared) {
     await inspect(tab, "roles-users");
     const pump = await device(cluster.nodes[0], "fleet", "pump-7", { user: "pump", password: "pump password" });
     assert.equal(await mayPublish(pump, "up/pump-7"), false);
-    await tab.visit("t/fleet/roles", "users: 1, authorities: 0");
+    await tab.visit("t/fleet/roles", "users: 1, CAs: 0");
     await submit(tab, "Edit the role sensors", { "May publish to": "up/%c" });
     await until("the client may publish", () => mayPublish(pump, "up/pump-7"));
     await tab.visit("t/fleet/why?topic=firmware/new&from=pump-7&to=pump-7", "the role sensors denies it");

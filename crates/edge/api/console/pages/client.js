@@ -32,7 +32,7 @@ function session(client) {
     "Keep alive": !!keepAlive && duration(keepAlive),
     "Connected at": time(client.connected_at),
     "Disconnected at": client.disconnected_at && time(client.disconnected_at),
-    Session: client.persistent ? `stored ${kept}` : "in memory, ends with the connection",
+    Session: client.persistent ? `persistent, kept ${kept}` : "transient, ends with the connection",
     "Expires at": client.expires_at && time(client.expires_at),
     Queue: `${count(client.queued_messages)} waiting, ${count(client.in_flight_messages)} in flight, ${bytes(client.queued_bytes)}`,
     Will: will && [name(will.topic), ` with QoS ${will.qos}, ${bytes(will.payload_bytes)}`],
@@ -114,7 +114,7 @@ function actions(path, isConnected, refresh) {
     ask(
       {
         title: "Disconnect this client?",
-        text: "Its will is sent. A stored session stays, and it may connect again.",
+        text: "Its will is sent. A persistent session stays, and it may connect again.",
         label: "Disconnect",
         kind: "danger",
       },

@@ -35,7 +35,7 @@ const layout = (view) => [
   ["Client id", (it) => clientLink(view, it.client_id), "text"],
   ["State", presence],
   ["User", (it) => name(it.user), "text"],
-  ["Session", (it) => (it.persistent ? "stored" : "in memory")],
+  ["Session", (it) => (it.persistent ? "persistent" : "transient")],
   ["MQTT", (it) => it.protocol ?? "–"],
   ["Address", (it) => it.address ?? "–"],
   ["Node", (it) => (it.node ? nodeLabel(it.node) : name(null))],
@@ -85,5 +85,5 @@ export function render(view) {
       pager(view, "clients", next, kept),
     ],
   );
-  return [header("Clients", "Connected clients of all nodes, and stored sessions."), card(null, filters, list)];
+  return [header("Clients", "Connected clients of all nodes, and persistent sessions."), card(null, filters, list)];
 }

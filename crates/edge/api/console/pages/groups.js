@@ -41,7 +41,7 @@ function groupCard(view, { filter, members, queued_messages: backlog }) {
     table(members, [
       ["Member", (it) => clientLink(view, it.client_id), "text"],
       ["State", presence],
-      ["Session", (it) => (it.persistent ? "stored" : "in memory")],
+      ["Session", (it) => (it.persistent ? "persistent" : "transient")],
       ["Node", (it) => (it.node ? nodeLabel(it.node) : name(null))],
       ["Queued", (it) => count(it.queued_messages), "number"],
       ["In flight", (it) => count(it.in_flight_messages), "number"],

@@ -94,7 +94,7 @@ function details(kind, item) {
     ...Object.fromEntries(shown),
     Warning: unnamed && !unnamed.denied && note("warning", unnamedInWords(unnamed)),
     "URL confirmation": typeof confirmation === "string" && confirmation,
-    "Named by": users !== undefined && `users: ${count(Number(users))}, authorities: ${count(Number(authorities))}`,
+    "Named by": users !== undefined && `users: ${count(Number(users))}, CAs: ${count(Number(authorities))}`,
     "Revoked certificates": !!revoked && count(Number(revoked)),
   });
 }
@@ -104,7 +104,7 @@ function onDelete(kind, item) {
   const { revoked = 0 } = /** @type {{ revoked?: number }} */ (item.facts ?? {});
   if (!revoked) return kind.onDelete;
   return (
-    `${kind.onDelete} Its revocations (${count(revoked)}) move to another authority of the tenant. ` +
+    `${kind.onDelete} Its revocations (${count(revoked)}) move to another CA of the tenant. ` +
     "If there is none, they end: give all its lists when you register it again."
   );
 }

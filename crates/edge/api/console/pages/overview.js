@@ -101,7 +101,7 @@ function draw(view, { state, current, quotas, rates, problems }) {
     isUnused && note("plain", "No client has connected in the last hour. ", firstSteps(view)),
     incomplete(rates.missing_nodes),
     figures([
-      ["Connections", count(current.connections), counted(current.persistent_sessions, "stored session")],
+      ["Connections", count(current.connections), counted(current.persistent_sessions, "persistent session")],
       ["Messages per second", short(received.at(-1) ?? 0), `${short(sent.at(-1) ?? 0)} delivered`],
       ["Subscriptions", count(subscriptions), `${count(current.shared_subscriptions)} shared`],
       ["Queued messages", count(current.queued_messages), bytes(current.queued_bytes)],

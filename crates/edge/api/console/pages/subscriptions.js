@@ -36,7 +36,7 @@ export function render(view) {
     : empty("No subscriptions", "Clients get no messages until they subscribe.");
   const field = input(topic, { type: "search", placeholder: "sensors/17/temperature" });
   return [
-    header("Subscriptions", "The filters of connected clients and of stored sessions."),
+    header("Subscriptions", "The filters of connected clients and of persistent sessions."),
     card(
       null,
       searchForm(view, { topic: ["Who subscribes to the topic", field] }),

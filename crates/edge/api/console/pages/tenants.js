@@ -11,7 +11,7 @@ import { href } from "../routes.js";
 
 const SIZES = {
   connections: "Connections",
-  persistent_sessions: "Stored sessions",
+  persistent_sessions: "Persistent sessions",
   session_memory_bytes: "Memory",
   queued_bytes: "Queued bytes",
   retained_bytes: "Retained bytes",
@@ -24,7 +24,7 @@ const LAYOUT = [
     (it) => [link(href(it.tenant, "overview"), it.tenant), " ", it.suspended && badge("warning", "suspended")],
   ],
   ["Connections", (it) => count(it.current.connections), "number"],
-  ["Stored sessions", (it) => count(it.current.persistent_sessions), "number"],
+  ["Persistent sessions", (it) => count(it.current.persistent_sessions), "number"],
   ["Memory", (it) => bytes(it.current.session_memory_bytes), "number"],
   ["Queued", (it) => count(it.current.queued_messages), "number"],
   ["Queued bytes", (it) => bytes(it.current.queued_bytes), "number"],

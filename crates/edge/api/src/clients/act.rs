@@ -53,7 +53,7 @@ impl Kick {
 }
 
 impl Target<'_> {
-    /// Disconnects the client. Returns false if it has only a stored session.
+    /// Disconnects the client. Returns false if it has only a persistent session.
     pub(crate) async fn disconnect(&self, kick: Kick) -> Result<bool, Problem> {
         let begun = Instant::now();
         loop {
@@ -181,7 +181,7 @@ pub(crate) async fn disconnect_all(
     }
 }
 
-/// Ends the stored sessions of a tenant that have had no connection for this many seconds, and returns their number.
+/// Ends the persistent sessions of a tenant that have had no connection for this many seconds, and returns their number.
 pub(crate) async fn end_idle_sessions(
     broker: &Broker,
     tenant: &TenantName,

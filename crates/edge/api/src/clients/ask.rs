@@ -56,7 +56,7 @@ pub(crate) async fn read<T: Send + 'static>(
 ) -> Result<T, Problem> {
     call(INBOX_WITHIN, begin).await.map_err(|_| {
         Problem::unavailable(
-            "the stored sessions cannot be read now: the node that leads them is busy, cannot be reached, or runs an \
+            "the persistent sessions cannot be read now: the node that leads them is busy, cannot be reached, or runs an \
              older program",
         )
     })

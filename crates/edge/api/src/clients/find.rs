@@ -244,7 +244,7 @@ impl Connection {
 
 fn absent(tenant: &TenantName, client: &ClientId) -> Problem {
     Problem::not_found(format!(
-        "the tenant {tenant} has no connected client and no stored session with the client id {client:?}; \
+        "the tenant {tenant} has no connected client and no persistent session with the client id {client:?}; \
          `bifrust explain client` says why"
     ))
 }

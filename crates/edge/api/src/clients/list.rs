@@ -17,7 +17,7 @@ use crate::broker::Broker;
 use crate::nodes::{Answers, NoAnswer};
 use crate::problem::Problem;
 
-/// Maximum number of stored sessions that one request looks at. A page ends early if few of them match.
+/// Maximum number of persistent sessions that one request looks at. A page ends early if few of them match.
 const SESSIONS_MAX: usize = 8192;
 
 /// Maximum number of queries of one search. Each skips up to 8,192 sessions that do not match.

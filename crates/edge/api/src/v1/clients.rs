@@ -1,4 +1,4 @@
-//! Connected clients and stored sessions.
+//! Connected clients and persistent sessions.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -91,7 +91,7 @@ fn time(ms: u64) -> String {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Where {
-    /// Only connected clients, or only stored sessions without a connection.
+    /// Only connected clients, or only persistent sessions without a connection.
     connected: Option<bool>,
     /// Only clients that are connected to the node with this name, or whose id starts with these digits. A key of one
     /// tenant can use only the id.
@@ -168,7 +168,7 @@ async fn list_all_clients(
     let (limit, after) = (paging.limit()?, paging.position(parse)?);
     let place = place.parse(&broker, &caller).await?;
     if place.0 != Some(true) {
-        broker.read_registry().await?; // A stored session has only the number of its tenant.
+        broker.read_registry().await?; // A persistent session has only the number of its tenant.
     }
     let filters = wanted.narrow(whose.of(None))?;
     let _turn = search::turn(&caller, wanted.is_search()).await?;
@@ -179,7 +179,7 @@ async fn list_all_clients(
 
 /// List the clients of a tenant
 ///
-/// Connected clients of all nodes and stored sessions, in the order of their ids. A client that exists while all pages
+/// Connected clients of all nodes and persistent sessions, in the order of their ids. A client that exists while all pages
 /// are read is on exactly one of them.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/clients", tag = "clients", security(("key" = ["viewer"])),
     params(Whose, Wanted, Where, Paging),
@@ -251,7 +251,7 @@ async fn list_slow_subscribers(
     security(("key" = ["viewer"])), params(Named),
     responses(
         (status = 200, description = "The client", body = ClientDetails),
-        (status = 404, description = "The client has neither a connection nor a stored session")))]
+        (status = 404, description = "The client has neither a connection nor a persistent session")))]
 async fn get_client(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
@@ -296,8 +296,8 @@ async fn get_client(
     security(("key" = ["operator"])), params(Named), request_body = Option<Disconnect>,
     responses(
         (status = 204, description = "The connection has ended"),
-        (status = 404, description = "The client has neither a connection nor a stored session"),
-        (status = 409, description = "The client has a stored session, but no connection")))]
+        (status = 404, description = "The client has neither a connection nor a persistent session"),
+        (status = 409, description = "The client has a persistent session, but no connection")))]
 async fn disconnect_client(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
@@ -315,7 +315,7 @@ async fn disconnect_client(
         return Ok(StatusCode::NO_CONTENT);
     }
     Err(Problem::conflict(format!(
-        "the client {:?} is not connected; it has a stored session, which you can end",
+        "the client {:?} is not connected; it has a persistent session, which you can end",
         named.client_id
     )))
 }
@@ -328,7 +328,7 @@ async fn disconnect_client(
     security(("key" = ["operator"])), params(Named),
     responses(
         (status = 204, description = "The session has ended durably"),
-        (status = 404, description = "The client has neither a connection nor a stored session"),
+        (status = 404, description = "The client has neither a connection nor a persistent session"),
         (status = 409, description = "The session has no connection, and a node has an older program")))]
 async fn end_session(
     Running(broker): Running,
@@ -340,7 +340,7 @@ async fn end_session(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Which stored sessions to end.
+/// Which persistent sessions to end.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Idle {

@@ -85,7 +85,7 @@ pub(super) fn serve(nodes: &Nodes, mailboxes: &Arc<Mailboxes>, clock: &Clock) {
     security(("key" = ["viewer"])), params(Named),
     responses(
         (status = 200, description = "The beginning of the queue", body = QueuedMessageList),
-        (status = 404, description = "The client has neither a connection nor a stored session")))]
+        (status = 404, description = "The client has neither a connection nor a persistent session")))]
 async fn list_queued_messages(
     Running(broker): Running,
     caller: Caller,

@@ -163,7 +163,7 @@ async fn fill(
     security(("key" = ["operator"])), params(Named), request_body = SessionLimits,
     responses(
         (status = 204, description = "The limits are stored"),
-        (status = 404, description = "The client has neither a connection nor a stored session"),
+        (status = 404, description = "The client has neither a connection nor a persistent session"),
         (status = 409, description = "The session is not persistent, or a node has an older program")))]
 async fn set_session_limits(
     Running(broker): Running,

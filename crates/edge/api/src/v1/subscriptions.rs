@@ -1,4 +1,4 @@
-//! Subscriptions of connected clients and stored sessions.
+//! Subscriptions of connected clients and persistent sessions.
 
 use axum::http::StatusCode;
 use base64::Engine as _;
@@ -103,7 +103,7 @@ struct Receiving {
 
 /// List the subscriptions of a tenant
 ///
-/// Those of connected clients of all nodes and of stored sessions, in the order of client ids and filters.
+/// Those of connected clients of all nodes and of persistent sessions, in the order of client ids and filters.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/subscriptions", tag = "subscriptions",
     security(("key" = ["viewer"])), params(Whose, Receiving, Paging),
     responses((status = 200, description = "A page of subscriptions", body = ClusterPage<Subscription>)))]
@@ -177,7 +177,7 @@ async fn list_shared_groups(
     security(("key" = ["viewer"])), params(Named, Paging),
     responses(
         (status = 200, description = "A page of subscriptions, in the order of their filters", body = Page<Subscription>),
-        (status = 404, description = "The client has neither a connection nor a stored session")))]
+        (status = 404, description = "The client has neither a connection nor a persistent session")))]
 async fn list_client_subscriptions(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
@@ -210,7 +210,7 @@ async fn list_client_subscriptions(
     responses(
         (status = 201, description = "The subscription is new", body = Subscription),
         (status = 200, description = "The subscription existed, and has the new options", body = Subscription),
-        (status = 404, description = "The client has neither a connection nor a stored session"),
+        (status = 404, description = "The client has neither a connection nor a persistent session"),
         (status = 409, description = "A topic rule, setting or limit forbids the subscription")))]
 async fn add_subscription(
     Running(broker): Running,

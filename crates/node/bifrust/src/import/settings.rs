@@ -11,7 +11,7 @@ use super::{USERS_NAME, Version};
 
 /// Switches off the two listeners that BifRust opens by default.
 pub(super) const NO_DEFAULT_LISTENERS: &str = "[listen]\ntcp = \"off\"\nws = \"off\"\n";
-pub(super) const NO_DATA: &str = "stored sessions and retained messages are not imported. Clients must subscribe again; a \
+pub(super) const NO_DATA: &str = "persistent sessions and retained messages are not imported. Clients must subscribe again; a \
                                   bridge from Mosquitto to BifRust copies the retained messages";
 
 const API_PORT: u16 = 8091;

@@ -1,4 +1,4 @@
-//! `bifrust client`: the connected clients and stored sessions of a running broker.
+//! `bifrust client`: the connected clients and persistent sessions of a running broker.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// List the connected clients of all nodes, and the stored sessions
+    /// List the connected clients of all nodes, and the persistent sessions
     ///
     /// Exit code 1 if a node did not answer, so that the list is incomplete.
     List(List),
@@ -163,7 +163,7 @@ struct List {
     /// Only connected clients
     #[arg(long)]
     connected: bool,
-    /// Only stored sessions without a connection
+    /// Only persistent sessions without a connection
     #[arg(long, conflicts_with_all = ["connected", "node"])]
     disconnected: bool,
     /// Only clients that are connected to this node: its name, or the first digits of its id

@@ -53,9 +53,9 @@ enum Command {
         #[arg(long, value_name = "N")]
         limit: Option<NonZeroUsize>,
     },
-    /// Subscribe for a client that is connected or has a stored session; its topic rules apply
+    /// Subscribe for a client that is connected or has a persistent session; its topic rules apply
     Add(Add),
-    /// Unsubscribe for a client that is connected or has a stored session
+    /// Unsubscribe for a client that is connected or has a persistent session
     Remove(Named),
 }
 

@@ -36,7 +36,7 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
         _ if is_of_messages => format!("lost {messages}"),
         "refused" => "was refused".to_owned(),
         "disconnected" => "was disconnected".to_owned(),
-        "session_ended" => "lost its stored session".to_owned(),
+        "session_ended" => "lost its persistent session".to_owned(),
         "denied" => "had a request refused".to_owned(),
         _ => "had a problem".to_owned(),
     };
@@ -126,7 +126,7 @@ pub(super) fn of_event(
              LDAP, the reason names the method that refused it."
         }
         Kind::NotAuthorizedClient => {
-            "Check that tenant and user exist, that the credentials have not expired, that the user may use this client id, and that no other user has a stored session \
+            "Check that tenant and user exist, that the credentials have not expired, that the user may use this client id, and that no other user has a persistent session \
              with this id. `bifrust client kick ID --end-session` ends such a session."
         }
         Kind::AuthError | Kind::AccessControlError => {

@@ -102,7 +102,7 @@ fn add_state(all: &mut Findings, client: &str, found: &Result<Found, Problem>) {
         }
         Ok(Found { stored, .. }) => {
             let has = if stored.is_some() { "a" } else { "no" };
-            let text = format!("{client} is not connected, and has {has} stored session.");
+            let text = format!("{client} is not connected, and has {has} persistent session.");
             all.add(Level::Warning, "not_connected", text, "");
         }
         Err(Problem { detail, .. }) => {

@@ -140,7 +140,7 @@ impl LastDisconnect {
     }
 }
 
-/// Asks a node what it remembers of a client without a stored session. Needs cluster version 5.
+/// Asks a node what it remembers of a client without a persistent session. Needs cluster version 5.
 #[derive(Serialize, Deserialize)]
 struct Recall {
     tenant: String,

@@ -278,7 +278,7 @@ impl Way<'_> {
         let to = self.to.clone();
         let Some((target, found)) = find(self.broker, &self.tenant.name, to.as_str()).await? else {
             let text = format!(
-                "The receiver {to:?} is not connected and has no stored session, so nothing is kept for it."
+                "The receiver {to:?} is not connected and has no persistent session, so nothing is kept for it."
             );
             let advice = "Check its client id and tenant. To get messages that are published while it is offline, it needs a \
                           session expiry above 0, no Clean Start, and QoS 1. To get only the latest one, publish with retain.";

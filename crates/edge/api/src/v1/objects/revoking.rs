@@ -128,7 +128,7 @@ pub(super) fn check_ending(
     match target.kind {
         Kind::Ban if fields.get("network").is_some_and(|it| !it.is_null()) => {
             Err(Problem::invalid(
-                "end_sessions: a stored session has no address; ban the user or the client id",
+                "end_sessions: a persistent session has no address; ban the user or the client id",
             ))
         }
         Kind::Authority if registry.cluster_version() < PROTOCOL_0_3 => Err(Problem::conflict(
