@@ -37,6 +37,7 @@ mod settings;
 mod sharing;
 mod start;
 mod tenant;
+mod test_variables;
 mod timing;
 
 pub use auth::{anonymous_warnings, auth_warnings, check_auth};

@@ -63,31 +63,20 @@ use reach::Reach;
 pub(crate) use recovery::{replace_copies_of, serve_recovery, take_lost_nodes};
 pub(crate) use stamps::clock;
 
+use crate::test_variables::TEST_VARIABLES;
 use crate::timing::Timing;
 
 type Then<T> = Box<dyn FnOnce(T) + Send>;
 
 /// The rules for ranges. Tests want small ranges, and wait less for lost nodes.
 pub(crate) fn rules() -> Rules {
-    let default = Rules::default();
-    let replace_after = number_of_test("BIFRUST_TEST_REPLACE_AFTER_MS");
+    let (default, test) = (Rules::default(), &*TEST_VARIABLES);
     Rules {
-        split_bytes: number_of_test("BIFRUST_TEST_SPLIT_BYTES").unwrap_or(default.split_bytes),
-        split_commands: number_of_test("BIFRUST_TEST_SPLIT_COMMANDS")
-            .and_then(|limit| u32::try_from(limit).ok())
-            .unwrap_or(default.split_commands),
-        replace_after: replace_after.map_or(default.replace_after, Duration::from_millis),
+        split_bytes: test.split_bytes.unwrap_or(default.split_bytes),
+        split_commands: test.split_commands.unwrap_or(default.split_commands),
+        replace_after: test.replace_after.unwrap_or(default.replace_after),
         ..default
     }
-}
-
-/// How long this node leads a range, if tests limit that.
-pub(crate) fn leads_for() -> Option<Duration> {
-    number_of_test("BIFRUST_TEST_LEADS_FOR_MS").map(Duration::from_millis)
-}
-
-pub(crate) fn number_of_test(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
 }
 
 /// Memory for messages to other nodes, in bytes.

@@ -51,6 +51,7 @@ use crate::running::RunningNode;
 use crate::settings::ProvidedSettings;
 use crate::sharing::{self, Data, Drainer, SERVICES, Sharing};
 use crate::tenant;
+use crate::test_variables::TEST_VARIABLES;
 use crate::timing::Timing;
 
 /// Starts a node; returns when it serves clients. The first nodes of a cluster wait for each other before that.
@@ -548,7 +549,7 @@ fn open_replicated(
         rpc: part.rpc().clone(),
         runtime: runtime.handle.clone(),
         rules: sharing::rules(),
-        leads_for: sharing::leads_for(),
+        leads_for: TEST_VARIABLES.leads_for,
         placement: (config.cluster.as_ref())
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
         zone: internal::zone(config).map(str::to_owned),

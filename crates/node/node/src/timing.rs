@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::sharing::number_of_test;
+use crate::test_variables::TEST_VARIABLES;
 
 /// The long waits of a node. All nodes of a cluster must have the same ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Timing {
 
     /// The real waits, unless a test has set `BIFRUST_TEST_WAITS_PERCENT`.
     pub(crate) fn of_process() -> Self {
-        let percent = number_of_test("BIFRUST_TEST_WAITS_PERCENT");
+        let percent = TEST_VARIABLES.waits_percent;
         percent.map_or(Self::REAL, |percent| Self::REAL.shortened_to(percent))
     }
 

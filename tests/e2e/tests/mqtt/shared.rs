@@ -197,7 +197,13 @@ fn settings_bound_groups() {
         }
     }
     let log = broker.log();
-    assert!(!log.contains("WARN"), "clients could fill it: {log}");
+    // The harness sets this variable, and each start warns about it.
+    let variable = "BIFRUST_TEST_WAITS_PERCENT";
+    let mut warnings = log.lines().filter(|line| line.contains("WARN"));
+    assert!(
+        warnings.all(|line| line.contains(variable)),
+        "clients could fill it: {log}"
+    );
 }
 
 #[test]

@@ -60,6 +60,7 @@ fn ready_file_says_where_it_serves() {
     assert_eq!(ready["tcp"], broker.tcp().to_string());
     assert!(ready["tls"].is_null() && ready["wss"].is_null());
     assert!(broker.log().contains("ready"), "{}", broker.log());
+    assert!(broker.log().contains("_WAITS_PERCENT is only for tests"));
 }
 
 #[test]

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use self::stuck::StuckReport;
 use crate::cluster::published;
+use crate::test_variables::TEST_VARIABLES;
 
 /// Under this name, nodes publish for how many of their ranges the replicas differ.
 const ROW: &str = "differing";
@@ -47,8 +48,7 @@ impl Checks {
             "Ranges with a replica on this node whose replicas have different rows.",
         ));
         let mut stuck_report = StuckReport::new(meters);
-        let period = super::number_of_test("BIFRUST_TEST_CHECK_EVERY_MS");
-        let period = period.map_or(PERIOD, Duration::from_millis);
+        let period = TEST_VARIABLES.check_every.unwrap_or(PERIOD);
         async move {
             let (mut last_check, mut published) = (Instant::now(), 0);
             loop {
