@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 
 pub use self::selection::{Addresses, Selection};
 use crate::connection::Phase;
+use crate::connection::table::Slot;
 use crate::diagnosis::{Diagnosis, TooManyTraces, Watch};
 use crate::id::ConnectionId;
 use crate::mailbox::Mailboxes;
@@ -184,8 +185,8 @@ impl<'a> Admin<'a> {
 }
 
 fn describe(shard: &mut Shard, id: ConnectionId) -> Option<ConnectedClient> {
-    let connection = shard.connections.get(id)?;
-    let Phase::Serving(session) = &connection.phase else {
+    let Slot { connection, phase } = shard.connections.get(id)?;
+    let Phase::Serving(session) = &*phase else {
         return None;
     };
     let listener = shard

@@ -1,11 +1,21 @@
 //! The rules of MQTT for one connection.
 //!
 //! A [`Client`] borrows one connection and the shard's [`Context`], so it cannot reach another connection. A handler that
-//! needs more returns it: an [`Ending`] closes the connection, and a [`Next`] routes its publishes. The caller acts on
-//! these after the borrow has ended, so a client can also receive its own messages.
+//! needs more returns it: an [`Ending`](crate::connection::ending::Ending) closes the connection, and a [`Next`] routes its
+//! publishes. The caller acts on these after the borrow has ended, so a client can also receive its own messages.
 //!
-//! `Client` itself reads, writes, acknowledges and closes. The larger topics have a handler each, which borrows the same
-//! three things: [`Handshake`], [`Publishing`], [`Subscribing`], [`Delivering`] and [`Limiting`].
+//! The type parameter says in which phase a handler runs, and so what it may touch:
+//!
+//! | `P` | `state` | Handlers |
+//! |---|---|---|
+//! | [`Phase`] | the phase itself | read, find the handler of a packet, answer or timer, and change the phase |
+//! | [`Connecting`] | the CONNECT | authenticate, and claim the session |
+//! | [`Connected`] | the session | all packets after CONNACK, and deliveries |
+//! | any [`WithSession`] | the session | route accepted publishes, which goes on after the connection has ended |
+//! | [`Closing`] | what is left to do | send the last bytes, and give the session back |
+//! | any [`PhaseType`] | not accessible | write, pause and resume |
+//!
+//! [`late`] handles the answers that arrive after their phase is over.
 
 mod ack;
 mod acl;
@@ -17,32 +27,96 @@ mod dispatch;
 mod events;
 mod explain;
 pub(crate) mod input;
+pub(crate) mod late;
 mod leave;
 pub(crate) mod memory;
 mod observe;
 mod output;
-pub(crate) mod patience;
+mod patience;
 pub(crate) mod publish;
 mod quotas;
 mod rates;
 pub(crate) mod subscribe;
 mod timers;
 
-use crate::connection::{Connection, Pause};
+use crate::connection::closing::{Closing, Leaving};
+use crate::connection::connecting::Connecting;
+use crate::connection::{Connection, Pause, Phase};
 use crate::context::Context;
 use crate::id::ConnectionId;
-use connect::Handshake;
-use deliver::Delivering;
-use publish::Publishing;
+use crate::session::Session;
 use publish::route::Route;
-use rates::Limiting;
-use subscribe::Subscribing;
 
-/// One connection, while the shard works on it.
-pub(crate) struct Client<'a> {
+/// One connection in the phase `P`, while the shard works on it.
+pub(crate) struct Client<'a, P: PhaseType> {
     pub(crate) id: ConnectionId,
     pub(crate) connection: &'a mut Connection,
+    pub(crate) state: &'a mut P::State,
     pub(crate) cx: &'a mut Context,
+}
+
+/// A type that stands for a phase of a connection.
+pub(crate) trait PhaseType {
+    type State;
+
+    /// `None` if the connection is in another phase.
+    fn state_in(phase: &mut Phase) -> Option<&mut Self::State>;
+}
+
+/// The phases in which a client has a session: [`Connected`] and [`Leaving`].
+pub(crate) trait WithSession: PhaseType<State = Session> {
+    const IS_CONNECTED: bool;
+}
+
+/// The phase from CONNACK to the end of the connection.
+pub(crate) enum Connected {}
+
+impl PhaseType for Phase {
+    type State = Self;
+
+    fn state_in(phase: &mut Phase) -> Option<&mut Self> {
+        Some(phase)
+    }
+}
+
+impl PhaseType for Connecting {
+    type State = Self;
+
+    fn state_in(phase: &mut Phase) -> Option<&mut Self> {
+        phase.connecting()
+    }
+}
+
+impl PhaseType for Connected {
+    type State = Session;
+
+    fn state_in(phase: &mut Phase) -> Option<&mut Session> {
+        phase.session()
+    }
+}
+
+impl PhaseType for Leaving {
+    type State = Session;
+
+    fn state_in(phase: &mut Phase) -> Option<&mut Session> {
+        Some(&mut phase.closing()?.leaving.as_mut()?.session)
+    }
+}
+
+impl PhaseType for Closing {
+    type State = Self;
+
+    fn state_in(phase: &mut Phase) -> Option<&mut Self> {
+        phase.closing()
+    }
+}
+
+impl WithSession for Connected {
+    const IS_CONNECTED: bool = true;
+}
+
+impl WithSession for Leaving {
+    const IS_CONNECTED: bool = false;
 }
 
 /// What is left to do for other connections when a handler has returned.
@@ -50,70 +124,59 @@ pub(crate) enum Next {
     Continue,
     /// A publish goes to its receivers.
     Route(Route),
-    /// Publishes in the pipeline may be ready: see [`Publishing::next_route`].
+    /// Publishes in the pipeline may be ready: see [`Client::next_route`].
     Advance,
 }
 
-impl Client<'_> {
+impl Client<'_, Phase> {
+    /// The client with the handlers of the phase `P`; `None` if it is in another phase.
     #[inline]
-    pub(crate) fn handshake(&mut self) -> Handshake<'_> {
-        let Self { id, connection, cx } = self;
-        Handshake {
-            id: *id,
-            connection,
-            cx,
-        }
+    pub(crate) fn in_phase<P: PhaseType>(&mut self) -> Option<Client<'_, P>> {
+        Some(Client {
+            id: self.id,
+            connection: self.connection,
+            state: P::state_in(self.state)?,
+            cx: self.cx,
+        })
     }
 
+    /// The client in a phase that it is about to enter. The caller stores `state` afterwards.
+    fn entering<'a, P: PhaseType>(&'a mut self, state: &'a mut P::State) -> Client<'a, P> {
+        Client {
+            id: self.id,
+            connection: self.connection,
+            state,
+            cx: self.cx,
+        }
+    }
+}
+
+impl<P: WithSession> Client<'_, P> {
+    /// `None` if the connection has ended.
     #[inline]
-    pub(crate) fn publishing(&mut self) -> Publishing<'_> {
-        let Self { id, connection, cx } = self;
-        Publishing {
-            id: *id,
-            connection,
-            cx,
-        }
+    fn connected(&mut self) -> Option<Client<'_, Connected>> {
+        P::IS_CONNECTED.then_some(Client {
+            id: self.id,
+            connection: self.connection,
+            state: self.state,
+            cx: self.cx,
+        })
     }
+}
 
-    #[inline]
-    pub(crate) fn subscribing(&mut self) -> Subscribing<'_> {
-        let Self { id, connection, cx } = self;
-        Subscribing {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
-    #[inline]
-    pub(crate) fn delivering(&mut self) -> Delivering<'_> {
-        let Self { id, connection, cx } = self;
-        Delivering {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
-    pub(crate) fn limiting(&mut self) -> Limiting<'_> {
-        let Self { id, connection, cx } = self;
-        Limiting {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
+impl<P: PhaseType> Client<'_, P> {
     /// Stops reading, until this reason is removed.
     pub(crate) fn pause(&mut self, pause: Pause) {
         self.connection.pause(pause, self.cx.now_ms);
         match pause {
-            Pause::Unknown => self.watch_answers(),
-            Pause::Publish | Pause::Store | Pause::Rate | Pause::Quota => {
-                patience::watch_unread(self)
-            }
+            Pause::Publish | Pause::Store | Pause::Rate | Pause::Quota => self.watch_unread(),
             // These pauses are short, or `check_answers` notices that they last.
-            Pause::Connect | Pause::Filters | Pause::Window | Pause::Output | Pause::Quantum => {}
+            Pause::Connect
+            | Pause::Unknown
+            | Pause::Filters
+            | Pause::Window
+            | Pause::Output
+            | Pause::Quantum => {}
         }
     }
 
@@ -129,7 +192,7 @@ impl Client<'_> {
     #[inline]
     pub(crate) fn wake(&mut self) {
         if !std::mem::replace(&mut self.connection.is_woken, true) {
-            self.cx.woken.push_back(self.id.slot);
+            self.cx.agenda.woken.push_back(self.id.slot);
         }
     }
 }

@@ -11,7 +11,7 @@ pub(crate) mod table;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 
-use bifrust_mqtt_codec::{PacketId, Version};
+use bifrust_mqtt_codec::Version;
 use bifrust_planted::{charges::Fault, planted};
 use bifrust_transport::{Out, Transport};
 use bytes::BytesMut;
@@ -19,10 +19,8 @@ use bytes::BytesMut;
 use crate::id::CounterId;
 use crate::session::Session;
 use crate::session::charge::Loan;
-use crate::session::inbound::Waiting;
 use crate::session::rate::{Rate, RateCheck};
-use crate::session::window::packet_id;
-use closing::{Closing, Leaving};
+use closing::Closing;
 use connecting::Connecting;
 
 /// The phase of a connection's life.
@@ -38,6 +36,46 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
+    pub(crate) fn session(&mut self) -> Option<&mut Session> {
+        match self {
+            Self::Serving(session) => Some(session),
+            _ => None,
+        }
+    }
+
+    /// The session whose publishes are still being delivered, also after its connection has ended.
+    pub(crate) fn publisher(&mut self) -> Option<&mut Session> {
+        match self {
+            Self::Serving(session) => Some(session),
+            Self::Closing(closing) => closing.leaving.as_mut().map(|it| &mut it.session),
+            Self::Fresh(_) | Self::Connecting(_) => None,
+        }
+    }
+
+    pub(crate) fn connecting(&mut self) -> Option<&mut Connecting> {
+        match self {
+            Self::Connecting(connecting) => Some(connecting),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn closing(&mut self) -> Option<&mut Closing> {
+        match self {
+            Self::Closing(closing) => Some(closing),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_closing(&self) -> bool {
+        matches!(self, Self::Closing(_))
+    }
+
+    /// Whether the connection has ended and has not released its session yet.
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(self, Self::Closing(closing) if closing.leaving.is_some() || closing.release.is_some())
+    }
+
     /// Whether the connection has a session, is getting one, or has yet to give it back.
     pub(crate) fn uses_session(&self) -> bool {
         match self {
@@ -111,7 +149,6 @@ pub(crate) struct Connection {
     /// Index into the configured listeners.
     pub(crate) listener: u16,
     pub(crate) version: Version,
-    pub(crate) phase: Phase,
     /// `None` once the socket is closed.
     pub(crate) transport: Option<Transport>,
     pub(crate) out: Out,
@@ -162,6 +199,8 @@ pub(crate) struct Connection {
     pub(crate) rate_check: RateCheck,
     /// Whether the connection is in the shard's list of those to serve.
     pub(crate) is_woken: bool,
+    /// Whether the connection is in the shard's list of those to close.
+    pub(crate) is_marked_to_close: bool,
 }
 
 impl Connection {
@@ -176,7 +215,6 @@ impl Connection {
             generation,
             listener: u16::try_from(listener).unwrap_or(u16::MAX),
             version: Version::V311,
-            phase: Phase::Fresh(None),
             transport,
             out: Out::default(),
             tail: BytesMut::new(),
@@ -204,36 +242,7 @@ impl Connection {
             rate: None,
             rate_check: RateCheck::default(),
             is_woken: false,
-        }
-    }
-
-    pub(crate) fn session(&mut self) -> Option<&mut Session> {
-        match &mut self.phase {
-            Phase::Serving(session) => Some(session),
-            _ => None,
-        }
-    }
-
-    /// The session whose publishes are still being delivered, also after its connection has ended.
-    pub(crate) fn publisher(&mut self) -> Option<&mut Session> {
-        match &mut self.phase {
-            Phase::Serving(session) => Some(session),
-            Phase::Closing(closing) => closing.leaving.as_mut().map(Leaving::session),
-            Phase::Fresh(_) | Phase::Connecting(_) => None,
-        }
-    }
-
-    /// The publish with this number, if it still waits to be routed.
-    pub(crate) fn waiting_publish(&mut self, number: u64) -> Option<&mut Waiting> {
-        self.publisher()?.inbound.get(number)
-    }
-
-    /// The client's Maximum Packet Size in bytes (MQTT-3.1.2-24).
-    pub(crate) fn client_packet_max(&self) -> u32 {
-        match &self.phase {
-            Phase::Serving(session) => session.client_packet_max,
-            Phase::Connecting(connecting) => connecting.client_packet_max(),
-            Phase::Fresh(_) | Phase::Closing(_) => u32::MAX,
+            is_marked_to_close: false,
         }
     }
 
@@ -251,15 +260,13 @@ impl Connection {
     }
 
     /// The memory of a session's connection that the estimates for connections and subscriptions leave out, in bytes.
-    pub(crate) fn held_bytes(&mut self) -> usize {
+    pub(crate) fn held_bytes(&self, session: &Session) -> usize {
         let tail = if planted(Fault::IncompletePacketsFree) {
             0
         } else {
             self.tail.capacity()
         };
-        let buffers = tail + self.pending();
-        self.publisher()
-            .map_or(0, |session| buffers + session.held_bytes())
+        tail + self.pending() + session.held_bytes()
     }
 
     /// Counts PUBLISH packets that were added to `out`.
@@ -267,26 +274,6 @@ impl Connection {
     pub(crate) fn count_deliveries(&mut self, qos: bifrust_model::Qos, count: usize) {
         let uncounted = &mut self.uncounted[usize::from(qos.level())];
         *uncounted = uncounted.wrapping_add(count as u16);
-    }
-
-    /// Counts PUBLISH packets to a transient session. At QoS 1 and 2, they take places in its window. Returns their packet
-    /// identifiers; none at QoS 0.
-    #[inline]
-    pub(crate) fn number_deliveries(
-        &mut self,
-        qos: bifrust_model::Qos,
-        count: usize,
-    ) -> impl Iterator<Item = PacketId> + use<> {
-        self.count_deliveries(qos, count);
-        let mut seqs = 0..0;
-        if qos != bifrust_model::Qos::AtMostOnce
-            && let Some(session) = self.session()
-        {
-            seqs = session.next_seq..session.next_seq + count as u64;
-            session.next_seq = seqs.end;
-            seqs.clone().for_each(|seq| session.window.sent(seq, qos));
-        }
-        seqs.filter_map(|seq| PacketId::new(packet_id(seq)))
     }
 
     pub(crate) fn pause(&mut self, pause: Pause, now_ms: u64) {
@@ -330,47 +317,6 @@ impl Connection {
         }
     }
 
-    /// Stands for a connection that is gone.
-    #[cold]
-    pub(crate) fn gone() -> Self {
-        Self {
-            phase: Phase::Closing(Box::default()),
-            // So that it enters no list of the shard.
-            is_dirty: true,
-            is_woken: true,
-            ..Self::new(0, 0, None, 0, 0)
-        }
-    }
-
-    pub(crate) fn connecting(&mut self) -> Option<&mut Connecting> {
-        match &mut self.phase {
-            Phase::Connecting(connecting) => Some(connecting),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn closing(&mut self) -> Option<&mut Closing> {
-        match &mut self.phase {
-            Phase::Closing(closing) => Some(closing),
-            _ => None,
-        }
-    }
-
-    #[inline]
-    pub(crate) fn is_closing(&self) -> bool {
-        matches!(self.phase, Phase::Closing(_))
-    }
-
-    /// Whether the connection has ended and has not released its session yet.
-    pub(crate) fn is_leaving(&self) -> bool {
-        matches!(&self.phase, Phase::Closing(closing) if closing.leaving.is_some() || closing.release.is_some())
-    }
-
-    /// Whether its socket is closed and every service has answered.
-    pub(crate) fn is_done(&self) -> bool {
-        self.transport.is_none() && !self.phase.uses_session()
-    }
-
     /// The client's address; `None` once the socket is closed.
     pub(crate) fn peer(&self) -> Option<SocketAddr> {
         self.transport.as_ref().map(|transport| transport.peer)
@@ -385,8 +331,8 @@ mod tests {
 
     #[test]
     fn an_idle_connection_stays_small() {
-        assert!(size_of::<Connection>() + size_of::<Session>() <= 448);
+        assert!(size_of::<table::Slot>() + size_of::<Session>() <= 448);
         assert!(size_of::<Option<Transport>>() <= 48);
-        assert!(size_of::<Connection>() <= 216);
+        assert!(size_of::<table::Slot>() <= 216);
     }
 }

@@ -18,10 +18,10 @@ mod writes;
 
 use std::collections::VecDeque;
 
-use crate::client::{Client, Next};
-use crate::connection::Connection;
+use crate::client::{Client, Connected, Next, PhaseType, late};
+use crate::connection::Phase;
 use crate::connection::ending::Ending;
-use crate::connection::table::Connections;
+use crate::connection::table::{Connections, Slot};
 use crate::context::Context;
 use crate::id::ConnectionId;
 use crate::mailbox::Completion;
@@ -72,94 +72,63 @@ impl Transit {
 impl Fanout<'_> {
     /// The client in a slot. If a series may wait for it, it gets that first, so that nothing overtakes or loses it.
     #[inline(always)]
-    fn receiver(&mut self, slot: u32) -> Option<Client<'_>> {
+    fn receiver<P: PhaseType>(&mut self, slot: u32) -> Option<Client<'_, P>> {
         if self.transit.has_series() {
             self.copy_series_before(slot);
         }
         self.in_flow_at(slot)
     }
 
-    /// The same by its id; `None` if its slot was freed.
+    /// Like [`Self::receiver`], by the id of the connection. `None` if its slot was freed, or if it is not in the phase `P`.
     #[inline]
-    pub(crate) fn client(&mut self, id: ConnectionId) -> Option<Client<'_>> {
+    pub(crate) fn client<P: PhaseType>(&mut self, id: ConnectionId) -> Option<Client<'_, P>> {
         self.receiver(id.slot).filter(|client| client.id == id)
     }
 
     /// A client whose series goes on waiting. Only for the flow of messages, which must not cut every series short: to
     /// read, write, pause and resume, and to handle PUBLISH and its acknowledgements.
     #[inline]
-    pub(crate) fn in_flow(&mut self, id: ConnectionId) -> Option<Client<'_>> {
-        let (connection, cx) = (self.connections.get(id)?, &mut *self.cx);
-        Some(Client { id, connection, cx })
+    pub(crate) fn in_flow<P: PhaseType>(&mut self, id: ConnectionId) -> Option<Client<'_, P>> {
+        self.in_flow_at(id.slot).filter(|client| client.id == id)
     }
 
     /// The same for the connection that has a slot now.
     #[inline]
-    pub(crate) fn in_flow_at(&mut self, slot: u32) -> Option<Client<'_>> {
-        let (connection, cx) = (self.connections.at(slot)?, &mut *self.cx);
+    pub(crate) fn in_flow_at<P: PhaseType>(&mut self, slot: u32) -> Option<Client<'_, P>> {
+        let Slot { connection, phase } = self.connections.at(slot)?;
         let generation = connection.generation;
-        let id = ConnectionId { slot, generation };
-        Some(Client { id, connection, cx })
+        Some(Client {
+            id: ConnectionId { slot, generation },
+            connection,
+            state: P::state_in(phase)?,
+            cx: self.cx,
+        })
     }
 
-    /// Runs a handler. If the connection is gone, the handler gets a closed one: a late answer or message may still have
-    /// to be counted, reported or passed on.
+    /// A client for a step of its publishes. The series goes on waiting, unless the step can release the answer to
+    /// another request, which must not overtake it.
     #[inline]
-    pub(crate) fn with<T>(
-        &mut self,
-        id: ConnectionId,
-        handler: impl FnOnce(&mut Client<'_>) -> T,
-    ) -> T {
-        if self.transit.has_series() {
-            self.copy_series_before(id.slot);
-        }
-        self.with_in_flow(id, handler)
-    }
-
-    /// The same for a step of the client's publishes. The series goes on waiting, unless the step can release the
-    /// answer to another request, which must not overtake it.
-    #[inline]
-    fn with_publisher<T>(
-        &mut self,
-        id: ConnectionId,
-        handler: impl FnOnce(&mut Client<'_>) -> T,
-    ) -> T {
+    fn publisher<P: PhaseType>(&mut self, id: ConnectionId) -> Option<Client<'_, P>> {
         let has_asked =
             |session: &mut Session| !session.subscriptions.is_empty() && session.acks.has_request();
         if self.transit.has_series() && self.connections.session(id).is_some_and(has_asked) {
             self.copy_series();
         }
-        self.with_in_flow(id, handler)
+        self.in_flow(id)
     }
 
+    /// Runs a handler if the client is in its phase, then does what the handler has left for other connections.
     #[inline]
-    fn with_in_flow<T>(
+    pub(crate) fn serve<P: PhaseType>(
         &mut self,
         id: ConnectionId,
-        handler: impl FnOnce(&mut Client<'_>) -> T,
-    ) -> T {
-        let mut gone;
-        let mut client = match self.in_flow(id) {
-            Some(client) => client,
-            None => {
-                gone = Connection::gone();
-                let (connection, cx) = (&mut gone, &mut *self.cx);
-                Client { id, connection, cx }
-            }
-        };
-        handler(&mut client)
-    }
-
-    /// Runs a handler, then does what it has left for other connections.
-    #[inline]
-    pub(crate) fn serve(
-        &mut self,
-        id: ConnectionId,
-        handler: impl FnOnce(&mut Client<'_>) -> Result<(), Ending>,
+        handler: impl FnOnce(&mut Client<'_, P>) -> Result<(), Ending>,
     ) {
-        let handled = self.with(id, handler).map(|()| Next::Continue);
-        self.conclude(id, handled);
-        self.free_if_done(id);
+        if let Some(mut client) = self.client(id) {
+            let handled = handler(&mut client).map(|()| Next::Continue);
+            self.conclude(id, handled);
+            self.free_if_done(id);
+        }
     }
 
     /// Passes the answer of a service to the client that has asked.
@@ -167,7 +136,11 @@ impl Fanout<'_> {
         if self.transit.has_series() && !what.is_for_publish() {
             self.copy_series_before(id.slot);
         }
-        let handled = self.with_publisher(id, |client| client.complete(what));
+        let Some(mut client) = self.publisher::<Phase>(id) else {
+            late::complete(self.cx, id, None, what);
+            return self.route_orphans(id);
+        };
+        let handled = client.complete(what);
         self.conclude(id, handled);
         self.free_if_done(id);
     }
@@ -189,14 +162,10 @@ impl Fanout<'_> {
     pub(crate) fn flush(&mut self) {
         self.reclaim_memory();
         // Connections that are marked during this loop are flushed within it, or in the next turn.
-        self.cx.must_flush = false;
-        let dirty = std::mem::take(&mut self.cx.dirty);
+        let dirty = self.cx.agenda.begin_flush();
         self.write_dirty(&dirty);
-        if self.cx.dirty.is_empty() {
-            self.cx.dirty = dirty;
-            self.cx.dirty.clear();
-        }
-        if self.cx.held_acknowledgements.len() >= HELD_ACKNOWLEDGEMENTS_MAX {
+        self.cx.agenda.reuse(dirty);
+        if self.cx.agenda.held_acknowledgements.len() >= HELD_ACKNOWLEDGEMENTS_MAX {
             self.release_acknowledgements();
         }
         // Mail first, so that other shards can write their broadcasts while this one does.
@@ -207,21 +176,21 @@ impl Fanout<'_> {
 
     /// Stores the acknowledgements that have waited for each other.
     pub(crate) fn release_acknowledgements(&mut self) {
-        for id in std::mem::take(&mut self.cx.held_acknowledgements) {
-            if let Some(mut client) = self.in_flow(id) {
-                client.delivering().release_acknowledgement();
+        for id in std::mem::take(&mut self.cx.agenda.held_acknowledgements) {
+            if let Some(mut client) = self.in_flow::<Connected>(id) {
+                client.release_acknowledgement();
             }
         }
     }
 
     /// Lets the connection in a slot write. If it has ended, the write can be the last thing that it waits for.
     #[inline]
-    pub(crate) fn write(&mut self, slot: u32, write: impl FnOnce(&mut Client<'_>)) {
+    pub(crate) fn write(&mut self, slot: u32, write: impl FnOnce(&mut Client<'_, Phase>)) {
         let Some(mut client) = self.in_flow_at(slot) else {
             return;
         };
         write(&mut client);
-        if client.connection.is_closing() {
+        if client.state.is_closing() {
             let id = client.id;
             self.free_if_done(id);
         }

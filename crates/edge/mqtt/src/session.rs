@@ -111,8 +111,8 @@ pub(crate) struct Session {
     /// The Receive Maximum that the client was told: QoS 1 and 2 publishes that it may have in
     /// flight.
     pub(crate) receive_max: u16,
-    /// The connection is about to be ended.
-    pub(crate) is_marked_to_close: bool,
+    /// Whether an event sink wants the delivery events of the tenant.
+    pub(crate) has_delivery_events: bool,
 }
 
 /// Cached results for the last topic that the client published to.
@@ -156,6 +156,11 @@ fn access_bit(qos: Qos, retain: bool) -> u8 {
 }
 
 impl Session {
+    /// The enhanced authentication; `None` if CONNECT named no method.
+    pub(crate) fn exchange(&mut self) -> Option<&mut exchange::Exchange> {
+        self.authenticated.as_mut()?.exchange.as_deref_mut()
+    }
+
     /// The topics whose aliases the client knows; `None` if it accepts no aliases.
     pub(crate) fn known_topics(&mut self) -> Option<&mut KnownTopics> {
         self.topic_aliases.as_mut()?.to_client.as_mut()

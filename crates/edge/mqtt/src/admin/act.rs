@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{Admin, Selection, Stopping};
 use crate::chain::RoleVerdict;
+use crate::client::Connected;
 use crate::connection::ending::Ending;
 use crate::id::ConnectionId;
 use crate::operator::{Kick, SubscriptionChange, SubscriptionOutcome};
@@ -30,8 +31,12 @@ impl Admin<'_> {
     ) -> Result<bool, Stopping> {
         let kicked = self.visit_client(connection, move |shard, id| disconnect(shard, id, &kick));
         let was_connected = kicked.await? == Some(true);
-        let is_leaving =
-            |shard: &mut Shard, id| shard.connections.get(id).is_some_and(|it| it.is_leaving());
+        let is_leaving = |shard: &mut Shard, id| {
+            shard
+                .connections
+                .get(id)
+                .is_some_and(|it| it.phase.is_leaving())
+        };
         while self.visit_client(connection, is_leaving).await? == Some(true) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -114,9 +119,9 @@ impl Admin<'_> {
                     let tell = Box::new(move |outcome| {
                         let _ = tell.send(outcome); // The operator may no longer wait.
                     });
-                    shard.fanout().serve(id, |client| {
-                        client.subscribing().change_for_operator(change, tell)
-                    });
+                    shard
+                        .fanout()
+                        .serve::<Connected>(id, |client| client.change_for_operator(change, tell));
                 }
                 Some(is_free)
             };

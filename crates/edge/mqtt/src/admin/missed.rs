@@ -10,6 +10,7 @@ use bifrust_planted::planted;
 use bifrust_planted::ranges::Fault as ClusterFault;
 
 use super::Admin;
+use crate::client::Connected;
 use crate::connection::ending::Ending;
 use crate::session::Session;
 use crate::shard::Shard;
@@ -35,7 +36,9 @@ fn end_missed(shard: &mut Shard, missed: &Missed) {
     for id in shard.connections.ids() {
         if (shard.connections.session(id)).is_some_and(|session| may_have_missed(session, missed)) {
             let ending = Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, WHY);
-            shard.fanout().with(id, |client| client.close_later(ending));
+            if let Some(mut client) = shard.fanout().client::<Connected>(id) {
+                client.close_later(ending);
+            }
         }
     }
 }

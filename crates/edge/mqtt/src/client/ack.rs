@@ -7,7 +7,7 @@ use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bytes::BufMut;
 
-use super::{Client, explain, patience};
+use super::{Client, Connected, WithSession, explain, patience};
 use crate::connection::Pause;
 use crate::connection::ending::{Ending, protocol_error};
 use crate::context::timer::Timer;
@@ -20,40 +20,34 @@ use crate::session::window::{Pubrec, WrongAck};
 /// Maximum number of waiting acknowledgements in addition to the Receive Maximum.
 const ANSWERS_EXTRA: usize = 4096;
 
-impl Client<'_> {
+impl Client<'_, Connected> {
     pub(super) fn handle_puback(&mut self, ack: &Ack) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         let id = ack.packet_id.get();
-        if let Some(seq) = session.window.puback(id).map_err(wrong)? {
+        if let Some(seq) = self.state.window.puback(id).map_err(wrong)? {
             self.finish(seq, Qos::AtLeastOnce, ack);
         }
         Ok(())
     }
 
     pub(super) fn handle_pubrec(&mut self, ack: &Ack) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         let id = ack.packet_id.get();
         if ack.reason.is_error() {
-            if let Some(seq) = session.window.pubrec_failed(id).map_err(wrong)? {
+            if let Some(seq) = self.state.window.pubrec_failed(id).map_err(wrong)? {
                 self.finish(seq, Qos::ExactlyOnce, ack);
             }
             return Ok(());
         }
-        let pubrec = session.window.pubrec(id).map_err(wrong)?;
+        let pubrec = self.state.window.pubrec(id).map_err(wrong)?;
         match pubrec {
-            Pubrec::New(seq) => match &mut session.persistent {
+            Pubrec::New(seq) => match &mut self.state.persistent {
                 // PUBREL waits until the receipt is durable.
                 Some(persistent) => {
                     persistent.settle(Settle::Received(seq));
                     self.mark_dirty();
                 }
                 None => {
-                    session.window.received(seq);
-                    if let Some(shares) = &mut session.shares {
+                    self.state.window.received(seq);
+                    if let Some(shares) = &mut self.state.shares {
                         // The client has taken responsibility for the message.
                         shares.done(seq);
                     }
@@ -64,18 +58,15 @@ impl Client<'_> {
             Pubrec::Pending => {}
             Pubrec::Unknown => self.send_pubrel(id, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND),
         }
-        if self.cx.is_observed && matches!(pubrec, Pubrec::New(_)) {
+        if self.state.has_delivery_events && matches!(pubrec, Pubrec::New(_)) {
             self.report_acknowledged(DeliveryStep::Qos2Received, ack);
         }
         Ok(())
     }
 
     pub(super) fn handle_pubcomp(&mut self, ack: &Ack) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         let id = ack.packet_id.get();
-        if let Some(seq) = session.window.pubcomp(id).map_err(wrong)? {
+        if let Some(seq) = self.state.window.pubcomp(id).map_err(wrong)? {
             self.finish(seq, Qos::ExactlyOnce, ack);
         }
         Ok(())
@@ -83,118 +74,54 @@ impl Client<'_> {
 
     /// The client has acknowledged a message completely.
     fn finish(&mut self, seq: u64, qos: Qos, ack: &Ack) {
-        if self.cx.is_observed {
+        if self.state.has_delivery_events {
             self.report_acknowledged(DeliveryStep::confirmed(qos), ack);
         }
         let counter = self.connection.counter;
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        if session.window.end_timing(ack.packet_id.get()) {
+        if self.state.window.end_timing(ack.packet_id.get()) {
             self.cx.time_confirmation(self.id, counter, qos);
         }
-        match &mut session.persistent {
+        match &mut self.state.persistent {
             Some(persistent) => persistent.settle(Settle::Done(seq)),
             None => {
-                session.window.done(seq);
-                if let Some(shares) = &mut session.shares {
+                self.state.window.done(seq);
+                if let Some(shares) = &mut self.state.shares {
                     shares.done(seq);
-                    session.note_load();
+                    self.state.note_load();
                 }
             }
         }
-        if session.waits_for_window() {
+        if self.state.waits_for_window() {
             self.mark_dirty();
         }
     }
 
     pub(super) fn handle_pubrel(&mut self, ack: &Ack) {
-        let now_ms = self.cx.now_ms;
-        let Some(session) = self.connection.session() else {
-            return;
-        };
         let id = ack.packet_id.get();
-        let token = session.acks.wait(id, AckKind::Pubcomp, now_ms);
-        if session.inbound.seen(id) == Seen::New {
-            session
-                .acks
-                .ready(token, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND);
-            self.release_acks();
+        let token = self.state.acks.wait(id, AckKind::Pubcomp, self.cx.now_ms);
+        if self.state.inbound.seen(id) == Seen::New {
+            self.answer(token, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND);
         } else {
             self.end_exchange(token, id, ReasonCode::SUCCESS);
         }
     }
 
-    /// Sends the last packet of a QoS 2 exchange. A persistent session first frees the packet
-    /// identifier on disk, so that its next use is a new message even after a crash.
-    pub(super) fn end_exchange(&mut self, token: u64, id: u16, reason: ReasonCode) {
-        let is_told = self.connection.session().is_some();
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        if let (true, Some(persistent)) = (is_told, &session.persistent) {
-            let reference = persistent.session.clone();
-            let released = move |result| Completion::Released(token, id, reason, result);
-            let inbox = &self.cx.edge.services.inbox;
-            inbox.release_inbound(&reference, id, self.cx.reply(self.id, released));
-            self.limit_reading();
-            return;
-        }
-        session.inbound.release(id);
-        session.acks.ready(token, reason);
-        self.release_acks();
-    }
-
-    pub(super) fn released(
-        &mut self,
-        token: u64,
-        id: u16,
-        reason: ReasonCode,
-        result: Result<(), InboxError>,
-    ) {
-        self.publishing().finish_refusal(token, result.is_ok());
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        match result {
-            Ok(()) => {
-                session.inbound.release(id);
-                session.acks.ready(token, reason);
-                self.release_acks();
-            }
-            Err(error) => {
-                session.acks.give_up(token);
-                self.emit(EventKind::InboxTransientError, |event| {
-                    event.detail(error.to_string())
-                });
-                // No acknowledgement: the client repeats its packet on the next connection.
-                self.pause(Pause::Unknown);
-            }
-        }
-    }
-
     /// Sends the acknowledgements that are ready, in the order of their packets.
     pub(super) fn release_acks(&mut self) {
-        if self.connection.session().is_none() {
-            return;
-        }
         self.lend_buffer();
         let mut has_sent = false;
         let is_v5 = self.connection.is_v5();
-        while let Some(session) = self.connection.session() {
-            let client_packet_max = session.client_packet_max;
-            let Some(answer) = session.acks.pop() else {
-                break;
-            };
+        let client_packet_max = self.state.client_packet_max;
+        while let Some(answer) = self.state.acks.pop() {
             if is_answered(&answer, is_v5) {
-                session.inbound.answered();
+                self.state.inbound.answered();
             }
             has_sent = true;
             let short = short(&answer, is_v5, client_packet_max);
             if let Some((bytes, len)) = short {
                 self.connection.out.tail.put_slice(&bytes[..len]);
             }
-            if self.cx.is_observed {
+            if self.cx.observers.want_packets() {
                 self.observe_answer(&answer);
             }
             if short.is_none() {
@@ -204,11 +131,9 @@ impl Client<'_> {
         if has_sent {
             self.mark_dirty();
             let counter = self.connection.counter;
-            if self.cx.times.is_timing(self.id)
-                && let Some(session) = self.connection.session()
-            {
+            if self.cx.observers.times.is_timing(self.id) {
                 self.cx
-                    .time_acknowledgements(self.id, counter, &session.acks);
+                    .time_acknowledgements(self.id, counter, &self.state.acks);
             }
         }
         self.limit_reading();
@@ -218,18 +143,14 @@ impl Client<'_> {
     /// oldest one waits.
     pub(super) fn limit_reading(&mut self) {
         let now_ms = self.cx.now_ms;
-        let is_v5 = self.connection.is_v5();
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let (max, is_waiting) = (session.receive_max, !session.acks.is_empty());
+        let (max, is_waiting) = (self.state.receive_max, !self.state.acks.is_empty());
         // v3 has no Receive Maximum that the client could exceed, so reading stops instead.
-        let is_full = !is_v5 && !session.may_publish_more();
-        let is_full = is_full || session.acks.len() > usize::from(max) + ANSWERS_EXTRA;
+        let is_full = !self.connection.is_v5() && !self.state.may_publish_more();
+        let is_full = is_full || self.state.acks.len() > usize::from(max) + ANSWERS_EXTRA;
         let needs_timer = is_waiting && !self.connection.is_publish_timed;
         if is_full {
             self.connection.pause(Pause::Window, now_ms);
-            patience::watch_unread(self);
+            self.watch_unread();
         } else if self.connection.unpause(Pause::Window, now_ms) {
             self.wake();
         }
@@ -250,11 +171,7 @@ impl Client<'_> {
         let Some(packet_id) = PacketId::new(answer.packet_id) else {
             return;
         };
-        let wants = self.connection.is_v5()
-            && self
-                .connection
-                .session()
-                .is_some_and(|session| session.wants_explanations);
+        let wants = self.connection.is_v5() && self.state.wants_explanations;
         let properties = wants
             .then(|| explain::properties(&answer.kind, answer.reason))
             .flatten();
@@ -282,17 +199,12 @@ impl Client<'_> {
 
     /// Starts the timer that checks the oldest waiting acknowledgement.
     pub(super) fn watch_answers(&mut self) {
-        let now_ms = self.cx.now_ms;
         let timeout = self.cx.publish_timeout_ms();
         if self.connection.is_publish_timed {
             return;
         }
         self.connection.is_publish_timed = true;
-        let since = self
-            .connection
-            .session()
-            .and_then(|session| session.waits_since_ms())
-            .unwrap_or(now_ms);
+        let since = self.state.waits_since_ms().unwrap_or(self.cx.now_ms);
         let due_ms = since + timeout + self.cx.standstill.since(since);
         self.cx.wheel.arm(due_ms, self.id, Timer::Publish);
     }
@@ -302,15 +214,11 @@ impl Client<'_> {
     pub(super) fn check_answers(&mut self) -> Result<(), Ending> {
         let (now_ms, timeout) = (self.cx.now_ms, self.cx.publish_timeout_ms());
         self.connection.is_publish_timed = false;
-        let oldest = self
-            .connection
-            .session()
-            .and_then(|session| session.waits_since_ms());
+        let oldest = self.state.waits_since_ms();
         match oldest {
             Some(since) if since + timeout + self.cx.standstill.since(since) <= now_ms => {
                 let is_open = !self.connection.pauses.has(Pause::Unknown);
-                let session = self.connection.session().filter(|_| is_open);
-                if !session.is_some_and(|it| patience::waits_for_busy_stores(it, self.cx)) {
+                if !is_open || !patience::waits_for_busy_stores(self.state, self.cx) {
                     return Err(Ending::of(
                         EventKind::ServerBusy,
                         ReasonCode::SERVER_BUSY,
@@ -320,7 +228,7 @@ impl Client<'_> {
                 self.connection.is_publish_timed = true;
                 (self.cx.wheel).arm(now_ms + patience::RECHECK_MS, self.id, Timer::Publish);
                 if self.connection.pauses.has(Pause::Filters) {
-                    patience::watch_unread(self);
+                    self.watch_unread();
                 }
             }
             Some(_) => self.watch_answers(),
@@ -332,6 +240,70 @@ impl Client<'_> {
     pub(super) fn send_pubrel(&mut self, id: u16, reason: ReasonCode) {
         if let Some(id) = PacketId::new(id) {
             self.send_packet(&Packet::Pubrel(Ack::with_reason(id, reason)));
+        }
+    }
+}
+
+impl<P: WithSession> Client<'_, P> {
+    /// Sends the last packet of a QoS 2 exchange. A persistent session first frees the packet
+    /// identifier on disk, so that its next use is a new message even after a crash.
+    pub(super) fn end_exchange(&mut self, token: u64, id: u16, reason: ReasonCode) {
+        if let (true, Some(persistent)) = (P::IS_CONNECTED, &self.state.persistent) {
+            let reference = persistent.session.clone();
+            let released = move |result| Completion::Released(token, id, reason, result);
+            let inbox = &self.cx.edge.services.inbox;
+            inbox.release_inbound(&reference, id, self.cx.reply(self.id, released));
+            return self.await_answer();
+        }
+        self.state.inbound.release(id);
+        self.answer(token, reason);
+    }
+
+    pub(super) fn released(
+        &mut self,
+        token: u64,
+        id: u16,
+        reason: ReasonCode,
+        result: Result<(), InboxError>,
+    ) {
+        self.cx
+            .orphans
+            .finish_refusal(self.id, token, result.is_ok());
+        match result {
+            Ok(()) => {
+                self.state.inbound.release(id);
+                self.answer(token, reason);
+            }
+            Err(error) => {
+                self.state.acks.give_up(token);
+                self.report().error(EventKind::InboxTransientError, &error);
+                // No acknowledgement: the client repeats its packet on the next connection.
+                self.leave_unanswered();
+            }
+        }
+    }
+
+    /// Decides an acknowledgement, and sends it in its turn if the client is still connected.
+    #[inline]
+    pub(super) fn answer(&mut self, token: u64, reason: ReasonCode) {
+        self.state.acks.ready(token, reason);
+        if let Some(mut client) = self.connected() {
+            client.release_acks();
+        }
+    }
+
+    /// An acknowledgement has begun to wait for a service.
+    pub(super) fn await_answer(&mut self) {
+        if let Some(mut client) = self.connected() {
+            client.limit_reading();
+        }
+    }
+
+    /// Stops reading, because the outcome of a request is unknown. The missing answer ends the connection after `publish_timeout`.
+    pub(super) fn leave_unanswered(&mut self) {
+        if let Some(mut client) = self.connected() {
+            client.pause(Pause::Unknown);
+            client.watch_answers();
         }
     }
 }

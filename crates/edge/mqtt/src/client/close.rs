@@ -8,7 +8,7 @@ use bifrust_planted::protocol::Fault;
 use bifrust_transport::Out;
 use bytes::BytesMut;
 
-use super::Client;
+use super::{Client, Connected, PhaseType};
 use crate::connection::closing::{Closing, LINGER_MS};
 use crate::connection::ending::{Ending, protocol_error};
 use crate::connection::{Pauses, Phase};
@@ -19,45 +19,13 @@ use crate::session::Session;
 /// Milliseconds until a refused detach is repeated.
 const DETACH_RETRY_MS: u64 = 500;
 
-impl Client<'_> {
-    pub(super) fn handle_disconnect(&mut self, disconnect: &Disconnect) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let asked = disconnect
-            .properties
-            .as_ref()
-            .and_then(|properties| properties.session_expiry);
-        if asked.is_some_and(|seconds| seconds > 0) && !session.may_set_expiry {
-            // 3.14.2.2.2: what counts is the expiry that CONNECT asked for, not the one that the
-            // server granted.
-            return Err(protocol_error("DISCONNECT prolongs a session of expiry 0"));
-        }
-        let settings = session.tenant.settings.load();
-        let expiry = asked.map(|seconds| match session.expiry_seconds {
-            // The server lowered the expiry to 0 and stored nothing that could be kept.
-            0 => 0,
-            _ => settings.clamp_session_expiry(seconds),
-        });
-        drop(settings);
-        // MQTT-3.14.4-3: only reason 0x00 discards the will.
-        let cause = match disconnect.reason {
-            ReasonCode::NORMAL_DISCONNECTION if !planted(Fault::WillAfterDisconnect) => {
-                Cause::Normal
-            }
-            _ => Cause::WithWill,
-        };
-        Err(Ending::by_client(cause, expiry))
-    }
-
+impl Client<'_, Closing> {
     /// Tells the inbox service that the connection has left its session.
     pub(super) fn detach(&mut self, key: SessionKey, session: SessionRef, detach: Detach) {
-        let inbox = self.cx.edge.services.inbox.clone();
+        let inbox = &self.cx.edge.services.inbox;
         let done = self.cx.reply(self.id, Completion::Detached);
-        if let Some(closing) = self.connection.closing() {
-            closing.release = Some(key);
-            closing.detach = Some((session.clone(), detach.clone()));
-        }
+        self.state.release = Some(key);
+        self.state.detach = Some((session.clone(), detach.clone()));
         inbox.detach(&session, detach, done);
     }
 
@@ -66,25 +34,22 @@ impl Client<'_> {
             result,
             Ok(()) | Err(InboxError::Fenced | InboxError::OtherUser)
         ) || self.cx.is_stopping;
-        let Some(closing) = self.connection.closing() else {
-            return;
-        };
         if !is_over {
             let due = self.cx.now_ms + DETACH_RETRY_MS;
             self.cx.wheel.arm(due, self.id, Timer::Retry);
             return;
         }
-        closing.detach = None;
-        if let Some(key) = closing.release.take() {
+        self.state.detach = None;
+        if let Some(key) = self.state.release.take() {
             self.release(&key);
         }
     }
 
     /// Repeats a detach that the inbox service refused.
     pub(super) fn retry_detach(&mut self) {
-        let inbox = self.cx.edge.services.inbox.clone();
+        let inbox = &self.cx.edge.services.inbox;
         let done = self.cx.reply(self.id, Completion::Detached);
-        if let Some((session, detach)) = self.connection.closing().and_then(|c| c.detach.clone()) {
+        if let Some((session, detach)) = self.state.detach.clone() {
             inbox.detach(&session, detach, done);
         }
     }
@@ -114,7 +79,7 @@ impl Client<'_> {
             self.close_layers();
             return self.leave_socket();
         }
-        if self.connection.is_done() {
+        if self.is_done() {
             return; // The write has failed.
         }
         let due = self.cx.now_ms + LINGER_MS;
@@ -125,10 +90,7 @@ impl Client<'_> {
     /// Everything is written. Closes only the sending direction and waits for the peer to close
     /// too: closing the whole socket could discard bytes that the peer has not read yet.
     pub(super) fn say_no_more(&mut self) {
-        let Some(closing) = self.connection.closing() else {
-            return;
-        };
-        if std::mem::replace(&mut closing.has_said_all, true) {
+        if std::mem::replace(&mut self.state.has_said_all, true) {
             return;
         }
         self.close_layers();
@@ -139,11 +101,8 @@ impl Client<'_> {
 
     /// Sends the closing messages of TLS and WebSocket.
     fn close_layers(&mut self) {
-        let Some(close_code) = self.connection.closing().map(|closing| closing.close_code) else {
-            return;
-        };
         if let Some(transport) = &mut self.connection.transport {
-            transport.close_layers(close_code);
+            transport.close_layers(self.state.close_code);
             if transport.unwritten() > 0 {
                 // Best effort: if the peer does not accept these bytes either, the linger timer
                 // closes the socket.
@@ -154,53 +113,13 @@ impl Client<'_> {
 
     /// Closes the socket of a connection that has ended.
     pub(super) fn leave_socket(&mut self) {
-        if self.connection.is_closing() {
-            self.connection.transport = None;
-            self.connection.out = Out::default();
-        }
+        self.connection.transport = None;
+        self.connection.out = Out::default();
     }
 
-    /// Marks the connection to be closed after the current operation, which may be that of another connection.
-    pub(crate) fn close_later(&mut self, ending: Ending) {
-        if let Some(session) = self.connection.session()
-            && std::mem::replace(&mut session.is_marked_to_close, true)
-        {
-            return;
-        }
-        self.cx.to_close.push((self.id, ending));
-        self.cx.request_flush();
-    }
-
-    /// The first half of closing a connection that is not closed yet. Returns the session, if there is one: its messages
-    /// of groups have to go to other members before [`Self::finish_close`].
-    pub(crate) fn begin_close(&mut self, ending: &Ending) -> Option<Box<Session>> {
-        let closing = Phase::Closing(Box::new(Closing {
-            close_code: ending.close_code(),
-            ..Closing::default()
-        }));
-        let phase = std::mem::replace(&mut self.connection.phase, closing);
-        self.connection.tail = BytesMut::new();
-        self.connection.is_held = false;
-        self.connection.pauses = Pauses::default();
-        tracing::debug!(
-            peer = ?self.connection.peer(), event = %ending.event, detail = %ending.detail, "connection ends"
-        );
-        self.cx.usage_counters.disconnect(self.connection.counter);
-        self.cx.times.forget(self.id);
-        self.cx.unconfirmed.forget(self.id);
-        if let Some(spans) = &mut self.cx.spans {
-            spans.end_unanswered(self.id);
-        }
-        match phase {
-            Phase::Serving(mut session) => {
-                self.end_session(&mut session, ending);
-                return Some(session);
-            }
-            Phase::Connecting(connecting) => self.handshake().abort_connect(*connecting, ending),
-            Phase::Fresh(_) => self.emit_unauthenticated(ending),
-            Phase::Closing(_) => {}
-        }
-        None
+    /// Whether the socket is closed and every service has answered.
+    pub(crate) fn is_done(&self) -> bool {
+        self.connection.transport.is_none() && !self.state.waits_for_services()
     }
 
     /// The second half: informs the services, and sends the last bytes.
@@ -209,5 +128,74 @@ impl Client<'_> {
             self.begin_leaving(*session, ending);
         }
         self.say_goodbye(ending);
+    }
+}
+
+impl Client<'_, Phase> {
+    /// The first half of closing a connection that is not closed yet. Returns the session, if there is one: its messages
+    /// of groups have to go to other members before [`Client::finish_close`].
+    pub(crate) fn begin_close(&mut self, ending: &Ending) -> Option<Box<Session>> {
+        let closing = Box::new(Closing {
+            close_code: ending.close_code(),
+            ..Closing::default()
+        });
+        let phase = std::mem::replace(self.state, Phase::Closing(closing));
+        self.connection.tail = BytesMut::new();
+        self.connection.is_held = false;
+        self.connection.pauses = Pauses::default();
+        tracing::debug!(
+            peer = ?self.connection.peer(), event = %ending.event, detail = %ending.detail, "connection ends"
+        );
+        self.cx.usage_counters.disconnect(self.connection.counter);
+        self.cx.observers.forget(self.id);
+        let mut client = self.in_phase::<Closing>()?;
+        match phase {
+            Phase::Serving(mut session) => {
+                client.end_session(&mut session, ending);
+                return Some(session);
+            }
+            Phase::Connecting(connecting) => client.abort_connect(*connecting, ending),
+            Phase::Fresh(_) => client.emit_unauthenticated(ending),
+            Phase::Closing(_) => {}
+        }
+        None
+    }
+}
+
+impl Client<'_, Connected> {
+    pub(super) fn handle_disconnect(&mut self, disconnect: &Disconnect) -> Result<(), Ending> {
+        let asked = disconnect
+            .properties
+            .as_ref()
+            .and_then(|properties| properties.session_expiry);
+        if asked.is_some_and(|seconds| seconds > 0) && !self.state.may_set_expiry {
+            // 3.14.2.2.2: what counts is the expiry that CONNECT asked for, not the one that the
+            // server granted.
+            return Err(protocol_error("DISCONNECT prolongs a session of expiry 0"));
+        }
+        let settings = self.state.tenant.settings.load();
+        let expiry = asked.map(|seconds| match self.state.expiry_seconds {
+            // The server lowered the expiry to 0 and stored nothing that could be kept.
+            0 => 0,
+            _ => settings.clamp_session_expiry(seconds),
+        });
+        drop(settings);
+        // MQTT-3.14.4-3: only reason 0x00 discards the will.
+        let cause = match disconnect.reason {
+            ReasonCode::NORMAL_DISCONNECTION if !planted(Fault::WillAfterDisconnect) => {
+                Cause::Normal
+            }
+            _ => Cause::WithWill,
+        };
+        Err(Ending::by_client(cause, expiry))
+    }
+}
+
+impl<P: PhaseType> Client<'_, P> {
+    /// Marks the connection to be closed after the current operation, which may be that of another connection.
+    pub(crate) fn close_later(&mut self, ending: Ending) {
+        if !std::mem::replace(&mut self.connection.is_marked_to_close, true) {
+            self.cx.agenda.close(self.id, ending);
+        }
     }
 }

@@ -10,6 +10,7 @@ mod grant;
 mod judge;
 mod opened;
 mod quotas;
+mod reauthenticate;
 mod refuse;
 
 use std::sync::Arc;
@@ -23,13 +24,11 @@ use bytestring::ByteString;
 use super::Client;
 use super::memory::lend_for_waiting;
 use crate::chain::Grant;
-use crate::connection::connecting::{Accepted, ConnectState, Connecting, Identity};
+use crate::connection::connecting::{Accepted, ConnectStep, Connecting, Identity};
 use crate::connection::ending::Ending;
-use crate::connection::{Connection, Pause, Phase};
-use crate::context::Context;
+use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
 use crate::convert::model_protocol;
-use crate::id::ConnectionId;
 use crate::mailbox::Completion;
 use crate::session::exchange::Exchange;
 use crate::session::grant::JudgedBy;
@@ -37,30 +36,14 @@ use grant::objection;
 use opened::takes_connack;
 use refuse::Refused;
 
-/// Authenticates one client, and opens its session.
-pub(crate) struct Handshake<'a> {
-    pub(super) id: ConnectionId,
-    pub(super) connection: &'a mut Connection,
-    pub(super) cx: &'a mut Context,
-}
-
-impl Handshake<'_> {
-    fn client(&mut self) -> Client<'_> {
-        let Self { id, connection, cx } = self;
-        Client {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
+impl Client<'_, Phase> {
     pub(super) fn handle_connect(&mut self, frame: Frame, body: &[u8]) -> Result<(), Ending> {
         let connect = match decode_connect(frame.first, body) {
             Ok(connect) => connect,
             Err(error) => return Err(self.refuse_bytes(error.version, &error.source)),
         };
         self.connection.version = connect.version;
-        if let Some(spans) = &mut self.cx.spans {
+        if let Some(spans) = &mut self.cx.observers.spans {
             spans.begin_connect(self.id, &connect);
         }
         if let Err(refused) = judge::packet(&connect) {
@@ -68,7 +51,7 @@ impl Handshake<'_> {
                 // 3.1.1, MQTT-3.1.4-1: a malformed CONNECT, for which v3 has no return code.
                 return Err(self.refuse_silently(Some(&connect), &refused));
             }
-            return Err(self.refuse(Some(&connect), &refused));
+            return Err(self.refuse_packet(Some(&connect), &refused));
         }
         let is_id_assigned = connect.client_id.is_empty();
         let client_id = if is_id_assigned {
@@ -82,7 +65,7 @@ impl Handshake<'_> {
                 EventKind::IdentifierRejected,
                 "the client identifier is not valid",
             );
-            return Err(self.refuse(Some(&connect), &refused));
+            return Err(self.refuse_packet(Some(&connect), &refused));
         };
         if !self.cx.edge.services.lease.is_held() {
             let refused = Refused::new(
@@ -90,10 +73,10 @@ impl Handshake<'_> {
                 EventKind::ServerBusy,
                 "this node refuses clients, because it was cut off from its cluster or stood still",
             );
-            return Err(self.refuse(Some(&connect), &refused));
+            return Err(self.refuse_packet(Some(&connect), &refused));
         }
         if self.is_address_banned() {
-            return Err(self.refuse(Some(&connect), &ban::refusal()));
+            return Err(self.refuse_packet(Some(&connect), &ban::refusal()));
         }
         self.authenticate(connect, client_id, is_id_assigned, frame.total_len())
     }
@@ -106,13 +89,12 @@ impl Handshake<'_> {
         packet_len: usize,
     ) -> Result<(), Ending> {
         let edge = self.cx.edge.clone();
-        let now_ms = self.cx.now_ms;
         let Some(transport) = &self.connection.transport else {
             return Ok(());
         };
         let peer = transport.peer;
         let (tls, offered) = (transport.tls_facts(), transport.offered_certificates());
-        let loan = lend_for_waiting(self.cx, &mut self.connection.phase, peer, packet_len)?;
+        let loan = lend_for_waiting(self.cx, self.state, peer, packet_len)?;
         let listener = edge.listeners.get(usize::from(self.connection.listener));
         let tenant = listener.map_or(Ok(None), |listener| listener.tenant_of(tls.as_ref()));
         let listener_tenant = tenant.map_err(|error| {
@@ -121,7 +103,7 @@ impl Handshake<'_> {
                 EventKind::NotAuthorizedClient,
                 error.reason(),
             );
-            self.refuse(Some(&connect), &refused)
+            self.refuse_packet(Some(&connect), &refused)
         })?;
         let methods = listener.map_or_else(Vec::new, |listener| listener.auth.clone());
         let is_named = |name: &&ByteString| {
@@ -147,7 +129,7 @@ impl Handshake<'_> {
         let is_enhanced = method.is_some();
         let user_properties = connect.properties.user_properties.clone();
         let exchange = method.map(|method| Box::new(Exchange::new(method, request.clone())));
-        self.connection.phase = Phase::Connecting(Box::new(Connecting {
+        let mut connecting = Box::new(Connecting {
             connect,
             exchange,
             packet_len,
@@ -155,24 +137,33 @@ impl Handshake<'_> {
             read_ms: edge.services.clock.boot_ms(),
             client_id,
             is_id_assigned,
-            state: ConnectState::Authenticating(loan),
+            step: ConnectStep::Authenticating(loan),
             is_kicked: false,
             is_without_rows: false,
             judged_by: JudgedBy::new(edge.services.auth.version()),
-        }));
-        self.connection.pause(Pause::Connect, now_ms);
-        if is_enhanced {
-            return self.begin_exchange(data);
-        }
-        if let Some(chain) = listener.and_then(|listener| listener.chain.as_ref()) {
+        });
+        self.connection.pause(Pause::Connect, self.cx.now_ms);
+        let mut client = self.entering::<Connecting>(&mut connecting);
+        let asked = if is_enhanced {
+            client.begin_exchange(data)
+        } else if let Some(chain) = listener.and_then(|listener| listener.chain.as_ref()) {
             let later =
                 chain.authenticate(request, user_properties, offered, &edge.services.registry);
-            self.cx.ask(self.id, later, |answer| {
-                Completion::Chained(Box::new(answer))
-            });
-            return Ok(());
-        }
-        match edge.services.auth.authenticate(request) {
+            client
+                .cx
+                .ask(client.id, later, |it| Completion::Chained(Box::new(it)));
+            Ok(())
+        } else {
+            client.ask_provider(request)
+        };
+        *self.state = Phase::Connecting(connecting);
+        asked
+    }
+}
+
+impl Client<'_, Connecting> {
+    fn ask_provider(&mut self, request: AuthRequest) -> Result<(), Ending> {
+        match self.cx.edge.services.auth.authenticate(request) {
             Answer::Now(answer) => self.authenticated(answer, None)?,
             Answer::Later(later) => {
                 self.cx.ask(self.id, later, |answer| {
@@ -186,17 +177,10 @@ impl Handshake<'_> {
     /// Closes a connection without CONNACK when `connect_timeout` has passed. The client gets a
     /// reason only if the broker caused the delay.
     pub(super) fn check_connect(&mut self) -> Result<(), Ending> {
-        let is_ours = match &self.connection.phase {
-            Phase::Fresh(_) => false,
-            Phase::Connecting(connecting) => {
-                (connecting.exchange.as_ref()).is_none_or(|exchange| !exchange.waits_for_client())
-            }
-            _ => return Ok(()),
-        };
-        if is_ours {
-            let timeout = self.cx.edge.config.connect_timeout.as_millis();
+        if (self.state.exchange.as_ref()).is_none_or(|exchange| !exchange.waits_for_client()) {
+            let limit_ms = self.cx.edge.config.connect_timeout.as_millis();
             let begun_ms =
-                (self.cx.now_ms).saturating_sub(u64::try_from(timeout).unwrap_or(u64::MAX));
+                (self.cx.now_ms).saturating_sub(u64::try_from(limit_ms).unwrap_or(u64::MAX));
             let stood_still_ms = self.cx.standstill.since(begun_ms);
             if stood_still_ms > 0 {
                 let due_ms = self.cx.now_ms + stood_still_ms;
@@ -205,16 +189,13 @@ impl Handshake<'_> {
             }
             return Err(self.refuse_late());
         }
-        Err(Ending::silent(
-            EventKind::ConnectTimeout,
-            "no CONNECT in time",
-        ))
+        Err(timeout())
     }
 
     fn refuse_late(&mut self) -> Ending {
         let detail = "CONNECT could not be answered in time";
         let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ConnectTimeout, detail);
-        self.refuse(None, &refused)
+        self.refuse(&refused)
     }
 
     /// `grant` is set if the connection gets permissions of its own.
@@ -226,30 +207,26 @@ impl Handshake<'_> {
         let edge = self.cx.edge.clone();
         let granted = match answer {
             Ok(Ok(granted)) => granted,
-            _ if self.connection.connecting().is_none() => return Ok(()),
-            Ok(Err(refusal)) => return Err(self.refuse(None, &judge::refusal(refusal))),
-            Err(error) => return Err(self.refuse(None, &judge::auth_error(&error))),
+            Ok(Err(refusal)) => return Err(self.refuse(&judge::refusal(refusal))),
+            Err(error) => return Err(self.refuse(&judge::auth_error(&error))),
         };
         if edge.habits(self.connection.listener).user_as_client_id {
             self.name_after_user(&granted, grant.is_some())?;
         }
-        let Some(connecting) = self.connection.connecting() else {
-            return Ok(());
-        };
-        let client_id = &connecting.client_id;
+        let client_id = &self.state.client_id;
         let is_id_accepted = match &grant {
             Some(grant) => grant.accepts_client_id(&granted, client_id),
             None => edge.services.auth.accepts_client_id(&granted, client_id),
         };
         let name = granted.tenant.clone();
-        connecting.state = ConnectState::Authenticated(Identity { granted, grant });
+        self.state.step = ConnectStep::Authenticated(Identity { granted, grant });
         if !is_id_accepted {
             let refused = Refused::new(
                 ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
                 EventKind::IdentifierRejected,
                 "the user may not use this client identifier",
             );
-            return Err(self.refuse(None, &refused));
+            return Err(self.refuse(&refused));
         }
         if let Some(tenant) = edge.services.registry.known(&name) {
             return self.tenant_found(Ok(tenant));
@@ -260,7 +237,7 @@ impl Handshake<'_> {
                 EventKind::NotAuthorizedClient,
                 "the tenant does not exist",
             );
-            return Err(self.refuse(None, &refused));
+            return Err(self.refuse(&refused));
         }
         let done = self.cx.reply(self.id, Completion::Tenant);
         edge.services.registry.tenant(&name, done);
@@ -270,14 +247,11 @@ impl Handshake<'_> {
     /// Replaces the client's identifier by the name of its user.
     fn name_after_user(&mut self, granted: &Granted, has_grant: bool) -> Result<(), Ending> {
         let tls = (self.connection.transport.as_ref()).and_then(|it| it.tls_facts());
-        let Some(connecting) = self.connection.connecting() else {
-            return Ok(());
-        };
         // Anonymous clients share one user, and would take each other's session over.
-        let has_name = (connecting.connect.user_name.as_ref()).is_some_and(|name| !name.is_empty());
+        let has_name = (self.state.connect.user_name.as_ref()).is_some_and(|name| !name.is_empty());
         let is_named = has_name
             || has_grant
-            || connecting.exchange.is_some()
+            || self.state.exchange.is_some()
             || tls.is_some_and(|it| it.certificate.is_some());
         let user = granted.user.as_deref().filter(|_| is_named);
         let Some(client_id) = user.and_then(|user| ClientId::new(user).ok()) else {
@@ -286,9 +260,9 @@ impl Handshake<'_> {
                 EventKind::NotAuthorizedClient,
                 "this listener takes the client identifier from the user, and the client has none",
             );
-            return Err(self.refuse(None, &refused));
+            return Err(self.refuse(&refused));
         };
-        connecting.client_id = client_id;
+        self.state.client_id = client_id;
         Ok(())
     }
 
@@ -298,10 +272,7 @@ impl Handshake<'_> {
     ) -> Result<(), Ending> {
         let edge = self.cx.edge.clone();
         let (peer, listener) = (self.connection.peer(), self.connection.listener);
-        let Some(connecting) = self.connection.connecting() else {
-            return Ok(());
-        };
-        let (ConnectState::Authenticated(identity), Some(peer)) = (&mut connecting.state, peer)
+        let (ConnectStep::Authenticated(identity), Some(peer)) = (&mut self.state.step, peer)
         else {
             return Ok(());
         };
@@ -309,34 +280,34 @@ impl Handshake<'_> {
         let tenant = match result {
             Ok(tenant) => tenant,
             Err(error) => {
-                let refused = judge::registry_error(&error, connecting.connect.version);
-                return Err(self.refuse(None, &refused));
+                let refused = judge::registry_error(&error, self.state.connect.version);
+                return Err(self.refuse(&refused));
             }
         };
         if let Some(why) = objection(edge.services.registry.tenant_status(tenant.number)) {
             let refused = Refused::new(ReasonCode::BANNED, EventKind::NotAuthorizedClient, why);
-            return Err(self.refuse(None, &refused));
+            return Err(self.refuse(&refused));
         }
         let settings = tenant.settings.load_full();
-        let connect = &connecting.connect;
+        let connect = &self.state.connect;
         let client = Arc::new(ClientInfo {
             tenant: tenant.name.clone(),
             user,
-            client: connecting.client_id.clone(),
+            client: self.state.client_id.clone(),
             peer: Some(peer),
             protocol: model_protocol(connect.version),
         });
         let habits = edge.habits(listener);
-        let of_user = habits.user_as_client_id.then_some(&connecting.client_id);
+        let of_user = habits.user_as_client_id.then_some(&self.state.client_id);
         let named_id = of_user.or_else(|| grant.as_ref()?.client_id.as_ref());
         let judged = ban::judge(&edge, &client)
-            .and_then(|()| judge::settings(connect, named_id, connecting.packet_len, &settings))
+            .and_then(|()| judge::settings(connect, named_id, self.state.packet_len, &settings))
             .and_then(|()| judge::will_prefix(connect, habits))
             .and_then(|()| judge::wills(connect, &edge.services, &tenant))
             .and_then(|()| judge::quotas(&edge.services, &tenant))
             .and_then(|()| judge::server(&edge.services, &client, listener, self.id.generation));
         if let Err(refused) = judged {
-            return Err(self.refuse(None, &refused));
+            return Err(self.refuse(&refused));
         }
         let accepted = Accepted {
             expiry_seconds: judge::session_expiry(connect, &settings),
@@ -349,7 +320,7 @@ impl Handshake<'_> {
             grant,
             settings,
         };
-        if !takes_connack(connecting, &accepted) {
+        if !takes_connack(self.state, &accepted) {
             // Checked before claiming the session, so that a client that cannot connect takes over
             // no other.
             let refused = Refused::new(
@@ -357,9 +328,9 @@ impl Handshake<'_> {
                 EventKind::OversizePacketDropped,
                 "CONNACK is larger than the client takes",
             );
-            return Err(self.refuse(None, &refused));
+            return Err(self.refuse(&refused));
         }
-        connecting.state = ConnectState::Accepted(accepted);
+        self.state.step = ConnectStep::Accepted(accepted);
         self.check_will()
     }
 }
@@ -368,4 +339,9 @@ impl Handshake<'_> {
 fn assigned_id(rng: &mut fastrand::Rng) -> Result<ClientId, bifrust_model::ClientIdError> {
     let (high, low) = (rng.u64(..), rng.u32(..));
     ClientId::new(&format!("auto-{high:016x}{low:08x}"))
+}
+
+/// The client has not sent its CONNECT, or its next AUTH, within `connect_timeout`.
+pub(super) fn timeout() -> Ending {
+    Ending::silent(EventKind::ConnectTimeout, "no CONNECT in time")
 }

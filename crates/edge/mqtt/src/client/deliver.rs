@@ -18,37 +18,16 @@ use bifrust_mqtt_codec::{PublishHead, PublishTemplate, encode_publish};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 
-use super::Client;
-use crate::connection::Connection;
+use super::{Client, Connected};
 use crate::connection::encode::{Unsent, head, write_publish, write_template};
 use crate::connection::receiver::delivered_qos;
-use crate::context::Context;
 use crate::convert::codec_qos;
-use crate::id::ConnectionId;
-use crate::session::Session;
 use crate::session::queue::{Body, Outgoing};
 use crate::subscriptions::Target;
 use templates::Templates;
 use write::packet_id_of;
 
-/// Sends messages to one client.
-pub(crate) struct Delivering<'a> {
-    pub(super) id: ConnectionId,
-    pub(super) connection: &'a mut Connection,
-    pub(super) cx: &'a mut Context,
-}
-
-impl Delivering<'_> {
-    #[inline]
-    fn client(&mut self) -> Client<'_> {
-        let Self { id, connection, cx } = self;
-        Client {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
+impl Client<'_, Connected> {
     /// Delivers a message, unless the client's ACL or No Local forbids that.
     #[inline]
     pub(crate) fn deliver_if_wanted(
@@ -58,13 +37,12 @@ impl Delivering<'_> {
         templates: &mut Templates<'_>,
     ) {
         let message = &publication.message;
-        if self.client().withholds(message) {
+        if self.withholds(message) {
             return;
         }
-        let is_own = |session: &mut Session| session.client.client == message.publisher;
         if target.has_no_local
             && !planted(Fault::NoLocalIgnored)
-            && self.connection.session().is_some_and(is_own)
+            && self.state.client.client == message.publisher
         {
             if let Some(own) = &target.own {
                 self.deliver_to(publication, own, templates);
@@ -74,16 +52,35 @@ impl Delivering<'_> {
         self.deliver_to(publication, target, templates);
     }
 
-    /// Writes a message without RETAIN and properties to a client that [takes it at once](crate::connection::receiver::takes_at_once).
+    /// Whether `count` packets of at most `len` bytes can go straight into the buffer, as they are for every receiver: no
+    /// rule may withhold one, they need no alias, identifiers or events, and they overtake nothing.
+    #[inline]
+    pub(crate) fn takes_at_once(
+        &mut self,
+        target: &Target,
+        qos: Qos,
+        count: usize,
+        len: usize,
+    ) -> bool {
+        self.connection.has_room()
+            && !target.has_no_local
+            && !self.state.has_acl
+            && !self.state.has_delivery_events
+            && self.state.gets_common_packet(target)
+            && len <= self.state.client_packet_max as usize
+            && self.state.is_free_for(qos, count)
+    }
+
+    /// Writes a message without RETAIN and properties to a client that [takes it at once](Self::takes_at_once).
     #[inline]
     pub(crate) fn write_plain(&mut self, topic: &str, qos: Qos, payload: &[u8]) {
-        self.client().lend_buffer();
+        self.lend_buffer();
         let head = PublishHead::new(self.connection.version, codec_qos(qos), false, topic);
-        let id = self.connection.number_deliveries(qos, 1).next();
+        let id = self.number_deliveries(qos, 1).next();
         encode_publish(&head, false, id, payload, &mut self.connection.out.tail)
             .expect("the topic is valid, and the packet is small");
         self.cx.metrics.sent(qos);
-        self.client().mark_dirty();
+        self.mark_dirty();
     }
 
     fn deliver_to(
@@ -106,16 +103,13 @@ impl Delivering<'_> {
         templates: &mut Templates<'_>,
     ) -> bool {
         let (version, has_room) = (self.connection.version, self.connection.has_room());
-        let Some(session) = self.connection.session() else {
-            return false;
-        };
         let message = &publication.message;
         let qos = delivered_qos(message.qos, target);
         let retain =
             message.retain && (target.retain_as_published || planted(Fault::RetainPassedOn));
-        let is_free = session.is_free_for(qos, 1);
+        let is_free = self.state.is_free_for(qos, 1);
         if is_free && has_room {
-            let is_alike = session.gets_common_packet(target);
+            let is_alike = self.state.gets_common_packet(target);
             let template = is_alike.then(|| templates.get(version, qos, retain));
             let template = template.flatten().cloned();
             self.write_live(target, qos, retain, templates, template);
@@ -129,9 +123,9 @@ impl Delivering<'_> {
         };
         if is_free {
             // The buffer filled up within this turn: write it to the socket first.
-            self.client().flush_connection();
+            self.flush_connection();
         }
-        let (queues, tenant) = (&mut self.cx.queues, publication.tenant.number);
+        let (queues, tenant) = (&mut self.cx.memory.queues, publication.tenant.number);
         let charge = (templates.charge).get_or_insert_with(|| queues.room(tenant).charge(message));
         let charge = charge.clone();
         self.offer_charged(item, charge)
@@ -147,13 +141,10 @@ impl Delivering<'_> {
         template: Option<Rc<PublishTemplate>>,
     ) {
         let (message, expiry) = (templates.message, templates.expiry);
-        self.client().lend_buffer();
+        self.lend_buffer();
         let version = self.connection.version;
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let max = session.client_packet_max as usize;
-        let seq = session.next_seq;
+        let max = self.state.client_packet_max as usize;
+        let seq = self.state.next_seq;
         let id = packet_id_of(qos, seq);
         let written = match &template {
             Some(template) if template.len() > max => Err(Unsent::Oversize),
@@ -164,22 +155,21 @@ impl Delivering<'_> {
             None => {
                 let ids = target.ids.as_deref().unwrap_or_default();
                 let head = head(message, version, qos, retain, expiry, ids);
-                write_publish(self.connection, head, message, false, id, max)
+                write_publish(self.connection, self.state, head, message, false, id)
             }
         };
         if written.is_ok() {
-            let _ = self.connection.number_deliveries(qos, 1); // It returns `id`.
+            let _ = self.number_deliveries(qos, 1); // It returns `id`.
             if self.cx.metrics.sent(qos) {
-                self.cx.time_delivery(self.id, self.connection, message, id);
+                self.cx.time_delivery(self.id, self.state, message, id);
             }
             if templates.is_broadcast {
-                self.client().mark_broadcast(qos);
+                self.mark_broadcast(qos);
             } else {
-                self.client().mark_dirty();
+                self.mark_dirty();
             }
-            if self.cx.observes_deliveries {
-                self.client()
-                    .observe_delivery(message, (qos, retain, false), id);
+            if self.cx.observers.is_tracing() || self.state.has_delivery_events {
+                self.observe_delivery(message, (qos, retain, false), id);
             }
         } else {
             self.oversize(message, qos);

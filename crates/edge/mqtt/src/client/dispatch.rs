@@ -5,70 +5,104 @@ use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 
 use super::input::PacketBody;
-use super::{Client, Next};
+use super::{Client, Connected, Next, WithSession, late};
 use crate::connection::Phase;
+use crate::connection::closing::{Closing, Leaving};
+use crate::connection::connecting::Connecting;
 use crate::connection::ending::{Ending, malformed, protocol_error};
 use crate::mailbox::Completion;
 
-impl Client<'_> {
+impl Client<'_, Phase> {
     /// Decodes and handles a packet.
     #[inline]
     pub(crate) fn handle(&mut self, frame: Frame, body: PacketBody<'_>) -> Result<Next, Ending> {
-        let is_publish = frame.first >> 4 == PacketType::Publish as u8 && !self.cx.is_observed;
-        let version = self.connection.version;
-        match (&self.connection.phase, body) {
-            (Phase::Fresh(_), body) => self.handshake().handle_connect(frame, body.as_slice())?,
-            (Phase::Connecting(_), body) => {
-                self.handshake().handle_exchange(frame, body.as_slice())?
-            }
-            // Most publishes have the topic of the one before.
-            (Phase::Serving(session), PacketBody::Borrowed(body)) if is_publish => {
-                let known = session
-                    .last_topic
-                    .as_ref()
-                    .map(|last_topic| last_topic.topic.as_bytestring());
-                return match decode_publish(version, frame.first, body, known) {
-                    Ok(publish) => self.publishing().handle_publish(publish),
-                    Err(error) => Err(malformed(&error)),
-                };
-            }
-            (Phase::Serving(_), body) => {
-                let decoded = match body {
-                    PacketBody::Borrowed(body) => decode(version, frame.first, body),
-                    PacketBody::Owned(body) => {
-                        bifrust_mqtt_codec::decode_owned(version, frame.first, body)
-                    }
-                };
-                return match decoded {
-                    Ok(packet) => self.handle_packet(packet),
-                    Err(error) => Err(malformed(&error)),
-                };
-            }
-            (Phase::Closing(_), _) => {}
+        if let Some(mut client) = self.in_phase::<Connected>() {
+            return client.handle(frame, body);
+        }
+        if let Some(mut client) = self.in_phase::<Connecting>() {
+            client.handle_exchange(frame, body.as_slice())?;
+        } else if let Phase::Fresh(_) = self.state {
+            self.handle_connect(frame, body.as_slice())?;
         }
         Ok(Next::Continue)
     }
 
+    /// Handles the answer of a service or a provider.
+    pub(crate) fn complete(&mut self, what: Completion) -> Result<Next, Ending> {
+        if let Some(mut client) = self.in_phase::<Connected>() {
+            return client.complete(what);
+        }
+        if let Some(mut client) = self.in_phase::<Leaving>() {
+            return client.complete_publish(what);
+        }
+        if let Some(mut client) = self.in_phase::<Connecting>() {
+            match what {
+                Completion::Authenticated(answer) => client.authenticated(*answer, None)?,
+                Completion::Exchanged(answer) => client.exchanged(*answer, None)?,
+                Completion::Chained(answer) => client.chain_answered(*answer)?,
+                Completion::WillAccess(access) => client.will_checked(access)?,
+                Completion::Tenant(result) => client.tenant_found(result)?,
+                Completion::Claimed(claim) => client.claimed(claim)?,
+                Completion::LookedUp(result) => client.looked_up(result)?,
+                Completion::Attached(result) => {
+                    let opened = result.map_err(|error| client.attach_failed(error))?;
+                    self.open_session(opened)?;
+                }
+                other => late::complete(self.cx, self.id, None, other),
+            }
+        } else if let Some(mut client) = self.in_phase::<Closing>() {
+            match what {
+                Completion::Attached(result) => client.give_back(result.ok()),
+                Completion::Detached(result) => client.detached(result),
+                other => late::complete(self.cx, self.id, None, other),
+            }
+        }
+        Ok(Next::Continue)
+    }
+}
+
+impl Client<'_, Connected> {
+    #[inline]
+    fn handle(&mut self, frame: Frame, body: PacketBody<'_>) -> Result<Next, Ending> {
+        let is_publish =
+            frame.first >> 4 == PacketType::Publish as u8 && !self.cx.observers.want_packets();
+        let version = self.connection.version;
+        let decoded = match body {
+            // Most publishes have the topic of the one before.
+            PacketBody::Borrowed(body) if is_publish => {
+                let known = (self.state.last_topic.as_ref()).map(|it| it.topic.as_bytestring());
+                return match decode_publish(version, frame.first, body, known) {
+                    Ok(publish) => self.handle_publish(publish),
+                    Err(error) => Err(malformed(&error)),
+                };
+            }
+            PacketBody::Borrowed(body) => decode(version, frame.first, body),
+            PacketBody::Owned(body) => bifrust_mqtt_codec::decode_owned(version, frame.first, body),
+        };
+        match decoded {
+            Ok(packet) => self.handle_packet(packet),
+            Err(error) => Err(malformed(&error)),
+        }
+    }
+
     fn handle_packet(&mut self, packet: Packet) -> Result<Next, Ending> {
-        if self.cx.is_observed {
+        if self.cx.observers.want_packets() {
             self.observe_packet(&packet);
         }
         match packet {
-            Packet::Publish(publish) => return self.publishing().handle_publish(publish),
+            Packet::Publish(publish) => return self.handle_publish(publish),
             Packet::Puback(ack) => self.handle_puback(&ack)?,
             Packet::Pubrec(ack) => self.handle_pubrec(&ack)?,
             Packet::Pubrel(ack) => self.handle_pubrel(&ack),
             Packet::Pubcomp(ack) => self.handle_pubcomp(&ack)?,
-            Packet::Subscribe(subscribe) => self.subscribing().handle_subscribe(subscribe)?,
-            Packet::Unsubscribe(unsubscribe) => {
-                self.subscribing().handle_unsubscribe(unsubscribe)?
-            }
+            Packet::Subscribe(subscribe) => self.handle_subscribe(subscribe)?,
+            Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(unsubscribe)?,
             Packet::Pingreq => self.handle_pingreq(),
             Packet::Disconnect(disconnect) => self.handle_disconnect(&disconnect)?,
             Packet::Connect(_) if planted(Fault::SecondConnect) => {}
             // MQTT-3.1.0-2.
             Packet::Connect(_) => return Err(protocol_error("a second CONNECT")),
-            Packet::Auth(auth) => self.handshake().handle_auth(auth)?,
+            Packet::Auth(auth) => self.handle_auth(auth)?,
             Packet::Connack(_) | Packet::Suback(_) | Packet::Unsuback(_) | Packet::Pingresp => {
                 return Err(protocol_error("a packet only servers send"));
             }
@@ -76,56 +110,46 @@ impl Client<'_> {
         Ok(Next::Continue)
     }
 
-    /// Handles the answer of a service or a provider.
-    pub(crate) fn complete(&mut self, what: Completion) -> Result<Next, Ending> {
+    fn complete(&mut self, what: Completion) -> Result<Next, Ending> {
         match what {
-            Completion::Authenticated(answer) => self.handshake().authenticated(*answer, None)?,
-            Completion::Exchanged(answer) => self.handshake().exchanged(*answer, None)?,
-            Completion::Chained(answer) => self.handshake().chain_answered(*answer)?,
-            Completion::WillAccess(access) => self.handshake().will_checked(access)?,
-            Completion::Tenant(result) => self.handshake().tenant_found(result)?,
-            Completion::Claimed(claim) => self.handshake().claimed(claim)?,
-            Completion::LookedUp(result) => self.handshake().looked_up(result)?,
-            Completion::Attached(result) => self.handshake().attached(*result)?,
-            Completion::Detached(result) => self.detached(result),
+            Completion::Exchanged(answer) => self.exchanged(*answer, None)?,
+            Completion::Chained(answer) => self.chain_answered(*answer)?,
+
+            Completion::FilterAccess(at, access) => self.filter_access(at, access)?,
+            Completion::FilterReviewed(filter, access) => self.filter_reviewed(filter, &access)?,
+            Completion::HeldRead(result) => self.held_read(result)?,
+            Completion::Subscriptions(result) => self.subscriptions_read(result)?,
+            Completion::LimitsRead(filters, limits) => self.limits_read(filters, limits)?,
+            Completion::TakenAway(result) => self.taken_away(result)?,
+            Completion::Subscribed(result) => self.subscribed(result)?,
+            Completion::Unsubscribed(result) => self.unsubscribed(result)?,
+            Completion::ClocksAdvanced(begun) => self.acknowledge_filters(begun)?,
+
+            Completion::TopicReviewed(topic, access) => self.topic_reviewed(topic, access),
+            Completion::Fetched(result) => self.fetched(result)?,
+            Completion::Settled(result) => self.settled(result)?,
+            Completion::Moved(moved) => self.moved(moved),
+            Completion::ScanReady(number) => self.scan_ready(number),
+            Completion::RetainedPage(_, number, result) => self.retained_page(number, *result),
+            Completion::RuledOut(_, numbers) => self.scans_ruled_out(&numbers),
+            Completion::RetainedInserted(result) => self.retained_inserted(result)?,
+            other => return self.complete_publish(other),
+        }
+        Ok(Next::Continue)
+    }
+}
+
+impl<P: WithSession> Client<'_, P> {
+    #[inline]
+    fn complete_publish(&mut self, what: Completion) -> Result<Next, Ending> {
+        match what {
+            Completion::Step(number, step) => return self.step_ended(number, step),
+            Completion::HoldEnded(_, epoch) => self.end_hold(epoch),
+            Completion::Delivered(token, result) => self.delivered(token, result),
             Completion::Released(token, id, reason, result) => {
                 self.released(token, id, reason, result)
             }
-
-            Completion::Step(number, step) => return self.publishing().step_ended(number, step),
-            Completion::HoldEnded(_, epoch) => self.publishing().end_hold(epoch),
-            Completion::RetainedQos0(topic, is_cleared, result) => {
-                self.publishing().retained_qos0(&topic, is_cleared, result);
-            }
-            Completion::Delivered(token, result) => self.publishing().delivered(token, result),
-            Completion::DeliveredQos0(result) => self.publishing().delivered_qos0(result),
-
-            Completion::FilterAccess(at, access) => self.subscribing().filter_access(at, access)?,
-            Completion::FilterReviewed(filter, access) => {
-                self.subscribing().filter_reviewed(filter, &access)?
-            }
-            Completion::HeldRead(result) => self.subscribing().held_read(result)?,
-            Completion::Subscriptions(result) => self.subscribing().subscriptions_read(result)?,
-            Completion::LimitsRead(filters, limits) => {
-                self.subscribing().limits_read(filters, limits)?
-            }
-            Completion::TakenAway(result) => self.subscribing().taken_away(result)?,
-            Completion::Subscribed(result) => self.subscribing().subscribed(result)?,
-            Completion::Unsubscribed(result) => self.subscribing().unsubscribed(result)?,
-            Completion::ClocksAdvanced(begun) => self.subscribing().acknowledge_filters(begun)?,
-
-            Completion::TopicReviewed(topic, access) => {
-                self.delivering().topic_reviewed(topic, access)
-            }
-            Completion::Fetched(result) => self.delivering().fetched(result)?,
-            Completion::Settled(result) => self.delivering().settled(result)?,
-            Completion::Moved(moved) => self.delivering().moved(moved),
-            Completion::ScanReady(number) => self.delivering().scan_ready(number),
-            Completion::RetainedPage(_, number, result) => {
-                self.delivering().retained_page(number, *result)
-            }
-            Completion::RuledOut(_, numbers) => self.delivering().scans_ruled_out(&numbers),
-            Completion::RetainedInserted(result) => self.delivering().retained_inserted(result)?,
+            other => late::complete(self.cx, self.id, Some(&self.state.client), other),
         }
         Ok(Next::Continue)
     }

@@ -1,21 +1,82 @@
 //! Emits events about connections.
 
 use std::cell::LazyCell;
+use std::fmt::Display;
+use std::sync::Arc;
 
-use bifrust_model::{Event, EventKind};
+use bifrust_model::{ClientInfo, Event, EventKind, Topic};
+use bifrust_mqtt_codec::ReasonCode;
+use bifrust_retain::RetainError;
+use bifrust_usage::Exceeded;
 
-use super::Client;
-
+use super::{Client, WithSession};
+use crate::connection::closing::Closing;
 use crate::connection::ending::Ending;
 use crate::diagnosis::Entry;
-use crate::metrics::Drop;
-use crate::metrics::Dropped;
+use crate::metrics::{Drop, Dropped};
 use crate::reports::{is_trouble, subject};
+use crate::services::Services;
 
-impl Client<'_> {
-    /// Emits an event about a connected client. Trouble also goes into the node's history.
-    pub(crate) fn emit(&mut self, kind: EventKind, more: impl FnOnce(Event) -> Event) {
-        self.emit_counted(kind, None, more);
+/// Emits events. Those about the trouble of a known client also go into the node's history.
+pub(super) struct Reporter<'a> {
+    pub(super) services: &'a Services,
+    pub(super) client: Option<&'a Arc<ClientInfo>>,
+}
+
+impl Reporter<'_> {
+    /// If the event stands for `dropped` messages, the caller counts them in the metrics.
+    pub(super) fn emit(
+        &self,
+        kind: EventKind,
+        dropped: Option<Dropped>,
+        more: impl FnOnce(Event) -> Event,
+    ) {
+        let event = LazyCell::new(|| {
+            let event = Event::new(kind, self.services.clock.event_stamp());
+            more(match self.client {
+                Some(client) => event.client(client),
+                None => event,
+            })
+        });
+        self.services.events.emit(kind, || event.clone());
+        if let Some(client) = self.client.filter(|_| is_trouble(kind)) {
+            let (subject, entry) = (subject(client, None), || Entry::of_event(&event));
+            (self.services.diagnosis).record_frequent(subject, Some(kind), dropped, entry);
+        }
+    }
+
+    pub(super) fn error(&self, kind: EventKind, error: &dyn Display) {
+        self.emit(kind, None, |event| event.detail(error.to_string()));
+    }
+
+    /// Reports that a quota has refused a request.
+    pub(super) fn exceeded(&self, exceeded: Exceeded, topic: Option<&Topic>) {
+        self.emit(EventKind::OutOfTenantResource, None, |mut event| {
+            event.topic = topic.cloned();
+            (event.reason(ReasonCode::QUOTA_EXCEEDED.0)).detail(exceeded.to_string())
+        });
+    }
+
+    /// Reports that a retained message was not stored.
+    pub(super) fn unretained(&self, topic: &Topic, error: RetainError) {
+        if let RetainError::Quota(exceeded) = error {
+            self.exceeded(exceeded, Some(topic));
+        }
+        self.emit(EventKind::MsgRetainedError, None, |event| {
+            event.topic(topic).detail(error.to_string())
+        });
+    }
+}
+
+impl<P: WithSession> Client<'_, P> {
+    pub(super) fn report(&self) -> Reporter<'_> {
+        let (services, client) = (&self.cx.edge.services, Some(&self.state.client));
+        Reporter { services, client }
+    }
+
+    /// Emits an event about the client.
+    pub(crate) fn emit(&self, kind: EventKind, more: impl FnOnce(Event) -> Event) {
+        self.report().emit(kind, None, more);
     }
 
     /// Counts a dropped message in the metrics and in the node's history, and emits its event.
@@ -26,37 +87,11 @@ impl Client<'_> {
         more: impl FnOnce(Event) -> Event,
     ) {
         self.cx.metrics.dropped(why);
-        self.emit_counted(kind, Some(why.of(1)), more);
+        self.report().emit(kind, Some(why.of(1)), more);
     }
+}
 
-    /// Like [`Self::emit`], for an event that may stand for dropped messages. The caller counts them in the metrics.
-    pub(crate) fn emit_counted(
-        &mut self,
-        kind: EventKind,
-        dropped: Option<Dropped>,
-        more: impl FnOnce(Event) -> Event,
-    ) {
-        let edge = &self.cx.edge;
-        let client = self.connection.publisher().map(|session| &session.client);
-        let event = LazyCell::new(|| {
-            let event = Event::new(kind, edge.services.clock.event_stamp());
-            more(match client {
-                Some(client) => event.client(client),
-                None => event,
-            })
-        });
-        edge.services.events.emit(kind, || event.clone());
-        if let Some(client) = client.filter(|_| is_trouble(kind)) {
-            let entry = || Entry::of_event(&event);
-            (edge.services.diagnosis).record_frequent(
-                subject(client, None),
-                Some(kind),
-                dropped,
-                entry,
-            );
-        }
-    }
-
+impl Client<'_, Closing> {
     /// Emits an event about a connection that ended before its client was accepted.
     pub(super) fn emit_unauthenticated(&mut self, ending: &Ending) {
         if ending.is_told {

@@ -7,8 +7,9 @@ use bifrust_mqtt_codec::{Frame, PacketType, ReasonCode, peek};
 use bifrust_transport::Read;
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::Client;
 use super::output::ANSWERS_MAX;
+use super::{Client, Connected, PhaseType};
+use crate::connection::closing::Closing;
 use crate::connection::ending::{Ending, malformed, protocol_error};
 use crate::connection::{Connection, Pause, Phase, Unread};
 use crate::context::scheduler::PACKET_WORK;
@@ -67,21 +68,7 @@ pub(crate) enum Framed {
     Stopped(Stop),
 }
 
-impl Client<'_> {
-    /// Whether a TLS handshake may continue now. If not, its connection is woken in the next turn.
-    pub(crate) fn may_shake_hands(&mut self) -> bool {
-        match self.cx.handshakes_left.checked_sub(1) {
-            Some(left) => {
-                self.cx.handshakes_left = left;
-                true
-            }
-            None => {
-                self.wake();
-                false
-            }
-        }
-    }
-
+impl Client<'_, Phase> {
     /// Reads once from the transport. Returns the number of new bytes too; `None` if there are none.
     #[inline]
     pub(crate) fn read_into(
@@ -92,12 +79,11 @@ impl Client<'_> {
         let read_max = self.cx.usage_counters.get(counter).read_max;
         let tail_packet = self.connection.tail_packet as usize;
         let is_large = tail_packet > LARGE;
-        let has_pipeline = self
-            .connection
-            .session()
-            .is_some_and(|it| !it.inbound.is_clear());
-        if (is_large || has_pipeline) && !self.cx.has_input_room(self.id, self.connection) {
-            self.publishing().hold_publisher();
+        if let Some(session) = self.state.session()
+            && (is_large || !session.inbound.is_clear())
+            && !self.cx.has_input_room(self.id, self.connection, session)
+        {
+            self.hold_publisher();
             return Ok(None);
         }
         let (from, to) = if is_large {
@@ -159,15 +145,6 @@ impl Client<'_> {
         Ok(Some((n, Received::InBuffer(from + n))))
     }
 
-    /// Stops reading until the given time.
-    pub(super) fn slow_down(&mut self, until_ms: u64) {
-        if self.connection.rate_check.is_closing() {
-            return;
-        }
-        self.pause(Pause::Rate);
-        self.cx.wheel.arm(until_ms, self.id, Timer::Rate);
-    }
-
     /// Adds bytes to a packet that is collected in its own memory.
     fn collect_large(&mut self, bytes: &[u8]) -> Received {
         let (tail, total) = (
@@ -187,7 +164,9 @@ impl Client<'_> {
         }
         let mut packet = std::mem::take(&mut self.connection.tail).freeze();
         self.connection.tail_packet = 0;
-        self.cx.count_input(self.id, self.connection);
+        if let Some(session) = self.state.session() {
+            self.cx.count_input(self.id, self.connection, session);
+        }
         let Ok(Some(frame)) = peek(&packet) else {
             return Received::Part;
         };
@@ -200,14 +179,14 @@ impl Client<'_> {
     /// arrives.
     #[inline]
     pub(crate) fn next_frame(&mut self, buffer: &[u8]) -> Result<Framed, Ending> {
-        if self.connection.is_closing() {
+        if self.state.is_closing() {
             return Ok(Framed::Stopped(Stop::Ended));
         }
         if !self.connection.pauses.is_empty() {
             return Ok(Framed::Stopped(Stop::Held));
         }
         let frame = peek(buffer).map_err(|error| malformed(&error))?;
-        if matches!(self.connection.phase, Phase::Fresh(_)) && !starts_connect(buffer) {
+        if matches!(self.state, Phase::Fresh(_)) && !starts_connect(buffer) {
             return Err(protocol_error("the first packet is not CONNECT"));
         }
         let Some(frame) = frame else {
@@ -215,12 +194,13 @@ impl Client<'_> {
         };
         let (total, max) = (frame.total_len(), self.connection.packet_max);
         if total > max as usize {
-            return Err(too_large(total, max, &self.connection.phase));
+            return Err(too_large(total, max, self.state));
         }
         if matches!(
             self.connection.rate_check,
             RateCheck::Before | RateCheck::Waited
-        ) && self.limiting().delays_first_publish(frame)
+        ) && let Some(mut client) = self.in_phase::<Connected>()
+            && client.delays_first_publish(frame)
         {
             return Ok(Framed::Stopped(Stop::Held));
         }
@@ -258,7 +238,20 @@ impl Client<'_> {
         self.connection.heard_ms = self.cx.now_ms;
         self.connection.partial = 0;
     }
+}
 
+impl<P: PhaseType> Client<'_, P> {
+    /// Stops reading until the given time.
+    pub(super) fn slow_down(&mut self, until_ms: u64) {
+        if self.connection.rate_check.is_closing() {
+            return;
+        }
+        self.pause(Pause::Rate);
+        self.cx.wheel.arm(until_ms, self.id, Timer::Rate);
+    }
+}
+
+impl Client<'_, Closing> {
     /// Reads and discards what a peer sends after its connection has ended.
     pub(crate) fn discard(&mut self) {
         for _ in 0..DISCARDS_PER_TURN {
@@ -268,7 +261,7 @@ impl Client<'_> {
             if transport.unwritten() > ANSWERS_MAX {
                 return; // The peer sends requests and reads no answers: wait until the socket is closed.
             }
-            let buffer = &mut self.cx.read_buffer[..];
+            let buffer = &mut self.cx.reads.buffer[..];
             let max = buffer.len();
             match transport.read(buffer, max) {
                 Some(Ok(Read::Bytes(_) | Read::Refused(_))) => {}

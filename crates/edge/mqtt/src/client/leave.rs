@@ -6,7 +6,7 @@ use bifrust_model::{Event, EventKind};
 use bifrust_mqtt_codec::{Disconnect, DisconnectProperties, Packet, ReasonCode};
 
 use super::Client;
-use crate::connection::closing::Leaving;
+use crate::connection::closing::{Closing, Leaving};
 use crate::connection::ending::Ending;
 use crate::context::scheduler::FILTER_WORK;
 use crate::context::timer::Timer;
@@ -16,7 +16,7 @@ use crate::reports::undelivered_kind;
 use crate::session::Session;
 use crate::session::request::Asker;
 
-impl Client<'_> {
+impl Client<'_, Closing> {
     /// Reports the end of the session's connection, to the client too, and removes its subscriptions from the shard.
     pub(super) fn end_session(&mut self, session: &mut Session, ending: &Ending) {
         let services = &self.cx.edge.services;
@@ -29,7 +29,7 @@ impl Client<'_> {
         services.report(Activity::Disconnected, Some(session.epoch), event);
         self.cx.record_end(&session.client, ending);
         let expiry = ending.expiry_seconds.unwrap_or(session.expiry_seconds);
-        self.limiting().end_rates(session, ending.cause, expiry);
+        self.end_rates(session, ending.cause, expiry);
         if expiry == 0 {
             self.cx.remember_end(session, ending);
             self.cx
@@ -37,9 +37,7 @@ impl Client<'_> {
         }
         for filter in session.subscriptions.drain() {
             self.cx.work += FILTER_WORK;
-            let removed = self
-                .subscribing()
-                .remove_filter(session.tenant.number, &filter);
+            let removed = self.remove_filter(session.tenant.number, &filter);
             if let Some((at, step)) = removed {
                 self.cx.step_route(at, step);
             }
@@ -64,15 +62,13 @@ impl Client<'_> {
             session.acks.give_up(token);
         }
         let (cause, expiry_seconds) = (ending.cause, ending.expiry_seconds);
-        if let Some(closing) = self.connection.closing() {
-            closing.leaving = Some(Leaving {
-                session,
-                cause,
-                expiry_seconds,
-                report: ending.report(),
-                since_ms: self.cx.now_ms,
-            });
-        }
+        self.state.leaving = Some(Leaving {
+            session,
+            cause,
+            expiry_seconds,
+            report: ending.report(),
+            since_ms: self.cx.now_ms,
+        });
         if !self.leave_if_done() {
             let due = self.cx.now_ms + self.cx.publish_timeout_ms();
             self.cx.wheel.arm(due, self.id, Timer::Leave);
@@ -80,7 +76,6 @@ impl Client<'_> {
     }
 
     fn write_disconnect(&mut self, session: &Session, reason: ReasonCode, ending: &Ending) {
-        let is_v5 = self.connection.is_v5();
         let mut disconnect = Disconnect::with_reason(reason);
         disconnect.properties = Some(Box::new(DisconnectProperties {
             reason_string: Some(ending.detail.as_ref().into()),
@@ -89,7 +84,7 @@ impl Client<'_> {
         }));
         // If the packet is too large for the client even without the reason string, it is not sent
         // (MQTT-3.1.2-24).
-        if is_v5 {
+        if self.connection.is_v5() {
             let max = session.client_packet_max;
             self.send_packet_within(&Packet::Disconnect(disconnect), max);
         }
@@ -102,19 +97,16 @@ impl Client<'_> {
             leaving.session.acks.drop_decided();
             leaving.session.inbound.is_clear() && leaving.session.acks.is_empty()
         };
-        let done = self
-            .connection
-            .closing()
-            .and_then(|closing| closing.leaving.take_if(is_done));
+        let done = self.state.leaving.take_if(is_done);
         done.map(|leaving| self.leave(leaving)).is_some()
     }
 
     /// The time for leaving is over: publishes that still wait are dropped. Returns the session for [`Self::leave`],
     /// before which the caller routes the orphans.
     pub(crate) fn drop_publishes(&mut self) -> Option<Leaving> {
-        let mut leaving = self.connection.closing()?.leaving.take()?;
+        let mut leaving = self.state.leaving.take()?;
         while let Some(waiting) = leaving.session.inbound.pop() {
-            self.publishing().hand_over_orphan(&waiting);
+            self.cx.orphans.add_waiting(&waiting);
             if waiting.is_dropped {
                 continue;
             }
@@ -138,6 +130,7 @@ impl Client<'_> {
             report,
             ..
         } = leaving;
+        self.cx.forget_input(self.id);
         let key = session.key();
         if !session.has_rows {
             self.release(&key);

@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 
-use super::Client;
+use super::{Client, Connected};
 use crate::connection::Phase;
-use crate::connection::connecting::ConnectState;
+use crate::connection::connecting::ConnectStep;
 use crate::connection::ending::Ending;
 use crate::context::Context;
 use crate::metrics::Drop;
@@ -31,7 +31,7 @@ pub(crate) enum Loss {
     Connection,
 }
 
-impl Client<'_> {
+impl Client<'_, Phase> {
     /// Charges the bytes of an incomplete CONNECT to the client's network. Otherwise, clients that have not
     /// authenticated could use up all memory.
     #[inline]
@@ -39,7 +39,7 @@ impl Client<'_> {
         let bytes = self.connection.tail.len();
         if bytes > CONNECT_SMALL
             && let Some(peer) = self.connection.peer()
-            && let Phase::Fresh(loan) = &mut self.connection.phase
+            && let Phase::Fresh(loan) = self.state
         {
             resize(
                 loan.get_or_insert_with(|| Box::new(lend(self.cx, peer))),
@@ -51,17 +51,20 @@ impl Client<'_> {
 
     /// The room of the connection's owner, and the bytes that [`Self::give_way`] can free in it; `None` if there are none.
     pub(crate) fn reclaimable(&mut self) -> Option<(Room, u64)> {
-        match &self.connection.phase {
+        match &*self.state {
             Phase::Fresh(Some(loan)) => Some((loan.room().clone(), loan.bytes() as u64)),
-            Phase::Connecting(connecting) => match &connecting.state {
-                ConnectState::Authenticating(Some(loan)) => {
+            Phase::Connecting(connecting) => match &connecting.step {
+                ConnectStep::Authenticating(Some(loan)) => {
                     Some((loan.room().clone(), loan.bytes() as u64))
                 }
                 _ => None,
             },
             Phase::Serving(session) => {
                 let bytes = Some(reclaimable(session)).filter(|bytes| *bytes > 0)?;
-                Some((self.cx.queues.room(session.tenant.number).clone(), bytes))
+                Some((
+                    self.cx.memory.queues.room(session.tenant.number).clone(),
+                    bytes,
+                ))
             }
             _ => None,
         }
@@ -69,23 +72,22 @@ impl Client<'_> {
 
     /// Frees memory of an owner above its share.
     pub(crate) fn give_way(&mut self, room: &Room, loss: Loss) -> Result<(), Ending> {
-        match (loss, self.connection.session()) {
+        match (loss, self.in_phase::<Connected>()) {
             (Loss::Connection, None) => Err(too_many_connects()),
-            (Loss::Connection, Some(session)) if reclaimable(session) > 0 => Err(Ending::of(
+            (Loss::Connection, Some(client)) if reclaimable(client.state) > 0 => Err(Ending::of(
                 EventKind::Overflowed,
                 ReasonCode::QUOTA_EXCEEDED,
                 ABOVE_SHARE,
             )),
-            (Loss::Connection, Some(_)) => Ok(()),
-            (Loss::Qos0, _) => {
+            (Loss::Connection, Some(_)) | (Loss::Qos0, None) => Ok(()),
+            (Loss::Qos0, Some(mut client)) => {
                 while room.must_give_way()
-                    && let Some(session) = self.connection.session()
-                    && let Some(item) = session.queue.drop_oldest_qos0()
+                    && let Some(item) = client.state.queue.drop_oldest_qos0()
                 {
-                    self.emit_drop(EventKind::Qos0Dropped, Drop::Full, |event| {
+                    client.emit_drop(EventKind::Qos0Dropped, Drop::Full, |event| {
                         event.topic(&item.body.topic).detail(ABOVE_SHARE)
                     });
-                    self.mark_dirty();
+                    client.mark_dirty();
                 }
                 Ok(())
             }
@@ -110,7 +112,7 @@ pub(super) fn lend_for_waiting(
 }
 
 fn lend(cx: &mut Context, peer: SocketAddr) -> Loan {
-    cx.unauthenticated.room(network_of(peer.ip())).lend()
+    cx.memory.unauthenticated.room(network_of(peer.ip())).lend()
 }
 
 fn resize(loan: &mut Loan, bytes: usize) -> Result<(), Ending> {

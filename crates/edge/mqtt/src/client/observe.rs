@@ -1,7 +1,7 @@
 //! Reports what happens in a shard to the node's traces and history (`diagnosis`).
 //!
-//! Callers check `cx.is_tracing` before they call a `trace_` function, and `cx.is_observed` or `cx.observes_deliveries`
-//! before an `observe_` function. So a packet costs one branch while no trace runs and nothing is exported.
+//! Callers check the flags of `Observers` before they call a `trace_` or `observe_` function.
+//! So a packet costs one branch while no trace runs and nothing is exported.
 
 use bifrust_model::{EventKind, Message, Qos, TopicFilter};
 use bifrust_mqtt_codec::{
@@ -9,14 +9,13 @@ use bifrust_mqtt_codec::{
 };
 use bytestring::ByteString;
 
-use super::Client;
+use super::{Client, Connected};
 use crate::context::exchanges::{Exchange, Origin};
 use crate::context::scheduler::TRACE_WORK;
 use crate::context::spans::new_span;
 use crate::convert::model_qos;
 use crate::diagnosis::{Entry, Step};
 use crate::exports::{Request, Span, TraceParent};
-use crate::metrics::Drop;
 use crate::reports::subject;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::aliases::Meaning;
@@ -24,11 +23,11 @@ use crate::session::aliases::Meaning;
 /// Maximum length of the topic of a span, in bytes.
 const TOPIC_MAX: usize = 256;
 
-impl Client<'_> {
+impl Client<'_, Connected> {
     /// Passes a packet from a client to the traces and the spans.
     #[cold]
     pub(super) fn observe_packet(&mut self, packet: &Packet) {
-        if self.cx.is_tracing {
+        if self.cx.observers.is_tracing() {
             self.trace_packet(packet);
         }
         self.begin_span(packet);
@@ -37,10 +36,10 @@ impl Client<'_> {
     /// Passes an answer to a client to the traces and the spans.
     #[cold]
     pub(super) fn observe_answer(&mut self, answer: &Answer) {
-        if self.cx.is_tracing {
+        if self.cx.observers.is_tracing() {
             self.trace_answer(answer);
         }
-        if let Some(spans) = &mut self.cx.spans {
+        if let Some(spans) = &mut self.cx.observers.spans {
             spans.end_answered(self.id, answer);
         }
     }
@@ -54,10 +53,12 @@ impl Client<'_> {
         flags: (Qos, bool, bool),
         id: Option<PacketId>,
     ) {
-        if self.cx.is_tracing {
+        if self.cx.observers.is_tracing() {
             self.trace_delivery(message, flags, id);
         }
-        self.report_pushed(message, flags, id);
+        if self.state.has_delivery_events {
+            self.report_pushed(message, flags, id);
+        }
     }
 
     /// Adds an entry about a connected client to the traces that want it. Returns whether there are any.
@@ -67,10 +68,7 @@ impl Client<'_> {
         topic: Option<&str>,
         more: impl FnOnce(Entry) -> Entry,
     ) -> bool {
-        let Some(session) = self.connection.session() else {
-            return false;
-        };
-        let client = &session.client;
+        let client = &self.state.client;
         (self.cx.edge.services.diagnosis).trace(subject(client, topic), || {
             self.cx.work += TRACE_WORK;
             more(Entry {
@@ -84,7 +82,7 @@ impl Client<'_> {
     pub(super) fn trace_connected(&mut self, is_resumed: bool) {
         let keep_alive = self.connection.keep_alive;
         let version = if self.connection.is_v5() { 5 } else { 3 };
-        let expiry = self.connection.session().map_or(0, |it| it.expiry_seconds);
+        let expiry = self.state.expiry_seconds;
         let session = if is_resumed { "resumed" } else { "new" };
         self.trace(Step::Connected, None, |entry| Entry {
             event: Some(EventKind::ClientConnected),
@@ -115,10 +113,7 @@ impl Client<'_> {
 
     /// The topic of a publish, also if it has only an alias.
     fn topic_of(&mut self, publish: &Publish) -> ByteString {
-        let aliases = self
-            .connection
-            .session()
-            .and_then(|it| it.topic_aliases.as_ref());
+        let aliases = self.state.topic_aliases.as_ref();
         let alias = (publish.properties.topic_alias).filter(|_| publish.topic.is_empty());
         match aliases.zip(alias).map(|(known, alias)| known.get(alias)) {
             Some(Meaning::Topic(topic)) => topic.clone(),
@@ -138,6 +133,7 @@ impl Client<'_> {
         });
         if let Some(id) = packet_id.filter(|_| is_traced) {
             self.cx
+                .observers
                 .exchanges
                 .begin((self.id, Origin::Client, id), &topic);
         }
@@ -157,7 +153,7 @@ impl Client<'_> {
 
     fn trace_ack(&mut self, step: Step, name: &str, exchange: Exchange, reason: ReasonCode) {
         let (_, _, packet_id) = exchange;
-        let topic = self.cx.exchanges.end(exchange);
+        let topic = self.cx.observers.exchanges.end(exchange);
         self.trace(step, topic.as_deref(), |entry| Entry {
             packet_id: Some(packet_id),
             reason: Some(reason.0),
@@ -166,7 +162,7 @@ impl Client<'_> {
         });
         let goes_on = matches!(name, "PUBREC" | "PUBREL") && !reason.is_error();
         if let Some(topic) = topic.filter(|_| goes_on) {
-            self.cx.exchanges.begin(exchange, &topic);
+            self.cx.observers.exchanges.begin(exchange, &topic);
         }
     }
 
@@ -202,23 +198,15 @@ impl Client<'_> {
         });
         if let Some(id) = packet_id.filter(|_| is_traced) {
             self.cx
+                .observers
                 .exchanges
                 .begin((self.id, Origin::Broker, id), topic);
         }
     }
 
-    /// Counts a message that this client does not get, or that it has published in vain. Emits no event.
-    #[cold]
-    pub(super) fn count_drop(&mut self, topic: &str, reason: Drop, why: &str) {
-        match self.connection.publisher() {
-            Some(session) => self.cx.count_drop(&session.client, topic, reason, why),
-            None => self.cx.metrics.dropped(reason),
-        }
-    }
-
     /// Begins a span if the packet has an answer and is sampled.
     fn begin_span(&mut self, packet: &Packet) {
-        let Some(spans) = &mut self.cx.spans else {
+        let Some(spans) = &mut self.cx.observers.spans else {
             return;
         };
         let (request, packet_id, parent) = match packet {
@@ -247,13 +235,8 @@ impl Client<'_> {
         if !spans.samples(parent) {
             return;
         }
-        let client = self
-            .connection
-            .session()
-            .map(|session| session.client.clone());
-        if let (Some(spans), Some(client)) = (&mut self.cx.spans, &client)
-            && !spans.admits(&client.tenant, self.cx.now_ms)
-        {
+        let client = self.state.client.clone();
+        if !spans.admits(&client.tenant, self.cx.now_ms) {
             return;
         }
         let topic = match packet {
@@ -263,11 +246,11 @@ impl Client<'_> {
             _ => None,
         };
         let span = Span {
-            client,
+            client: Some(client),
             topic: topic.map(|topic| topic[..topic.floor_char_boundary(TOPIC_MAX)].into()),
             ..new_span(request, parent, self.cx.edge.time.wall())
         };
-        if let Some(spans) = &mut self.cx.spans {
+        if let Some(spans) = &mut self.cx.observers.spans {
             spans.begin(self.id, packet_id.get(), span);
         }
     }

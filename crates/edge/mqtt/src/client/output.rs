@@ -7,43 +7,37 @@ use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::{Packet, ReasonCode, encode_within};
 use bifrust_transport::Out;
 
-use super::Client;
-use crate::connection::Pause;
-use crate::connection::closing::{LAST_READ_MS, LINGER_MS};
+use super::{Client, Connected, PhaseType};
+use crate::connection::closing::{Closing, LAST_READ_MS, LINGER_MS};
 use crate::connection::ending::Ending;
+use crate::connection::{Pause, Phase};
 use crate::context::timer::{STEP_MS, Timer};
 use crate::metrics::Way;
-
-/// Maximum number of buffers kept for reuse.
-const BUFFERS_MAX: usize = 1024;
-
-/// Maximum size in bytes of a buffer that is kept.
-const BUFFER_KEPT: usize = 32 << 10;
 
 /// Maximum bytes that wait for a client that does not read; above it, nothing more is read from the
 /// client.
 pub(super) const ANSWERS_MAX: usize = 256 << 10;
 
-impl Client<'_> {
+impl<P: PhaseType> Client<'_, P> {
     /// Marks the connection as having something to write.
     #[inline]
     pub(super) fn mark_dirty(&mut self) {
         if !std::mem::replace(&mut self.connection.is_dirty, true) {
-            self.cx.dirty.push(self.id.slot);
-            self.cx.request_flush();
+            self.cx.agenda.write(self.id.slot);
         }
     }
 
-    /// Moves messages from the queues to the socket, until the socket is full or nothing is left.
-    pub(crate) fn flush_connection(&mut self) {
+    /// Writes what `fill` puts into the buffer, until the socket is full or nothing is left. Returns false if the peer has
+    /// stopped accepting bytes earlier.
+    fn write_output(&mut self, fill: impl Fn(&mut Self)) -> io::Result<bool> {
         self.connection.is_dirty = false;
         if self.connection.is_deaf {
             self.connection.out = Out::default();
-            return;
+            return Ok(false);
         }
         let now_ms = self.cx.now_ms;
         loop {
-            self.delivering().fill();
+            fill(self);
             let pending = self.connection.pending();
             let is_silent = self
                 .connection
@@ -79,21 +73,20 @@ impl Client<'_> {
                 Ok(()) => self.return_buffer(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.connection.is_write_blocked = true;
-                    if let Some(transport) = &mut self.connection.transport
-                        && let Err(error) = self.cx.watch_writes(self.id, transport)
-                    {
-                        return self.write_failed(&error);
+                    if let Some(transport) = &mut self.connection.transport {
+                        self.cx.watch_writes(self.id, transport)?;
                     }
                     self.watch_stall();
                     break;
                 }
-                Err(error) => {
-                    self.write_failed(&error);
-                    return;
-                }
+                Err(error) => return Err(error),
             }
         }
-        self.after_flush();
+        if self.connection.pending() == 0 {
+            self.connection.stalled_ms = None;
+            self.connection.is_stalled = false;
+        }
+        Ok(true)
     }
 
     /// Tries to write to a socket that counts as full.
@@ -136,57 +129,21 @@ impl Client<'_> {
         }
     }
 
-    /// Reports a subscriber whose socket has been full for `stall_after`, once until it reads
-    /// again. The connection stays open, unless its keep alive or the limits of its queue end it.
-    pub(super) fn check_stall(&mut self) {
-        let (now_ms, after_ms) = (self.cx.now_ms, self.stall_after_ms());
-        let Some(since) = self.connection.stalled_ms else {
-            self.connection.is_stall_timed = false;
-            return;
-        };
-        if since.get() + after_ms > now_ms {
-            self.cx
-                .wheel
-                .arm(since.get() + after_ms, self.id, Timer::Stall);
-            return;
-        }
-        let is_told = std::mem::replace(&mut self.connection.is_stalled, true);
-        let pending = self.connection.pending();
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let (unacknowledged, queued) = (session.window.in_flight(), session.queue.len());
-        // The timer continues, so that the next stall is noticed too.
-        self.cx.wheel.arm(now_ms + after_ms, self.id, Timer::Stall);
-        if is_told {
-            return;
-        }
-        self.cx.metrics.stalled();
-        self.emit(EventKind::SubStalled, |event| {
-            event.detail(format!(
-                "{pending} bytes wait for the socket, {unacknowledged} messages are \
-                 unacknowledged, {queued} queued"
-            ))
-        });
-    }
-
     fn stall_after_ms(&self) -> u64 {
         u64::try_from(self.cx.edge.config.stall_after.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn after_flush(&mut self) {
-        let now_ms = self.cx.now_ms;
-        let pending = self.connection.pending();
-        if pending == 0 {
-            self.connection.stalled_ms = None;
-            self.connection.is_stalled = false;
+    /// Writes to a connection that has not ended, and stops reading while too much stays unwritten. Returns false if the
+    /// peer accepts no more bytes.
+    fn flush_open(&mut self, fill: impl Fn(&mut Self)) -> bool {
+        let written = self.write_output(fill);
+        if !written
+            .inspect_err(|error| self.write_failed(error))
+            .unwrap_or(false)
+        {
+            return false;
         }
-        if self.connection.is_closing() {
-            if pending == 0 {
-                self.say_no_more();
-            }
-            return;
-        }
+        let (now_ms, pending) = (self.cx.now_ms, self.connection.pending());
         if pending > ANSWERS_MAX {
             if !self.connection.pauses.has(Pause::Output) {
                 self.cx.wheel.arm(now_ms + STEP_MS, self.id, Timer::Press);
@@ -195,19 +152,11 @@ impl Client<'_> {
         } else if pending < ANSWERS_MAX / 2 && self.connection.unpause(Pause::Output, now_ms) {
             self.wake();
         }
-        self.delivering().pump_persistent();
-        self.delivering().pump_scans();
-        if let Some(session) = self.connection.session() {
-            session.note_load();
-        }
+        true
     }
 
     fn write_failed(&mut self, error: &io::Error) {
         let now_ms = self.cx.now_ms;
-        if self.connection.is_closing() {
-            self.leave_socket();
-            return;
-        }
         tracing::debug!(%error, "cannot write to the client");
         self.connection.is_deaf = true;
         self.connection.out = Out::default();
@@ -223,23 +172,10 @@ impl Client<'_> {
         if !self.connection.out.is_empty() {
             return;
         }
-        let mut buffer = std::mem::take(&mut self.connection.out.tail);
-        buffer.clear();
-        if buffer.capacity() > 0
-            && buffer.capacity() <= BUFFER_KEPT
-            && self.cx.buffers.len() < BUFFERS_MAX
-        {
-            self.cx.buffers.push(buffer);
-        }
+        (self.cx.memory).return_buffer(std::mem::take(&mut self.connection.out.tail));
     }
 
-    /// Writes a packet of the broker. If it is too large for the client even without its reason
-    /// string, it is not sent.
-    pub(super) fn send_packet(&mut self, packet: &Packet) {
-        self.send_packet_within(packet, self.connection.client_packet_max());
-    }
-
-    /// The same with a given size limit, for clients whose session has ended already.
+    /// Writes a packet of the broker, unless it has more than `max` bytes even without its reason string.
     pub(super) fn send_packet_within(&mut self, packet: &Packet, max: u32) {
         self.lend_buffer();
         let version = self.connection.version;
@@ -264,6 +200,16 @@ impl Client<'_> {
         }
     }
 
+    /// Gives the connection a buffer for outgoing packets, if it has none.
+    #[inline]
+    pub(crate) fn lend_buffer(&mut self) {
+        if self.connection.out.tail.capacity() == 0 {
+            self.connection.out.tail = self.cx.memory.take_buffer();
+        }
+    }
+}
+
+impl Client<'_, Phase> {
     /// Writes if the connection still waits for a pass of broadcasts.
     pub(crate) fn flush_broadcast(&mut self) {
         if std::mem::take(&mut self.connection.has_broadcast) {
@@ -271,11 +217,77 @@ impl Client<'_> {
         }
     }
 
-    /// Gives the connection a buffer for outgoing packets, if it has none.
-    #[inline]
-    pub(crate) fn lend_buffer(&mut self) {
-        if self.connection.out.tail.capacity() == 0 {
-            self.connection.out.tail = self.cx.buffers.pop().unwrap_or_default();
+    /// Reports a subscriber whose socket has been full for `stall_after`, once until it reads
+    /// again. The connection stays open, unless its keep alive or the limits of its queue end it.
+    pub(super) fn check_stall(&mut self) {
+        let (now_ms, after_ms) = (self.cx.now_ms, self.stall_after_ms());
+        let Some(since) = self.connection.stalled_ms else {
+            self.connection.is_stall_timed = false;
+            return;
+        };
+        if since.get() + after_ms > now_ms {
+            self.cx
+                .wheel
+                .arm(since.get() + after_ms, self.id, Timer::Stall);
+            return;
+        }
+        let is_told = std::mem::replace(&mut self.connection.is_stalled, true);
+        let pending = self.connection.pending();
+        let Some(client) = self.in_phase::<Connected>() else {
+            return;
+        };
+        let (unacknowledged, queued) = (client.state.window.in_flight(), client.state.queue.len());
+        // The timer continues, so that the next stall is noticed too.
+        client
+            .cx
+            .wheel
+            .arm(now_ms + after_ms, client.id, Timer::Stall);
+        if is_told {
+            return;
+        }
+        client.cx.metrics.stalled();
+        client.emit(EventKind::SubStalled, |event| {
+            event.detail(format!(
+                "{pending} bytes wait for the socket, {unacknowledged} messages are \
+                 unacknowledged, {queued} queued"
+            ))
+        });
+    }
+
+    /// Writes what waits for the connection.
+    pub(crate) fn flush_connection(&mut self) {
+        if let Some(mut client) = self.in_phase::<Connected>() {
+            client.flush_connection();
+        } else if let Some(mut client) = self.in_phase::<Closing>() {
+            client.flush_connection();
+        } else {
+            self.flush_open(|_| {});
+        }
+    }
+}
+
+impl Client<'_, Connected> {
+    /// Moves messages from the queues to the socket, and asks for more.
+    pub(super) fn flush_connection(&mut self) {
+        if self.flush_open(Self::fill) {
+            self.pump_persistent();
+            self.pump_scans();
+            self.state.note_load();
+        }
+    }
+
+    pub(super) fn send_packet(&mut self, packet: &Packet) {
+        self.send_packet_within(packet, self.state.client_packet_max);
+    }
+}
+
+impl Client<'_, Closing> {
+    /// Writes the last bytes.
+    pub(super) fn flush_connection(&mut self) {
+        match self.write_output(|_| {}) {
+            Ok(true) if self.connection.pending() == 0 => self.say_no_more(),
+            Ok(_) => {}
+            Err(_) => self.leave_socket(),
         }
     }
 }

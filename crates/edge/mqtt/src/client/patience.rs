@@ -5,8 +5,9 @@
 
 use bifrust_mqtt_codec::Packet;
 
-use super::Client;
+use super::{Client, Connected, PhaseType};
 use crate::connection::Unread;
+use crate::connection::closing::Closing;
 use crate::context::Context;
 use crate::context::timer::Timer;
 use crate::mailbox::backlogs::Work;
@@ -38,52 +39,55 @@ pub(super) fn waits_for_busy_stores(session: &mut Session, cx: &Context) -> bool
     cx.progress.is_moving(work, since_ms)
 }
 
-/// Gives a leaving session more time if its publishes only wait for busy stores. Otherwise the publishes of the
-/// client's next connection could overtake them (guarantee C6).
-pub(crate) fn extend_leaving(client: &mut Client<'_>) -> bool {
-    let (cx, closing) = (&mut *client.cx, client.connection.closing());
-    let Some(leaving) = closing.and_then(|closing| closing.leaving.as_mut()) else {
-        return false;
-    };
-    // A cluster gives up each command within a minute, and until then a command can still be applied.
-    let is_storing = leaving.session.inbound.storing > 0 && cx.edge.services.others.is_some();
-    let is_extended = is_storing
-        || cx.now_ms < leaving.since_ms + LEAVING_MAX_MS
-            && waits_for_busy_stores(&mut leaving.session, cx);
-    if is_extended {
-        (cx.wheel).arm(cx.now_ms + RECHECK_MS, client.id, Timer::Leave);
+impl Client<'_, Closing> {
+    /// Gives a leaving session more time if its publishes only wait for busy stores. Otherwise the publishes of the
+    /// client's next connection could overtake them (guarantee C6).
+    pub(crate) fn extend_leaving(&mut self) -> bool {
+        let cx = &mut *self.cx;
+        let Some(leaving) = &mut self.state.leaving else {
+            return false;
+        };
+        // A cluster gives up each command within a minute, and until then a command can still be applied.
+        let is_storing = leaving.session.inbound.storing > 0 && cx.edge.services.others.is_some();
+        let is_extended = is_storing
+            || cx.now_ms < leaving.since_ms + LEAVING_MAX_MS
+                && waits_for_busy_stores(&mut leaving.session, cx);
+        if is_extended {
+            (cx.wheel).arm(cx.now_ms + RECHECK_MS, self.id, Timer::Leave);
+        }
+        is_extended
     }
-    is_extended
 }
 
-/// The broker has stopped reading from the client. Starts the timer that checks whether it catches up.
-#[inline]
-pub(super) fn watch_unread(client: &mut Client<'_>) {
-    let connection = &mut *client.connection;
-    if connection.unread != Unread::Unwatched || connection.keep_alive == 0 {
-        return;
+impl<P: PhaseType> Client<'_, P> {
+    /// The broker has stopped reading from the client. Starts the timer that checks whether it catches up.
+    #[inline]
+    pub(super) fn watch_unread(&mut self) {
+        let connection = &mut *self.connection;
+        if connection.unread != Unread::Unwatched || connection.keep_alive == 0 {
+            return;
+        }
+        connection.unread = Unread::Behind;
+        let due_ms = self.cx.now_ms + UNREAD_MIN_MS.max(u64::from(connection.keep_alive) * 250);
+        self.cx.wheel.arm(due_ms, self.id, Timer::Unread);
     }
-    connection.unread = Unread::Behind;
-    let due_ms = client.cx.now_ms + UNREAD_MIN_MS.max(u64::from(connection.keep_alive) * 250);
-    client.cx.wheel.arm(due_ms, client.id, Timer::Unread);
 }
 
-/// Sends a PINGRESP if the broker has been behind the client's input for a quarter of the keep alive. A PINGREQ may be
-/// anywhere in that input, also in the client's own send buffer, so the broker cannot look for it.
-pub(super) fn check_unread(client: &mut Client<'_>) {
-    let connection = &mut *client.connection;
-    let was_behind = std::mem::take(&mut connection.unread) == Unread::Behind;
-    if connection.session().is_none() {
-        return;
-    }
-    let is_readable =
-        (connection.transport.as_ref()).is_some_and(|it| it.readiness().is_readable());
-    let has_input = is_readable || !connection.tail.is_empty();
-    let is_held_back = connection.pauses.has_ours();
-    if was_behind && has_input {
-        client.send_packet(&Packet::Pingresp);
-    }
-    if is_held_back {
-        watch_unread(client);
+impl Client<'_, Connected> {
+    /// Sends a PINGRESP if the broker has been behind the client's input for a quarter of the keep alive. A PINGREQ may be
+    /// anywhere in that input, also in the client's own send buffer, so the broker cannot look for it.
+    pub(super) fn check_unread(&mut self) {
+        let connection = &mut *self.connection;
+        let was_behind = std::mem::take(&mut connection.unread) == Unread::Behind;
+        let is_readable =
+            (connection.transport.as_ref()).is_some_and(|it| it.readiness().is_readable());
+        let has_input = is_readable || !connection.tail.is_empty();
+        let is_held_back = connection.pauses.has_ours();
+        if was_behind && has_input {
+            self.send_packet(&Packet::Pingresp);
+        }
+        if is_held_back {
+            self.watch_unread();
+        }
     }
 }

@@ -23,12 +23,10 @@ use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bytestring::ByteString;
 
-use super::{Client, Next};
+use super::{Client, Connected, Next};
+use crate::connection::Pause;
 use crate::connection::ending::{Ending, protocol_error};
-use crate::connection::{Connection, Pause};
-use crate::context::Context;
 use crate::convert::model_qos;
-use crate::id::ConnectionId;
 use crate::origin;
 use crate::publication::DURABLE_MAX;
 use crate::session::Session;
@@ -44,24 +42,7 @@ use route::{Route, may_route};
 /// Maximum number of publishes in the pipeline; reading stops at this number.
 const PIPELINE_MAX: usize = 256;
 
-/// Handles the publishes of one client.
-pub(crate) struct Publishing<'a> {
-    pub(super) id: ConnectionId,
-    pub(super) connection: &'a mut Connection,
-    pub(super) cx: &'a mut Context,
-}
-
-impl Publishing<'_> {
-    #[inline]
-    fn client(&mut self) -> Client<'_> {
-        let Self { id, connection, cx } = self;
-        Client {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
+impl Client<'_, Connected> {
     /// Accepts or refuses a publish. A violation of the standard ends the connection.
     #[inline]
     pub(super) fn handle_publish(&mut self, mut publish: Publish) -> Result<Next, Ending> {
@@ -85,7 +66,7 @@ impl Publishing<'_> {
                     return Ok(Next::Route(route));
                 }
                 if token.is_some() {
-                    self.client().limit_reading();
+                    self.limit_reading();
                 }
             }
             Verdict::Refused(refusal) => self.refuse_publish(token, packet_id, qos, refusal)?,
@@ -98,14 +79,8 @@ impl Publishing<'_> {
 
     /// Applies a change of the tenant's setting `MessageOrigin`.
     pub(crate) fn follow_origin(&mut self) {
-        if let Some(session) = self.connection.session() {
-            session.records_origin = self
-                .cx
-                .edge
-                .services
-                .registry
-                .records_origin(session.tenant.number);
-        }
+        let registry = &self.cx.edge.services.registry;
+        self.state.records_origin = registry.records_origin(self.state.tenant.number);
     }
 
     /// Counts a publish. Returns whether it is one of those that are timed.
@@ -126,8 +101,7 @@ impl Publishing<'_> {
         let (now_ms, qos) = (self.cx.now_ms, model_qos(publish.qos));
         let is_timed = self.count_publish(qos);
         let check = self.connection.rate_check;
-        if check != RateCheck::Afterwards && !self.client().limiting().admit_first_or_last(publish)
-        {
+        if check != RateCheck::Afterwards && !self.admit_first_or_last(publish) {
             return Ok(None);
         }
         if !check.is_paid() {
@@ -137,21 +111,18 @@ impl Publishing<'_> {
         if let Some(rate) = &mut self.connection.rate
             && let Some(until_ms) = rate.published(now_ms)
         {
-            self.client().slow_down(until_ms);
-            self.client().emit(EventKind::ExceedPubRate, |event| event);
+            self.slow_down(until_ms);
+            self.emit(EventKind::ExceedPubRate, |event| event);
         }
-        let Some(session) = self.connection.session() else {
-            return Ok(None);
-        };
-        let settings = session.tenant.settings.load();
+        let settings = self.state.tenant.settings.load();
         check_features(publish, &settings, is_v5)?;
         let is_too_long = match publish.properties.topic_alias {
-            Some(alias) => resolve_alias(session, alias, &mut publish.topic, &settings)?,
+            Some(alias) => resolve_alias(self.state, alias, &mut publish.topic, &settings)?,
             None => false,
         };
         let packet_id = publish.packet_id.map_or(0, PacketId::get);
         if qos == Qos::ExactlyOnce {
-            match session.inbound.seen(packet_id) {
+            match self.state.inbound.seen(packet_id) {
                 Seen::New | Seen::Begun => {}
                 _ if planted(Fault::DuplicateTaken) => {}
                 Seen::Pending => return Ok(None),
@@ -161,7 +132,7 @@ impl Publishing<'_> {
                 }
             }
         }
-        if qos != Qos::AtMostOnce && !session.may_publish_more() && is_v5 {
+        if qos != Qos::AtMostOnce && !self.state.may_publish_more() && is_v5 {
             // MQTT-3.3.4-7.
             return Err(Ending::of(
                 EventKind::ExceedReceivingLimit,
@@ -169,7 +140,7 @@ impl Publishing<'_> {
                 "more publishes in flight than the receive maximum",
             ));
         }
-        let token = await_answer(session, packet_id, qos, now_ms);
+        let token = reserve_answer(self.state, packet_id, qos, now_ms);
         if is_timed && let Some(token) = token {
             self.cx.time_publish(self.id, token, qos);
         }
@@ -188,16 +159,11 @@ impl Publishing<'_> {
     /// MQTT-4.3.3-9, -10: acknowledge a repeated publish again, without delivering it again.
     fn receive_again(&mut self, packet_id: u16) {
         let now_ms = self.cx.now_ms;
-        let is_v5 = self.connection.is_v5();
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        if !is_v5 {
-            session.inbound.count();
+        if !self.connection.is_v5() {
+            self.state.inbound.count();
         }
-        let token = session.acks.wait(packet_id, AckKind::Pubrec, now_ms);
-        session.acks.ready(token, ReasonCode::SUCCESS);
-        self.client().release_acks();
+        let token = self.state.acks.wait(packet_id, AckKind::Pubrec, now_ms);
+        self.answer(token, ReasonCode::SUCCESS);
     }
 
     /// Returns the route of an accepted publish that need not wait. Puts any other into the pipeline.
@@ -212,12 +178,11 @@ impl Publishing<'_> {
     ) -> Option<Route> {
         let stamp = self.cx.stamp_arrival();
         let clock = &self.cx.edge.services.clock;
-        let session = self.connection.session()?;
         // Only clients with persistent sessions repeat publishes, and only those of QoS 1 and 2.
-        let persistent = session.persistent.as_mut().filter(|_| token.is_some());
+        let persistent = self.state.persistent.as_mut().filter(|_| token.is_some());
         let chain = persistent.map(|persistent| persistent.chain.get_or_insert_default().clone());
         let mut publication = Publication {
-            tenant: session.tenant.clone(),
+            tenant: self.state.tenant.clone(),
             message: Message {
                 topic,
                 payload: publish.payload,
@@ -230,13 +195,13 @@ impl Publishing<'_> {
                 } else {
                     publish.properties.forward
                 },
-                publisher: session.client.client.clone(),
+                publisher: self.state.client.client.clone(),
             },
             key: None,
             chain,
         };
-        if session.records_origin {
-            let (user, random) = (session.client.user.as_deref(), self.cx.rng.u64(..));
+        if self.state.records_origin {
+            let (user, random) = (self.state.client.user.as_deref(), self.cx.rng.u64(..));
             origin::record(&mut publication.message, user, clock.wall_ms(), random);
         }
         if !is_asked && is_unkeepable(&publication.message, token) {
@@ -251,10 +216,10 @@ impl Publishing<'_> {
             &publication.message,
             token.is_some(),
         );
-        let session = self.connection.session()?;
-        let needs_row = session.persistent.is_some() && publication.message.qos == Qos::ExactlyOnce;
+        let needs_row =
+            self.state.persistent.is_some() && publication.message.qos == Qos::ExactlyOnce;
         let mut is_stored = false;
-        if !is_asked && !needs_row && !needs_store && session.inbound.is_open() {
+        if !is_asked && !needs_row && !needs_store && self.state.inbound.is_open() {
             if publication.message.retain {
                 self.store_qos0(&publication);
             }
@@ -290,15 +255,12 @@ impl Publishing<'_> {
 
     /// Puts a publish into the pipeline, and requests what it needs unless it waits for its permission.
     fn enqueue(&mut self, waiting: Waiting) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
         let is_asked = waiting.stage == Stage::Access;
-        let number = session.inbound.push(waiting);
-        let is_full = session.inbound.len() >= PIPELINE_MAX;
-        self.cx.count_input(self.id, self.connection);
+        let number = self.state.inbound.push(waiting);
+        let is_full = self.state.inbound.len() >= PIPELINE_MAX;
+        self.cx.count_input(self.id, self.connection, self.state);
         if is_asked || is_full {
-            self.client().pause(Pause::Publish);
+            self.pause(Pause::Publish);
         }
         if !is_asked {
             self.prepare(number);
@@ -313,7 +275,7 @@ fn is_unkeepable(message: &Message, token: Option<u64>) -> bool {
 }
 
 /// Reserves the place of the acknowledgement; `None` for QoS 0.
-fn await_answer(session: &mut Session, packet_id: u16, qos: Qos, now_ms: u64) -> Option<u64> {
+fn reserve_answer(session: &mut Session, packet_id: u16, qos: Qos, now_ms: u64) -> Option<u64> {
     let kind = match qos {
         Qos::AtMostOnce => return None,
         Qos::AtLeastOnce => AckKind::Puback,

@@ -4,17 +4,16 @@
 //! again. `rates.rs` has the exceptions at the start and the end of a connection. `connect/quotas.rs` and
 //! `subscribe/quotas.rs` have the quotas that refuse.
 
-use bifrust_model::{EventKind, Message, Topic, TopicFilter};
-use bifrust_mqtt_codec::{PacketType, ReasonCode};
+use bifrust_model::{Message, TopicFilter};
+use bifrust_mqtt_codec::PacketType;
 use bifrust_registry::Quota;
-use bifrust_usage::Exceeded;
 
-use super::Client;
-use crate::connection::Pause;
+use super::{Client, Connected, PhaseType, WithSession};
+use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
 use crate::context::usage_counters::Limited;
 
-impl Client<'_> {
+impl<P: WithSession> Client<'_, P> {
     /// Charges a rate of the client's tenant, and stops reading from the client while the rate is exceeded.
     #[cold]
     pub(crate) fn charge(&mut self, quota: Quota, amount: usize) {
@@ -23,53 +22,45 @@ impl Client<'_> {
         }
     }
 
+    pub(super) fn charge_to(&mut self, limited: &Limited, quota: Quota, amount: usize) {
+        if let Some(wait_ms) = limited.spend(quota, amount)
+            && let Some(mut client) = self.connected()
+        {
+            client.pause_for_quota(quota, wait_ms);
+        }
+    }
+}
+
+impl Client<'_, Phase> {
     /// Charges `bytes` that were read from a client. `packets` are all its unhandled bytes, unless they belong to a large
     /// packet. Acknowledgements cause no pause: the queue of a subscriber would overflow while its publishers go on.
     #[cold]
     pub(super) fn charge_read(&mut self, bytes: usize, packets: Option<&[u8]>) {
         let quota = Quota::TotalInboundBytesPerSecond;
-        if !packets.is_some_and(are_acknowledgements) {
-            self.charge(quota, bytes);
-        } else if let Some(limited) = self.limited() {
-            limited.spend(quota, bytes);
+        match self.in_phase::<Connected>() {
+            Some(mut client) if !packets.is_some_and(are_acknowledgements) => {
+                client.charge(quota, bytes)
+            }
+            _ => self.spend(quota, bytes),
         }
     }
+}
 
-    pub(super) fn charge_to(&mut self, limited: &Limited, quota: Quota, amount: usize) {
-        if let Some(wait_ms) = limited.spend(quota, amount) {
-            self.limiting().pause_for_quota(quota, wait_ms);
-        }
-    }
-
+impl<P: PhaseType> Client<'_, P> {
     /// Reads from the client again, unless its pause has become longer.
     pub(super) fn check_pause(&mut self) {
-        match self.cx.paused_by_quota.get(&self.id) {
-            Some(&until_ms) if until_ms > self.cx.now_ms => {
-                self.cx.wheel.arm(until_ms, self.id, Timer::Quota);
-            }
-            _ => {
-                self.cx.paused_by_quota.remove(&self.id);
-                self.resume(Pause::Quota);
-            }
+        match self.cx.rates.check_pause(self.id, self.cx.now_ms) {
+            Some(until_ms) => self.cx.wheel.arm(until_ms, self.id, Timer::Quota),
+            None => self.resume(Pause::Quota),
         }
-    }
-
-    /// Reports that a quota has refused a request.
-    pub(super) fn report_refusal(&mut self, exceeded: Exceeded, topic: Option<&Topic>) {
-        self.emit(EventKind::OutOfTenantResource, |mut event| {
-            event.topic = topic.cloned();
-            (event.reason(ReasonCode::QUOTA_EXCEEDED.0)).detail(exceeded.to_string())
-        });
     }
 
     /// Charges copies for this transient session and others of its tenant. The publisher may be on another
     /// shard or node; it pauses at its next message.
     #[cold]
     pub(crate) fn charge_copies(&self, copies: usize, message: &Message) {
-        if let Some(limited) = self.limited() {
-            let bytes = copies.saturating_mul(message.weight());
-            limited.spend(Quota::TotalTransientFanOutBytesPerSeconds, bytes);
-        }
+        let bytes = copies.saturating_mul(message.weight());
+        self.spend(Quota::TotalTransientFanOutBytesPerSeconds, bytes);
     }
 
     /// The account and limits of the client's tenant; `None` if it has no quotas.
@@ -86,6 +77,13 @@ impl Client<'_> {
         self.cx
             .usage_counters
             .count_filters(self.connection.counter, filters, by);
+    }
+
+    /// Charges a rate of the client's tenant without pausing the client.
+    pub(super) fn spend(&self, quota: Quota, amount: usize) {
+        if let Some(limited) = self.limited() {
+            limited.spend(quota, amount);
+        }
     }
 }
 

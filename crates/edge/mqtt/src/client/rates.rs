@@ -15,12 +15,11 @@ use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Frame, PacketType, Publish};
 use bifrust_registry::Quota;
 
-use super::Client;
+use super::{Client, Connected};
+use crate::connection::Pause;
+use crate::connection::closing::Closing;
 use crate::connection::connecting::Accepted;
-use crate::connection::{Connection, Pause};
-use crate::context::Context;
 use crate::context::timer::Timer;
-use crate::id::ConnectionId;
 use crate::metrics::Drop;
 use crate::session::Session;
 use crate::session::rate::{Beginning, Rate, RateCheck};
@@ -49,23 +48,7 @@ fn quotas_of(is_retained: bool) -> impl Iterator<Item = Quota> {
     of_all.into_iter().chain(of_retained)
 }
 
-/// Applies the rate limits of one client.
-pub(crate) struct Limiting<'a> {
-    pub(super) id: ConnectionId,
-    pub(super) connection: &'a mut Connection,
-    pub(super) cx: &'a mut Context,
-}
-
-impl Limiting<'_> {
-    fn client(&mut self) -> Client<'_> {
-        let Self { id, connection, cx } = self;
-        Client {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
+impl Client<'_, Connected> {
     /// Sets the limits of a connection whose session has just been opened.
     pub(super) fn begin_rates(&mut self, accepted: &Accepted, is_resumed: bool) {
         let key = accepted.key();
@@ -81,7 +64,7 @@ impl Limiting<'_> {
                 will_delay: accepted.has_will.then_some(accepted.will_delay),
                 owes_publish: false,
             };
-            self.cx.beginnings.insert(self.id, beginning);
+            self.cx.rates.beginnings.insert(self.id, beginning);
         }
         if let Some(mut rate) = Rate::of(&accepted.settings) {
             let now_ms = self.cx.now_ms;
@@ -97,15 +80,12 @@ impl Limiting<'_> {
 
     /// Applies a changed rate limit of the tenant's settings.
     pub(crate) fn follow_rate(&mut self) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let rate = Rate::of(&session.tenant.settings.load()).map(Box::new);
+        let rate = Rate::of(&self.state.tenant.settings.load()).map(Box::new);
         // A change for another tenant must not give this connection a new budget.
         if self.connection.rate.as_deref().map(Rate::limits) != rate.as_deref().map(Rate::limits) {
             self.connection.rate = rate;
-            self.client().resume(Pause::Rate);
-            self.client().mark_dirty();
+            self.resume(Pause::Rate);
+            self.mark_dirty();
         }
     }
 
@@ -113,44 +93,19 @@ impl Limiting<'_> {
         self.connection.rate.is_some() || self.cx.usage_counters.is_limited(self.connection.counter)
     }
 
-    /// Keeps what the client has used of its limits for its next connection, and counts a short-lived connection. Another
-    /// node may send the will, but this one gets the client's CONNECTs, and can refuse them.
-    pub(super) fn end_rates(&mut self, session: &Session, cause: Cause, expiry_seconds: u32) {
-        if let Some(rate) = self.connection.rate.as_deref() {
-            (self.cx.edge.used_rates()).save(&session.key(), rate.clone());
-        }
-        let Some(beginning) = self.cx.beginnings.remove(&self.id) else {
-            return;
-        };
-        if self.cx.now_ms >= beginning.at_ms + SHORT_LIVED_MS {
-            return;
-        }
-        self.cx
-            .usage_counters
-            .churn(self.connection.counter, |churn, now| {
-                churn.count_publishes(beginning.owes_publish.into(), now);
-                if let Some(delay) = beginning.will_delay.filter(|_| cause != Cause::Normal) {
-                    let delay = Duration::from_secs(delay.min(expiry_seconds).into());
-                    churn.count_will(&session.key().client, delay, now);
-                }
-            });
-    }
-
     /// Stops reading from the client because its tenant exceeds this quota.
     pub(super) fn pause_for_quota(&mut self, quota: Quota, wait_ms: u64) {
-        if self.connection.session().is_none() || self.connection.rate_check.is_closing() {
+        if self.connection.rate_check.is_closing() {
             return;
         }
         let until_ms = self.cx.now_ms + wait_ms;
-        if let Some(paused) = self.cx.paused_by_quota.get_mut(&self.id) {
-            *paused = until_ms.max(*paused);
+        if !self.cx.rates.pause(self.id, until_ms) {
             return;
         }
-        self.cx.paused_by_quota.insert(self.id, until_ms);
-        self.client().pause(Pause::Quota);
+        self.pause(Pause::Quota);
         self.cx.wheel.arm(until_ms, self.id, Timer::Quota);
         let exceeded = self.cx.edge.services.usage.exceeded(quota);
-        self.client().emit(EventKind::OutOfTenantResource, |event| {
+        self.emit(EventKind::OutOfTenantResource, |event| {
             event.detail(format!("{exceeded}; reading pauses for {wait_ms} ms"))
         });
     }
@@ -179,12 +134,12 @@ impl Limiting<'_> {
         let rate = self.connection.rate.as_ref();
         let until_ms = rate.map_or(0, |rate| rate.publishes_wait_ms());
         if until_ms > self.cx.now_ms {
-            self.client().slow_down(until_ms);
-            self.client().emit(EventKind::ExceedPubRate, |event| event);
+            self.slow_down(until_ms);
+            self.emit(EventKind::ExceedPubRate, |event| event);
         }
-        if let Some(limited) = self.client().limited() {
+        if let Some(limited) = self.limited() {
             for quota in quotas_of(is_retained).filter(|quota| *quota != MESSAGES) {
-                self.client().charge_to(&limited, quota, 0);
+                self.charge_to(&limited, quota, 0);
             }
         }
         if let Some(wait) = self
@@ -200,11 +155,11 @@ impl Limiting<'_> {
 
     /// Charges the first publish before it is routed, so that new connections go on one after the other.
     fn pay_first_publish(&mut self) {
-        if let Some(limited) = self.client().limited()
+        if let Some(limited) = self.limited()
             && let Some(limit) = limited.limits.get(MESSAGES)
         {
             let (wait, is_charged) = limited.account.spend_in_wave(MESSAGES, 1, limit);
-            if let Some(beginning) = self.cx.beginnings.get_mut(&self.id) {
+            if let Some(beginning) = self.cx.rates.beginnings.get_mut(&self.id) {
                 beginning.owes_publish = !is_charged;
             }
             self.wait_for_messages(wait);
@@ -220,14 +175,14 @@ impl Limiting<'_> {
     /// Lets the broker read the last packets of a connection that it is about to close. One of them may be a DISCONNECT.
     pub(crate) fn end_rate_pauses(&mut self) {
         let check = self.connection.rate_check;
-        if self.connection.session().is_some() && self.has_rates() && !check.is_closing() {
+        if self.has_rates() && !check.is_closing() {
             self.connection.rate_check = RateCheck::Closing {
                 is_first: true,
                 is_paid: check.is_paid(),
             };
         }
-        self.client().resume(Pause::Quota);
-        self.client().resume(Pause::Rate);
+        self.resume(Pause::Quota);
+        self.resume(Pause::Rate);
     }
 
     /// Whether the first publish of a connection, or one of its last, is handled. If not, it is dropped without an
@@ -244,7 +199,8 @@ impl Limiting<'_> {
             }
             RateCheck::Closing { .. } | RateCheck::Dropping => {
                 let why = "the publish exceeded a rate when its connection was closed";
-                self.client().count_drop(&publish.topic, Drop::Refused, why);
+                self.cx
+                    .count_drop(&self.state.client, &publish.topic, Drop::Refused, why);
                 RateCheck::Dropping
             }
             RateCheck::Afterwards | RateCheck::Before | RateCheck::Waited | RateCheck::Paid => {
@@ -264,14 +220,14 @@ impl Limiting<'_> {
         }
         let rate = self.connection.rate.as_ref();
         if rate.is_some_and(|rate| rate.publishes_wait_ms() > self.cx.now_ms + ADVANCE_MAX_MS) {
-            self.client().emit(EventKind::ExceedPubRate, |event| {
+            self.emit(EventKind::ExceedPubRate, |event| {
                 event.detail(format!(
                     "the client exceeds MsgPubPerSec or InBoundBandWidth; {DROPPED}"
                 ))
             });
             return false;
         }
-        let Some(limited) = self.client().limited() else {
+        let Some(limited) = self.limited() else {
             return true;
         };
         let is_far_exceeded = |quota: &Quota| limited.spend(*quota, 0) > Some(ADVANCE_MAX_MS);
@@ -286,9 +242,34 @@ impl Limiting<'_> {
             return true;
         }
         let exceeded = self.cx.edge.services.usage.exceeded(quota);
-        self.client().emit(EventKind::OutOfTenantResource, |event| {
+        self.emit(EventKind::OutOfTenantResource, |event| {
             event.detail(format!("{exceeded}; {DROPPED}"))
         });
         false
+    }
+}
+
+impl Client<'_, Closing> {
+    /// Keeps what the client has used of its limits for its next connection, and counts a short-lived connection. Another
+    /// node may send the will, but this one gets the client's CONNECTs, and can refuse them.
+    pub(super) fn end_rates(&mut self, session: &Session, cause: Cause, expiry_seconds: u32) {
+        if let Some(rate) = self.connection.rate.as_deref() {
+            (self.cx.edge.used_rates()).save(&session.key(), rate.clone());
+        }
+        let Some(beginning) = self.cx.rates.beginnings.remove(&self.id) else {
+            return;
+        };
+        if self.cx.now_ms >= beginning.at_ms + SHORT_LIVED_MS {
+            return;
+        }
+        self.cx
+            .usage_counters
+            .churn(self.connection.counter, |churn, now| {
+                churn.count_publishes(beginning.owes_publish.into(), now);
+                if let Some(delay) = beginning.will_delay.filter(|_| cause != Cause::Normal) {
+                    let delay = Duration::from_secs(delay.min(expiry_seconds).into());
+                    churn.count_will(&session.key().client, delay, now);
+                }
+            });
     }
 }

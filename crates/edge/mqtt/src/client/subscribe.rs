@@ -15,12 +15,10 @@ use bifrust_model::{EventKind, TenantNumber};
 use bifrust_mqtt_codec::{PacketId, ReasonCode};
 use bifrust_plugin_api::{Access, Answer};
 
-use super::Client;
+use super::{Client, Connected};
+use crate::connection::Pause;
 use crate::connection::ending::Ending;
-use crate::connection::{Connection, Pause};
-use crate::context::Context;
 use crate::context::scheduler::FILTER_WORK;
-use crate::id::ConnectionId;
 use crate::mailbox::backlogs::Work;
 use crate::mailbox::{Completion, Then};
 use crate::session::acks::AckKind;
@@ -33,23 +31,7 @@ use add::granted;
 const REQUEST_ROWS: usize = 16;
 const REQUEST_ROWS_IN_CLUSTER: usize = 128;
 
-/// Changes and reviews the subscriptions of one client.
-pub(crate) struct Subscribing<'a> {
-    pub(super) id: ConnectionId,
-    pub(super) connection: &'a mut Connection,
-    pub(super) cx: &'a mut Context,
-}
-
-impl Subscribing<'_> {
-    fn client(&mut self) -> Client<'_> {
-        let Self { id, connection, cx } = self;
-        Client {
-            id: *id,
-            connection,
-            cx,
-        }
-    }
-
+impl Client<'_, Connected> {
     /// Reserves the place of the acknowledgement and asks for the permission of each filter. The
     /// caller has already refused all filters beyond `max`.
     fn begin_filters(
@@ -59,19 +41,24 @@ impl Subscribing<'_> {
         items: Vec<Item>,
         max: usize,
     ) -> Result<(), Ending> {
-        let now_ms = self.cx.now_ms;
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         let answer = match operation {
             Operation::Subscribe => AckKind::Suback(Vec::new()),
             Operation::Unsubscribe => AckKind::Unsuback(Vec::new()),
         };
-        let token = session.acks.wait(packet_id.get(), answer, now_ms);
+        let token = self
+            .state
+            .acks
+            .wait(packet_id.get(), answer, self.cx.now_ms);
         let count = items.len();
-        (self.cx.edge.services.usage.account(session.tenant.number)).note_work(count);
+        (self
+            .cx
+            .edge
+            .services
+            .usage
+            .account(self.state.tenant.number))
+        .note_work(count);
         if count > max {
-            self.client().emit(operation.too_large(), |event| {
+            self.emit(operation.too_large(), |event| {
                 event.detail(format!(
                     "the request has {count} topic filters, {max} are allowed"
                 ))
@@ -87,36 +74,30 @@ impl Subscribing<'_> {
         operation: Operation,
         items: Vec<Item>,
     ) -> Result<(), Ending> {
-        let edge = self.cx.edge.clone();
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         self.cx.work += FILTER_WORK * items.len() as u64;
         let (mut known, mut later) = (Vec::new(), Vec::new());
         for (at, item) in items.iter().enumerate() {
             let Some(action) = operation.action(item) else {
                 continue;
             };
-            match edge.services.session_access(session, action) {
+            match self.cx.edge.services.session_access(self.state, action) {
                 Answer::Now(Ok(true)) => {}
                 Answer::Now(access) => known.push((at, access)),
                 Answer::Later(answer) => later.push((at, answer)),
             }
         }
-        self.client().pause(Pause::Filters);
-        if let Some(session) = self.connection.session() {
-            session.filter_request = Some(Box::new(FilterRequest {
-                asker,
-                operation,
-                items,
-                waiting: later.len(),
-                is_delayed: false,
-                first_open: 0,
-                reserved: Vec::new(),
-            }));
-        }
+        self.pause(Pause::Filters);
+        self.state.filter_request = Some(Box::new(FilterRequest {
+            asker,
+            operation,
+            items,
+            waiting: later.len(),
+            is_delayed: false,
+            first_open: 0,
+            reserved: Vec::new(),
+        }));
         // A filter may have been granted by rules that are newer than the session's last review.
-        self.client().note_acl();
+        self.note_acl();
         for (at, access) in known {
             self.decide_filter(at, access);
         }
@@ -144,11 +125,8 @@ impl Subscribing<'_> {
     }
 
     fn decide_filter(&mut self, at: usize, access: Access) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let bypass = session.tenant.settings.load().by_pass_perm_check_error;
-        if self.client().is_granted(access, bypass) {
+        let bypass = self.state.tenant.settings.load().by_pass_perm_check_error;
+        if self.is_granted(access, bypass) {
             return;
         }
         let Some(request) = self.filter_request() else {
@@ -161,34 +139,32 @@ impl Subscribing<'_> {
         item.reason = Some(ReasonCode::NOT_AUTHORIZED);
         let filter = item.filter.take();
         if operation == Operation::Subscribe {
-            self.client().emit(EventKind::SubActionDisallow, |event| {
+            self.emit(EventKind::SubActionDisallow, |event| {
                 event.detail(filter.map(|filter| filter.to_string()).unwrap_or_default())
             });
         }
     }
 
     fn filter_request(&mut self) -> Option<&mut FilterRequest> {
-        self.connection.session()?.filter_request.as_deref_mut()
+        self.state.filter_request.as_deref_mut()
     }
 
     /// All permission answers have arrived. Called again if the request has waited for the client's earlier publishes,
     /// which must match the subscriptions as they were. These need no further packet of the client to be routed.
     /// The request of a persistent session then waits for room in its tenant's backlog.
     pub(crate) fn permitted_filters(&mut self) -> Result<(), Ending> {
-        if let Some(session) = self.connection.session()
-            && let Some(request) = &mut session.filter_request
-        {
-            let (tenant, backlogs) = (session.tenant.number, &mut self.cx.stores.backlogs);
+        if let Some(request) = &mut self.state.filter_request {
+            let (tenant, backlogs) = (self.state.tenant.number, &mut self.cx.stores.backlogs);
             request.is_delayed = matches!(request.asker, Asker::Client { .. })
-                && (!session.inbound.is_clear()
-                    || session.persistent.is_some()
+                && (!self.state.inbound.is_clear()
+                    || self.state.persistent.is_some()
                         && !backlogs.admits(tenant, Work::Filters, self.id));
             if request.is_delayed {
-                self.client().watch_answers();
+                self.watch_answers();
                 return Ok(());
             }
         }
-        match self.client().limited() {
+        match self.limited() {
             Some(limited) => self.limit_filters(&limited),
             None => self.change_filters(),
         }
@@ -197,11 +173,8 @@ impl Subscribing<'_> {
     /// Adds or removes the filters. A transient session keeps its
     /// subscriptions in the shard, a persistent one in the rows of its inbox.
     fn change_filters(&mut self) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let is_persistent = session.persistent.is_some();
-        let Some(request) = &session.filter_request else {
+        let is_persistent = self.state.persistent.is_some();
+        let Some(request) = &self.state.filter_request else {
             return Ok(());
         };
         match (request.operation, is_persistent) {
@@ -239,14 +212,12 @@ impl Subscribing<'_> {
         steps: Vec<(usize, RouteStep)>,
     ) -> Result<(), Ending> {
         let is_done = request.waiting == 0;
-        if let Some(session) = self.connection.session() {
-            session.filter_request = Some(request);
-        }
+        self.state.filter_request = Some(request);
         self.cx.step_routes(steps);
         if is_done {
             return self.finish_filters();
         }
-        self.client().watch_answers();
+        self.watch_answers();
         Ok(())
     }
 
@@ -256,11 +227,8 @@ impl Subscribing<'_> {
         at: usize,
         failure: Option<ReasonCode>,
     ) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let tenant = session.tenant.number;
-        let Some(request) = session.filter_request.as_deref_mut() else {
+        let tenant = self.state.tenant.number;
+        let Some(request) = self.state.filter_request.as_deref_mut() else {
             return Ok(());
         };
         let rest = request.items[request.first_open..].iter();
@@ -310,12 +278,9 @@ impl Subscribing<'_> {
     }
 
     fn filters_failed(&mut self, error: InboxError) -> Result<(), Ending> {
-        self.client().emit(EventKind::InboxTransientError, |event| {
-            event.detail(error.to_string())
-        });
-        let is_v5 = self.connection.is_v5();
+        self.report().error(EventKind::InboxTransientError, &error);
         // An UNSUBACK of v3 has no reason codes: it can only report success for all filters.
-        let can_be_told = is_v5
+        let can_be_told = self.connection.is_v5()
             || self.filter_request().is_some_and(|request| {
                 request.operation == Operation::Subscribe || request.operator_since_ms().is_some()
             });
@@ -330,7 +295,7 @@ impl Subscribing<'_> {
                 self.finish_filters()?;
             }
             // No acknowledgement: the client repeats the request on its next connection.
-            InboxError::Unknown | InboxError::Refused => self.client().pause(Pause::Unknown),
+            InboxError::Unknown | InboxError::Refused => self.leave_unanswered(),
         }
         Ok(())
     }

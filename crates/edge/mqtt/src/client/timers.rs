@@ -1,31 +1,16 @@
 //! Passes each timer of a connection to its handler.
 
-use super::{Client, patience};
-use crate::connection::closing::LINGER_MS;
+use super::{Client, Connected, connect};
+use crate::connection::closing::{Closing, LINGER_MS};
+use crate::connection::connecting::Connecting;
 use crate::connection::ending::Ending;
 use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
 
-impl Client<'_> {
+impl Client<'_, Phase> {
     /// Handles a timer that concerns this connection alone.
     pub(crate) fn handle_timer(&mut self, timer: Timer) -> Result<(), Ending> {
-        let is_closing = self.connection.is_closing();
         match timer {
-            Timer::Connect => self.handshake().check_connect()?,
-            Timer::KeepAlive => self.check_keep_alive()?,
-            Timer::Exchange => self.handshake().check_exchange()?,
-            Timer::Expiry => self.handshake().check_expiry()?,
-            Timer::Publish => self.check_answers()?,
-            Timer::Unread => patience::check_unread(self),
-            Timer::Linger if is_closing => self.leave_socket(),
-            // Its last packets still count, also if the broker has made them wait. `Timer::LastRead` ends this.
-            Timer::Linger if !self.connection.pauses.is_empty() || self.connection.is_woken => {
-                let due_ms = self.cx.now_ms + LINGER_MS;
-                self.cx.wheel.arm(due_ms, self.id, Timer::Linger);
-            }
-            Timer::Linger => return Err(Ending::lost("the client no longer reads")),
-            Timer::LastRead if is_closing => {}
-            Timer::LastRead => return Err(Ending::lost("the client no longer reads")),
             Timer::Stall => self.check_stall(),
             Timer::Press => self.press(),
             Timer::Rate => {
@@ -33,18 +18,49 @@ impl Client<'_> {
                 self.mark_dirty();
             }
             Timer::Quota => self.check_pause(),
-            Timer::Room => self.subscribing().retry_room()?,
-            Timer::Balance => self.delivering().look_at_member(),
+            _ if let Some(mut client) = self.in_phase::<Closing>() => client.handle_timer(timer),
+            // The client's last packets still count, also if the broker has made them wait. `Timer::LastRead` ends this.
+            Timer::Linger if !self.connection.pauses.is_empty() || self.connection.is_woken => {
+                let due_ms = self.cx.now_ms + LINGER_MS;
+                self.cx.wheel.arm(due_ms, self.id, Timer::Linger);
+            }
+            Timer::Linger | Timer::LastRead => {
+                return Err(Ending::lost("the client no longer reads"));
+            }
+            _ if let Some(mut client) = self.in_phase::<Connected>() => {
+                client.handle_timer(timer)?
+            }
+            Timer::Connect => match self.in_phase::<Connecting>() {
+                Some(mut client) => client.check_connect()?,
+                None => return Err(connect::timeout()),
+            },
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Client<'_, Connected> {
+    fn handle_timer(&mut self, timer: Timer) -> Result<(), Ending> {
+        match timer {
+            Timer::KeepAlive => self.check_keep_alive()?,
+            Timer::Exchange => self.check_exchange()?,
+            Timer::Expiry => self.check_expiry()?,
+            Timer::Publish => self.check_answers()?,
+            Timer::Unread => self.check_unread(),
+            Timer::Room => self.retry_room()?,
+            Timer::Balance => self.look_at_member(),
             Timer::Retry => {
                 self.connection.is_retrying = false;
-                if is_closing {
-                    self.retry_detach();
-                } else {
-                    self.delivering().retry_scans();
-                    self.mark_dirty();
-                }
+                self.retry_scans();
+                self.mark_dirty();
             }
-            // These can route messages, or belong to no connection.
+            // The caller handles these timers in every phase.
+            Timer::Stall | Timer::Press | Timer::Rate | Timer::Quota => {}
+            Timer::Linger | Timer::LastRead => {}
+            // CONNACK was sent in time.
+            Timer::Connect => {}
+            // The shard handles these timers, because they can route messages or belong to no connection.
             Timer::Hold | Timer::Leave | Timer::Route => {}
         }
         Ok(())
@@ -52,8 +68,7 @@ impl Client<'_> {
 
     /// Whether the keep alive has run out, unless a packet has arrived since the worker last asked the kernel.
     pub(crate) fn seems_silent(&self) -> bool {
-        let is_due = |due_ms| due_ms <= self.cx.now_ms;
-        self.connection.pauses.is_empty() && self.keep_alive_due().is_some_and(is_due)
+        self.connection.pauses.is_empty() && self.keep_alive_due() <= self.cx.now_ms
     }
 
     /// Ends a client that was silent for one and a half times its keep alive (MQTT-3.1.2-22).
@@ -61,20 +76,27 @@ impl Client<'_> {
         if self.connection.pauses.has(Pause::Output) {
             self.press();
         }
-        match self.keep_alive_due() {
-            Some(due_ms) if due_ms > self.cx.now_ms => {
-                self.cx.wheel.arm(due_ms, self.id, Timer::KeepAlive)
-            }
-            Some(_) => return Err(Ending::idle()),
-            None => {}
+        let due_ms = self.keep_alive_due();
+        if due_ms <= self.cx.now_ms {
+            return Err(Ending::idle());
         }
+        self.cx.wheel.arm(due_ms, self.id, Timer::KeepAlive);
         Ok(())
     }
 
-    /// When the client will have been silent for too long; `None` if it is not connected any more.
-    fn keep_alive_due(&self) -> Option<u64> {
-        let allowed_ms = u64::from(self.connection.keep_alive) * 1500;
-        matches!(self.connection.phase, Phase::Serving(_))
-            .then(|| self.connection.alive_ms(self.cx.now_ms) + allowed_ms)
+    /// When the client will have been silent for too long.
+    fn keep_alive_due(&self) -> u64 {
+        self.connection.alive_ms(self.cx.now_ms) + u64::from(self.connection.keep_alive) * 1500
+    }
+}
+
+impl Client<'_, Closing> {
+    fn handle_timer(&mut self, timer: Timer) {
+        match timer {
+            Timer::Linger => self.leave_socket(),
+            Timer::Retry => self.retry_detach(),
+            // Timers cannot be cancelled, so those of earlier phases still fire.
+            _ => {}
+        }
     }
 }

@@ -48,9 +48,3 @@ pub(crate) struct Leaving {
     /// When the connection ended.
     pub(crate) since_ms: u64,
 }
-
-impl Leaving {
-    pub(crate) fn session(&mut self) -> &mut Session {
-        &mut self.session
-    }
-}

@@ -1,4 +1,4 @@
-//! The states of a CONNECT, each with what is known by then.
+//! The steps of a CONNECT, each with what is known by then.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -32,23 +32,23 @@ pub(crate) struct Connecting {
     pub(crate) is_kicked: bool,
     /// Whether the claim has shown that the connection neither finds nor stores any rows.
     pub(crate) is_without_rows: bool,
-    pub(crate) state: ConnectState,
+    pub(crate) step: ConnectStep,
 }
 
 impl Connecting {
     pub(crate) fn accepted(&self) -> Option<&Accepted> {
-        match &self.state {
-            ConnectState::Authenticating(_) | ConnectState::Authenticated(_) => None,
-            ConnectState::Accepted(accepted)
-            | ConnectState::Claiming { accepted, .. }
-            | ConnectState::Attaching(accepted)
-            | ConnectState::Unopened(accepted) => Some(accepted),
+        match &self.step {
+            ConnectStep::Authenticating(_) | ConnectStep::Authenticated(_) => None,
+            ConnectStep::Accepted(accepted)
+            | ConnectStep::Claiming { accepted, .. }
+            | ConnectStep::Attaching(accepted)
+            | ConnectStep::Unopened(accepted) => Some(accepted),
         }
     }
 
     /// The tenant and the user, once the client is authenticated.
     pub(crate) fn granted(&self) -> Option<Granted> {
-        if let ConnectState::Authenticated(identity) = &self.state {
+        if let ConnectStep::Authenticated(identity) = &self.step {
             return Some(identity.granted.clone());
         }
         let client = &self.accepted()?.client;
@@ -58,18 +58,18 @@ impl Connecting {
         })
     }
 
-    /// Takes the state out. The caller replaces it, or the whole phase.
-    pub(crate) fn take_state(&mut self) -> ConnectState {
-        std::mem::replace(&mut self.state, ConnectState::Authenticating(None))
+    /// Takes the step out. The caller replaces it, or the whole phase.
+    pub(crate) fn take_step(&mut self) -> ConnectStep {
+        std::mem::replace(&mut self.step, ConnectStep::Authenticating(None))
     }
 
-    /// Changes from one state of an accepted client to another.
-    pub(crate) fn go_to(&mut self, next: impl FnOnce(Accepted) -> ConnectState) {
-        self.state = match self.take_state() {
-            ConnectState::Accepted(accepted)
-            | ConnectState::Claiming { accepted, .. }
-            | ConnectState::Attaching(accepted)
-            | ConnectState::Unopened(accepted) => next(accepted),
+    /// Changes from one step of an accepted client to another.
+    pub(crate) fn go_to(&mut self, next: impl FnOnce(Accepted) -> ConnectStep) {
+        self.step = match self.take_step() {
+            ConnectStep::Accepted(accepted)
+            | ConnectStep::Claiming { accepted, .. }
+            | ConnectStep::Attaching(accepted)
+            | ConnectStep::Unopened(accepted) => next(accepted),
             earlier => earlier,
         };
     }
@@ -120,7 +120,7 @@ impl Accepted {
 }
 
 /// How far a CONNECT has come, in the order of its steps.
-pub(crate) enum ConnectState {
+pub(crate) enum ConnectStep {
     /// Waits for a provider, or for the client's next AUTH. The loan is for a large CONNECT.
     Authenticating(Option<Loan>),
     /// Waits for the tenant.

@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use super::Connection;
 use crate::convert::codec_qos;
 use crate::origin;
+use crate::session::Session;
 
 /// Payloads above this size in bytes are not copied into the socket's buffer.
 pub(crate) const COPY_MAX: usize = 8 << 10;
@@ -69,40 +70,37 @@ pub(crate) fn write_template(
 #[inline]
 pub(crate) fn write_publish(
     connection: &mut Connection,
+    session: &mut Session,
     head: PublishHead<'_>,
     message: &Message,
     dup: bool,
     id: Option<PacketId>,
-    max: usize,
 ) -> Result<(), Unsent> {
     if !head.subscription_ids.iter().any(|id| origin::asks(*id)) {
-        return write_by_alias(connection, head, message, dup, id, max);
+        return write_by_alias(connection, session, head, message, dup, id);
     }
-    let is_allowed = connection.session().is_some_and(|it| it.records_origin);
     let ids = head.subscription_ids.iter();
     let ids: Vec<u32> = ids.filter_map(|id| origin::identifier(*id)).collect();
     let head = PublishHead {
-        forward: &origin::properties(message, is_allowed),
+        forward: &origin::properties(message, session.records_origin),
         subscription_ids: &ids,
         ..head
     };
-    write_by_alias(connection, head, message, dup, id, max)
+    write_by_alias(connection, session, head, message, dup, id)
 }
 
 /// Writes a PUBLISH, with a topic alias if the client accepts one (3.3.2.3.4).
 fn write_by_alias(
     connection: &mut Connection,
+    session: &mut Session,
     head: PublishHead<'_>,
     message: &Message,
     dup: bool,
     id: Option<PacketId>,
-    max: usize,
 ) -> Result<(), Unsent> {
-    let known = |connection: &mut Connection| {
-        let session = connection.session()?;
-        session.known_topics()?.alias(&message.topic)
-    };
-    let Some((alias, is_known)) = known(connection) else {
+    let max = session.client_packet_max as usize;
+    let known = session.known_topics();
+    let Some((alias, is_known)) = known.and_then(|known| known.alias(&message.topic)) else {
         return write_head(connection, &head, message, dup, id, max);
     };
     let by_alias = PublishHead {
@@ -118,9 +116,7 @@ fn write_by_alias(
         // The packet may be too large only because of the alias.
         return write_head(connection, &head, message, dup, id, max);
     }
-    if let Some(session) = connection.session()
-        && let Some(known) = session.known_topics()
-    {
+    if let Some(known) = session.known_topics() {
         known.learn(alias, &message.topic);
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What a transient session gets of a message, and whether it can take it at once.
+//! The QoS at which a receiver gets a message, and whether its connection has room.
 
 use bifrust_model::Qos;
 use bifrust_planted::planted;
@@ -14,15 +14,9 @@ const OUT_MAX: usize = 64 << 10;
 
 impl Connection {
     /// Whether the next message of the persistent session could be written at once.
-    pub(crate) fn pace(&mut self) -> Pace {
-        let may_send = |session: &mut Session| {
-            let next = session
-                .persistent
-                .as_ref()
-                .map_or(0, |persistent| persistent.next());
-            session.window.has_room(next)
-        };
-        if self.has_room() && self.session().is_some_and(may_send) {
+    pub(crate) fn pace(&self, session: &Session) -> Pace {
+        let next = session.persistent.as_ref().map_or(0, |it| it.next());
+        if self.has_room() && session.window.has_room(next) {
             Pace::KeepsUp
         } else {
             Pace::Lags
@@ -44,26 +38,4 @@ pub(crate) fn delivered_qos(published: Qos, target: &Target) -> Qos {
     } else {
         published.min(target.qos)
     }
-}
-
-/// Whether `count` packets of at most `len` bytes can go straight into the receiver's buffer, as they are for everyone: no
-/// rule may withhold one, they need neither an alias nor identifiers, and they overtake nothing.
-#[inline]
-pub(crate) fn takes_at_once(
-    connection: &mut Connection,
-    target: &Target,
-    qos: Qos,
-    count: usize,
-    len: usize,
-) -> bool {
-    let has_room = connection.has_room();
-    let Some(session) = connection.session() else {
-        return false;
-    };
-    has_room
-        && !target.has_no_local
-        && !session.has_acl
-        && session.gets_common_packet(target)
-        && len <= session.client_packet_max as usize
-        && session.is_free_for(qos, count)
 }

@@ -2,15 +2,21 @@
 
 use slab::Slab;
 
-use super::Connection;
+use super::{Connection, Phase};
 use crate::id::ConnectionId;
 use crate::session::Session;
+
+/// A connection and its phase. They are separate, so that a handler can borrow the connection together with its session.
+pub(crate) struct Slot {
+    pub(crate) connection: Connection,
+    pub(crate) phase: Phase,
+}
 
 /// Connections by their slots. A slot is used again, with a new generation.
 #[derive(Default)]
 pub(crate) struct Connections {
     /// Boxed, because moving many large slots would make growth expensive.
-    slots: Slab<Box<Connection>>,
+    slots: Slab<Box<Slot>>,
     last_generation: u32,
 }
 
@@ -24,37 +30,36 @@ impl Connections {
     pub(crate) fn insert(&mut self, create: impl FnOnce(u32) -> Connection) -> ConnectionId {
         self.last_generation = self.last_generation.wrapping_add(1);
         let (slot, generation) = (self.vacant_slot(), self.last_generation);
-        self.slots.insert(Box::new(create(generation)));
+        let (connection, phase) = (create(generation), Phase::Fresh(None));
+        self.slots.insert(Box::new(Slot { connection, phase }));
         ConnectionId { slot, generation }
     }
 
-    pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Box<Connection>> {
+    pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Box<Slot>> {
         self.get(id)?;
         self.slots.try_remove(id.slot as usize)
     }
 
     #[inline]
-    pub(crate) fn get(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+    pub(crate) fn get(&mut self, id: ConnectionId) -> Option<&mut Slot> {
         self.at(id.slot)
-            .filter(|connection| connection.generation == id.generation)
+            .filter(|slot| slot.connection.generation == id.generation)
     }
 
     /// The connection that has this slot now.
     #[inline]
-    pub(crate) fn at(&mut self, slot: u32) -> Option<&mut Connection> {
-        self.slots
-            .get_mut(slot as usize)
-            .map(|connection| &mut **connection)
+    pub(crate) fn at(&mut self, slot: u32) -> Option<&mut Slot> {
+        self.slots.get_mut(slot as usize).map(|slot| &mut **slot)
     }
 
     #[inline]
     pub(crate) fn session(&mut self, id: ConnectionId) -> Option<&mut Session> {
-        self.get(id)?.session()
+        self.get(id)?.phase.session()
     }
 
     #[inline]
     pub(crate) fn id_at(&self, slot: usize) -> Option<ConnectionId> {
-        let generation = self.slots.get(slot)?.generation;
+        let generation = self.slots.get(slot)?.connection.generation;
         let slot = u32::try_from(slot).ok()?;
         Some(ConnectionId { slot, generation })
     }
@@ -66,8 +71,8 @@ impl Connections {
             .collect()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
-        self.slots.iter().map(|(_, connection)| &**connection)
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter().map(|(_, slot)| &**slot)
     }
 
     /// A number above all slots that are in use.

@@ -8,7 +8,6 @@ use bifrust_model::{ClientInfo, Event, EventKind, Hlc};
 use bifrust_mqtt_codec::ReasonCode;
 
 use super::Context;
-use super::exchanges::Exchanges;
 use crate::connection::ending::Ending;
 use crate::diagnosis::{Entry, Step, Subject};
 use crate::metrics::Drop;
@@ -76,14 +75,7 @@ impl Context {
 
     /// Notices that the first trace has started, or the last one has ended.
     pub(crate) fn follow_traces(&mut self) {
-        let was_tracing = self.is_tracing;
-        self.is_tracing = self.edge.services.diagnosis.is_tracing();
-        self.observes_deliveries =
-            self.is_tracing || !self.edge.services.exports.deliveries.is_empty();
-        self.is_observed = self.observes_deliveries || self.spans.is_some();
-        if was_tracing && !self.is_tracing {
-            self.exchanges = Exchanges::default();
-        }
+        (self.observers).set_tracing(self.edge.services.diagnosis.is_tracing());
     }
 
     /// Records the end of a connection. Only traces get a normal one.
@@ -100,7 +92,7 @@ impl Context {
         };
         if ending.event != EventKind::ByClient && !self.is_stopping {
             diagnosis.record(&client.tenant, entry());
-        } else if self.is_tracing {
+        } else if self.observers.is_tracing() {
             diagnosis.trace(subject(client, None), entry);
         }
     }

@@ -32,6 +32,19 @@ impl Held {
 }
 
 impl Holds {
+    /// Ends the hold for the will with this epoch, or without an epoch the hold behind the mail. Returns whether other holds
+    /// remain; `None` if the connection had none.
+    pub(crate) fn end(&mut self, id: ConnectionId, epoch: Option<u64>) -> Option<bool> {
+        let held = self.0.get_mut(&id)?;
+        held.wills.retain(|will| Some(will.epoch) != epoch);
+        held.is_behind_mail &= epoch.is_some();
+        let has_holds = held.is_behind_mail || !held.wills.is_empty();
+        if !has_holds {
+            self.remove(id);
+        }
+        Some(has_holds)
+    }
+
     pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Held> {
         let held = self.0.remove(&id)?;
         if self.0.is_empty() {

@@ -14,6 +14,7 @@ use crate::connection::Connection;
 use crate::id::ConnectionId;
 use crate::mailbox::Mail;
 use crate::mailbox::shares::Shares;
+use crate::session::Session;
 
 /// A connection that holds at most this many bytes is not counted, and never waits.
 const SMALL: usize = 64 << 10;
@@ -37,32 +38,45 @@ impl Input {
 
 impl Context {
     /// Whether a connection may read more.
-    pub(crate) fn has_input_room(&mut self, id: ConnectionId, connection: &mut Connection) -> bool {
-        self.count_input(id, connection);
+    pub(crate) fn has_input_room(
+        &mut self,
+        id: ConnectionId,
+        connection: &Connection,
+        session: &Session,
+    ) -> bool {
+        self.count_input(id, connection, session);
         let Input {
             shares,
             held,
             finishing,
-        } = &mut self.input;
+        } = &mut self.memory.input;
         let is_over = |(tenant, _): &&(_, _)| shares.must_wait(*tenant);
         let Some(&(tenant, _)) = held.get(&id).filter(is_over) else {
             return true;
         };
         // A pipeline empties by itself.
-        connection.session().is_some_and(|it| it.inbound.is_clear())
-            && *finishing.entry(tenant).or_insert(id) == id
+        session.inbound.is_clear() && *finishing.entry(tenant).or_insert(id) == id
     }
 
     /// Counts what a connection holds now.
     #[inline]
-    pub(crate) fn count_input(&mut self, id: ConnectionId, connection: &mut Connection) {
+    pub(crate) fn count_input(
+        &mut self,
+        id: ConnectionId,
+        connection: &Connection,
+        session: &Session,
+    ) {
         let tail = connection.tail.len();
-        let held = connection.publisher();
-        let held = held.map(|session| (session.tenant.number, tail + session.inbound.bytes()));
-        let held = held.filter(|(_, bytes)| *bytes > SMALL);
-        if held.is_some() || !self.input.held.is_empty() {
+        let bytes = tail + session.inbound.bytes();
+        let held = (bytes > SMALL).then(|| (session.tenant.number, bytes));
+        if held.is_some() || !self.memory.input.held.is_empty() {
             self.set_input(id, held, tail == 0);
         }
+    }
+
+    /// Stops counting a connection that has released its session.
+    pub(crate) fn forget_input(&mut self, id: ConnectionId) {
+        self.set_input(id, None, true);
     }
 
     #[cold]
@@ -72,7 +86,7 @@ impl Context {
         now: Option<(TenantNumber, usize)>,
         is_finished: bool,
     ) {
-        let input = &mut self.input;
+        let input = &mut self.memory.input;
         let before = match now {
             Some((tenant, bytes)) => {
                 input.shares.add(tenant, bytes);
@@ -87,7 +101,7 @@ impl Context {
         if is_finished && input.finishing.get(&tenant) == Some(&id) {
             input.finishing.remove(&tenant);
         }
-        if now.is_none() && !self.waiting_for_stores.is_empty() {
+        if now.is_none() && !self.agenda.waiting_for_stores.is_empty() {
             // The shard looks at the waiting connections after its mail.
             self.edge.mailboxes.post(self.shard.into(), Mail::Nothing);
         }

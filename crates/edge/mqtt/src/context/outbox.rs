@@ -17,12 +17,27 @@ use crate::session::share::Shared;
 /// turn ends.
 const OUTGOING_MAX: usize = 256;
 
+/// What a shard publishes in this turn for other shards and nodes.
+pub(super) struct Outbox {
+    shards: Vec<Vec<Mail>>,
+    nodes: Vec<Outgoing>,
+}
+
+impl Outbox {
+    pub(super) fn new(shards: usize) -> Self {
+        Self {
+            shards: (0..shards).map(|_| Vec::new()).collect(),
+            nodes: Vec::new(),
+        }
+    }
+}
+
 /// What a shard publishes in this turn for one node.
-pub(crate) struct Outgoing {
+struct Outgoing {
     to: NodeRef,
     batch: Batch,
     /// Messages for members of groups.
-    pub(crate) members: Vec<Handover>,
+    members: Vec<Handover>,
     /// Publishers that wait until the node has the other messages.
     waiting: Vec<Then<Result<(), PublishError>>>,
     /// The tenant that has published last, and its backlog for the node. That grows only when the turn ends.
@@ -55,16 +70,16 @@ impl Backlog {
 impl Context {
     /// Sends the collected publishes to another shard.
     fn post_outgoing(&mut self, shard: usize) {
-        if self.outgoing[shard].is_empty() {
+        if self.outbox.shards[shard].is_empty() {
             return;
         }
-        let mails = &mut self.outgoing[shard];
+        let mails = &mut self.outbox.shards[shard];
         self.edge.mailboxes.post_publishes(shard, mails);
     }
 
     /// Sends the collected publishes to all other shards and nodes.
     pub(crate) fn post_all_outgoing(&mut self) {
-        for shard in 0..self.outgoing.len() {
+        for shard in 0..self.outbox.shards.len() {
             self.post_outgoing(shard);
         }
         self.send_to_others();
@@ -107,18 +122,18 @@ impl Context {
         let mut next = || only.take().or_else(|| dones.pop());
         let mut backlog = Backlog::Short;
         for live in receivers.live {
-            let outgoing = outgoing_to(&mut self.for_others, live.node);
+            let outgoing = outgoing_to(&mut self.outbox.nodes, live.node);
             (outgoing.batch).add(tenant, live.shards, &publication.message, key);
             outgoing.waiting.extend(next());
             backlog = backlog.max(outgoing.backlog_of(tenant, &**others));
         }
         for (live, shared) in receivers.members {
-            let outgoing = outgoing_to(&mut self.for_others, live.node);
+            let outgoing = outgoing_to(&mut self.outbox.nodes, live.node);
             let (to, done) = (live, next());
             outgoing.members.push(Handover { to, shared, done });
             backlog = backlog.max(outgoing.backlog_of(tenant, &**others));
         }
-        self.request_flush();
+        self.agenda.request_flush();
         backlog
     }
 
@@ -134,11 +149,11 @@ impl Context {
         let Some(others) = &self.edge.services.others else {
             return false;
         };
-        let outgoing = outgoing_to(&mut self.for_others, to.node);
+        let outgoing = outgoing_to(&mut self.outbox.nodes, to.node);
         let has_room = outgoing.backlog_of(tenant, &**others) == Backlog::Short;
         if has_room {
             outgoing.batch.add_plain(tenant, to.shards, plain);
-            self.request_flush();
+            self.agenda.request_flush();
         }
         has_room
     }
@@ -150,22 +165,22 @@ impl Context {
             shared: shared.clone(),
             done: None,
         };
-        outgoing_to(&mut self.for_others, live.node)
+        outgoing_to(&mut self.outbox.nodes, live.node)
             .members
             .push(handover);
-        self.request_flush();
+        self.agenda.request_flush();
     }
 
     /// Sends the collected publishes to the other nodes.
     fn send_to_others(&mut self) {
-        if self.for_others.is_empty() {
+        if self.outbox.nodes.is_empty() {
             return;
         }
         let edge = self.edge.clone();
         let Some(others) = &edge.services.others else {
             return;
         };
-        for outgoing in self.for_others.drain(..) {
+        for outgoing in self.outbox.nodes.drain(..) {
             let Outgoing {
                 to,
                 mut batch,
@@ -190,14 +205,14 @@ impl Context {
         tenant: TenantNumber,
         mail: Mail,
     ) -> Backlog {
-        let Some(outgoing) = self.outgoing.get_mut(shard) else {
+        let Some(outgoing) = self.outbox.shards.get_mut(shard) else {
             return Backlog::Short;
         };
         outgoing.push(mail);
         if outgoing.len() >= OUTGOING_MAX {
             self.post_outgoing(shard);
         }
-        self.request_flush();
+        self.agenda.request_flush();
         Backlog::of(
             self.edge
                 .mailboxes

@@ -8,7 +8,7 @@
 use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_model::TenantNumber;
 
-use super::READ_BUFFER;
+use super::reads::READ_BUFFER;
 use super::timer::STEP_MS;
 use crate::id::ConnectionId;
 

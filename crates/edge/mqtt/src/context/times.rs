@@ -10,9 +10,9 @@ use bifrust_plugin_api::Meters;
 use hashbrown::HashMap;
 
 use super::Context;
-use crate::connection::Connection;
 use crate::id::{ConnectionId, CounterId};
 use crate::metrics::Durations;
+use crate::session::Session;
 use crate::session::acks::Acks;
 
 /// Maximum number of publishes that are timed at once.
@@ -63,8 +63,8 @@ impl Context {
     /// Begins to time a publish of QoS 1 or 2, whose acknowledgement has this token.
     #[cold]
     pub(crate) fn time_publish(&mut self, id: ConnectionId, token: u64, qos: Qos) {
-        if self.times.timed.len() < TIMED_MAX {
-            (self.times.timed).push((id, token, qos, self.edge.time.now()));
+        if self.observers.times.timed.len() < TIMED_MAX {
+            (self.observers.times.timed).push((id, token, qos, self.edge.time.now()));
         }
     }
 
@@ -80,8 +80,8 @@ impl Context {
             *of == id && acks.get(*token).is_none()
         };
         let now = self.edge.time.now();
-        for (_, _, qos, start) in self.times.timed.extract_if(.., is_sent) {
-            self.times.acknowledgement.record(now - start);
+        for (_, _, qos, start) in self.observers.times.timed.extract_if(.., is_sent) {
+            self.observers.times.acknowledgement.record(now - start);
             let (at, units) = (histogram_of(qos), Durations::units(now - start));
             (self.usage_counters.get(counter)).count(|it| it.publish_acks[at].record(units));
         }
@@ -92,7 +92,7 @@ impl Context {
     pub(crate) fn time_delivery(
         &mut self,
         id: ConnectionId,
-        connection: &mut Connection,
+        session: &mut Session,
         message: &Message,
         packet_id: Option<PacketId>,
     ) {
@@ -100,19 +100,22 @@ impl Context {
         if !message.retain {
             let now_ms = self.edge.services.clock.now_ms();
             let age_ms = now_ms.saturating_sub(message.stamp.millis());
-            self.times.delivery.record(Duration::from_millis(age_ms));
+            self.observers
+                .times
+                .delivery
+                .record(Duration::from_millis(age_ms));
         }
-        if let (Some(session), Some(packet_id)) = (connection.session(), packet_id)
+        if let Some(packet_id) = packet_id
             && session.window.begin_timing(packet_id.get())
         {
-            self.times.sent.insert(id, self.edge.time.now());
+            self.observers.times.sent.insert(id, self.edge.time.now());
         }
     }
 
     /// Records that a subscriber has acknowledged its timed message completely.
     #[cold]
     pub(crate) fn time_confirmation(&mut self, id: ConnectionId, counter: CounterId, qos: Qos) {
-        if let Some(sent) = self.times.sent.remove(&id) {
+        if let Some(sent) = self.observers.times.sent.remove(&id) {
             let (at, units) = (
                 histogram_of(qos),
                 Durations::units(self.edge.time.now() - sent),

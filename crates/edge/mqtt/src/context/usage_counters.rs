@@ -289,13 +289,12 @@ impl UsageCounters {
         let (from, slots) = (self.measured, connections.slots());
         self.measured = slots.min(from + MEASURED_PER_TICK);
         for slot in from..self.measured {
-            if let Some(connection) = connections.at(slot as u32) {
-                let id = connection.counter;
-                if let Some(session) = connection.publisher() {
-                    session.free_stale_matches();
-                }
-                let bytes = connection.held_bytes();
-                self.get(id).queued.1 += i64::try_from(bytes).unwrap_or(0);
+            if let Some(slot) = connections.at(slot as u32)
+                && let Some(session) = slot.phase.publisher()
+            {
+                session.free_stale_matches();
+                let bytes = slot.connection.held_bytes(session);
+                self.get(slot.connection.counter).queued.1 += i64::try_from(bytes).unwrap_or(0);
             }
         }
         if self.measured < slots {

@@ -28,10 +28,6 @@ impl DeliveryTenants {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        matches!(self, Self::Listed(listed) if listed.is_empty())
-    }
-
     pub(crate) fn contains(&self, tenant: &TenantName) -> bool {
         match self {
             Self::Listed(listed) => listed.contains(tenant),

@@ -3,7 +3,6 @@
 use bifrust_model::Message;
 
 use super::Fanout;
-use crate::connection::Connection;
 
 /// A message with this many receivers in a shard is a broadcast.
 const RECEIVERS_MIN: usize = 32;
@@ -22,7 +21,7 @@ impl Fanout<'_> {
             let bytes =
                 message.topic.as_str().len() + message.properties.len() + message.payload.len();
             self.cx.broadcasts.bytes = self.cx.broadcasts.bytes.saturating_add(bytes);
-            self.cx.request_flush();
+            self.cx.agenda.request_flush();
         }
         is_broadcast
     }
@@ -49,15 +48,15 @@ impl Fanout<'_> {
             self.write(*slot, |client| client.flush_broadcast());
         }
         let last = slots.into_iter().rev().take(SAMPLE);
-        let sample =
-            last.filter_map(|slot| Some((slot, self.connections.at(slot)?.session()?.next_seq)));
+        let sample = last
+            .filter_map(|slot| Some((slot, self.connections.at(slot)?.phase.session()?.next_seq)));
         self.cx.broadcasts.sample = sample.collect();
     }
 
     /// Whether most of the sampled receivers have not acknowledged the last pass.
     fn are_receivers_behind(&mut self) -> bool {
         let is_behind = |(slot, end): &&(u32, u64)| {
-            let session = self.connections.at(*slot).and_then(Connection::session);
+            let session = self.connections.at(*slot).and_then(|it| it.phase.session());
             session.is_some_and(|session| session.window.oldest().is_some_and(|seq| seq < *end))
         };
         self.cx.broadcasts.sample.iter().filter(is_behind).count() > SAMPLE / 2

@@ -1,21 +1,25 @@
 //! Closes connections and frees their slots.
 
 use super::Fanout;
+use crate::connection::Phase;
+use crate::connection::closing::Closing;
 use crate::connection::ending::Ending;
 use crate::id::ConnectionId;
 
 impl Fanout<'_> {
     /// Ends a connection. Sends the last bytes, informs the services, and frees the slot when all have answered.
     pub(crate) fn close(&mut self, id: ConnectionId, ending: &Ending) {
-        let Some(mut client) = self.client(id) else {
+        let Some(mut client) = self.client::<Phase>(id) else {
             return;
         };
-        if !client.connection.is_closing() {
+        if !client.state.is_closing() {
             let mut session = client.begin_close(ending);
             if let Some(session) = &mut session {
                 self.leave_groups(id, session);
             }
-            self.with(id, |client| client.finish_close(session, ending));
+            if let Some(mut client) = self.in_flow::<Closing>(id) {
+                client.finish_close(session, ending);
+            }
         }
         // Publishes may have waited behind the one that has ended the connection.
         self.advance(id);
@@ -25,16 +29,20 @@ impl Fanout<'_> {
     /// Closes the connections that [`Client::close_later`](crate::client::Client::close_later) has marked.
     #[inline]
     pub(crate) fn close_marked(&mut self) {
-        while let Some((id, ending)) = self.cx.to_close.pop() {
+        while let Some((id, ending)) = self.cx.agenda.next_to_close() {
             self.close(id, &ending);
         }
     }
 
     /// Releases the session of a closed connection, although some of its publishes still wait.
     pub(crate) fn leave_at_last(&mut self, id: ConnectionId) {
-        if let Some(leaving) = self.with(id, |client| client.drop_publishes()) {
+        if let Some(mut client) = self.in_flow::<Closing>(id)
+            && let Some(leaving) = client.drop_publishes()
+        {
             self.route_orphans(id);
-            self.with(id, |client| client.leave(leaving));
+            if let Some(mut client) = self.in_flow::<Closing>(id) {
+                client.leave(leaving);
+            }
             self.free_if_done(id);
         }
     }
@@ -43,20 +51,26 @@ impl Fanout<'_> {
     /// socket is closed and every service has answered.
     #[inline]
     pub(crate) fn free_if_done(&mut self, id: ConnectionId) {
-        if self.connections.get(id).is_some_and(|it| it.is_closing()) {
+        if self
+            .connections
+            .get(id)
+            .is_some_and(|it| it.phase.is_closing())
+        {
             self.free_closed(id);
         }
     }
 
     fn free_closed(&mut self, id: ConnectionId) {
-        let is_done = self.with(id, |client| {
-            client.leave_if_done();
-            client.cx.count_input(id, client.connection);
-            client.connection.is_done()
-        });
-        if is_done && let Some(connection) = self.connections.remove(id) {
+        let Some(mut client) = self.in_flow::<Closing>(id) else {
+            return;
+        };
+        client.leave_if_done();
+        if client.is_done()
+            && let Some(slot) = self.connections.remove(id)
+        {
+            let connection = &slot.connection;
             self.cx.usage_counters.release(connection.counter);
-            self.cx.paused_by_quota.remove(&id);
+            self.cx.rates.end_pause(id);
             self.cx.metrics.connections(-1);
             self.cx.uncount_connection(connection.listener.into());
         }

@@ -7,6 +7,9 @@ use bifrust_dist::Publication;
 use super::Fanout;
 use crate::client::deliver::templates::Templates;
 use crate::client::publish::route::Route;
+use crate::client::{Connected, WithSession};
+use crate::connection::Phase;
+use crate::connection::closing::Leaving;
 use crate::context::outbox::Backlog;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::id::ConnectionId;
@@ -17,23 +20,35 @@ impl Fanout<'_> {
     /// Routes the publish that a client has just sent.
     pub(super) fn route(&mut self, publisher: ConnectionId, route: &Route) {
         self.route_here(publisher, route);
-        if let Some(mut client) = self.in_flow(publisher) {
-            client.publishing().routed(route);
+        if let Some(mut client) = self.in_flow::<Connected>(publisher) {
+            client.routed(route);
         }
     }
 
     /// Routes the publishes at the head of a client's pipeline that are ready. What exceeds a connection's allowance waits
     /// for the tenant's next turn.
     pub(crate) fn advance(&mut self, publisher: ConnectionId) {
+        match self.connections.session(publisher) {
+            Some(_) => self.advance_in::<Connected>(publisher),
+            None => self.advance_in::<Leaving>(publisher),
+        }
+    }
+
+    /// Routing only marks connections to be closed, so the publisher stays in its phase.
+    fn advance_in<P: WithSession>(&mut self, publisher: ConnectionId) {
         let until = self.cx.work + self.cx.scheduler.allowance(self.cx.now_ms).packets;
         while self.cx.work < until {
-            let route = self.with_publisher(publisher, |client| client.publishing().next_route());
+            let route = self
+                .publisher::<P>(publisher)
+                .and_then(|mut it| it.next_route());
             self.route_orphans(publisher);
             let Some(route) = route else {
                 return self.resume_filter_request(publisher);
             };
             self.route_here(publisher, &route);
-            self.with_publisher(publisher, |client| client.publishing().routed(&route));
+            if let Some(mut client) = self.publisher::<P>(publisher) {
+                client.routed(&route);
+            }
         }
         (self.cx).reply(publisher, |()| Completion::Step(0, PublishStep::Turn))(());
     }
@@ -43,7 +58,7 @@ impl Fanout<'_> {
         let session = self.connections.session(id);
         let request = session.and_then(|session| session.filter_request.as_ref());
         if request.is_some_and(|request| request.is_delayed) {
-            self.serve(id, |client| client.subscribing().permitted_filters());
+            self.serve::<Connected>(id, |client| client.permitted_filters());
         }
     }
 
@@ -73,9 +88,9 @@ impl Fanout<'_> {
     #[inline]
     pub(super) fn slow_publisher(&mut self, publisher: ConnectionId, backlog: Backlog) {
         if backlog == Backlog::Long
-            && let Some(mut client) = self.in_flow(publisher)
+            && let Some(mut client) = self.in_flow::<Phase>(publisher)
         {
-            client.publishing().hold_publisher();
+            client.hold_publisher();
         }
     }
 
@@ -91,7 +106,7 @@ impl Fanout<'_> {
         self.cx.work += DELIVERY_WORK * receivers as u64;
         if self.cx.usage_counters.has_limits()
             && let Some(first) = local.targets.first()
-            && let Some(client) = self.in_flow_at(first.slot)
+            && let Some(client) = self.in_flow_at::<Phase>(first.slot)
         {
             client.charge_copies(receivers, message);
         }
@@ -101,10 +116,8 @@ impl Fanout<'_> {
         }
         let mut templates = Templates::new(message, expiry, receivers, is_broadcast);
         for target in &local.targets {
-            if let Some(mut client) = self.receiver(target.slot) {
-                client
-                    .delivering()
-                    .deliver_if_wanted(publication, target, &mut templates);
+            if let Some(mut client) = self.receiver::<Connected>(target.slot) {
+                client.deliver_if_wanted(publication, target, &mut templates);
             }
         }
     }

@@ -10,6 +10,7 @@ use bifrust_dist::{
 use bifrust_model::Qos;
 
 use super::Fanout;
+use crate::client::Connected;
 use crate::id::{ConnectionId, id_of};
 use crate::mailbox::{Handoff, Mail};
 use crate::metrics::Drop;
@@ -61,24 +62,33 @@ impl Fanout<'_> {
         if (self.transit.repeats).is_repeated(&shared.publication, (to, shared.filter.as_str())) {
             return;
         }
-        let refused = self.with(to, |client| {
-            if client.cx.usage_counters.has_limits() && client.connection.session().is_some() {
-                client.charge_copies(1, &shared.publication.message);
-            }
-            client.delivering().offer_shared(shared)
-        });
-        if let Some(shared) = refused {
+        if self.cx.usage_counters.has_limits()
+            && let Some(client) = self.in_flow::<Connected>(to)
+        {
+            client.charge_copies(1, &shared.publication.message);
+        }
+        if let Some(shared) = self.offer_shared(to, shared) {
             self.pass_on(self.cx.member(to), shared);
+        }
+    }
+
+    /// Returns the message if the member is gone or cannot take it.
+    fn offer_shared(&mut self, to: ConnectionId, shared: Shared) -> Option<Shared> {
+        let Ok(expiry) = self.cx.left_of(&shared.publication.message) else {
+            self.cx.drop_expired_copies(&shared.publication, 1);
+            return None;
+        };
+        match self.client::<Connected>(to) {
+            Some(mut client) => client.offer_shared(shared, expiry),
+            None => Some(shared),
         }
     }
 
     /// Sends the publishes that a client has given up to their picked members. The client gets no answer.
     #[inline]
     pub(super) fn route_orphans(&mut self, publisher: ConnectionId) {
-        if !self.cx.orphans.is_empty() {
-            for orphan in std::mem::take(&mut self.cx.orphans) {
-                self.route_orphan(publisher, &orphan);
-            }
+        while let Some(orphan) = self.cx.orphans.pop() {
+            self.route_orphan(publisher, &orphan);
         }
     }
 
@@ -193,9 +203,7 @@ impl Fanout<'_> {
                     away.push(live.node);
                 }
                 MemberId::Live(live) if live.shard == self.cx.shard => {
-                    match self.with(id_of(*live), |client| {
-                        client.delivering().offer_shared(shared)
-                    }) {
+                    match self.offer_shared(id_of(*live), shared) {
                         Some(refused) => shared = refused,
                         None => return,
                     }

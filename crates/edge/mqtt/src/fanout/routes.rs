@@ -5,6 +5,7 @@ use bifrust_model::{Event, EventKind, TenantNumber};
 use bifrust_mqtt_codec::ReasonCode;
 
 use super::Fanout;
+use crate::client::Connected;
 use crate::subscriptions::RouteStep;
 
 impl Fanout<'_> {
@@ -54,7 +55,7 @@ impl Fanout<'_> {
         }
         self.cx.step_route(at, step);
         for id in waiters {
-            self.serve(id, |client| client.subscribing().filter_routed(at, failure));
+            self.serve::<Connected>(id, |client| client.filter_routed(at, failure));
         }
     }
 
@@ -63,7 +64,9 @@ impl Fanout<'_> {
     pub(crate) fn page_ended(&mut self, tenant: TenantNumber, messages: usize) {
         self.cx.pace.end(tenant, messages);
         while let Some(id) = self.cx.pace.next(tenant, self.cx.page_window(tenant)) {
-            self.with(id, |client| client.delivering().read_queued_page());
+            if let Some(mut client) = self.client::<Connected>(id) {
+                client.read_queued_page();
+            }
         }
     }
 }

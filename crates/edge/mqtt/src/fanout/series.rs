@@ -14,11 +14,11 @@ use bifrust_mqtt_codec::{PacketId, PublishTemplate, Version};
 use bytes::BytesMut;
 
 use super::Fanout;
-use crate::client::Client;
 use crate::client::deliver::templates::Templates;
-use crate::connection::Connection;
+use crate::client::{Client, Connected};
+use crate::connection::Phase;
 use crate::connection::encode::{COPY_MAX, head};
-use crate::connection::receiver::{delivered_qos, takes_at_once};
+use crate::connection::receiver::delivered_qos;
 use crate::subscriptions::{LocalMatch, Target};
 
 /// Maximum number of messages in a series. It bounds the time for which the copies occupy the shard.
@@ -111,9 +111,9 @@ impl Fanout<'_> {
     pub(super) fn copy_series(&mut self) {
         if let Some(series) = self.transit.series.take() {
             // A panic here would lose the messages of other clients, so it must not count as the reader's.
-            let reading = self.cx.reading.take();
+            let reading = self.cx.reads.current.take();
             self.deliver_series(&series, false);
-            self.cx.reading = reading;
+            self.cx.reads.current = reading;
         }
     }
 
@@ -125,14 +125,14 @@ impl Fanout<'_> {
             .collect();
         let mut encodings = Encodings::default();
         for target in targets {
-            let Some(mut client) = self.in_flow_at(target.slot) else {
+            let Some(mut client) = self.in_flow_at::<Phase>(target.slot) else {
                 continue;
             };
-            if !write_series(&mut client, publications, target, &mut encodings) {
+            if let Some(mut client) = client.in_phase::<Connected>()
+                && !write_series(&mut client, publications, target, &mut encodings)
+            {
                 for (publication, templates) in publications.iter().zip(&mut templates) {
-                    client
-                        .delivering()
-                        .deliver_if_wanted(publication, target, templates);
+                    client.deliver_if_wanted(publication, target, templates);
                 }
             }
             if is_pass {
@@ -144,7 +144,7 @@ impl Fanout<'_> {
     /// Copies the series if the connection in this slot may be one of its receivers.
     #[cold]
     pub(super) fn copy_series_before(&mut self, slot: u32) {
-        let session = self.connections.at(slot).and_then(Connection::session);
+        let session = self.connections.at(slot).and_then(|it| it.phase.session());
         if session.is_some_and(|session| !session.subscriptions.is_empty()) {
             self.copy_series();
         }
@@ -153,7 +153,7 @@ impl Fanout<'_> {
 
 /// Writes all messages to a receiver's buffer. Returns false, and writes none, if the receiver needs a closer look.
 fn write_series(
-    client: &mut Client<'_>,
+    client: &mut Client<'_, Connected>,
     publications: &[Arc<Publication>],
     target: &Target,
     encodings: &mut Encodings,
@@ -162,13 +162,13 @@ fn write_series(
     let qos = delivered_qos(publications[0].message.qos, target);
     let encoded = encodings[usize::from(version == Version::V5)][usize::from(qos.level())]
         .get_or_insert_with(|| Encoded::new(publications, version, qos));
-    if client.cx.observes_deliveries
-        || !takes_at_once(client.connection, target, qos, count, encoded.longest)
+    if client.cx.observers.is_tracing()
+        || !client.takes_at_once(target, qos, count, encoded.longest)
     {
         return false;
     }
     client.lend_buffer();
-    let ids = client.connection.number_deliveries(qos, count);
+    let ids = client.number_deliveries(qos, count);
     for (at, id) in encoded.ids_at.iter().zip(ids) {
         encoded.packets[*at..at + 2].copy_from_slice(&id.get().to_be_bytes());
     }
@@ -182,7 +182,7 @@ fn write_series(
             |at: &usize| u16::from_be_bytes([encoded.packets[*at], encoded.packets[at + 1]]);
         let id = encoded.ids_at.get(timed).map(id_at).and_then(PacketId::new);
         let message = &publications[timed].message;
-        (client.cx).time_delivery(client.id, client.connection, message, id);
+        (client.cx).time_delivery(client.id, client.state, message, id);
     }
     client.mark_broadcast(qos);
     true

@@ -10,8 +10,9 @@ use bifrust_model::Qos;
 use bifrust_mqtt_codec::{PacketType, decode_plain_publish};
 
 use super::Fanout;
+use crate::client::Connected;
 use crate::connection::encode::COPY_MAX;
-use crate::connection::receiver::{delivered_qos, takes_at_once};
+use crate::connection::receiver::delivered_qos;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::convert::model_qos;
 use crate::id::ConnectionId;
@@ -28,7 +29,7 @@ impl Fanout<'_> {
     /// Returns whether the packet is handled.
     #[inline]
     pub(crate) fn take_shortcut(&mut self, id: ConnectionId, first: u8, body: &[u8]) -> bool {
-        if self.cx.is_observed || !self.cx.has_fast_paths {
+        if self.cx.observers.want_packets() || !self.cx.has_fast_paths {
             return false;
         }
         let Some(session) = self.connections.session(id) else {
@@ -38,6 +39,7 @@ impl Fanout<'_> {
             // Members of groups report their load.
             return !session.waits_for_window()
                 && session.shares.is_none()
+                && !session.has_delivery_events
                 && (session.window).finish_oldest(u16::from_be_bytes([high, low]));
         }
         let may_forward = first == PUBLISH_QOS_0 && self.cx.edge.services.others.is_some();
@@ -71,27 +73,23 @@ impl Fanout<'_> {
         if !self.is_only_receiver(matched) || body.len() > COPY_MAX || self.transit.has_series() {
             return None;
         }
-        let (topic, mut publisher) = (last_topic.topic.as_str(), self.in_flow(id)?);
+        let (topic, mut publisher) = (last_topic.topic.as_str(), self.in_flow::<Connected>(id)?);
         let publish = decode_plain_publish(publisher.connection.version, first, body, topic)?;
         let published = model_qos(publish.qos);
         let qos = delivered_qos(published, target);
         if local.is_stale()
-            || !publisher
-                .publishing()
-                .accepts_at_once(last_topic, published)
+            || !publisher.accepts_at_once(last_topic, published)
             || self.cx.metrics.times_next(published, qos)
         {
             return None;
         }
-        let mut receiver = self.receiver(target.slot)?;
-        if !takes_at_once(receiver.connection, target, qos, 1, body.len() + GROWTH_MAX) {
+        let mut receiver = self.receiver::<Connected>(target.slot)?;
+        if !receiver.takes_at_once(target, qos, 1, body.len() + GROWTH_MAX) {
             return None;
         }
-        receiver
-            .delivering()
-            .write_plain(topic, qos, publish.payload);
+        receiver.write_plain(topic, qos, publish.payload);
         self.cx.work += DELIVERY_WORK;
-        self.in_flow(id)?.publishing().acknowledge_plain(&publish);
+        self.in_flow::<Connected>(id)?.acknowledge_plain(&publish);
         Some(())
     }
 
@@ -112,13 +110,12 @@ impl Fanout<'_> {
         {
             return None;
         }
-        let (topic, mut publisher) = (last_topic.topic.as_str(), self.in_flow(id)?);
+        let (topic, mut publisher) = (last_topic.topic.as_str(), self.in_flow::<Connected>(id)?);
         let publish =
             decode_plain_publish(publisher.connection.version, PUBLISH_QOS_0, body, topic)?;
-        let mut publishing = publisher.publishing();
-        (publishing.accepts_at_once(last_topic, Qos::AtMostOnce)
-            && publishing.forward_plain(target, topic, publish.payload))
-        .then(|| publishing.acknowledge_plain(&publish))
+        (publisher.accepts_at_once(last_topic, Qos::AtMostOnce)
+            && publisher.forward_plain(target, topic, publish.payload))
+        .then(|| publisher.acknowledge_plain(&publish))
     }
 
     /// Whether all receivers are transient sessions of this shard.

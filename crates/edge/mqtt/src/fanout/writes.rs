@@ -4,6 +4,7 @@
 use bifrust_fair_queue::{FairQueue, Weights};
 
 use super::Fanout;
+use crate::connection::table::Slot;
 use crate::context::scheduler::{Owner, QUANTUM, SOCKET_WORK};
 
 /// Connections that a contended shard writes to before it reads again.
@@ -41,10 +42,10 @@ impl Fanout<'_> {
         let mut writes =
             (self.transit.writes.take()).unwrap_or_else(|| Writes::new(QUANTUM, weights()));
         for &slot in slots {
-            if let Some(connection) = self.connections.at(slot)
+            if let Some(Slot { connection, phase }) = self.connections.at(slot)
                 && !std::mem::replace(&mut connection.waits_to_write, true)
             {
-                let owner = connection.publisher().map(|session| session.tenant.number);
+                let owner = phase.publisher().map(|session| session.tenant.number);
                 writes.push(owner, SOCKET_WORK as usize, slot);
             }
         }
@@ -62,7 +63,7 @@ impl Fanout<'_> {
         }
         if !writes.is_empty() {
             self.transit.writes = Some(writes);
-            self.cx.request_flush();
+            self.cx.agenda.request_flush();
         }
     }
 }

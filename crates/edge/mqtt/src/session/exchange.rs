@@ -79,6 +79,13 @@ impl Exchange {
         request
     }
 
+    /// The AUTH packet with a challenge, whose answer the exchange then waits for (MQTT-4.12.0-2, -3).
+    pub(crate) fn challenge(&mut self, data: Bytes, state: Bytes) -> Packet {
+        self.awaited = Awaited::Client;
+        self.state = Some(state);
+        self.packet(ReasonCode::CONTINUE_AUTHENTICATION, Some(data))
+    }
+
     pub(crate) fn packet(&self, reason: ReasonCode, data: Option<Bytes>) -> Packet {
         Packet::Auth(Auth {
             reason,

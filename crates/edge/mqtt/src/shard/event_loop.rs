@@ -7,16 +7,16 @@ use std::time::Instant;
 use rustix::event::epoll::EventFlags;
 
 use super::Shard;
+use crate::connection::Phase;
 use crate::connection::ending::Ending;
 use crate::context::timer::STEP_MS;
-use crate::context::{HANDSHAKES_PER_TURN, READ_BUFFER};
 
 impl Shard {
     /// Records a report of the kernel about a socket, which is then served in the next turn.
     pub(crate) fn note_ready(&mut self, slot: u32, flags: EventFlags) {
         self.reports.add(slot as usize);
         let mut fanout = self.fanout();
-        if let Some(mut client) = fanout.in_flow_at(slot)
+        if let Some(mut client) = fanout.in_flow_at::<Phase>(slot)
             && let Some(transport) = &mut client.connection.transport
         {
             let readiness = transport.readiness_mut();
@@ -33,7 +33,7 @@ impl Shard {
             && let Some(transport) = self
                 .connections
                 .get(id)
-                .and_then(|it| it.transport.as_mut())
+                .and_then(|it| it.connection.transport.as_mut())
             && let Err(error) = transport.register_again(&self.cx.epoll, self.cx.source(slot))
         {
             let ending = Ending::lost(format!("cannot watch the socket: {error}"));
@@ -43,8 +43,7 @@ impl Shard {
 
     /// Whether the shard needs a turn. If not, `waker` is woken by its next mail.
     pub(crate) fn has_work(&self, waker: &Waker) -> bool {
-        self.cx.must_flush
-            || !self.cx.woken.is_empty()
+        self.cx.agenda.has_work()
             || self.cx.scheduler.has_waiting()
             || self.post.has_waiting()
             || self.is_tick_unfinished()
@@ -83,7 +82,7 @@ impl Shard {
                     shard.take_mail();
                 }
                 shard.fanout().flush();
-                shard.cx.handshakes_left = HANDSHAKES_PER_TURN;
+                shard.cx.reads.end_turn();
             });
         }
     }
@@ -98,7 +97,7 @@ impl Shard {
             std::panic::resume_unwind(_panic); // The test has to fail.
         }
         // The panic hook has printed the cause.
-        let Some(id) = self.cx.reading.take() else {
+        let Some(id) = self.cx.reads.recover_from_panic() else {
             // Mail or timers of other clients may be lost. What was acknowledged is on disk.
             eprintln!(
                 "bifrust: fatal failure of connection shard {}",
@@ -109,10 +108,9 @@ impl Shard {
         tracing::error!(
             "a client is disconnected, because the broker panicked on one of its packets"
         );
-        self.cx.read_buffer.resize(READ_BUFFER, 0);
         let ending = Ending::lost("the broker failed on a packet of this client");
         // Only marked, because no panic is caught here.
-        if let Some(mut client) = self.fanout().in_flow(id) {
+        if let Some(mut client) = self.fanout().in_flow::<Phase>(id) {
             client.close_later(ending);
         }
     }
@@ -124,8 +122,8 @@ impl Shard {
         // A connection that has to wait in this turn continues in the next, after quiet ones were seen.
         let has_waiting = self.cx.scheduler.has_waiting();
         self.take_mail();
-        for _ in 0..self.cx.woken.len() {
-            if let Some(slot) = self.cx.woken.pop_front() {
+        for _ in 0..self.cx.agenda.woken.len() {
+            if let Some(slot) = self.cx.agenda.woken.pop_front() {
                 self.reader().serve_connection(slot);
             }
         }

@@ -8,6 +8,7 @@ use bifrust_fair_queue::{FairQueue, Weights};
 use bifrust_transport::Transport;
 
 use super::Shard;
+use crate::client::{Connected, late};
 use crate::connection::Connection;
 use crate::context::scheduler::{DELIVERY_WORK, Owner};
 use crate::context::timer::Timer;
@@ -94,7 +95,10 @@ impl Shard {
                 what: Completion::Attached(_),
                 ..
             } => {
-                let connecting = self.connections.get(to).and_then(Connection::connecting);
+                let connecting = self
+                    .connections
+                    .get(to)
+                    .and_then(|it| it.phase.connecting());
                 let tenant = connecting.and_then(|it| Some(it.accepted()?.tenant.number));
                 if let Some(tenant) = tenant.filter(|tenant| lanes.cost_of(&Some(*tenant)) > 0) {
                     lanes.push(Some(tenant), 1, self.cx.hold_behind_mail(to, tenant));
@@ -107,7 +111,7 @@ impl Shard {
                 what: Completion::Step(..),
                 ..
             } if self.cx.scheduler.is_contended(self.cx.now_ms) => {
-                let session = self.connections.get(to).and_then(Connection::publisher);
+                let session = self.connections.get(to).and_then(|it| it.phase.publisher());
                 lanes.push(session.map(|session| session.tenant.number), 1, mail);
             }
             Mail::Arrived(arrival) => {
@@ -168,7 +172,10 @@ impl Shard {
             }
             Completion::RuledOut(tenant, _) => self.fanout().page_ended(*tenant, 0),
             Completion::Attached(_) => {
-                let connecting = self.connections.get(to).and_then(Connection::connecting);
+                let connecting = self
+                    .connections
+                    .get(to)
+                    .and_then(|it| it.phase.connecting());
                 is_kicked = connecting.is_some_and(|connecting| connecting.is_kicked);
             }
             _ => {}
@@ -234,9 +241,13 @@ impl Shard {
                 to,
                 epoch,
                 deliveries,
-            } => self
-                .fanout()
-                .with(to, |client| client.delivering().pushed(epoch, deliveries)),
+            } => match self.fanout().client::<Connected>(to) {
+                Some(mut client) if client.state.epoch == epoch => client.pushed(deliveries),
+                _ => {
+                    let phase = self.connections.get(to).map(|slot| &mut slot.phase);
+                    late::drop_pushed(&mut self.cx, phase, &deliveries);
+                }
+            },
             Mail::Kick { to } => self.reader().kicked(to),
             Mail::Ready { slot } => self.register_again(slot),
             Mail::Completed { to, what, ticket } => {

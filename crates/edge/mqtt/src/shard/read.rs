@@ -6,10 +6,12 @@ use bifrust_planted::protocol::Fault;
 use bifrust_transport::Transport;
 use bytes::Buf;
 
-use crate::client::Client;
 use crate::client::input::{Framed, PacketBody, Received, Stop};
+use crate::client::{Client, Connected};
+use crate::connection::closing::Closing;
 use crate::connection::ending::Ending;
-use crate::connection::{Connection, Pause, Phase};
+use crate::connection::table::Slot;
+use crate::connection::{Pause, Phase};
 use crate::context::scheduler::{Allowance, Owner};
 use crate::fanout::Fanout;
 use crate::id::ConnectionId;
@@ -26,7 +28,7 @@ impl Reader<'_> {
     /// Serves a connection that was woken.
     pub(super) fn serve_connection(&mut self, slot: u32) {
         self.fanout.cx.refresh_clock();
-        let Some(mut client) = self.fanout.in_flow_at(slot) else {
+        let Some(mut client) = self.fanout.in_flow_at::<Phase>(slot) else {
             return;
         };
         let (id, connection) = (client.id, &mut *client.connection);
@@ -58,15 +60,15 @@ impl Reader<'_> {
     /// Handles what has arrived before the broker ends the connection. Acknowledgements in it save
     /// repeated messages later.
     pub(crate) fn read_last(&mut self, id: ConnectionId) {
-        if let Some(mut client) = self.fanout.in_flow(id) {
-            client.limiting().end_rate_pauses();
+        if let Some(mut client) = self.fanout.in_flow::<Connected>(id) {
+            client.end_rate_pauses();
         }
         self.read_now(id);
     }
 
     /// Handles what has arrived, without waiting for a report of the kernel or for a quantum.
     pub(super) fn read_now(&mut self, id: ConnectionId) {
-        let Some(mut client) = self.fanout.in_flow(id) else {
+        let Some(mut client) = self.fanout.in_flow::<Phase>(id) else {
             return;
         };
         // The report of the last bytes may still be on its way from another worker.
@@ -75,7 +77,7 @@ impl Reader<'_> {
         }
         client.resume(Pause::Quantum);
         if self.read_within(id, Allowance::LAST)
-            && let Some(mut client) = self.fanout.in_flow(id)
+            && let Some(mut client) = self.fanout.in_flow::<Phase>(id)
         {
             client.wake();
         }
@@ -91,7 +93,7 @@ impl Reader<'_> {
             .fanout
             .connections
             .get(id)
-            .and_then(Connection::connecting)
+            .and_then(|it| it.phase.connecting())
         {
             connecting.is_kicked = true;
             return;
@@ -109,10 +111,16 @@ impl Reader<'_> {
 
     /// Reads from the connection now, or queues it for a quantum.
     fn read_or_wait(&mut self, id: ConnectionId) {
-        let Some(Client { connection, cx, .. }) = self.fanout.in_flow(id) else {
+        let Some(Client {
+            connection,
+            state,
+            cx,
+            ..
+        }) = self.fanout.in_flow::<Phase>(id)
+        else {
             return;
         };
-        let owner = match &connection.phase {
+        let owner = match state {
             Phase::Closing(_) => return self.discard(id),
             _ if !connection.pauses.is_empty() => return,
             Phase::Serving(session) => Some(session.tenant.number),
@@ -126,7 +134,7 @@ impl Reader<'_> {
     }
 
     fn wait_for_quantum(&mut self, owner: Owner, id: ConnectionId) {
-        let Some(mut client) = self.fanout.in_flow(id) else {
+        let Some(mut client) = self.fanout.in_flow::<Phase>(id) else {
             return;
         };
         // When thousands of connections end at once, their tenant's other clients must not wait behind them.
@@ -142,7 +150,7 @@ impl Reader<'_> {
         cx.scheduler.note(owner, cx.now_ms);
         let (now_ms, allowance) = (cx.now_ms, cx.scheduler.allowance(cx.now_ms));
         let connection = self.fanout.connections.get(id);
-        if !connection.is_some_and(|it| it.unpause(Pause::Quantum, now_ms)) {
+        if !connection.is_some_and(|it| it.connection.unpause(Pause::Quantum, now_ms)) {
             return;
         }
         if self.read_some(id, allowance) {
@@ -153,9 +161,9 @@ impl Reader<'_> {
 
     /// Reads until the connection has to wait. Returns true if it stopped because the allowance is used up.
     fn read_some(&mut self, id: ConnectionId, allowance: Allowance) -> bool {
-        self.fanout.cx.reading = Some(id);
+        self.fanout.cx.reads.current = Some(id);
         let is_used_up = self.read_within(id, allowance);
-        self.fanout.cx.reading = None;
+        self.fanout.cx.reads.current = None;
         is_used_up
     }
 
@@ -164,8 +172,8 @@ impl Reader<'_> {
         let begun = self.fanout.cx.work;
         self.fanout.cx.work += allowance.socket;
         let packets_until = begun.saturating_add(allowance.packets);
-        while let Some(mut client) = self.fanout.in_flow(id) {
-            match client.connection.phase {
+        while let Some(mut client) = self.fanout.in_flow::<Phase>(id) {
+            match client.state {
                 Phase::Closing(_) => {
                     self.discard(id);
                     break;
@@ -180,12 +188,15 @@ impl Reader<'_> {
                 continue;
             }
             let transport = client.connection.transport.as_ref();
-            if transport.is_some_and(Transport::is_handshaking) && !client.may_shake_hands() {
+            if transport.is_some_and(Transport::is_handshaking)
+                && !client.cx.reads.take_handshake_step()
+            {
+                client.wake();
                 break;
             }
-            let mut buffer = std::mem::take(&mut client.cx.read_buffer);
+            let mut buffer = std::mem::take(&mut client.cx.reads.buffer);
             let read = self.read_once(id, &mut buffer, packets_until);
-            self.fanout.cx.read_buffer = buffer;
+            self.fanout.cx.reads.buffer = buffer;
             match read {
                 Some(n) => self.fanout.cx.work += n.max(1) as u64,
                 None => break,
@@ -201,7 +212,7 @@ impl Reader<'_> {
         buffer: &mut [u8],
         packets_until: u64,
     ) -> Option<usize> {
-        let (n, received) = match self.fanout.in_flow(id)?.read_into(buffer) {
+        let (n, received) = match self.fanout.in_flow::<Phase>(id)?.read_into(buffer) {
             Ok(read) => read?,
             Err(ending) => {
                 self.fanout.close(id, &ending);
@@ -214,7 +225,7 @@ impl Reader<'_> {
                 self.keep_rest(id, &buffer[used..len], stop);
             }
             Received::Large(frame, body) => {
-                self.fanout.cx.arrived_ms = None;
+                self.fanout.cx.reads.arrived_ms = None;
                 self.handle(id, frame, PacketBody::Owned(body));
             }
             Received::Part => {}
@@ -224,14 +235,14 @@ impl Reader<'_> {
 
     /// Handles the packets that were read before a pause.
     fn consume_held(&mut self, id: ConnectionId, packets_until: u64) {
-        let Some(connection) = self.fanout.connections.get(id) else {
+        let Some(Slot { connection, .. }) = self.fanout.connections.get(id) else {
             return;
         };
         connection.is_held = false;
         let mut tail = std::mem::take(&mut connection.tail);
         let (used, stop) = self.consume(id, &tail, packets_until);
         match (stop, self.fanout.connections.get(id)) {
-            (Stop::Held, Some(connection)) => {
+            (Stop::Held, Some(Slot { connection, .. })) => {
                 tail.advance(used);
                 connection.tail = tail;
                 connection.is_held = true;
@@ -244,7 +255,7 @@ impl Reader<'_> {
     fn keep_rest(&mut self, id: ConnectionId, rest: &[u8], stop: Stop) {
         if let Some(Err(ending)) = self
             .fanout
-            .in_flow(id)
+            .in_flow::<Phase>(id)
             .map(|mut client| client.keep_rest(rest, stop))
         {
             self.fanout.close(id, &ending);
@@ -255,12 +266,12 @@ impl Reader<'_> {
     /// the number of bytes that are handled.
     fn consume(&mut self, id: ConnectionId, buffer: &[u8], packets_until: u64) -> (usize, Stop) {
         let mut used = 0;
-        self.fanout.cx.arrived_ms = None;
+        self.fanout.cx.reads.arrived_ms = None;
         for _ in 0..PACKETS_PER_BUFFER {
             if self.fanout.cx.work >= packets_until {
                 break;
             }
-            let Some(mut client) = self.fanout.in_flow(id) else {
+            let Some(mut client) = self.fanout.in_flow::<Phase>(id) else {
                 return (used, Stop::Ended);
             };
             let frame = match client.next_frame(&buffer[used..]) {
@@ -283,7 +294,7 @@ impl Reader<'_> {
     fn handle(&mut self, id: ConnectionId, frame: Frame, body: PacketBody<'_>) {
         let flow = PacketType::Publish as u8..=PacketType::Pubcomp as u8;
         let client = if flow.contains(&(frame.first >> 4)) {
-            self.fanout.in_flow(id)
+            self.fanout.in_flow::<Phase>(id)
         } else {
             self.fanout.client(id)
         };
@@ -294,7 +305,9 @@ impl Reader<'_> {
     }
 
     fn discard(&mut self, id: ConnectionId) {
-        self.fanout.with(id, |client| client.discard());
+        if let Some(mut client) = self.fanout.in_flow::<Closing>(id) {
+            client.discard();
+        }
         self.fanout.free_if_done(id);
     }
 }

@@ -5,7 +5,9 @@ use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::Redirect;
 
 use super::read::Reader;
+use crate::client::Connected;
 use crate::connection::Pause;
+use crate::connection::connecting::Connecting;
 use crate::connection::ending::Ending;
 use crate::context::timer::STEP_MS;
 use crate::drain::Moving;
@@ -123,9 +125,8 @@ impl Sweeper<'_> {
         const WHY: &str = "this node closes its clients, because it was cut off or stood still";
         for id in self.fanout.connections.ids() {
             self.read_last(id);
-            let refused = self
-                .fanout
-                .with(id, |client| client.handshake().refuse_waiting(WHY));
+            let waiting = self.fanout.client::<Connecting>(id);
+            let refused = waiting.map(|mut client| client.refuse_waiting(WHY));
             let busy = || Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, WHY);
             self.fanout.close(id, &refused.unwrap_or_else(busy));
         }
@@ -140,10 +141,10 @@ impl Sweeper<'_> {
         {
             work += 1;
             if let Some(id) = self.fanout.connections.id_at(slot) {
-                self.fanout.serve(id, |client| {
-                    client.limiting().follow_rate();
-                    client.publishing().follow_origin();
-                    let status = client.handshake().check_tenant_status();
+                self.fanout.serve::<Connected>(id, |client| {
+                    client.follow_rate();
+                    client.follow_origin();
+                    let status = client.check_tenant_status();
                     status.inspect_err(|_| work += SLOTS_PER_TURN / CLOSES_PER_TURN)
                 });
             }
@@ -159,15 +160,15 @@ impl Sweeper<'_> {
         if changed.is_empty() {
             return;
         }
-        let is_changed = |id: &ConnectionId, _: &mut u64| {
+        let is_changed = |id| {
             connections
-                .get(*id)
-                .is_some_and(|it| changed.contains(&it.counter))
+                .get(id)
+                .is_some_and(|it| changed.contains(&it.connection.counter))
         };
-        let mut ended: Vec<_> = cx.paused_by_quota.extract_if(is_changed).collect();
-        ended.sort_unstable_by_key(|(id, _)| id.slot); // The order of the map is random.
-        for (id, _) in ended {
-            self.fanout.with(id, |client| client.resume(Pause::Quota));
+        for id in cx.rates.end_pauses(is_changed) {
+            if let Some(mut client) = self.fanout.client::<Connected>(id) {
+                client.resume(Pause::Quota);
+            }
         }
     }
 
@@ -188,10 +189,10 @@ impl Sweeper<'_> {
         {
             work += 1;
             if let Some(id) = self.fanout.connections.id_at(slot) {
-                self.fanout.serve(id, |client| {
-                    client.handshake().check_bans()?;
+                self.fanout.serve::<Connected>(id, |client| {
+                    client.check_bans()?;
                     client.note_acl();
-                    client.subscribing().review().map(|filters| work += filters)
+                    client.review().map(|filters| work += filters)
                 });
             }
         }
@@ -256,7 +257,11 @@ impl Sweeper<'_> {
     }
 
     fn other_server(&mut self, id: ConnectionId) -> Redirect {
-        let listener = self.fanout.connections.get(id).map_or(0, |it| it.listener);
+        let listener = self
+            .fanout
+            .connections
+            .get(id)
+            .map_or(0, |it| it.connection.listener);
         self.services().other_server(listener, id.generation)
     }
 
@@ -276,9 +281,8 @@ impl Sweeper<'_> {
         self.fanout.retry_unreached();
         for id in self.fanout.connections.ids() {
             self.read_last(id);
-            let refused = self.fanout.with(id, |client| {
-                client.handshake().refuse_waiting("the node is stopping")
-            });
+            let waiting = self.fanout.client::<Connecting>(id);
+            let refused = waiting.map(|mut client| client.refuse_waiting("the node is stopping"));
             let ending = refused.unwrap_or_else(|| {
                 let elsewhere = self.redirect(id).or_else(|| {
                     Some(self.other_server(id)).filter(|other| other.reference.is_some())
@@ -299,31 +303,23 @@ impl Sweeper<'_> {
             (self.fanout).complete(id, Completion::Step(0, PublishStep::Turn));
         }
         let cx = &mut *self.fanout.cx;
-        if cx.waiting_for_stores.is_empty() || !(cx.stores.take_relief() || is_tick) {
+        if cx.agenda.waiting_for_stores.is_empty() || !(cx.stores.take_relief() || is_tick) {
             return;
         }
-        for id in std::mem::take(&mut cx.waiting_for_stores) {
-            let Some(mut client) = self.fanout.in_flow(id) else {
+        for id in std::mem::take(&mut cx.agenda.waiting_for_stores) {
+            // A connection that has ended is not read any more.
+            let Some(mut client) = self.fanout.in_flow::<Connected>(id) else {
                 continue;
             };
-            let tenant = client
-                .connection
-                .publisher()
-                .map(|session| session.tenant.number);
-            if tenant.is_some_and(|tenant| client.cx.stores.must_stay(tenant))
-                || !client.cx.has_input_room(id, client.connection)
-            {
-                client.cx.waiting_for_stores.push(id);
-                continue;
-            }
-            let (edge, from) = (&client.cx.edge, usize::from(client.cx.shard));
-            let others = edge.services.others.as_ref();
-            let must_wait = tenant.is_some_and(|tenant| {
-                (0..edge.mailboxes.shards()).any(|at| edge.mailboxes.must_wait(at, tenant, from))
-                    || others.is_some_and(|others| others.must_wait_for_any(tenant))
-            });
+            let (cx, tenant) = (&mut *client.cx, client.state.tenant.number);
+            let must_wait = cx.stores.must_stay(tenant)
+                || !cx.has_input_room(id, client.connection, client.state)
+                || (0..cx.edge.mailboxes.shards())
+                    .any(|at| cx.edge.mailboxes.must_wait(at, tenant, cx.shard.into()))
+                || (cx.edge.services.others.as_ref())
+                    .is_some_and(|it| it.must_wait_for_any(tenant));
             if must_wait {
-                client.cx.waiting_for_stores.push(id);
+                client.cx.agenda.waiting_for_stores.push(id);
             } else {
                 client.resume(Pause::Store);
             }

@@ -1,7 +1,9 @@
 //! What a shard does four times a second: its timers, its sweeps and its figures.
 
 use super::Shard;
-use crate::client::patience::extend_leaving;
+use crate::client::Connected;
+use crate::connection::Phase;
+use crate::connection::closing::{Closing, Leaving};
 use crate::context::timer::{STEP_MS, Timer};
 use crate::id::ConnectionId;
 
@@ -31,9 +33,8 @@ impl Shard {
         let cx = &mut self.cx;
         cx.metrics.publish();
         cx.usage_counters
-            .measure(&mut self.connections, cx.queues.used() > 0);
-        cx.queues.tidy();
-        cx.unauthenticated.tidy();
+            .measure(&mut self.connections, cx.memory.queues.used() > 0);
+        cx.memory.tidy();
         self.transit.advance(cx.now_ms);
         cx.usage_counters.publish();
         // A burst competes with other tenants until it is stored, although its clients send nothing more.
@@ -74,14 +75,21 @@ impl Shard {
             _ if self.connections.get(id).is_none() => return,
             Timer::Leave => {
                 let mut fanout = self.fanout();
-                if !fanout.with(id, extend_leaving) {
+                if fanout
+                    .client::<Closing>(id)
+                    .is_some_and(|mut it| !it.extend_leaving())
+                {
                     fanout.leave_at_last(id);
                 }
                 return;
             }
             Timer::Hold => {
                 let mut fanout = self.fanout();
-                if let Err(ending) = fanout.with(id, |client| client.publishing().check_holds()) {
+                let checked = match fanout.client::<Connected>(id) {
+                    Some(mut client) => Some(client.check_holds()),
+                    None => fanout.client::<Leaving>(id).map(|mut it| it.check_holds()),
+                };
+                if let Some(Err(ending)) = checked {
                     fanout.close(id, &ending);
                     // The client's next CONNECT would wait for these publishes.
                     fanout.leave_at_last(id);
@@ -89,11 +97,14 @@ impl Shard {
                 return;
             }
             Timer::LastRead => self.reader().read_last(id),
-            Timer::KeepAlive if self.fanout().with(id, |client| client.seems_silent()) => {
+            Timer::KeepAlive
+                if (self.fanout().client::<Connected>(id)).is_some_and(|it| it.seems_silent()) =>
+            {
                 self.reader().read_now(id);
             }
             _ => {}
         }
-        self.fanout().serve(id, |client| client.handle_timer(timer));
+        self.fanout()
+            .serve::<Phase>(id, |client| client.handle_timer(timer));
     }
 }

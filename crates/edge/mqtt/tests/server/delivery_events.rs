@@ -165,3 +165,22 @@ fn no_event_is_made_by_default_or_for_a_tenant_that_is_not_listed() {
         assert_eq!(lines.take(), [""; 0]);
     }
 }
+
+#[test]
+fn the_events_of_one_tenant_leave_the_shortcut_to_other_tenants() {
+    let allocations = |deliveries| {
+        let (node, _) = start(deliveries);
+        let mut subscriber = node.client("s");
+        subscriber.subscribe("t", QOS_1);
+        let mut publisher = node.client("p");
+        for id in 1..=3 {
+            publisher.publish_acked("t", QOS_1, id, "x");
+        }
+        publisher.send_all(&numbered("t", Qos::AtMostOnce, 1..=500));
+        node.most_steps()
+    };
+    let other = HashSet::from([TenantName::new("other").unwrap()]);
+    // The full path allocates memory for each message, and the shortcut does not.
+    assert!(allocations(DeliveryTenants::Listed(other)) < 250);
+    assert!(allocations(DeliveryTenants::All) > 500);
+}

@@ -3,8 +3,9 @@
 use bifrust_model::{ClientInfo, EventKind};
 use bifrust_mqtt_codec::ReasonCode;
 
-use super::Handshake;
 use super::refuse::Refused;
+use crate::client::{Client, Connected};
+use crate::connection::Phase;
 use crate::connection::ending::Ending;
 use crate::edge::Edge;
 
@@ -21,20 +22,19 @@ pub(super) fn judge(edge: &Edge, client: &ClientInfo) -> Result<(), Refused> {
     }
 }
 
-impl Handshake<'_> {
+impl Client<'_, Phase> {
     /// Asked before the authentication, so that a banned network costs no password hash.
     pub(super) fn is_address_banned(&self) -> bool {
         let edge = &self.cx.edge;
         (edge.services.bans.as_ref().zip(self.connection.peer()))
             .is_some_and(|(bans, peer)| bans.covers_address(peer.ip(), edge.time.wall()))
     }
+}
 
+impl Client<'_, Connected> {
     /// Disconnects a client that is banned. DISCONNECT has no reason code for that (MQTT-3.14.2-1).
     pub(crate) fn check_bans(&mut self) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        judge(&self.cx.edge, &session.client)
+        judge(&self.cx.edge, &self.state.client)
             .map_err(|refused| Ending::of(refused.event, ReasonCode::NOT_AUTHORIZED, WHY))
     }
 }

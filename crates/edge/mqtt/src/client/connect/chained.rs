@@ -4,10 +4,11 @@ use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Exchanged};
 
-use super::Handshake;
 use super::judge;
 use super::refuse::Refused;
 use crate::chain::{ChainAnswer, Denial};
+use crate::client::Client;
+use crate::connection::connecting::Connecting;
 use crate::connection::ending::Ending;
 use crate::convert::model_qos;
 use crate::edge::late_answer;
@@ -15,24 +16,17 @@ use crate::mailbox::Completion;
 
 const NO_CREDENTIALS: &str = "neither the certificate nor a password or token is accepted";
 
-impl Handshake<'_> {
+impl Client<'_, Connecting> {
     /// Handles the answer of a chain, to a CONNECT or to a step of enhanced authentication.
     pub(crate) fn chain_answered(&mut self, answer: ChainAnswer) -> Result<(), Ending> {
-        let Some(connecting) = self.connection.connecting() else {
-            return match answer {
-                Ok(Ok((step, grant))) => self.exchanged(Ok(Ok(step)), grant),
-                Ok(Err(denial)) => self.reauth_denied(&denial.why),
-                Err(error) => self.reauth_denied(&error.to_string()),
-            };
-        };
         match answer {
             Ok(Ok((step, grant))) => {
                 let named = grant.as_ref().and_then(|grant| grant.client_id.clone());
-                if let Some(named) = named.filter(|_| connecting.is_id_assigned) {
-                    connecting.client_id = named;
+                if let Some(named) = named.filter(|_| self.state.is_id_assigned) {
+                    self.state.client_id = named;
                 }
                 match step {
-                    Exchanged::Granted { granted, .. } if connecting.exchange.is_none() => {
+                    Exchanged::Granted { granted, .. } if self.state.exchange.is_none() => {
                         self.authenticated(Ok(Ok(granted)), grant)?;
                     }
                     step => self.exchanged(Ok(Ok(step)), grant)?,
@@ -55,11 +49,11 @@ impl Handshake<'_> {
                     told: Some(told),
                     ..judge::refusal(refusal)
                 };
-                return Err(self.refuse(None, &refused));
+                return Err(self.refuse(&refused));
             }
             // This time limit can end just before the timer of the CONNECT, and must give the same answer.
             Err(error) if error == late_answer() => return Err(self.refuse_late()),
-            Err(error) => return Err(self.refuse(None, &unavailable(&error))),
+            Err(error) => return Err(self.refuse(&unavailable(&error))),
         }
         Ok(())
     }
@@ -67,14 +61,11 @@ impl Handshake<'_> {
     /// Checks the will of a client with a grant, then claims the session. A grant ends with its connection, and any node
     /// may have to send the will, so its permission cannot be checked later.
     pub(super) fn check_will(&mut self) -> Result<(), Ending> {
-        let Some(connecting) = self.connection.connecting() else {
-            return Ok(());
-        };
-        let accepted = connecting.accepted().filter(|it| it.has_will);
+        let accepted = self.state.accepted().filter(|it| it.has_will);
         let (Some(grant), Some(accepted), Some(will)) = (
             accepted.and_then(|it| it.grant.as_ref()),
             accepted,
-            &connecting.connect.will,
+            &self.state.connect.will,
         ) else {
             self.claim();
             return Ok(());
@@ -93,20 +84,20 @@ impl Handshake<'_> {
     }
 
     pub(crate) fn will_checked(&mut self, access: Access) -> Result<(), Ending> {
-        let Some(accepted) = self.connection.connecting().and_then(|it| it.accepted()) else {
+        let Some(accepted) = self.state.accepted() else {
             return Ok(());
         };
         match access {
             Ok(true) => self.claim(),
             Err(_) if accepted.settings.by_pass_perm_check_error => self.claim(),
-            Err(error) => return Err(self.refuse(None, &unavailable(&error))),
+            Err(error) => return Err(self.refuse(&unavailable(&error))),
             Ok(false) => {
                 let refused = Refused::new(
                     ReasonCode::NOT_AUTHORIZED,
                     EventKind::NotAuthorizedClient,
                     "no permission to publish the will to its topic",
                 );
-                return Err(self.refuse(None, &refused));
+                return Err(self.refuse(&refused));
             }
         }
         Ok(())

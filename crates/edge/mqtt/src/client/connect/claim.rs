@@ -1,9 +1,7 @@
 //! The steps of a CONNECT that get the session: the claim in the dictionary, then its opening in the inbox service.
 
-use std::sync::Arc;
-
 use bifrust_inbox::{Cause, Detach, EndReason, InboxError, Open, Opened, SessionRef, Will};
-use bifrust_model::{EventKind, Message, SessionKey, Tenant, Topic};
+use bifrust_model::{EventKind, Message, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
@@ -11,28 +9,27 @@ use bifrust_registry::PROTOCOL_0_3;
 use bifrust_session_dict::{Claim, Claimant, ConnectTime};
 use bifrust_usage::Reservation;
 
+use super::judge;
 use super::refuse::Refused;
-use super::{Handshake, judge};
-use crate::connection::Phase;
-use crate::connection::connecting::{ConnectState, Connecting};
+use crate::client::Client;
+use crate::connection::closing::Closing;
+use crate::connection::connecting::{ConnectStep, Connecting};
 use crate::connection::ending::Ending;
 use crate::convert::model_qos;
 use crate::mailbox::Completion;
 
-impl Handshake<'_> {
+impl Client<'_, Connecting> {
     pub(super) fn claim(&mut self) {
         self.cx.refresh_clock();
-        let Some(connecting) = self.connection.connecting() else {
-            return;
-        };
-        let ConnectState::Accepted(accepted) = &connecting.state else {
+        let ConnectStep::Accepted(accepted) = &self.state.step else {
             return;
         };
         let (key, user) = (accepted.key(), accepted.client.user.clone());
-        let stores_nothing = accepted.expiry_seconds == 0 && connecting.connect.will.is_none();
-        let (stamp, read_ms) = (connecting.stamp, connecting.read_ms);
+        let stores_nothing = accepted.expiry_seconds == 0 && self.state.connect.will.is_none();
+        let (stamp, read_ms) = (self.state.stamp, self.state.read_ms);
         let since_ms = self.cx.now_ms;
-        connecting.go_to(|accepted| ConnectState::Claiming { accepted, since_ms });
+        self.state
+            .go_to(|accepted| ConnectStep::Claiming { accepted, since_ms });
         let me = self.cx.reference(self.id);
         let done = self.cx.reply(self.id, Completion::Claimed);
         let services = &self.cx.edge.services;
@@ -44,13 +41,10 @@ impl Handshake<'_> {
     }
 
     pub(crate) fn claimed(&mut self, claim: Claim) -> Result<(), Ending> {
-        let Some(connecting) = self.connection.connecting() else {
-            return Ok(());
-        };
         let refused = match claim {
             Claim::Granted { took_over } => return self.admit_client(took_over),
             Claim::GrantedWithoutRows => {
-                connecting.is_without_rows = true;
+                self.state.is_without_rows = true;
                 return self.admit_client(false);
             }
             Claim::OtherUser => judge::other_user(),
@@ -70,16 +64,15 @@ impl Handshake<'_> {
                 "a later CONNECT with this client id was accepted while this one was being checked",
             ),
         };
-        connecting.go_to(ConnectState::Accepted);
-        Err(self.refuse(None, &refused))
+        self.state.go_to(ConnectStep::Accepted);
+        Err(self.refuse(&refused))
     }
 
     /// Whether the node stood still after the connection claimed its session. The other nodes may then have given the
     /// session to a newer connection, which this one would rob of its will without closing it (guarantee C10).
     fn is_claim_in_doubt(&mut self) -> bool {
-        let state = self.connection.connecting().map(|it| &it.state);
         self.cx.edge.services.others.is_some()
-            && matches!(state, Some(ConnectState::Claiming { since_ms, .. }) if self.cx.has_stood_still(*since_ms))
+            && matches!(self.state.step, ConnectStep::Claiming { since_ms, .. } if self.cx.has_stood_still(since_ms))
     }
 
     /// Opens the session. `reserved` is the room for it, if it is new and its tenant has a limit.
@@ -88,19 +81,16 @@ impl Handshake<'_> {
             let detail = "this node stood still during the CONNECT, so the session may have a newer connection; \
                           connect again";
             let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ServerBusy, detail);
-            return Err(self.refuse(None, &refused));
+            return Err(self.refuse(&refused));
         }
         let records_certificates = self.cx.edge.services.registry.cluster_version() >= PROTOCOL_0_3;
         let inbox = self.cx.edge.services.inbox.clone();
         let stamp = self.cx.edge.services.clock.stamp();
         let owner = self.cx.reference(self.id);
-        let Some(connecting) = self.connection.connecting() else {
+        let ConnectStep::Claiming { accepted, .. } = &self.state.step else {
             return Ok(());
         };
-        let ConnectState::Claiming { accepted, .. } = &connecting.state else {
-            return Ok(());
-        };
-        let kept = connecting.connect.will.take();
+        let kept = self.state.connect.will.take();
         let kept = kept.filter(|will| judge::is_will_kept(will) && !planted(Fault::WillLost));
         let will = kept.and_then(|will| {
             let message = Message {
@@ -125,14 +115,14 @@ impl Handshake<'_> {
             tenant: accepted.tenant.clone(),
             client: accepted.client.clone(),
             owner,
-            clean_start: connecting.connect.clean_start && !planted(Fault::CleanStartIgnored),
+            clean_start: self.state.connect.clean_start && !planted(Fault::CleanStartIgnored),
             expiry_seconds: accepted.expiry_seconds,
             window: accepted.window,
             will,
             certificates: grant.map_or_else(Vec::new, |it| it.permissions.certificates()),
         };
-        connecting.go_to(ConnectState::Attaching);
-        let is_without_rows = connecting.is_without_rows;
+        self.state.go_to(ConnectStep::Attaching);
+        let is_without_rows = self.state.is_without_rows;
         let done = self.cx.reply(self.id, move |result| {
             drop(reserved);
             Completion::Attached(Box::new(result))
@@ -145,27 +135,21 @@ impl Handshake<'_> {
         Ok(())
     }
 
-    pub(crate) fn attached(&mut self, result: Result<Opened, InboxError>) -> Result<(), Ending> {
-        match (&mut self.connection.phase, result) {
-            (Phase::Connecting(_), Ok(opened)) => self.open_session(opened),
-            (Phase::Connecting(connecting), Err(error)) => {
-                connecting.go_to(ConnectState::Unopened);
-                Err(self.refuse(None, &judge::inbox_error(error)))
-            }
-            (Phase::Closing(closing), result) => {
-                if let Some((key, tenant)) = closing.attaching.take() {
-                    self.give_back(key, tenant, result.ok());
-                }
-                Ok(())
-            }
-            (Phase::Fresh(_) | Phase::Serving(_), _) => Ok(()),
-        }
+    /// The inbox service has not opened the session.
+    pub(crate) fn attach_failed(&mut self, error: InboxError) -> Ending {
+        self.state.go_to(ConnectStep::Unopened);
+        self.refuse(&judge::inbox_error(error))
     }
+}
 
+impl Client<'_, Closing> {
     /// Leaves the session of a connection that ended before CONNACK was sent.
-    fn give_back(&mut self, key: SessionKey, tenant: Arc<Tenant>, opened: Option<Opened>) {
+    pub(crate) fn give_back(&mut self, opened: Option<Opened>) {
+        let Some((key, tenant)) = self.state.attaching.take() else {
+            return;
+        };
         let Some(opened) = opened else {
-            return self.client().release(&key);
+            return self.release(&key);
         };
         let session = SessionRef {
             tenant,
@@ -179,7 +163,7 @@ impl Handshake<'_> {
             routed: Vec::new(),
             report: EndReason::ConnectionLost.into(),
         };
-        self.client().detach(key, session, detach);
+        self.detach(key, session, detach);
     }
 
     /// A connection ends while its CONNECT is being answered.
@@ -191,20 +175,18 @@ impl Handshake<'_> {
                 .emit_client(&accepted.client, ending.event, |event| {
                     event.detail(ending.detail.clone())
                 }),
-            None => self.client().emit_unauthenticated(ending),
+            None => self.emit_unauthenticated(ending),
         }
-        match connecting.state {
-            ConnectState::Authenticating(_)
-            | ConnectState::Authenticated(_)
-            | ConnectState::Accepted(_) => {}
+        match connecting.step {
+            ConnectStep::Authenticating(_)
+            | ConnectStep::Authenticated(_)
+            | ConnectStep::Accepted(_) => {}
             // Also withdraws a claim that waits.
-            ConnectState::Claiming { accepted, .. } | ConnectState::Unopened(accepted) => {
-                self.client().release(&accepted.key());
+            ConnectStep::Claiming { accepted, .. } | ConnectStep::Unopened(accepted) => {
+                self.release(&accepted.key());
             }
-            ConnectState::Attaching(accepted) => {
-                if let Some(closing) = self.connection.closing() {
-                    closing.attaching = Some((accepted.key(), accepted.tenant));
-                }
+            ConnectStep::Attaching(accepted) => {
+                self.state.attaching = Some((accepted.key(), accepted.tenant));
             }
         }
     }

@@ -1,14 +1,13 @@
-//! Renews the grants of an [`AuthChain`]. Ends connections whose grant has expired, or whose tenant is suspended or deleted.
+//! Renews the grants of an [`AuthChain`](crate::AuthChain). Ends connections whose grant has expired, or whose tenant is suspended or deleted.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::TenantStatus;
 
-use super::Handshake;
-use crate::chain::{AuthChain, Grant};
+use crate::chain::Grant;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
 
@@ -16,38 +15,25 @@ use crate::context::timer::Timer;
 /// they would miss a correction of the wall clock.
 const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
 
-impl Handshake<'_> {
-    /// The chain of the connection's listener.
-    pub(crate) fn chain(&mut self) -> Option<Arc<dyn AuthChain>> {
-        let listener = usize::from(self.connection.listener);
-        self.cx.edge.listeners.get(listener)?.chain.clone()
-    }
-
+impl Client<'_, Connected> {
     /// Replaces the grant of a client that has reauthenticated.
     pub(super) fn renew(&mut self, grant: Grant) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        if let Some(last_topic) = &mut session.last_topic {
+        if let Some(last_topic) = &mut self.state.last_topic {
             last_topic.access = (0, 0);
         }
-        if let Some(authenticated) = &mut session.authenticated {
+        if let Some(authenticated) = &mut self.state.authenticated {
             authenticated.grant = Some(grant);
             authenticated.is_renewed = true;
             authenticated.check_ms = 0;
         }
-        self.client().subscribing().review()?;
+        self.review()?;
         self.check_expiry()
     }
 
     /// Ends the connection if its grant has expired; otherwise sets the timer for the next check.
     pub(crate) fn check_expiry(&mut self) -> Result<(), Ending> {
-        let (now_ms, edge) = (self.cx.now_ms, self.cx.edge.clone());
-        let Some(authenticated) = self
-            .connection
-            .session()
-            .and_then(|it| it.authenticated.as_mut())
-        else {
+        let (now_ms, edge) = (self.cx.now_ms, &self.cx.edge);
+        let Some(authenticated) = self.state.authenticated.as_mut() else {
             return Ok(());
         };
         let expires = authenticated.grant.as_ref().and_then(|grant| grant.expires);
@@ -69,13 +55,7 @@ impl Handshake<'_> {
 
     /// Disconnects a client if its tenant is suspended or deleted.
     pub(crate) fn check_tenant_status(&mut self) -> Result<(), Ending> {
-        let Some(tenant) = self
-            .connection
-            .session()
-            .map(|session| session.tenant.number)
-        else {
-            return Ok(());
-        };
+        let tenant = self.state.tenant.number;
         if let Some(why) = objection(self.cx.edge.services.registry.tenant_status(tenant)) {
             let reason = ReasonCode::ADMINISTRATIVE_ACTION;
             return Err(Ending::of(EventKind::ByServer, reason, why));

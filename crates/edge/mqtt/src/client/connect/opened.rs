@@ -4,7 +4,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 
 use bifrust_inbox::{Opened, SessionRef};
 use bifrust_kv::Clock;
-use bifrust_model::{Event, EventKind};
+use bifrust_model::{Event, EventKind, Hlc};
 use bifrust_mqtt_codec::origin::REQUEST;
 use bifrust_mqtt_codec::{
     Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, UserProperties,
@@ -14,8 +14,8 @@ use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bytes::BytesMut;
 
-use super::Handshake;
-use crate::connection::connecting::{Accepted, ConnectState, Connecting};
+use crate::client::{Client, Connected};
+use crate::connection::connecting::{Accepted, ConnectStep, Connecting};
 use crate::connection::ending::Ending;
 use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
@@ -35,16 +35,16 @@ use crate::session::window::{Window, packet_id};
 /// higher value.
 const PACKET_SIZE_TOLD_MAX: u32 = REMAINING_LENGTH_MAX as u32;
 
-impl Handshake<'_> {
-    pub(super) fn open_session(&mut self, opened: Opened) -> Result<(), Ending> {
-        let now_ms = self.cx.now_ms;
+impl Client<'_, Phase> {
+    /// Changes the phase from `Connecting` to `Serving`.
+    pub(crate) fn open_session(&mut self, opened: Opened) -> Result<(), Ending> {
         // Messages published after CONNACK get a later stamp.
         let begun = self.cx.edge.services.clock.stamp();
         let alias_seed = self.cx.rng.u64(..);
-        let Phase::Connecting(connecting) = &mut self.connection.phase else {
+        let Phase::Connecting(connecting) = self.state else {
             return Ok(());
         };
-        let ConnectState::Attaching(mut accepted) = connecting.take_state() else {
+        let ConnectStep::Attaching(mut accepted) = connecting.take_step() else {
             return Ok(());
         };
         let mut connack = connack(connecting, &accepted, opened.session_present);
@@ -65,9 +65,7 @@ impl Handshake<'_> {
         let aliases_taken =
             (connecting.connect.properties.topic_alias_maximum).min(accepted.topic_alias_max());
         let client_packet_max = connecting.client_packet_max();
-        let client = accepted.client.clone();
-        let packet_max = accepted.settings.max_user_payload_bytes;
-        let room = self.cx.queues.room(accepted.tenant.number);
+        let room = self.cx.memory.queues.room(accepted.tenant.number);
         let clock = &self.cx.edge.services.clock;
         let mut session = session(&accepted, &opened, client_packet_max, room, clock);
         session.judged_by = connecting.judged_by;
@@ -77,25 +75,39 @@ impl Handshake<'_> {
         session.records_origin = records_origin;
         session.follow_denial(&self.cx.edge.services.registry);
         session.may_set_expiry = may_set_expiry;
+        let with_events = &self.cx.edge.services.exports.deliveries;
+        session.has_delivery_events = with_events.contains(&accepted.client.tenant);
         if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
             session.topic_aliases.get_or_insert_default().to_client = Some(known);
         }
-        self.connection.phase = Phase::Serving(Box::new(session));
-        self.connection.packet_max = packet_max;
+        let mut client = self.entering::<Connected>(&mut session);
+        let served = client.begin_serving(&accepted, opened, connack, begun);
+        *self.state = Phase::Serving(Box::new(session));
+        served
+    }
+}
+
+impl Client<'_, Connected> {
+    /// Sends CONNACK, and resumes what the session's last connection has left unfinished.
+    fn begin_serving(
+        &mut self,
+        accepted: &Accepted,
+        opened: Opened,
+        connack: Connack,
+        begun: Hlc,
+    ) -> Result<(), Ending> {
+        let (now_ms, client) = (self.cx.now_ms, &accepted.client);
+        self.connection.packet_max = accepted.settings.max_user_payload_bytes;
         self.connection.keep_alive = accepted.keep_alive;
         self.connection.heard_ms = now_ms;
-        self.client()
-            .limiting()
-            .begin_rates(&accepted, opened.session_present);
+        self.begin_rates(accepted, opened.session_present);
         let counter = self.connection.counter;
         self.cx.usage_counters.get(counter).traffic.connects += 1;
-        self.client().note_acl();
-        self.client()
-            .publishing()
-            .hold_for_wills(opened.earlier_wills);
-        self.client().send_packet(&Packet::Connack(connack));
+        self.note_acl();
+        self.hold_for_wills(opened.earlier_wills);
+        self.send_packet(&Packet::Connack(connack));
         if (opened.subscriptions.iter()).any(|subscription| subscription.filter.is_shared()) {
-            self.client().subscribing().mark_persistent_online();
+            self.mark_persistent_online();
         }
         let released = if planted(Fault::PubrelNotRepeated) {
             Vec::new()
@@ -104,41 +116,36 @@ impl Handshake<'_> {
         };
         for seq in released {
             // 4.4: repeat PUBREL in the original order, before new messages.
-            self.client()
-                .send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
+            self.send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
         }
-        self.report_connected(&accepted, opened.epoch, opened.session_present);
-        if let Some(spans) = &mut self.cx.spans {
+        self.report_connected(accepted, opened.epoch, opened.session_present);
+        if let Some(spans) = &mut self.cx.observers.spans {
             spans.end_connect(self.id, ReasonCode::SUCCESS, || Some(client.clone()));
         }
-        if self.cx.is_tracing {
-            self.client().trace_connected(opened.session_present);
+        if self.cx.observers.is_tracing() {
+            self.trace_connected(opened.session_present);
         }
         if !opened.session_present {
             self.cx
-                .emit_client(&client, EventKind::MqttSessionStart, |event| event);
+                .emit_client(client, EventKind::MqttSessionStart, |event| event);
         }
         if accepted.keep_alive > 0 && !planted(Fault::KeepAliveIgnored) {
             let due = now_ms + u64::from(accepted.keep_alive) * 1500;
             self.cx.wheel.arm(due, self.id, Timer::KeepAlive);
         }
         for owed in opened.owed {
-            self.client()
-                .delivering()
-                .scan(owed.filter, owed.options, begun);
+            self.scan(owed.filter, owed.options, begun);
         }
         // The rules may have changed while the client was away, and the users while it connected.
         if opened.session_present {
-            self.client()
-                .subscribing()
-                .judge_again(opened.subscriptions)?;
+            self.judge_again(opened.subscriptions)?;
         }
-        self.client().subscribing().review()?;
+        self.review()?;
         self.check_tenant_status()?;
         self.check_bans()?;
         self.check_expiry()?;
-        self.client().resume(Pause::Connect);
-        self.client().mark_dirty();
+        self.resume(Pause::Connect);
+        self.mark_dirty();
         Ok(())
     }
 
@@ -211,7 +218,7 @@ fn session(
         topic_alias_max: accepted.topic_alias_max(),
         judged_by: JudgedBy::default(),
         receive_max: accepted.receive_max(),
-        is_marked_to_close: false,
+        has_delivery_events: false,
         wants_explanations: true,
         authenticated: None,
         is_v3_bridge: false,

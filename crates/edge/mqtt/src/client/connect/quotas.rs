@@ -6,8 +6,9 @@ use bifrust_plugin_api::Resource;
 use bifrust_registry::Quota;
 use bifrust_usage::Level;
 
-use super::{Handshake, judge};
-use crate::connection::connecting::ConnectState;
+use super::judge;
+use crate::client::Client;
+use crate::connection::connecting::{ConnectStep, Connecting};
 use crate::connection::ending::Ending;
 use crate::context::usage_counters::CONNECTION_BYTES;
 use crate::mailbox::Completion;
@@ -26,19 +27,16 @@ const SESSIONS: Quota = Quota::TotalPersistentSessions;
 
 const SPACE: Quota = Quota::TotalPersistentSessionSpaceBytes;
 
-impl Handshake<'_> {
+impl Client<'_, Connecting> {
     /// Counts the client as connected if its tenant has room, and goes on to open its session.
     pub(super) fn admit_client(&mut self, took_over: bool) -> Result<(), Ending> {
         let edge = self.cx.edge.clone();
         let usage = &edge.services.usage;
-        let Some(connecting) = self.connection.connecting() else {
-            return Ok(());
-        };
-        let ConnectState::Claiming { accepted, .. } = &connecting.state else {
+        let ConnectStep::Claiming { accepted, .. } = &self.state.step else {
             return Ok(());
         };
         let (key, is_persistent) = (accepted.key(), accepted.expiry_seconds > 0);
-        let connect_len = connecting.packet_len;
+        let connect_len = self.state.packet_len;
         let limits = usage.limits(key.tenant);
         let limit = |quota| limits.as_ref()?.get(quota);
         let mut reserved = Vec::new();
@@ -56,8 +54,7 @@ impl Handshake<'_> {
         // These bytes were read before the tenant was known.
         let read = connect_len + self.connection.tail.len();
         self.cx.usage_counters.get(counter).traffic.bytes_in += read as u64;
-        self.client()
-            .charge(Quota::TotalInboundBytesPerSecond, read);
+        self.spend(Quota::TotalInboundBytesPerSecond, read);
         if is_persistent
             && (limit(SESSIONS).or_else(|| limit(SPACE)).is_some()
                 || self.provider_refuses_session())
@@ -71,16 +68,13 @@ impl Handshake<'_> {
 
     /// It is known whether the client has a stored session. Only a new one needs room.
     pub(crate) fn looked_up(&mut self, result: Result<Lookup, InboxError>) -> Result<(), Ending> {
-        if self.connection.connecting().is_none() {
-            return Ok(());
-        }
         let limited = match result {
             Ok(Lookup::Absent) if self.provider_refuses_session() => {
                 return Err(self.refuse_for(SESSIONS));
             }
-            Ok(Lookup::Absent) => self.client().limited(),
+            Ok(Lookup::Absent) => self.limited(),
             Ok(Lookup::Present | Lookup::Unsettled) => None,
-            Err(error) => return Err(self.refuse(None, &judge::inbox_error(error))),
+            Err(error) => return Err(self.refuse(&judge::inbox_error(error))),
         };
         let Some(limited) = limited else {
             return self.attach(None);
@@ -99,15 +93,14 @@ impl Handshake<'_> {
     }
 
     fn provider_refuses_session(&mut self) -> bool {
-        let edge = self.cx.edge.clone();
-        let accepted = self.connection.connecting().and_then(|it| it.accepted());
+        let accepted = self.state.accepted();
         accepted.is_some_and(|it| {
-            !(edge.services.quotas).has(&it.tenant, Resource::TotalPersistentSessions)
+            !(self.cx.edge.services.quotas).has(&it.tenant, Resource::TotalPersistentSessions)
         })
     }
 
     fn refuse_for(&mut self, quota: Quota) -> Ending {
         let refused = judge::out_of(&self.cx.edge.services, quota);
-        self.refuse(None, &refused)
+        self.refuse(&refused)
     }
 }

@@ -10,8 +10,9 @@ use bifrust_mqtt_codec::{
 use bifrust_plugin_api::Granted;
 use bytestring::ByteString;
 
-use super::Handshake;
+use crate::client::{Client, PhaseType};
 use crate::connection::Phase;
+use crate::connection::connecting::Connecting;
 use crate::connection::ending::Ending;
 use crate::convert::model_protocol;
 use crate::diagnosis::{Entry, Step};
@@ -71,7 +72,24 @@ impl Applicant {
     }
 }
 
-impl Handshake<'_> {
+impl Client<'_, Connecting> {
+    /// Sends CONNACK with a reason, and returns how the connection ends.
+    pub(super) fn refuse(&mut self, refused: &Refused) -> Ending {
+        self.send_refusal(refused, self.state.client_packet_max());
+        let granted = refused.identity.clone().or_else(|| self.state.granted());
+        let mut applicant = self.applicant(Some(&self.state.connect), granted);
+        applicant.client_id = self.state.client_id.as_str().into();
+        self.record_refusal(&applicant, refused)
+    }
+
+    /// Refuses a client whose CONNECT waits for an answer, because this node serves no clients any more.
+    pub(crate) fn refuse_waiting(&mut self, why: &'static str) -> Ending {
+        let refused = Refused::new(ReasonCode::SERVER_UNAVAILABLE, EventKind::ServerBusy, why);
+        self.refuse(&refused)
+    }
+}
+
+impl Client<'_, Phase> {
     /// Refuses a CONNECT that cannot be decoded. The client gets a CONNACK only if there is one
     /// that its protocol version defines for this case.
     pub(super) fn refuse_bytes(&mut self, version: Option<Version>, error: &DecodeError) -> Ending {
@@ -95,7 +113,7 @@ impl Handshake<'_> {
             EventKind::ProtocolError
         };
         let refused = Refused::new(error.reason(), event, error.to_string());
-        self.refuse(None, &refused)
+        self.refuse_packet(None, &refused)
     }
 
     fn refuse_malformed(&mut self, error: &DecodeError) -> Ending {
@@ -104,12 +122,26 @@ impl Handshake<'_> {
         self.refuse_silently(None, &refused)
     }
 
-    /// Sends CONNACK with a reason, and returns how the connection ends. `connect` is needed only while the
-    /// connection does not hold the packet.
-    pub(super) fn refuse(&mut self, connect: Option<&Connect>, refused: &Refused) -> Ending {
+    /// Refuses a CONNECT before its authentication. `connect` is `None` if the packet cannot be decoded.
+    pub(super) fn refuse_packet(&mut self, connect: Option<&Connect>, refused: &Refused) -> Ending {
+        self.send_refusal(refused, u32::MAX);
+        self.refuse_silently(connect, refused)
+    }
+
+    /// Like [`Self::refuse_packet`], without a CONNACK.
+    pub(super) fn refuse_silently(
+        &mut self,
+        connect: Option<&Connect>,
+        refused: &Refused,
+    ) -> Ending {
+        self.record_refusal(&self.applicant(connect, None), refused)
+    }
+}
+
+impl<P: PhaseType> Client<'_, P> {
+    fn send_refusal(&mut self, refused: &Refused, packet_max: u32) {
         let mut connack = Connack::refusal(refused.reason);
-        let is_v5 = self.connection.is_v5();
-        if is_v5 {
+        if self.connection.is_v5() {
             // Internal errors of an authentication provider are for the operator, not for the
             // client.
             let is_public = refused.event != EventKind::AuthError;
@@ -120,26 +152,12 @@ impl Handshake<'_> {
                 ..ConnackProperties::default()
             }));
         }
-        self.client().send_packet(&Packet::Connack(connack));
-        self.refuse_silently(connect, refused)
+        self.send_packet_within(&Packet::Connack(connack), packet_max);
     }
 
-    /// Refuses a client whose CONNECT waits for an answer, because this node serves no clients any more. Returns `None` if
-    /// no CONNECT waits.
-    pub(crate) fn refuse_waiting(&mut self, why: &'static str) -> Option<Ending> {
-        self.connection.connecting()?;
-        let refused = Refused::new(ReasonCode::SERVER_UNAVAILABLE, EventKind::ServerBusy, why);
-        Some(self.refuse(None, &refused))
-    }
-
-    /// Refuses without a CONNACK: emits an event and writes a log line.
-    pub(super) fn refuse_silently(
-        &mut self,
-        connect: Option<&Connect>,
-        refused: &Refused,
-    ) -> Ending {
-        let (edge, now_ms) = (self.cx.edge.clone(), self.cx.now_ms);
-        let applicant = self.applicant(connect, refused.identity.clone());
+    /// Emits the event of a refusal, and writes its log line.
+    fn record_refusal(&mut self, applicant: &Applicant, refused: &Refused) -> Ending {
+        let (edge, now_ms) = (&self.cx.edge, self.cx.now_ms);
         let event = || {
             let event = Event::new(refused.event, edge.services.clock.event_stamp());
             let mut event = event.reason(refused.reason.0).detail(&refused.detail);
@@ -153,7 +171,7 @@ impl Handshake<'_> {
         let is_authenticated = applicant.is_granted && refused.told.is_none();
         edge.services
             .report(Activity::Refused { is_authenticated }, None, event);
-        if let Some(spans) = &mut self.cx.spans {
+        if let Some(spans) = &mut self.cx.observers.spans {
             spans.end_connect(self.id, refused.reason, || applicant.info().map(Arc::new));
         }
         if let Some(tenant) = &applicant.tenant {
@@ -182,8 +200,8 @@ impl Handshake<'_> {
         Ending::refused(refused.event, refused.detail.clone())
     }
 
-    fn applicant(&mut self, connect: Option<&Connect>, identity: Option<Granted>) -> Applicant {
-        let edge = self.cx.edge.clone();
+    fn applicant(&self, connect: Option<&Connect>, granted: Option<Granted>) -> Applicant {
+        let edge = &self.cx.edge;
         let mut applicant = Applicant::default();
         let tls = self
             .connection
@@ -191,16 +209,6 @@ impl Handshake<'_> {
             .as_ref()
             .and_then(|it| it.tls_facts());
         applicant.peer = self.connection.peer();
-        let (connect, granted) = match &self.connection.phase {
-            Phase::Connecting(connecting) => {
-                applicant.client_id = connecting.client_id.as_str().into();
-                (
-                    Some(&connecting.connect),
-                    identity.or_else(|| connecting.granted()),
-                )
-            }
-            _ => (connect, None),
-        };
         if let Some(granted) = granted {
             applicant.is_granted = true;
             applicant.tenant = Some(granted.tenant);
@@ -218,9 +226,7 @@ impl Handshake<'_> {
         }
         if let Some(connect) = connect {
             applicant.protocol = Some(model_protocol(connect.version));
-            if applicant.client_id.is_empty() {
-                applicant.client_id = connect.client_id.clone();
-            }
+            applicant.client_id = connect.client_id.clone();
         }
         applicant
     }

@@ -4,23 +4,23 @@ use bifrust_dist::MemberId;
 use bifrust_inbox::Moved;
 use bifrust_model::{Qos, TopicFilter};
 
-use super::Delivering;
+use crate::client::{Client, Connected};
 use crate::context::timer::Timer;
 use crate::mailbox::{Completion, Handoff};
 use crate::session::balance::LOOK_MS;
 use crate::session::share::Shared;
 
-impl Delivering<'_> {
+impl Client<'_, Connected> {
     /// Sets the timer for the next look at a member, and offers its surplus to others. To be called after each flush.
     #[inline]
     pub(super) fn balance(&mut self) {
-        let Some(session) = self.connection.session().filter(|it| it.shares.is_some()) else {
+        if self.state.shares.is_none() {
             return;
-        };
+        }
         // First, so that a message that moves is not given to this member again.
-        session.note_load();
-        let (backlog, now_ms) = (session.backlog(), self.cx.now_ms);
-        let Some(shares) = &mut session.shares else {
+        self.state.note_load();
+        let (backlog, now_ms) = (self.state.backlog(), self.cx.now_ms);
+        let Some(shares) = &mut self.state.shares else {
             return;
         };
         if shares.balance.needs_timer(backlog) {
@@ -29,7 +29,7 @@ impl Delivering<'_> {
             self.cx.wheel.arm(due_ms, self.id, Timer::Balance);
         }
         let surplus = shares.balance.surplus(now_ms);
-        match &mut session.persistent {
+        match &mut self.state.persistent {
             _ if surplus == 0 => {}
             Some(persistent) => {
                 if let Some(which) = persistent.start_move(surplus) {
@@ -43,23 +43,21 @@ impl Delivering<'_> {
 
     /// Handles [`Timer::Balance`].
     pub(crate) fn look_at_member(&mut self) {
-        if let Some(session) = self.connection.session() {
-            let backlog = session.backlog();
-            if let Some(shares) = &mut session.shares {
-                shares.look(backlog);
-            }
-            self.balance();
+        let backlog = self.state.backlog();
+        if let Some(shares) = &mut self.state.shares {
+            shares.look(backlog);
         }
+        self.balance();
     }
 
     /// Takes the result of a persistent member's move.
     pub(crate) fn moved(&mut self, moved: Moved) {
-        if let Some(session) = self.connection.session()
-            && let (Some(shares), Some(persistent)) = (&mut session.shares, &mut session.persistent)
+        if let (Some(shares), Some(persistent)) =
+            (&mut self.state.shares, &mut self.state.persistent)
         {
             shares.balance.moved(moved.seqs.len(), self.cx.now_ms);
             persistent.take_moved(moved);
-            self.client().mark_dirty();
+            self.mark_dirty();
         }
     }
 
@@ -67,9 +65,6 @@ impl Delivering<'_> {
     /// at a transient member comes back.
     fn move_queued(&mut self, most: usize) {
         let (own, seed) = (self.cx.member(self.id), self.cx.next_seed());
-        let Some(session) = self.connection.session() else {
-            return;
-        };
         let dist = &self.cx.edge.services.dist;
         let has_ready_member = |shared: &Shared| {
             let (tenant, message) = (
@@ -101,8 +96,8 @@ impl Delivering<'_> {
                 has_ready
             })
         };
-        let taken = session.queue.take_shared(most, may_move);
-        if let Some(shares) = &mut session.shares {
+        let taken = self.state.queue.take_shared(most, may_move);
+        if let Some(shares) = &mut self.state.shares {
             shares.balance.moved(taken.len(), self.cx.now_ms);
         }
         for mut shared in taken {

@@ -1,39 +1,35 @@
 //! Delivers a message of a shared subscription to the chosen member.
 
-use super::Delivering;
 use super::write::packet_id_of;
+use crate::client::{Client, Connected};
 use crate::session::queue::{Body, Outgoing};
 use crate::session::share::Shared;
 
-impl Delivering<'_> {
-    /// Delivers a message of a group. Returns the message if the member is gone, has
+impl Client<'_, Connected> {
+    /// Delivers a message of a group that has not expired. Returns the message if the member has
     /// left the group, may not receive the message or has no room.
-    pub(crate) fn offer_shared(&mut self, mut shared: Shared) -> Option<Shared> {
+    pub(crate) fn offer_shared(
+        &mut self,
+        mut shared: Shared,
+        expiry: Option<u32>,
+    ) -> Option<Shared> {
         let message = &shared.publication.message;
-        let Ok(expiry) = self.cx.left_of(message) else {
-            self.cx.drop_expired_copies(&shared.publication, 1);
-            return None;
-        };
-        if self.client().withholds(message) {
+        if self.withholds(message) {
             return Some(shared);
         }
-        let has_room = self.connection.has_room();
-        let Some(session) = self.connection.session() else {
-            return Some(shared);
-        };
-        let Some(options) = session.subscriptions.get(&shared.filter) else {
+        let Some(options) = self.state.subscriptions.get(&shared.filter) else {
             return Some(shared);
         };
         let qos = message.qos.min(options.qos);
         let retain = message.retain && options.retain_as_published;
         if message.retain
-            && let Some(scans) = &mut session.scans
+            && let Some(scans) = &mut self.state.scans
         {
             scans.note_shared(&message.topic, message.stamp);
         }
-        let seq = session.next_seq;
-        let is_free = session.is_free_for(qos, 1);
-        if is_free && has_room {
+        let seq = self.state.next_seq;
+        let is_free = self.state.is_free_for(qos, 1);
+        if is_free && self.connection.has_room() {
             let ids = options.id.map(u32::from);
             let (ids, id) = (ids.as_slice(), packet_id_of(qos, seq));
             let publication = shared.publication.clone();
@@ -47,14 +43,11 @@ impl Delivering<'_> {
         let (weight, ids) = (message.weight() as u64, options.id);
         let charge = self
             .cx
+            .memory
             .queues
             .room(shared.publication.tenant.number)
             .charge(message);
-        let is_taken = self.connection.session().is_some_and(|session| {
-            let settings = session.tenant.settings.load();
-            session.queue.takes(weight, &charge, &settings)
-        });
-        if !is_taken {
+        if !(self.state.queue).takes(weight, &charge, &self.state.tenant.settings.load()) {
             shared.found_full = true;
             return Some(shared);
         }
@@ -66,12 +59,10 @@ impl Delivering<'_> {
         };
         if is_free {
             // The buffer filled up within this turn: write it to the socket first.
-            self.client().flush_connection();
+            self.flush_connection();
         }
         self.offer_charged(item, charge);
-        if let Some(session) = self.connection.session() {
-            session.note_load();
-        }
+        self.state.note_load();
         None
     }
 }

@@ -5,16 +5,13 @@ use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle};
 use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::ReasonCode;
 
-use super::Delivering;
 use super::write::packet_id_of;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
-use crate::diagnosis::Subject;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
-use crate::reports::UNSENT;
-use crate::session::Session;
 use crate::session::persistent::Persistent;
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::{Pubrec, packet_id};
@@ -22,41 +19,14 @@ use crate::session::window::{Pubrec, packet_id};
 /// Milliseconds until a refused call to the inbox service is repeated.
 const RETRY_MS: u64 = 500;
 
-impl Delivering<'_> {
-    /// Counts a QoS 0 message that has arrived for a connection that has ended.
-    fn drop_after_end(&mut self, topic: &str) {
-        let closing = self.connection.closing();
-        let Some((session, _)) = closing.and_then(|closing| closing.detach.as_ref()) else {
-            return self.client().count_drop(topic, Drop::Disconnected, UNSENT);
-        };
-        let subject = Subject {
-            tenant: &session.tenant.name,
-            client: Some(session.client.as_str()),
-            topic: Some(topic),
-        };
-        self.cx.metrics.dropped(Drop::Disconnected);
-        let (dropped, why) = (Some(Drop::Disconnected.of(1)), format_args!("{UNSENT}"));
-        (self.cx.edge.services.diagnosis).record_loss(subject, None, dropped, why);
-    }
-
+impl Client<'_, Connected> {
     /// Takes new entries of the session's queue that became durable while the client is connected.
-    pub(crate) fn pushed(&mut self, epoch: u64, mut deliveries: Vec<Delivery>) {
-        let pace = self.connection.pace();
-        let session = self
-            .connection
-            .session()
-            .filter(|session| session.epoch == epoch);
-        let Some(session) = session else {
-            // The next connection finds the others in the queue.
-            for unqueued in deliveries.iter().filter(|it| it.seq == 0) {
-                self.drop_after_end(unqueued.message.topic.as_str());
-            }
-            return;
-        };
-        if let Some(scans) = &mut session.scans {
+    pub(crate) fn pushed(&mut self, mut deliveries: Vec<Delivery>) {
+        let pace = self.connection.pace(self.state);
+        if let Some(scans) = &mut self.state.scans {
             scans.note_entries(&deliveries);
         }
-        let Some(persistent) = &mut session.persistent else {
+        let Some(persistent) = &mut self.state.persistent else {
             return;
         };
         if deliveries.is_empty() {
@@ -66,7 +36,7 @@ impl Delivering<'_> {
         for overtaken in direct.extract_if(.., |it| !persistent.admits_unqueued(it)) {
             let why = "the QoS 0 message was published before the client connected, and a newer one overtook it";
             let topic = overtaken.message.topic.as_str();
-            (self.cx).count_drop(&session.client, topic, Drop::Disconnected, why);
+            (self.cx).count_drop(&self.state.client, topic, Drop::Disconnected, why);
         }
         persistent.take_push(deliveries.into_iter(), pace);
         for delivery in direct {
@@ -83,22 +53,18 @@ impl Delivering<'_> {
             };
             if self.offer(item)
                 && let Some(message) = noted
-                && let Some(scans) = self.connection.session().and_then(|s| s.scans.as_mut())
+                && let Some(scans) = self.state.scans.as_mut()
             {
                 scans.note_delivery(&message, delivery.source);
             }
         }
-        self.client().mark_dirty();
+        self.mark_dirty();
     }
 
     /// Writes entries while the window and the socket have room.
     pub(super) fn fill_persistent(&mut self) {
         loop {
-            let is_rechecked = self
-                .connection
-                .session()
-                .and_then(Session::recheck)
-                .is_some();
+            let is_rechecked = self.state.recheck().is_some();
             let Some(is_permitted) = (if is_rechecked {
                 self.recheck_entry()
             } else {
@@ -107,16 +73,13 @@ impl Delivering<'_> {
                 return;
             };
             let is_full = !self.connection.has_room();
-            let Some(session) = self.connection.session() else {
-                return;
-            };
-            let Some(persistent) = &mut session.persistent else {
+            let Some(persistent) = &mut self.state.persistent else {
                 return;
             };
             let Some(front) = persistent.front().filter(|_| !persistent.is_moving()) else {
                 return;
             };
-            let has_room = front.qos == Qos::AtMostOnce || session.window.has_room(front.seq);
+            let has_room = front.qos == Qos::AtMostOnce || self.state.window.has_room(front.seq);
             if is_full || !has_room {
                 return;
             }
@@ -146,12 +109,9 @@ impl Delivering<'_> {
             delivery.possibly_sent,
             id,
         );
-        let Some(session) = self.connection.session() else {
-            return;
-        };
         if written.is_ok() && delivery.qos != Qos::AtMostOnce {
-            session.window.sent(delivery.seq, delivery.qos);
-        } else if let Some(persistent) = &mut session.persistent {
+            self.state.window.sent(delivery.seq, delivery.qos);
+        } else if let Some(persistent) = &mut self.state.persistent {
             // The message was written at QoS 0, has expired or is too large for the client: it is
             // finished.
             persistent.settle(Settle::Done(delivery.seq));
@@ -160,11 +120,8 @@ impl Delivering<'_> {
 
     /// Skips a retained message that a newer one has overtaken, and a message that the client may not receive.
     fn pass_over(&mut self, delivery: &Delivery) -> bool {
-        let is_withheld = self.client().withholds(&delivery.message);
-        let Some(session) = self.connection.session() else {
-            return false;
-        };
-        let scans = session.scans.as_ref();
+        let is_withheld = self.withholds(&delivery.message);
+        let scans = self.state.scans.as_ref();
         if !is_withheld && !scans.is_some_and(|scans| scans.passes_over(delivery)) {
             return false;
         }
@@ -174,22 +131,20 @@ impl Delivering<'_> {
 
     /// Finishes an entry that is not sent.
     fn skip(&mut self, delivery: &Delivery, is_forbidden: bool) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
         if delivery.qos > Qos::AtMostOnce {
             // It stays in the window until this is stored: after a crash, the first unsettled
             // entries count as sent.
-            session.window.sent(delivery.seq, delivery.qos);
+            self.state.window.sent(delivery.seq, delivery.qos);
         }
         // The client may hold its identifier, and would take a later message for a duplicate. PUBREL frees it.
         let needs_release =
             is_forbidden && delivery.possibly_sent && delivery.qos == Qos::ExactlyOnce;
-        let settle = match needs_release.then(|| session.window.pubrec(packet_id(delivery.seq))) {
+        let settle = match needs_release.then(|| self.state.window.pubrec(packet_id(delivery.seq)))
+        {
             Some(Ok(Pubrec::New(seq))) => Settle::Received(seq),
             _ => Settle::Done(delivery.seq),
         };
-        if let Some(persistent) = &mut session.persistent {
+        if let Some(persistent) = &mut self.state.persistent {
             persistent.settle(settle);
         }
     }
@@ -210,19 +165,16 @@ impl Delivering<'_> {
         if edge.services.others.is_none() || edge.config.is_low_latency {
             return false;
         }
-        let Some(session) = self.connection.session() else {
-            return false;
-        };
         // The message keeps its place in the window until its end is stored.
-        let Some(persistent) = session.persistent.as_mut().filter(|persistent| {
+        let Some(persistent) = self.state.persistent.as_mut().filter(|persistent| {
             persistent.has_lone_acknowledgement()
-                && session.window.in_flight() == 1
-                && session.window.has_room(persistent.next())
+                && self.state.window.in_flight() == 1
+                && self.state.window.has_room(persistent.next())
         }) else {
             return false;
         };
         if !std::mem::replace(&mut persistent.is_holding, true) {
-            self.cx.held_acknowledgements.push(self.id);
+            self.cx.agenda.held_acknowledgements.push(self.id);
         }
         true
     }
@@ -236,20 +188,11 @@ impl Delivering<'_> {
     }
 
     fn call_inbox(&mut self) {
-        if self.connection.is_retrying
-            || self
-                .connection
-                .session()
-                .is_none_or(|it| it.persistent.is_none())
-        {
+        if self.connection.is_retrying || self.state.persistent.is_none() {
             return;
         }
-        let pace = self.connection.pace();
-        let Some(persistent) = self
-            .connection
-            .session()
-            .and_then(|session| session.persistent.as_mut())
-        else {
+        let pace = self.connection.pace(self.state);
+        let Some(persistent) = self.state.persistent.as_mut() else {
             return;
         };
         let (fetch, settle) = (persistent.start_fetch(pace), persistent.start_settle());
@@ -273,10 +216,7 @@ impl Delivering<'_> {
     }
 
     pub(crate) fn fetched(&mut self, result: Result<Fetched, InboxError>) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let Some(persistent) = &mut session.persistent else {
+        let Some(persistent) = &mut self.state.persistent else {
             return Ok(());
         };
         match result {
@@ -285,11 +225,11 @@ impl Delivering<'_> {
                 next,
                 more,
             }) => {
-                if let Some(scans) = &mut session.scans {
+                if let Some(scans) = &mut self.state.scans {
                     scans.note_entries(&deliveries);
                 }
                 persistent.take_fetched(deliveries, next, more);
-                self.client().mark_dirty();
+                self.mark_dirty();
             }
             Err(error) => {
                 persistent.fetch_failed();
@@ -311,36 +251,30 @@ impl Delivering<'_> {
             return self.inbox_failed(error);
         }
         for settle in persistent.settled() {
-            let Some(session) = self.connection.session() else {
-                return Ok(());
-            };
             match settle {
                 Settle::Done(seq) => {
-                    let in_flight = session.window.in_flight();
-                    session.window.done(seq);
-                    if let Some(shares) = &mut session.shares {
-                        let finished = in_flight - session.window.in_flight();
+                    let in_flight = self.state.window.in_flight();
+                    self.state.window.done(seq);
+                    if let Some(shares) = &mut self.state.shares {
+                        let finished = in_flight - self.state.window.in_flight();
                         shares.balance.finish(finished as usize);
                     }
                 }
                 Settle::Received(seq) => {
-                    if session.window.received(seq) {
-                        self.client()
-                            .send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
+                    if self.state.window.received(seq) {
+                        self.send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
                     }
                 }
             }
         }
-        self.client().mark_dirty();
+        self.mark_dirty();
         Ok(())
     }
 
     /// Handles a failed call to the inbox service. Repeats it later, or ends the connection if a
     /// newer one has the session.
     pub(super) fn inbox_failed(&mut self, error: InboxError) -> Result<(), Ending> {
-        self.client().emit(EventKind::InboxTransientError, |event| {
-            event.detail(error.to_string())
-        });
+        self.report().error(EventKind::InboxTransientError, &error);
         if matches!(error, InboxError::Fenced | InboxError::OtherUser) {
             return Err(Ending::taken_over());
         }
@@ -353,6 +287,6 @@ impl Delivering<'_> {
     }
 
     fn persistent(&mut self) -> Option<&mut Persistent> {
-        self.connection.session()?.persistent.as_deref_mut()
+        self.state.persistent.as_deref_mut()
     }
 }

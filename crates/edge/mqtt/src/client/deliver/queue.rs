@@ -4,8 +4,8 @@ use bifrust_model::{Event, EventKind, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use smallvec::SmallVec;
 
-use super::Delivering;
 use super::write::packet_id_of;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::metrics::Drop;
@@ -17,49 +17,41 @@ const QUEUE_FULL: &str = "the session's queue is full";
 
 const OLDEST_REMOVED: &str = "the session's queue is full and removed its oldest QoS 0 message";
 
-impl Delivering<'_> {
+impl Client<'_, Connected> {
     /// Adds a message to the session's queue, within the limits of the session and the shard.
     /// Returns false if there is no room.
     pub(super) fn offer(&mut self, item: Outgoing) -> bool {
-        let Some(session) = self.connection.session() else {
-            return false;
-        };
         let charge = self
             .cx
+            .memory
             .queues
-            .room(session.tenant.number)
+            .room(self.state.tenant.number)
             .charge(&item.body);
         self.offer_charged(item, charge)
     }
 
     pub(super) fn offer_charged(&mut self, item: Outgoing, charge: Charge) -> bool {
-        let Some(session) = self.connection.session() else {
-            return false;
-        };
-        let settings = session.tenant.settings.load();
+        let settings = self.state.tenant.settings.load();
         let qos = item.qos;
         let topic = item.body.topic.clone();
         let mut oldest: SmallVec<[Topic; 1]> = SmallVec::new();
         let removed = |item: Outgoing| oldest.push(item.body.topic.clone());
-        let offered = session.queue.offer(item, charge, &settings, removed);
+        let offered = self.state.queue.offer(item, charge, &settings, removed);
         drop(settings);
         for topic in oldest {
             let describe = |event: Event| event.topic(&topic).detail(OLDEST_REMOVED);
-            self.client()
-                .emit_drop(EventKind::Qos0Dropped, Drop::Full, describe);
+            self.emit_drop(EventKind::Qos0Dropped, Drop::Full, describe);
         }
         let describe = |event: Event| event.topic(&topic).detail(QUEUE_FULL);
         match offered {
-            Offered::Taken => self.client().mark_dirty(),
+            Offered::Taken => self.mark_dirty(),
             Offered::Refused => {
-                self.client()
-                    .emit_drop(dropped_kind(qos), Drop::Full, describe);
-                self.client().mark_dirty();
+                self.emit_drop(dropped_kind(qos), Drop::Full, describe);
+                self.mark_dirty();
             }
             Offered::Overflow => {
-                self.client()
-                    .emit_drop(dropped_kind(qos), Drop::Full, describe);
-                self.client().close_later(Ending::of(
+                self.emit_drop(dropped_kind(qos), Drop::Full, describe);
+                self.close_later(Ending::of(
                     EventKind::Overflowed,
                     ReasonCode::QUOTA_EXCEEDED,
                     QUEUE_FULL,
@@ -76,19 +68,15 @@ impl Delivering<'_> {
     }
 
     fn fill_queue(&mut self) {
-        while let Some(session) = self.connection.session()
-            && let Some(qos) = session.queue.front().map(|front| front.qos)
+        while let Some(qos) = self.state.queue.front().map(|front| front.qos)
             && let Some(seq) = self.free_seq(qos)
         {
-            let Some(session) = self.connection.session() else {
-                return;
-            };
-            let is_unchecked = session.queue.is_front_unchecked();
-            if is_unchecked && session.recheck().is_some_and(|it| it.awaited > 0) {
+            let is_unchecked = self.state.queue.is_front_unchecked();
+            if is_unchecked && self.state.recheck().is_some_and(|it| it.awaited > 0) {
                 return;
             }
-            let mut item = session.queue.pop();
-            if let Some(shares) = &mut session.shares {
+            let mut item = self.state.queue.pop();
+            if let Some(shares) = &mut self.state.shares {
                 shares.balance.finish(usize::from(qos == Qos::AtMostOnce));
             }
             self.cx.work += DELIVERY_WORK;
@@ -103,13 +91,10 @@ impl Delivering<'_> {
 
     /// Sends a message at once if no others are queued, so that it needs no room in the queue.
     pub(super) fn send_or_offer(&mut self, item: Outgoing) {
-        let is_first = self
-            .connection
-            .session()
-            .is_some_and(|session| session.queue.is_empty());
+        let is_first = self.state.queue.is_empty();
         if is_first && !self.connection.has_room() {
             // The buffer filled up within this turn: write it to the socket first.
-            self.client().flush_connection();
+            self.flush_connection();
         }
         match self.free_seq(item.qos).filter(|_| is_first) {
             Some(seq) => self.send(seq, item),
@@ -122,8 +107,7 @@ impl Delivering<'_> {
     /// The next sequence number, if a message can be written now.
     fn free_seq(&mut self, qos: Qos) -> Option<u64> {
         let has_room = self.connection.has_room();
-        let session = self.connection.session()?;
-        (has_room && session.has_window_for(qos, 1)).then_some(session.next_seq)
+        (has_room && self.state.has_window_for(qos, 1)).then_some(self.state.next_seq)
     }
 
     fn send(&mut self, seq: u64, item: Outgoing) {

@@ -4,7 +4,7 @@ use bifrust_model::{EventKind, Message, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer};
 
-use super::Delivering;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::scheduler::MATCH_WORK;
 use crate::mailbox::{Completion, Handoff};
@@ -12,12 +12,11 @@ use crate::metrics::Dropped;
 use crate::reports::dropped_kind;
 use crate::session::queue::{Body, Outgoing};
 
-impl Delivering<'_> {
+impl Client<'_, Connected> {
     /// Whether the client may get the next entry of its persistent session; `None` while that is not known.
     #[cold]
     pub(super) fn recheck_entry(&mut self) -> Option<bool> {
-        let session = self.connection.session()?;
-        let persistent = session.persistent.as_mut()?;
+        let persistent = self.state.persistent.as_mut()?;
         let next = persistent.first_unsent();
         let front = persistent
             .front()
@@ -25,7 +24,7 @@ impl Delivering<'_> {
         let recheck = persistent.recheck.as_mut().filter(|it| it.awaited == 0)?;
         if recheck.until.is_none_or(|until| next >= until) {
             // QoS 0 messages in memory need it too.
-            if !session.queue.is_front_unchecked() {
+            if !self.state.queue.is_front_unchecked() {
                 persistent.recheck = None;
             }
             return Some(true);
@@ -41,10 +40,10 @@ impl Delivering<'_> {
         }
         let filter = topic.as_str();
         let services = &self.cx.edge.services;
-        match services.session_access(session, Action::Subscribe { filter, qos }) {
-            Answer::Now(access) => self.is_granted(access),
+        match services.session_access(self.state, Action::Subscribe { filter, qos }) {
+            Answer::Now(access) => self.may_send_queued(access),
             Answer::Later(later) => {
-                let recheck = session.recheck()?;
+                let recheck = self.state.recheck()?;
                 recheck.awaited += 1;
                 recheck.is_asking = true;
                 let answered = move |access| Completion::TopicReviewed(topic, access);
@@ -56,8 +55,8 @@ impl Delivering<'_> {
 
     /// Takes a provider's answer about the topic of the next entry.
     pub(crate) fn topic_reviewed(&mut self, topic: Topic, access: Access) {
-        let is_granted = self.is_granted(access);
-        if let Some(recheck) = self.connection.session().and_then(|it| it.recheck())
+        let is_granted = self.may_send_queued(access);
+        if let Some(recheck) = self.state.recheck()
             && std::mem::take(&mut recheck.is_asking)
         {
             recheck.answer = is_granted.map(|is_granted| (topic, is_granted));
@@ -67,10 +66,7 @@ impl Delivering<'_> {
 
     /// An answer for which the session's messages have waited has arrived.
     pub(crate) fn end_awaiting(&mut self) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let Some(persistent) = &mut session.persistent else {
+        let Some(persistent) = &mut self.state.persistent else {
             return;
         };
         let Some(recheck) = &mut persistent.recheck else {
@@ -81,26 +77,25 @@ impl Delivering<'_> {
             let inbox = &self.cx.edge.services.inbox;
             let queue_end = || inbox.queue_end_at_most(&persistent.session);
             recheck.until.get_or_insert_with(queue_end);
-            self.client().mark_dirty();
+            self.mark_dirty();
         }
     }
 
     /// `None` if the check has failed. The message then stays in the queue, for the next connection.
-    fn is_granted(&mut self, access: Access) -> Option<bool> {
-        let session = self.connection.session();
-        let bypass = session.is_some_and(|it| it.tenant.settings.load().by_pass_perm_check_error);
+    fn may_send_queued(&mut self, access: Access) -> Option<bool> {
+        let bypass = self.state.tenant.settings.load().by_pass_perm_check_error;
         let has_failed = access.is_err() && !bypass;
-        let is_granted = self.client().is_granted(access, bypass);
+        let is_granted = self.is_granted(access, bypass);
         if !has_failed {
             return Some(is_granted);
         }
         let why = "a queued message could not be checked against the client's rules";
-        self.client().close_later(Ending::of(
+        self.close_later(Ending::of(
             EventKind::ServerBusy,
             ReasonCode::SERVER_BUSY,
             why,
         ));
-        self.connection.session()?.recheck()?.awaited += 1;
+        self.state.recheck()?.awaited += 1;
         None
     }
 
@@ -108,18 +103,18 @@ impl Delivering<'_> {
     /// to another member otherwise.
     #[cold]
     pub(super) fn recheck_queued(&mut self, item: Outgoing) -> Option<Outgoing> {
-        let session = self.connection.session()?;
         let is_subscribed = match &item.body {
-            Body::Shared(shared) => session.subscriptions.get(&shared.filter).is_some(),
-            body if session.persistent.is_some() => {
-                let (is_covered, steps) = session
+            Body::Shared(shared) => self.state.subscriptions.get(&shared.filter).is_some(),
+            body if self.state.persistent.is_some() => {
+                let (is_covered, steps) = self
+                    .state
                     .recheck()
                     .map_or((true, 0), |it| it.covers(&body.topic));
                 self.cx.work += MATCH_WORK * steps as u64;
                 is_covered
             }
             body => {
-                let local = self.cx.match_locally(session.tenant.number, &body.topic);
+                let local = self.cx.match_locally(self.state.tenant.number, &body.topic);
                 local.targets.iter().any(|it| it.slot == self.id.slot)
             }
         };
@@ -142,8 +137,8 @@ impl Delivering<'_> {
             reason: "withheld",
             count: 1,
         };
-        self.client()
-            .emit_counted(dropped_kind(qos), Some(dropped), |event| {
+        self.report()
+            .emit(dropped_kind(qos), Some(dropped), |event| {
                 let why =
                     "the client's rules have changed since the message was queued, and forbid it";
                 event.topic(&message.topic).detail(why)

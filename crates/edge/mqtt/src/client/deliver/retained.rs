@@ -12,7 +12,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
 use bifrust_retain::{Page, PageLimit, Retain, RetainError};
 
-use super::Delivering;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::pace::PAGE_MESSAGES;
 use crate::context::scheduler::DELIVERY_WORK;
@@ -32,21 +32,18 @@ const RETAINED_WORK: u64 = 2 * DELIVERY_WORK;
 /// Milliseconds until a refused page is requested again.
 const RETRY_MS: u64 = 250;
 
-impl Delivering<'_> {
+impl Client<'_, Connected> {
     /// Starts to send all retained messages of a subscription. Every publish with a stamp later than `begun` matches
     /// the filter.
     pub(crate) fn scan(&mut self, filter: TopicFilter, options: SubscriptionOptions, begun: Hlc) {
         let edge = self.cx.edge.clone();
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let (tenant, settings) = (session.tenant.number, session.tenant.settings.load());
+        let (tenant, settings) = (self.state.tenant.number, self.state.tenant.settings.load());
         if !settings.retain_enabled {
             return;
         }
         // A persistent session always scans, because its inbox waits for the end of the scan, and a running scan of
         // the filter has to be cancelled below. Copies are checked first: one that has arrived is known to `may_match`.
-        let may_skip = session.persistent.is_none() && session.scans.is_none();
+        let may_skip = self.state.persistent.is_none() && self.state.scans.is_none();
         if may_skip
             && edge.copies.is_idle(tenant)
             && !edge.services.retain.may_match(tenant, &filter)
@@ -55,7 +52,10 @@ impl Delivering<'_> {
         }
         let left = settings.retain_message_match_limit.unwrap_or(u32::MAX);
         drop(settings);
-        let scans = session.scans.get_or_insert_with(|| Box::new(Scans::new(0)));
+        let scans = self
+            .state
+            .scans
+            .get_or_insert_with(|| Box::new(Scans::new(0)));
         // A repeated SUBSCRIBE sends all messages again, which replaces a scan that is still
         // running.
         scans.cancel(&filter);
@@ -87,7 +87,7 @@ impl Delivering<'_> {
     }
 
     fn scans(&mut self) -> Option<&mut Scans> {
-        self.connection.session()?.scans.as_deref_mut()
+        self.state.scans.as_deref_mut()
     }
 
     /// Reads the page for which the connection has waited behind others of its tenant.
@@ -100,31 +100,27 @@ impl Delivering<'_> {
 
     /// Records that a publish with RETAIN was sent to a session live, or waits in its queue.
     pub(super) fn note_live(&mut self, message: &Message) {
-        let session = self.connection.session();
-        if let Some(scans) = session.and_then(|session| session.scans.as_mut()) {
+        if let Some(scans) = self.scans() {
             scans.note_live(&message.topic, message.stamp);
         }
     }
 
     /// Continues with the retained messages of a session, if there are any left.
     pub(crate) fn pump_scans(&mut self) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let Some(scans) = &mut session.scans else {
+        let Some(scans) = &mut self.state.scans else {
             return;
         };
         scans.forget_arrived();
         let queued = scans.take_queued();
         if scans.is_done() {
-            let persistent = session.persistent.as_ref();
+            let persistent = self.state.persistent.as_ref();
             let first_unsent = persistent.map_or(u64::MAX, |persistent| persistent.first_unsent());
             if scans.is_sent_before(first_unsent) || scans.is_overrun() {
-                session.scans = None;
+                self.state.scans = None;
             }
         }
-        if !queued.is_empty() && session.persistent.is_some() {
-            let reference = session.reference();
+        if !queued.is_empty() && self.state.persistent.is_some() {
+            let reference = self.state.reference();
             let inbox = &self.cx.edge.services.inbox;
             inbox.end_retained(&reference, queued);
         }
@@ -134,10 +130,7 @@ impl Delivering<'_> {
     /// Reads the next page if the client has room for it.
     fn read_page(&mut self) {
         let is_full = !self.connection.has_room();
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let Some(scans) = &mut session.scans else {
+        let Some(scans) = &mut self.state.scans else {
             return;
         };
         if scans.is_done() {
@@ -149,20 +142,20 @@ impl Delivering<'_> {
                 ReasonCode::QUOTA_EXCEEDED,
                 "too many live changes while retained messages are sent",
             );
-            return self.client().close_later(ending);
+            return self.close_later(ending);
         }
-        let is_behind = session.persistent.is_none() && is_full;
-        if is_behind || session.queue.len() >= QUEUE_LOW || !scans.may_read() {
+        let is_behind = self.state.persistent.is_none() && is_full;
+        if is_behind || self.state.queue.len() >= QUEUE_LOW || !scans.may_read() {
             return;
         }
-        let room = room(&session.queue, &session.tenant);
+        let room = room(&self.state.queue, &self.state.tenant);
         if room.messages == 0 || room.bytes == 0 {
             return;
         }
         if !scans.front().is_some_and(|(_, scan)| scan.is_ready) {
             return;
         }
-        let tenant = session.tenant.number;
+        let tenant = self.state.tenant.number;
         if self.cx.usage_counters.has_limits() && self.must_delay_page() {
             return self.wait_with_scans();
         }
@@ -225,11 +218,8 @@ impl Delivering<'_> {
         };
         let until_ms = self.cx.now_ms + self.cx.publish_timeout_ms() + waits_ms;
         let node_ms = self.cx.edge.services.clock.now_ms();
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let client = session.client.clone();
-        let Some(scans) = &mut session.scans else {
+        let client = self.state.client.clone();
+        let Some(scans) = &mut self.state.scans else {
             return;
         };
         if !scans.is_at_front(number) {
@@ -241,9 +231,7 @@ impl Delivering<'_> {
             Err(error) => {
                 // The messages must still be sent: read again, if necessary from the start of the
                 // subscription.
-                self.client().emit(EventKind::MatchRetainError, |event| {
-                    event.detail(error.to_string())
-                });
+                self.report().error(EventKind::MatchRetainError, &error);
                 return self.wait_with_scans();
             }
         };
@@ -252,7 +240,7 @@ impl Delivering<'_> {
         if scans.is_awaiting() {
             self.cx.wheel.arm(until_ms, self.id, Timer::Retry);
         }
-        if let Some(limited) = self.client().limited() {
+        if let Some(limited) = self.limited() {
             let bytes = found.iter().map(|(message, _)| message.weight()).sum();
             limited.spend(Quota::TotalRetainMatchBytesPerSecond, bytes);
         }
@@ -262,11 +250,8 @@ impl Delivering<'_> {
     /// Sends retained messages, or puts them into the queue of a persistent session. That queue
     /// keeps no QoS 0 messages for a connected client.
     fn hand_over(&mut self, found: Vec<Found>) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let is_persistent = session.persistent.is_some();
-        let Some(scans) = &mut session.scans else {
+        let is_persistent = self.state.persistent.is_some();
+        let Some(scans) = &mut self.state.scans else {
             return;
         };
         let is_kept = |(message, options): &Found| {
@@ -285,18 +270,14 @@ impl Delivering<'_> {
             scans.is_reading = was_reading;
         }
         self.insert_held();
-        self.client().mark_dirty();
+        self.mark_dirty();
         self.pump_scans();
     }
 
     /// Adds the messages to the queue of a persistent session, as far as it has room.
     fn insert_held(&mut self) {
-        let inbox = self.cx.edge.services.inbox.clone();
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let reference = session.reference();
-        let Some(scans) = &mut session.scans else {
+        let reference = self.state.reference();
+        let Some(scans) = &mut self.state.scans else {
             return;
         };
         if scans.held.is_empty() || scans.is_inserting {
@@ -305,6 +286,7 @@ impl Delivering<'_> {
         scans.is_inserting = true;
         let messages = scans.held.clone();
         let done = self.cx.reply(self.id, Completion::RetainedInserted);
+        let inbox = &self.cx.edge.services.inbox;
         inbox.insert_retained(&reference, messages, done);
     }
 
@@ -343,11 +325,8 @@ impl Delivering<'_> {
     /// Repeats refused requests, and sends messages whose live copy did not arrive in time.
     pub(crate) fn retry_scans(&mut self) {
         let now_ms = self.cx.now_ms;
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let room = room(&session.queue, &session.tenant);
-        let Some(scans) = &mut session.scans else {
+        let room = room(&self.state.queue, &self.state.tenant);
+        let Some(scans) = &mut self.state.scans else {
             return;
         };
         scans.is_waiting = false;
@@ -362,14 +341,14 @@ impl Delivering<'_> {
     #[cold]
     fn must_delay_page(&mut self) -> bool {
         let quota = Quota::TotalRetainMatchBytesPerSecond;
-        let Some(limited) = self.client().limited() else {
+        let Some(limited) = self.limited() else {
             return false;
         };
         if limited.spend(quota, 0).is_none() {
             return false;
         }
         let exceeded = self.cx.edge.services.usage.exceeded(quota);
-        self.client().emit(EventKind::OutOfTenantResource, |event| {
+        self.emit(EventKind::OutOfTenantResource, |event| {
             event.detail(format!("{exceeded}; retained messages are sent later"))
         });
         true

@@ -3,14 +3,14 @@
 use bifrust_model::{EventKind, Message, Qos};
 use bifrust_mqtt_codec::PacketId;
 
-use super::Delivering;
+use crate::client::{Client, Connected};
 use crate::connection::encode::{Unsent, head, write_publish};
 use crate::metrics::Drop;
 use crate::reports::EXPIRED;
 use crate::session::share::Shared;
 use crate::session::window::packet_id;
 
-impl Delivering<'_> {
+impl Client<'_, Connected> {
     /// Writes a message that has waited and may have expired meanwhile.
     pub(super) fn write_stored(
         &mut self,
@@ -27,7 +27,12 @@ impl Delivering<'_> {
             // expired.
             Err(_) if dup => Some(0),
             Err(unsent) => {
-                (self.client()).count_drop(message.topic.as_str(), Drop::Expired, EXPIRED);
+                self.cx.count_drop(
+                    &self.state.client,
+                    message.topic.as_str(),
+                    Drop::Expired,
+                    EXPIRED,
+                );
                 return Err(unsent);
             }
         };
@@ -46,27 +51,22 @@ impl Delivering<'_> {
         dup: bool,
         id: Option<PacketId>,
     ) -> Result<(), Unsent> {
-        if self.client().withholds(message) {
+        if self.withholds(message) {
             return Err(Unsent::Withheld);
         }
-        self.client().lend_buffer();
+        self.lend_buffer();
         let version = self.connection.version;
-        let max = self
-            .connection
-            .session()
-            .map_or(usize::MAX, |session| session.client_packet_max as usize);
         let head = head(message, version, qos, retain, expiry, ids);
-        let written = write_publish(self.connection, head, message, dup, id, max);
+        let written = write_publish(self.connection, self.state, head, message, dup, id);
         match written {
             Ok(()) => {
                 self.connection.count_deliveries(qos, 1);
                 if self.cx.metrics.sent(qos) {
-                    self.cx.time_delivery(self.id, self.connection, message, id);
+                    self.cx.time_delivery(self.id, self.state, message, id);
                 }
-                self.client().mark_dirty();
-                if self.cx.observes_deliveries {
-                    self.client()
-                        .observe_delivery(message, (qos, retain, dup), id);
+                self.mark_dirty();
+                if self.cx.observers.is_tracing() || self.state.has_delivery_events {
+                    self.observe_delivery(message, (qos, retain, dup), id);
                 }
             }
             Err(_) => self.oversize(message, qos),
@@ -76,13 +76,31 @@ impl Delivering<'_> {
 
     /// MQTT-3.1.2-24, -25: a message that is too large is not sent, and counts as delivered.
     pub(super) fn oversize(&mut self, message: &Message, qos: Qos) {
-        self.client()
-            .emit_drop(EventKind::OversizePacketDropped, Drop::Oversize, |event| {
-                event.topic(&message.topic).detail(format!(
-                    "a QoS {} message is larger than the client accepts",
-                    qos.level()
-                ))
-            });
+        self.emit_drop(EventKind::OversizePacketDropped, Drop::Oversize, |event| {
+            event.topic(&message.topic).detail(format!(
+                "a QoS {} message is larger than the client accepts",
+                qos.level()
+            ))
+        });
+    }
+
+    /// Counts PUBLISH packets to a transient session. At QoS 1 and 2, they take places in its window. Returns their packet
+    /// identifiers; none at QoS 0.
+    #[inline]
+    pub(crate) fn number_deliveries(
+        &mut self,
+        qos: Qos,
+        count: usize,
+    ) -> impl Iterator<Item = PacketId> + use<> {
+        self.connection.count_deliveries(qos, count);
+        let mut seqs = 0..0;
+        if qos != Qos::AtMostOnce {
+            seqs = self.state.next_seq..self.state.next_seq + count as u64;
+            self.state.next_seq = seqs.end;
+            seqs.clone()
+                .for_each(|seq| self.state.window.sent(seq, qos));
+        }
+        seqs.filter_map(|seq| PacketId::new(packet_id(seq)))
     }
 
     /// Records that a QoS 1 or 2 message was written with this sequence number.
@@ -90,15 +108,12 @@ impl Delivering<'_> {
         if qos == Qos::AtMostOnce {
             return;
         }
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        session.next_seq += 1;
-        session.window.sent(seq, qos);
-        if let (Some(shares), Some(shared)) = (&mut session.shares, shared) {
+        self.state.next_seq += 1;
+        self.state.window.sent(seq, qos);
+        if let (Some(shares), Some(shared)) = (&mut self.state.shares, shared) {
             shares.sent(seq, qos, shared);
         }
-        session.note_load();
+        self.state.note_load();
     }
 }
 

@@ -7,23 +7,20 @@ use bifrust_inbox::EarlierWill;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::ReasonCode;
 
-use super::Publishing;
+use crate::client::{Client, WithSession};
 use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
 use crate::session::inbound::Stage;
 
-impl Publishing<'_> {
+impl<P: WithSession> Client<'_, P> {
     /// Starts the holds of a session that was just opened.
     pub(crate) fn hold_for_wills(&mut self, wills: Vec<EarlierWill>) {
         if wills.is_empty() && !self.cx.holds.0.contains_key(&self.id) {
             return;
         }
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        session.inbound.has_holds = true;
-        let (key, me) = (session.key(), self.cx.reference(self.id));
+        self.state.inbound.has_holds = true;
+        let (key, me) = (self.state.key(), self.cx.reference(self.id));
         for will in &wills {
             let (tenant, epoch) = (key.tenant, will.epoch);
             let done = self.cx.reply(self.id, move |()| {
@@ -40,8 +37,7 @@ impl Publishing<'_> {
 
     /// Continues with a publish of a session that has holds, unless one of them covers its topic.
     pub(super) fn hold_or_prepare(&mut self, number: u64) {
-        let session = self.connection.publisher();
-        let Some(waiting) = session.and_then(|session| session.inbound.get(number)) else {
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         let held = self.cx.holds.0.get_mut(&self.id);
@@ -57,25 +53,12 @@ impl Publishing<'_> {
 
     /// Ends the hold for the will with this epoch, or without one the hold behind the mail.
     pub(crate) fn end_hold(&mut self, epoch: Option<u64>) {
-        let Some(held) = self.cx.holds.0.get_mut(&self.id) else {
+        let Some(has_holds) = self.cx.holds.end(self.id, epoch) else {
             return;
         };
-        held.wills.retain(|will| Some(will.epoch) != epoch);
-        held.is_behind_mail &= epoch.is_some();
-        let has_holds = held.is_behind_mail || !held.wills.is_empty();
-        if !has_holds {
-            self.cx.holds.remove(self.id);
-        }
-        let edge = self.cx.edge.clone();
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        session.inbound.has_holds = has_holds;
-        for number in session.inbound.numbers() {
-            let waiting = self
-                .connection
-                .publisher()
-                .and_then(|session| session.inbound.get(number));
+        self.state.inbound.has_holds = has_holds;
+        for number in self.state.inbound.numbers() {
+            let waiting = self.state.inbound.get(number);
             let Some(waiting) =
                 waiting.filter(|it| matches!(it.stage, Stage::Will | Stage::Access))
             else {
@@ -83,7 +66,7 @@ impl Publishing<'_> {
             };
             // The will may have got its stamp after this message, and would then stay the retained one. A publish that
             // waits for its permission gets a new stamp too, so that it stays behind the held ones.
-            waiting.publication.message.stamp = edge.services.clock.stamp();
+            waiting.publication.message.stamp = self.cx.edge.services.clock.stamp();
             if waiting.stage == Stage::Will {
                 self.prepare(number);
             }
@@ -96,11 +79,9 @@ impl Publishing<'_> {
             return Ok(());
         };
         held.is_timed = false;
-        let Some(session) = self.connection.publisher() else {
-            return Ok(());
-        };
-        let mut numbers = session.inbound.numbers();
-        if numbers.any(|at| (session.inbound.get(at)).is_some_and(|it| it.stage == Stage::Will)) {
+        let mut numbers = self.state.inbound.numbers();
+        if numbers.any(|at| (self.state.inbound.get(at)).is_some_and(|it| it.stage == Stage::Will))
+        {
             let why = "a publish waited too long for the will of the client's previous connection";
             return Err(Ending::of(
                 EventKind::ServerBusy,

@@ -6,8 +6,8 @@ use bifrust_mqtt_codec::{Publish, ReasonCode};
 use bifrust_plugin_api::{Action, Answer};
 use bytestring::ByteString;
 
-use super::Publishing;
 use super::refuse::Refusal;
+use crate::client::{Client, Connected};
 use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
 use crate::habits::foreign_topic;
@@ -26,7 +26,7 @@ pub(super) enum Verdict {
     BridgeState,
 }
 
-impl Publishing<'_> {
+impl Client<'_, Connected> {
     /// Checks topic, permission and payload format.
     pub(super) fn judge(
         &mut self,
@@ -35,10 +35,7 @@ impl Publishing<'_> {
         settings: &Settings,
     ) -> Result<Verdict, Ending> {
         let listener = self.connection.listener;
-        let Some(session) = self.connection.session() else {
-            return Err(Ending::lost("the session has ended"));
-        };
-        let topic = match topic_of(session, &publish.topic, settings) {
+        let topic = match topic_of(self.state, &publish.topic, settings) {
             Ok(topic) => topic,
             Err(TopicError::Empty | TopicError::Wildcard | TopicError::Nul) => {
                 // MQTT-3.3.2-2.
@@ -71,7 +68,7 @@ impl Publishing<'_> {
             }
             (edge.refusals).prefix(
                 self.cx.now_ms,
-                Sender::of(&session.client),
+                Sender::of(&self.state.client),
                 topic.as_str(),
                 advice,
             );
@@ -101,11 +98,8 @@ impl Publishing<'_> {
             })
         };
         let services = &self.cx.edge.services;
-        let Some(session) = self.connection.session() else {
-            return refused(topic);
-        };
         let version = services.auth.version();
-        if (session.last_topic.as_ref())
+        if (self.state.last_topic.as_ref())
             .is_some_and(|last_topic| last_topic.permits(version, qos, retain))
         {
             return Verdict::Allowed(topic);
@@ -115,15 +109,15 @@ impl Publishing<'_> {
             qos,
             retain,
         };
-        match services.session_access(session, action) {
+        match services.session_access(self.state, action) {
             Answer::Now(access) => {
                 if matches!(access, Ok(true))
-                    && (session.grant()).is_none_or(|grant| grant.permissions.are_fixed())
-                    && let Some(last_topic) = &mut session.last_topic
+                    && (self.state.grant()).is_none_or(|grant| grant.permissions.are_fixed())
+                    && let Some(last_topic) = &mut self.state.last_topic
                 {
                     last_topic.permit(version, qos, retain);
                 }
-                if self.client().is_granted(access, bypass) {
+                if self.is_granted(access, bypass) {
                     Verdict::Allowed(topic)
                 } else {
                     refused(topic)
@@ -131,7 +125,7 @@ impl Publishing<'_> {
             }
             Answer::Later(later) => {
                 // The number that the publish will get in the pipeline.
-                let number = session.inbound.next_number();
+                let number = self.state.inbound.next_number();
                 self.cx.ask(self.id, later, move |access| {
                     Completion::Step(number, PublishStep::Access(access))
                 });

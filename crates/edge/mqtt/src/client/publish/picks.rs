@@ -9,14 +9,14 @@ use bifrust_dist::{KeyedPicks, Matched, Picks, Publication, StoredPick, Taken};
 use bifrust_inbox::PicksError;
 use bifrust_model::{EventKind, Hlc};
 
-use super::Publishing;
 use super::pipeline::is_refusal;
+use crate::client::{Client, WithSession};
 use crate::mailbox::{Completion, PublishStep};
 use crate::metrics::Drop;
-use crate::session::inbound::{Stage, Waiting};
+use crate::session::inbound::Stage;
 use crate::session::orphan::Orphan;
 
-impl Publishing<'_> {
+impl<P: WithSession> Client<'_, P> {
     /// Chooses group members for a publish with a routing key, and stores new choices.
     pub(super) fn keep_picks(&mut self, number: u64, matched: &Arc<Matched>) {
         let edge = self.cx.edge.clone();
@@ -26,12 +26,9 @@ impl Publishing<'_> {
         };
         let seed = self.cx.next_seed();
         self.leave_out_groups_once(number, matched);
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        let max = session.tenant.settings.load().max_group_fanout as usize;
-        let reference = session.persistent.as_ref().map(|of| of.session.clone());
-        let Some(waiting) = session.inbound.get(number) else {
+        let max = self.state.tenant.settings.load().max_group_fanout as usize;
+        let reference = self.state.persistent.as_ref().map(|of| of.session.clone());
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         let publisher = waiting.publication.message.publisher.clone();
@@ -53,25 +50,17 @@ impl Publishing<'_> {
         services.inbox.store_picks(&reference, key, &stored, done);
     }
 
-    fn recognises_repeats(&self) -> bool {
-        let others = self.cx.edge.services.others.as_ref();
-        others.is_some_and(|others| others.recognise_repeats())
-    }
-
     /// The choices that an earlier connection has stored for a publish that arrived first at `begun`.
     pub(super) fn resume_picks(&self, stored: Vec<StoredPick>, begun: Hlc) -> Box<KeyedPicks> {
-        let picks = KeyedPicks::resume(stored, self.recognises_repeats());
+        let picks = KeyedPicks::resume(stored, self.cx.recognises_repeats());
         Box::new(picks.remembered_by(|node| self.cx.would_recognise(node, begun)))
     }
 
     /// Counts the groups beyond `MaxGroupFanout`, unless members were chosen before: a publish is matched again when
     /// routes change, and when its client repeats it.
     fn leave_out_groups_once(&mut self, number: u64, matched: &Matched) {
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        let max = session.tenant.settings.load().max_group_fanout as usize;
-        if let Some(waiting) = session.inbound.get(number)
+        let max = self.state.tenant.settings.load().max_group_fanout as usize;
+        if let Some(waiting) = self.state.inbound.get(number)
             && waiting.picks.is_none()
         {
             let topic = waiting.publication.message.topic.clone();
@@ -86,18 +75,11 @@ impl Publishing<'_> {
         mut orphan: Option<Box<Orphan>>,
         result: Result<(), PicksError>,
     ) {
-        // The retry chooses anew where nothing was stored. In a cluster it reaches the stored members itself.
-        // Otherwise, in doubt, two members are better than none.
         let is_in_doubt = result.is_err_and(|failed| failed.may_be_stored) && orphan.is_some();
-        if let (Some(orphan), Err(failed)) = (&mut orphan, result)
-            && (!failed.may_be_stored || self.recognises_repeats())
-        {
-            orphan.picks.truncate(orphan.stored);
+        if let Some(orphan) = &mut orphan {
+            self.cx.keep_stored_picks(orphan, result);
         }
-        let waiting = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number));
+        let waiting = self.state.inbound.get(number);
         match (waiting, result) {
             (Some(waiting), Ok(())) => waiting.stage = Stage::Ready,
             (Some(waiting), Err(failed)) => {
@@ -111,28 +93,16 @@ impl Publishing<'_> {
             }
             (None, _) => {
                 if let Some(orphan) = orphan {
-                    self.cx.orphans.push(*orphan);
+                    self.cx.orphans.add(*orphan);
                 }
             }
-        }
-    }
-
-    /// A publish leaves the pipeline without being routed, and may have stored choices.
-    pub(crate) fn hand_over_orphan(&mut self, waiting: &Waiting) {
-        // While the choices are still being stored, `picked` does this.
-        let picks = waiting
-            .picks
-            .as_ref()
-            .filter(|_| waiting.stage != Stage::Pick);
-        if let Some(targets) = picks.and_then(|picks| picks.targets()) {
-            self.hand_over_stored(&waiting.publication, targets, None);
         }
     }
 
     /// Has a publish that is given up sent to the connected members among its stored choices.
     ///
     /// `refused` is its token if it is about to be refused. A refusal removes the stored choices, so the message is kept
-    /// until [`Self::finish_refusal`], provided that the client can be told. Other clients repeat the publish.
+    /// until they are removed, provided that the client can be told. Other clients repeat the publish.
     #[cold]
     pub(super) fn hand_over_stored(
         &mut self,
@@ -144,29 +114,14 @@ impl Publishing<'_> {
             return;
         };
         match refused.filter(|_| self.hears_refusals()) {
-            Some(token) => drop(self.cx.refused_orphans.insert((self.id, token), orphan)),
-            None => self.cx.orphans.push(*orphan),
-        }
-    }
-
-    /// The stored choices of a publish are removed, or that has failed. Then its client does not learn of a refusal,
-    /// and repeats the publish.
-    pub(crate) fn finish_refusal(&mut self, token: u64, is_removed: bool) {
-        if !self.cx.refused_orphans.is_empty()
-            && let Some(orphan) = self.cx.refused_orphans.remove(&(self.id, token))
-            && !is_removed
-        {
-            self.cx.orphans.push(*orphan);
+            Some(token) => self.cx.orphans.begin_refusal(self.id, token, orphan),
+            None => self.cx.orphans.add(*orphan),
         }
     }
 
     /// Whether the client of a persistent session can be told of a refusal.
-    pub(super) fn hears_refusals(&mut self) -> bool {
-        self.connection.is_v5()
-            && self
-                .connection
-                .session()
-                .is_some_and(|it| it.persistent.is_some())
+    pub(super) fn hears_refusals(&self) -> bool {
+        P::IS_CONNECTED && self.connection.is_v5() && self.state.persistent.is_some()
     }
 
     /// Chooses the receiving member of each matching group.
@@ -188,8 +143,8 @@ impl Publishing<'_> {
         }
         self.cx.metrics.dropped_several(Drop::Fanout, left_out);
         let dropped = Some(Drop::Fanout.of(left_out as u64));
-        self.client()
-            .emit_counted(EventKind::GroupFanoutThrottled, dropped, |event| {
+        self.report()
+            .emit(EventKind::GroupFanoutThrottled, dropped, |event| {
                 event.topic(topic).detail(format!(
                 "{left_out} shared subscriptions did not get the message: MaxGroupFanout is {max}"
             ))

@@ -13,8 +13,8 @@ use bifrust_retain::{Retain, RetainError};
 
 use super::refuse::Refusal;
 use super::route::{Route, may_route};
-use super::{PIPELINE_MAX, Publishing, is_unkeepable};
-use crate::client::Next;
+use super::{PIPELINE_MAX, is_unkeepable};
+use crate::client::{Client, Next, WithSession};
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::mailbox::{Completion, PublishStep};
@@ -22,7 +22,7 @@ use crate::publication::DURABLE_MAX;
 use crate::reports::retained_kind;
 use crate::session::inbound::{Stage, Waiting};
 
-impl Publishing<'_> {
+impl<P: WithSession> Client<'_, P> {
     /// Continues with the publish at this place in the pipeline.
     pub(crate) fn step_ended(&mut self, number: u64, step: PublishStep) -> Result<Next, Ending> {
         match step {
@@ -37,10 +37,7 @@ impl Publishing<'_> {
             PublishStep::Turn => return Ok(Next::Advance),
             PublishStep::Picked(orphan, result) => self.picked(number, orphan, result),
         }
-        let waiting = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number));
+        let waiting = self.state.inbound.get(number);
         Ok(match waiting {
             Some(waiting) if waiting.stage == Stage::Ready => Next::Advance,
             _ => Next::Continue,
@@ -49,10 +46,7 @@ impl Publishing<'_> {
 
     /// Requests what the publish needs before it can be routed.
     pub(super) fn prepare(&mut self, number: u64) {
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        if session.inbound.has_holds {
+        if self.state.inbound.has_holds {
             return self.hold_or_prepare(number);
         }
         self.prepare_unheld(number);
@@ -60,14 +54,12 @@ impl Publishing<'_> {
 
     /// The same for a publish that waits for no will.
     pub(super) fn prepare_unheld(&mut self, number: u64) {
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        let reference = session
+        let reference = self
+            .state
             .persistent
             .as_ref()
             .map(|persistent| persistent.session.clone());
-        let Some(waiting) = session.inbound.get(number) else {
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         let packet_id = waiting.packet_id;
@@ -87,12 +79,8 @@ impl Publishing<'_> {
 
     /// Stores the retained copy before the message is routed, unless the message need not wait.
     pub(super) fn store_copy(&mut self, number: u64) {
-        let edge = self.cx.edge.clone();
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        let has_preview = session.inbound.has_preview;
-        let Some(waiting) = session.inbound.get(number) else {
+        let has_preview = self.state.inbound.has_preview;
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         if !waiting.publication.message.retain || waiting.is_stored {
@@ -103,7 +91,11 @@ impl Publishing<'_> {
             return;
         }
         let message = &waiting.publication.message;
-        if !waits_for_copy(&edge.services.retain, message, waiting.token.is_some()) {
+        if !waits_for_copy(
+            &self.cx.edge.services.retain,
+            message,
+            waiting.token.is_some(),
+        ) {
             let publication = waiting.publication.clone();
             self.store_qos0(&publication);
             return self.match_waiting(number);
@@ -115,8 +107,7 @@ impl Publishing<'_> {
 
     /// Stores the retained copy for which the message waits.
     pub(super) fn keep_copy(&mut self, number: u64) {
-        let edge = self.cx.edge.clone();
-        let Some(waiting) = self.connection.waiting_publish(number) else {
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         waiting.stage = Stage::Store;
@@ -139,9 +130,9 @@ impl Publishing<'_> {
         if is_dated_back {
             let stamp = message.stamp;
             let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
-            (edge.services.retain).store(tenant, message, Box::new(stored));
+            (self.cx.edge.services.retain).store(tenant, message, Box::new(stored));
         } else {
-            edge.keeper.keep(tenant, message, done);
+            self.cx.edge.keeper.keep(tenant, message, done);
         }
         self.wait_for_stores();
     }
@@ -168,40 +159,10 @@ impl Publishing<'_> {
         self.wait_for_stores();
     }
 
-    pub(crate) fn retained_qos0(
-        &mut self,
-        topic: &Topic,
-        is_cleared: bool,
-        result: Result<Hlc, RetainError>,
-    ) {
-        match result {
-            Ok(_) => {
-                let kind = retained_kind(is_cleared);
-                self.client().emit(kind, |event| event.topic(topic));
-            }
-            Err(error) => self.report_unretained(topic, error),
-        }
-    }
-
-    fn report_unretained(&mut self, topic: &Topic, error: RetainError) {
-        if let RetainError::Quota(exceeded) = error {
-            self.client().report_refusal(exceeded, Some(topic));
-        }
-        self.client().emit(EventKind::MsgRetainedError, |event| {
-            event.topic(topic).detail(error.to_string())
-        });
-    }
-
     fn publish_access(&mut self, number: u64, access: Access) -> Result<(), Ending> {
-        let Some(session) = self.connection.publisher() else {
-            return Ok(());
-        };
-        let bypass = session.tenant.settings.load().by_pass_perm_check_error;
-        let is_granted = self.client().is_granted(access, bypass);
-        let waiting = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number));
+        let bypass = self.state.tenant.settings.load().by_pass_perm_check_error;
+        let is_granted = self.is_granted(access, bypass);
+        let waiting = self.state.inbound.get(number);
         let is_unkeepable = waiting
             .is_some_and(|waiting| is_unkeepable(&waiting.publication.message, waiting.token));
         if is_granted && !is_unkeepable {
@@ -225,7 +186,7 @@ impl Publishing<'_> {
 
     /// Marks a publish as dropped. It keeps its place in the pipeline until its turn.
     fn drop_waiting(&mut self, number: u64) -> Option<(Option<u64>, u16, Qos, Topic)> {
-        let waiting = self.connection.publisher()?.inbound.get(number)?;
+        let waiting = self.state.inbound.get(number)?;
         waiting.is_dropped = true;
         waiting.stage = Stage::Ready;
         let message = &waiting.publication.message;
@@ -241,11 +202,7 @@ impl Publishing<'_> {
         match result {
             Ok(id) => {
                 let picks = (!id.picks.is_empty()).then(|| self.resume_picks(id.picks, id.begun));
-                let Some(waiting) = self
-                    .connection
-                    .publisher()
-                    .and_then(|session| session.inbound.get(number))
-                else {
+                let Some(waiting) = self.state.inbound.get(number) else {
                     return;
                 };
                 if !id.is_routed {
@@ -271,11 +228,7 @@ impl Publishing<'_> {
     }
 
     fn publish_retained(&mut self, number: u64, result: Result<Hlc, RetainError>) {
-        let Some(waiting) = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number))
-        else {
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         let topic = waiting.publication.message.topic.clone();
@@ -286,11 +239,11 @@ impl Publishing<'_> {
                 waiting.publication.message.stamp = stamp; // The live copies have the same.
                 waiting.is_stored = true;
                 let kind = retained_kind(is_cleared);
-                self.client().emit(kind, |event| event.topic(&topic));
+                self.emit(kind, |event| event.topic(&topic));
                 self.find_receivers(number);
             }
             Err(error) => {
-                self.report_unretained(&topic, error);
+                self.report().unretained(&topic, error);
                 if is_answered {
                     self.publish_failed(number, is_retain_refusal(&error));
                 } else {
@@ -302,14 +255,11 @@ impl Publishing<'_> {
 
     /// A step of a publish has failed. `is_refused` means that the failed step changed nothing.
     pub(super) fn publish_failed(&mut self, number: u64, is_refused: bool) {
-        let waiting = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number));
+        let waiting = self.state.inbound.get(number);
         let is_refused = is_refused && waiting.is_some_and(|waiting| waiting.is_undone());
         if is_refused
             && self.hears_refusals()
-            && let Some(waiting) = self.connection.waiting_publish(number)
+            && let Some(waiting) = self.state.inbound.get(number)
             && let Some(picks) = waiting.picks.take()
             && let Some(targets) = picks.targets()
         {
@@ -325,10 +275,7 @@ impl Publishing<'_> {
     /// The publish needs nothing but its receivers any more. `next_route` looks up those of the first publish, mostly
     /// in memory. For others the lookup begins now, because it may have to read rows.
     fn find_receivers(&mut self, number: u64) {
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        match session.inbound.head() {
+        match self.state.inbound.head() {
             Some((first, head)) if first == number => head.stage = Stage::Ready,
             _ => self.match_waiting(number),
         }
@@ -337,11 +284,8 @@ impl Publishing<'_> {
     /// Looks up the receivers, the last thing that the publish needs. This does not wait for
     /// earlier publishes, so that the lookups of a burst can be sent together.
     fn match_waiting(&mut self, number: u64) {
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        let tenant = session.tenant.number;
-        let Some(waiting) = session.inbound.get(number) else {
+        let tenant = self.state.tenant.number;
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         waiting.stage = Stage::Match;
@@ -358,11 +302,7 @@ impl Publishing<'_> {
         number: u64,
         result: Result<Arc<Matched>, MatchError>,
     ) {
-        let Some(waiting) = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number))
-        else {
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         match result {
@@ -374,9 +314,7 @@ impl Publishing<'_> {
                 waiting.stage = Stage::Ready;
             }
             Err(error) => {
-                self.client().emit(EventKind::DistError, |event| {
-                    event.detail(error.to_string())
-                });
+                self.report().error(EventKind::DistError, &error);
                 // Without an answer, the client sends the message again when the routes can be read.
                 let is_refused = error != MatchError::NoLeader;
                 self.publish_failed(number, is_refused);
@@ -386,20 +324,14 @@ impl Publishing<'_> {
 
     /// Matches the first publish from memory. Returns false if that takes longer: the match arrives later.
     fn match_head(&mut self) -> bool {
-        let head = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.head());
+        let head = self.state.inbound.head();
         let Some((number, head)) = head else {
             return false;
         };
         let message = &head.publication.message;
         let (topic, qos) = (message.topic.clone(), message.qos);
-        let found = self.lookup(&topic, qos);
-        let head = self
-            .connection
-            .publisher()
-            .and_then(|session| session.inbound.get(number));
+        let found = self.connected().and_then(|mut it| it.lookup(&topic, qos));
+        let head = self.state.inbound.get(number);
         let Some(head) = head else {
             return false;
         };
@@ -418,22 +350,19 @@ impl Publishing<'_> {
 
     /// Takes the next publish from the pipeline that is ready to go to its receivers.
     pub(crate) fn next_route(&mut self) -> Option<Route> {
-        while let Some(session) = self.connection.publisher() {
-            let Some((_, head)) = session.inbound.head() else {
-                break;
-            };
+        while let Some((_, head)) = self.state.inbound.head() {
             if head.stage != Stage::Ready {
                 break;
             }
             if head.is_dropped {
-                if let Some(waiting) = session.inbound.pop() {
-                    self.hand_over_orphan(&waiting);
+                if let Some(waiting) = self.state.inbound.pop() {
+                    self.cx.orphans.add_waiting(&waiting);
                 }
                 continue;
             }
             if head.is_withheld {
-                if let Some(waiting) = session.inbound.pop() {
-                    self.hand_over_orphan(&waiting);
+                if let Some(waiting) = self.state.inbound.pop() {
+                    self.cx.orphans.add_waiting(&waiting);
                     let Message { qos, topic, .. } = &waiting.publication.message;
                     let (token, id) = (waiting.token, waiting.packet_id);
                     self.publish_undone(token, id, *qos, Some(topic), false);
@@ -445,11 +374,8 @@ impl Publishing<'_> {
             if is_stale && !head.is_rematched && !self.match_head() {
                 break;
             }
-            let Some(session) = self.connection.publisher() else {
-                break;
-            };
-            let tenant = session.tenant.number;
-            let matched = (session.inbound.head()).and_then(|(_, head)| head.matched.as_deref());
+            let tenant = self.state.tenant.number;
+            let matched = (self.state.inbound.head()).and_then(|(_, head)| head.matched.as_deref());
             if matched.is_some_and(|matched| !may_route(self.cx, self.id, tenant, matched)) {
                 break;
             }
@@ -460,11 +386,11 @@ impl Publishing<'_> {
                 matched: Some(matched),
                 picks,
                 ..
-            }) = session.inbound.pop()
+            }) = self.state.inbound.pop()
             else {
                 break;
             };
-            if let Some(last_topic) = &mut session.last_topic
+            if let Some(last_topic) = &mut self.state.last_topic
                 && last_topic.topic == publication.message.topic
             {
                 last_topic.matched = Some(matched.clone());
@@ -474,13 +400,12 @@ impl Publishing<'_> {
                 return Some(route);
             }
         }
-        self.cx.count_input(self.id, self.connection);
-        let session = self.connection.session()?;
+        self.cx.count_input(self.id, self.connection, self.state);
         // Reading stays paused while a permission answer is outstanding, since it belongs to one
         // place in the pipeline.
-        let is_asked = session.inbound.is_asking();
-        if !is_asked && session.inbound.len() < PIPELINE_MAX {
-            self.client().resume(Pause::Publish);
+        let is_asked = self.state.inbound.is_asking();
+        if P::IS_CONNECTED && !is_asked && self.state.inbound.len() < PIPELINE_MAX {
+            self.resume(Pause::Publish);
         }
         None
     }

@@ -5,15 +5,15 @@ use bifrust_dist::LiveTarget;
 use bifrust_model::Qos;
 use bifrust_mqtt_codec::{PlainPublish, ReasonCode};
 
-use super::Publishing;
 use super::judge::allows_qos;
 use crate::client::ack::short;
+use crate::client::{Client, Connected};
 use crate::convert::model_qos;
 use crate::session::LastTopic;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::rate::RateCheck;
 
-impl Publishing<'_> {
+impl Client<'_, Connected> {
     /// Whether [`Self::handle_publish`] would route a publish without RETAIN and properties to this topic at once, and
     /// only count it.
     #[inline]
@@ -32,32 +32,29 @@ impl Publishing<'_> {
         {
             return false;
         }
-        let Some(session) = self.connection.session() else {
-            return false;
-        };
         // No will holds this topic back (guarantee C10): it has cached receivers only after a publish to it was routed.
         last_topic.current_match(&services.dist, qos).is_some()
             && last_topic.permits(services.auth.version(), qos, false)
-            && session.inbound.is_clear()
+            && self.state.inbound.is_clear()
             && (qos == Qos::AtMostOnce
-                || session.acks.is_empty()
-                    && session.may_publish_more()
-                    && allows_qos(&session.tenant.settings.load(), qos))
+                || self.state.acks.is_empty()
+                    && self.state.may_publish_more()
+                    && allows_qos(&self.state.tenant.settings.load(), qos))
     }
 
     /// Adds such a publish of QoS 0 to those for another node. Returns false if it needs an origin, or has to wait.
     #[inline]
     pub(crate) fn forward_plain(&mut self, to: &LiveTarget, topic: &str, payload: &[u8]) -> bool {
-        let Some(session) = self.connection.session().filter(|it| !it.records_origin) else {
+        if self.state.records_origin {
             return false;
-        };
+        }
         let plain = Plain {
             stamp: self.cx.stamp_arrival(),
-            publisher: &session.client.client,
+            publisher: &self.state.client.client,
             topic,
             payload,
         };
-        self.cx.forward_plain(session.tenant.number, to, &plain)
+        self.cx.forward_plain(self.state.tenant.number, to, &plain)
     }
 
     /// Counts such a publish after its delivery, and writes its PUBACK if it needs one.
@@ -72,11 +69,11 @@ impl Publishing<'_> {
             kind: AckKind::Puback,
             reason: ReasonCode::SUCCESS,
         };
-        self.client().lend_buffer();
-        let max = self.connection.client_packet_max();
+        self.lend_buffer();
+        let max = self.state.client_packet_max;
         if let Some((bytes, len)) = short(&answer, self.connection.is_v5(), max) {
             self.connection.out.tail.extend_from_slice(&bytes[..len]);
         }
-        self.client().mark_dirty();
+        self.mark_dirty();
     }
 }

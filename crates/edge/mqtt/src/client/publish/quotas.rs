@@ -7,11 +7,11 @@ use bifrust_model::Message;
 use bifrust_registry::Quota;
 use bifrust_usage::Level;
 
-use super::Publishing;
+use crate::client::{Client, WithSession};
 use crate::mailbox::{Completion, PublishStep};
 use crate::session::inbound::Stage;
 
-impl Publishing<'_> {
+impl<P: WithSession> Client<'_, P> {
     #[inline]
     pub(super) fn charge_publish(&mut self) {
         if self
@@ -19,18 +19,15 @@ impl Publishing<'_> {
             .usage_counters
             .limits_messages(self.connection.counter)
         {
-            self.client()
-                .charge(Quota::TotalInboundMessagesPerSecond, 1);
+            self.charge(Quota::TotalInboundMessagesPerSecond, 1);
         }
     }
 
     /// Charges a retained message that a client publishes.
     #[cold]
     pub(super) fn charge_retained(&mut self, message: &Message) {
-        self.client()
-            .charge(Quota::TotalRetainedMessagesPerSeconds, 1);
-        self.client()
-            .charge(Quota::TotalRetainedBytesPerSecond, message.weight());
+        self.charge(Quota::TotalRetainedMessagesPerSeconds, 1);
+        self.charge(Quota::TotalRetainedBytesPerSecond, message.weight());
     }
 
     /// While the queues of persistent sessions have no room, looks up the receivers of a retained message before it is
@@ -40,7 +37,7 @@ impl Publishing<'_> {
         if !self.cx.usage_counters.is_limited(self.connection.counter) {
             return false;
         }
-        let Some(waiting) = self.connection.waiting_publish(number) else {
+        let Some(waiting) = self.state.inbound.get(number) else {
             return false;
         };
         let (tenant, message) = (
@@ -59,28 +56,20 @@ impl Publishing<'_> {
             .look_up(self.id, tenant, &message.topic, move |result| {
                 Completion::Step(number, PublishStep::Previewed(result))
             });
-        if let Some(session) = self.connection.publisher() {
-            session.inbound.has_preview = true;
-        }
+        self.state.inbound.has_preview = true;
         self.wait_for_stores();
         true
     }
 
     /// Lets the retained publishes go on that have waited for a preview, until one of them needs its own.
     pub(super) fn end_preview(&mut self) {
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        session.inbound.has_preview = false;
-        for number in session.inbound.numbers() {
-            let Some(session) = self
-                .connection
-                .publisher()
-                .filter(|it| !it.inbound.has_preview)
-            else {
+        self.state.inbound.has_preview = false;
+        for number in self.state.inbound.numbers() {
+            if self.state.inbound.has_preview {
                 return;
-            };
-            if session
+            }
+            if self
+                .state
                 .inbound
                 .get(number)
                 .is_some_and(|it| it.stage == Stage::Order)
@@ -92,7 +81,7 @@ impl Publishing<'_> {
 
     /// Refuses the message if a persistent session would store it, and stores its retained copy otherwise.
     pub(super) fn previewed(&mut self, number: u64, result: Result<Arc<Matched>, MatchError>) {
-        let Some(waiting) = self.connection.waiting_publish(number) else {
+        let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
         let (tenant, message) = (
@@ -104,7 +93,7 @@ impl Publishing<'_> {
             Ok(Ok(())) => self.keep_copy(number),
             Ok(Err(exceeded)) => {
                 let topic = message.topic.clone();
-                self.client().report_refusal(exceeded, Some(&topic));
+                self.report().exceeded(exceeded, Some(&topic));
                 self.publish_failed(number, true);
             }
             Err(error) => self.publish_matched(number, Err(error)),
@@ -121,7 +110,7 @@ impl Publishing<'_> {
         (matched, picks): (&Matched, &[Pick]),
         is_kept: impl FnOnce() -> bool,
     ) -> bool {
-        let Some(limited) = self.client().limited() else {
+        let Some(limited) = self.limited() else {
             return true;
         };
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
@@ -134,18 +123,18 @@ impl Publishing<'_> {
             && is_kept()
         {
             let exceeded = self.cx.edge.services.usage.exceeded(space);
-            self.client().report_refusal(exceeded, Some(&message.topic));
+            self.report().exceeded(exceeded, Some(&message.topic));
             return false;
         }
         let copies = matched.inboxes.len() + persistent_members;
         if copies > 0 {
             let bytes = copies.saturating_mul(message.weight());
             let quota = Quota::TotalPersistentFanOutBytesPerSeconds;
-            self.client().charge_to(&limited, quota, bytes);
+            self.charge_to(&limited, quota, bytes);
         }
         if !matched.live.is_empty() || picks.len() > persistent_members {
             let quota = Quota::TotalTransientFanOutBytesPerSeconds;
-            self.client().charge_to(&limited, quota, 0);
+            self.charge_to(&limited, quota, 0);
         }
         true
     }

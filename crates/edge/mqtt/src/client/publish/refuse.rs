@@ -3,8 +3,7 @@
 use bifrust_model::{EventKind, ForbiddenPublish, Message, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 
-use super::Publishing;
-use crate::client::explain;
+use crate::client::{Client, WithSession, explain};
 use crate::connection::ending::Ending;
 use crate::metrics::Drop;
 use crate::refusals::Sender;
@@ -37,7 +36,7 @@ impl Refusal {
     }
 }
 
-impl Publishing<'_> {
+impl<P: WithSession> Client<'_, P> {
     /// Answers a refused publish.
     pub(super) fn refuse_publish(
         &mut self,
@@ -52,7 +51,7 @@ impl Publishing<'_> {
             topic,
         } = refusal;
         let why = explain::publish(reason).unwrap_or_default();
-        self.client().emit_drop(event, Drop::Refused, |event| {
+        self.emit_drop(event, Drop::Refused, |event| {
             let event = event.reason(reason.0).detail(why);
             match &topic {
                 Some(topic) => event.topic(topic),
@@ -61,13 +60,10 @@ impl Publishing<'_> {
         });
         self.log_refused_publish(topic.as_ref(), reason);
         let is_v5 = self.connection.is_v5();
-        let Some(session) = self.connection.publisher() else {
-            return Ok(());
-        };
         if !is_v5 {
             // v3 cannot refuse a publish: the connection is closed, or the publish is acknowledged
             // although it was dropped, if the tenant's settings say so.
-            let settings = session.tenant.settings.load();
+            let settings = self.state.tenant.settings.load();
             let is_forbidden = reason == ReasonCode::NOT_AUTHORIZED;
             if !is_forbidden || settings.forbidden_publish_v3 == ForbiddenPublish::Close {
                 let event = if is_forbidden {
@@ -89,10 +85,9 @@ impl Publishing<'_> {
             return Ok(());
         }
         if qos == Qos::ExactlyOnce {
-            session.inbound.routed(packet_id);
+            self.state.inbound.routed(packet_id);
         }
-        session.acks.ready(token, ReasonCode::SUCCESS);
-        self.client().release_acks();
+        self.answer(token, ReasonCode::SUCCESS);
         Ok(())
     }
 
@@ -103,11 +98,8 @@ impl Publishing<'_> {
     }
 
     pub(super) fn log_refused(&mut self, topic: Option<&Topic>, reason: ReasonCode, why: &str) {
-        let (edge, now_ms) = (self.cx.edge.clone(), self.cx.now_ms);
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        let sender = Sender::of(&session.client);
+        let (edge, now_ms) = (&self.cx.edge, self.cx.now_ms);
+        let sender = Sender::of(&self.state.client);
         let topic = topic.map_or("", Topic::as_str);
         edge.refusals.publish(now_ms, sender, topic, reason, why);
     }
@@ -123,37 +115,33 @@ impl Publishing<'_> {
         if qos == Qos::ExactlyOnce {
             // MQTT-4.3.3-9: a PUBREC with an error ends the exchange, which an earlier connection
             // may have started.
-            return self.client().end_exchange(token, packet_id, reason);
+            return self.end_exchange(token, packet_id, reason);
         }
-        if let Some(session) = self.connection.publisher() {
-            session.acks.ready(token, reason);
-        }
-        self.client().release_acks();
+        self.answer(token, reason);
     }
 
     /// Refuses a message that is too large for its durable receivers. No subscriber gets it.
     pub(super) fn refuse_durable(&mut self, token: Option<u64>, packet_id: u16, message: &Message) {
         let refusal = Refusal::too_large(message.topic.clone());
         if let Err(ending) = self.refuse_publish(token, packet_id, message.qos, refusal) {
-            self.client().close_later(ending);
+            self.close_later(ending);
         }
     }
 
     /// Reports a QoS 0 message that is too large for durable stores. Its client gets no answer, and
     /// only the durable receivers miss it.
     pub(super) fn publish_oversize(&mut self, message: &Message) {
-        self.client()
-            .emit_drop(EventKind::ResourceThrottled, Drop::Oversize, |event| {
-                event
-                    .topic(&message.topic)
-                    .detail("the message is too large to be stored")
-            });
+        self.emit_drop(EventKind::ResourceThrottled, Drop::Oversize, |event| {
+            event
+                .topic(&message.topic)
+                .detail("the message is too large to be stored")
+        });
     }
 
     /// Gives up the acknowledgement of a publish that ends its connection.
     pub(super) fn give_up(&mut self, token: Option<u64>) {
-        if let (Some(token), Some(session)) = (token, self.connection.publisher()) {
-            session.acks.give_up(token);
+        if let Some(token) = token {
+            self.state.acks.give_up(token);
         }
     }
 }

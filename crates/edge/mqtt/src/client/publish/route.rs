@@ -11,7 +11,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::ranges::Fault as ClusterFault;
 
-use super::Publishing;
+use crate::client::{Client, Connected, PhaseType, WithSession};
 use crate::connection::Pause;
 use crate::context::Context;
 use crate::context::outbox::Backlog;
@@ -46,42 +46,11 @@ pub(crate) struct Route {
     packet_id: u16,
 }
 
-impl Publishing<'_> {
-    /// The topic's receivers, if they are cached. Results from before a route change are not used
-    /// (guarantee C2).
-    pub(super) fn lookup(&mut self, topic: &Topic, qos: Qos) -> Option<Arc<Matched>> {
-        let dist = &self.cx.edge.services.dist;
-        let session = self.connection.session()?;
-        let last_topic = session
-            .last_topic
-            .as_mut()
-            .filter(|last| last.topic == *topic);
-        if let Some(matched) = last_topic
-            .as_ref()
-            .and_then(|last| last.current_match(dist, qos))
-        {
-            return Some(matched.clone());
-        }
-        if !dist.may_match(qos) {
-            return None;
-        }
-        let steps = Steps::default();
-        let matched = dist.matched_counting(session.tenant.number, topic.as_str(), &steps);
-        let matched = matched.filter(|matched| dist.may_use(matched, qos));
-        self.cx.charge_route_search(&steps);
-        if let Some(last_topic) = last_topic {
-            last_topic.matched = matched.clone();
-        }
-        matched
-    }
-
+impl<P: WithSession> Client<'_, P> {
     /// The transient receivers in this shard.
     fn local_match(&mut self, publication: &Publication) -> Arc<LocalMatch> {
         let topic = &publication.message.topic;
-        let last_topic = self
-            .connection
-            .publisher()
-            .and_then(|session| session.last_topic.as_mut());
+        let last_topic = self.state.last_topic.as_mut();
         let last_topic = last_topic.filter(|last| last.topic == *topic);
         if let Some(local) = last_topic.as_ref().and_then(|last| last.local.as_ref())
             && !local.is_stale()
@@ -97,11 +66,8 @@ impl Publishing<'_> {
 
     /// Handles the result of storing a publish for its durable receivers.
     pub(crate) fn delivered(&mut self, token: u64, result: Result<(), PublishError>) {
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
-        session.inbound.storing = session.inbound.storing.saturating_sub(1);
-        let Some(answer) = session.acks.get(token) else {
+        self.state.inbound.storing = self.state.inbound.storing.saturating_sub(1);
+        let Some(answer) = self.state.acks.get(token) else {
             return;
         };
         let packet_id = answer.packet_id;
@@ -112,39 +78,26 @@ impl Publishing<'_> {
         match result {
             Ok(()) => self.publish_done(Some(token), packet_id, ReasonCode::SUCCESS),
             Err(error) => {
-                self.client().emit(EventKind::DeliverError, |event| {
-                    event.detail(error.to_string())
-                });
+                self.report().error(EventKind::DeliverError, &error);
                 let is_refused = matches!(error, PublishError::Refused);
                 self.publish_undone(Some(token), packet_id, qos, None, is_refused);
             }
         }
     }
 
-    /// Handles the same result for a QoS 0 publish, which has no acknowledgement.
-    pub(crate) fn delivered_qos0(&mut self, result: Result<(), PublishError>) {
-        if let Err(error) = result {
-            self.client().emit(EventKind::DeliverError, |event| {
-                event.detail(error.to_string())
-            });
-            self.publish_undone(None, 0, Qos::AtMostOnce, None, true);
-        }
-    }
-
     /// Acknowledges a publish that has reached all its receivers.
     pub(super) fn publish_done(&mut self, token: Option<u64>, packet_id: u16, reason: ReasonCode) {
-        let (Some(token), Some(session)) = (token, self.connection.publisher()) else {
+        let Some(token) = token else {
             return;
         };
         let is_qos2 = matches!(
-            session.acks.get(token),
+            self.state.acks.get(token),
             Some(answer) if answer.kind == AckKind::Pubrec
         );
         if is_qos2 {
-            session.inbound.routed(packet_id);
+            self.state.inbound.routed(packet_id);
         }
-        session.acks.ready(token, reason);
-        self.client().release_acks();
+        self.answer(token, reason);
     }
 
     /// Handles a publish that did not reach its receivers, or whose outcome is unknown.
@@ -160,7 +113,7 @@ impl Publishing<'_> {
         let is_v5 = self.connection.is_v5();
         let refusal =
             (is_refused && is_v5 && token.is_some()).then_some(ReasonCode::QUOTA_EXCEEDED);
-        self.client().emit_drop(kind, Drop::Undelivered, |event| {
+        self.emit_drop(kind, Drop::Undelivered, |event| {
             let event = match refusal {
                 Some(reason) => event.reason(reason.0),
                 None => event,
@@ -179,33 +132,20 @@ impl Publishing<'_> {
         if let Some(reason) = refusal {
             return self.answer_failure(token, packet_id, qos, reason);
         }
-        let Some(session) = self.connection.publisher() else {
-            return;
-        };
         // No acknowledgement: the client will repeat the publish on a new connection, with the same
         // packet identifier.
-        session.acks.give_up(token);
-        if session.persistent.is_some() {
+        self.state.acks.give_up(token);
+        if self.state.persistent.is_some() {
             // It repeats the later ones too, which must not overtake this one (guarantee C6).
-            session.inbound.withhold_behind(token);
+            self.state.inbound.withhold_behind(token);
         }
-        self.client().pause(Pause::Unknown);
+        self.leave_unanswered();
     }
 
     /// Stops reading from a publisher while too many bytes are on their way to durable stores.
     pub(super) fn wait_for_stores(&mut self) {
-        if let Some(session) = self.connection.publisher()
-            && self.cx.stores.must_wait(session.tenant.number)
-        {
+        if self.cx.stores.must_wait(self.state.tenant.number) {
             self.hold_publisher();
-        }
-    }
-
-    /// Stops reading from the client until the stores, the other shards and the other nodes have caught up.
-    pub(crate) fn hold_publisher(&mut self) {
-        if !self.connection.pauses.has(Pause::Store) {
-            self.client().pause(Pause::Store);
-            self.cx.waiting_for_stores.push(self.id);
         }
     }
 
@@ -287,7 +227,7 @@ impl Publishing<'_> {
         else {
             return false;
         };
-        self.client().emit(EventKind::ResourceThrottled, |event| {
+        self.emit(EventKind::ResourceThrottled, |event| {
             let why = format!(
                 "the queue of the session {client:?} is full, and its limits refuse publishers"
             );
@@ -341,9 +281,7 @@ impl Publishing<'_> {
         };
         let done: Then<Result<(), PublishError>> = match *token {
             Some(token) => {
-                if let Some(session) = self.connection.publisher() {
-                    session.inbound.storing += 1;
-                }
+                self.state.inbound.storing += 1;
                 // The retained copy is stored, so the message cannot be refused any more (guarantee C3).
                 let is_stored = publication.message.retain;
                 let unless_stored = move |error| {
@@ -380,7 +318,7 @@ impl Publishing<'_> {
             self.send_elsewhere(publication, elsewhere, Some(done));
         }
         if token.is_some() {
-            self.client().limit_reading();
+            self.await_answer();
         }
     }
 
@@ -392,6 +330,46 @@ impl Publishing<'_> {
     ) {
         if self.cx.route_to_others(publication, receivers, done) == Backlog::Long {
             self.hold_publisher();
+        }
+    }
+}
+
+impl Client<'_, Connected> {
+    /// The topic's receivers, if they are cached. Results from before a route change are not used
+    /// (guarantee C2).
+    pub(super) fn lookup(&mut self, topic: &Topic, qos: Qos) -> Option<Arc<Matched>> {
+        let dist = &self.cx.edge.services.dist;
+        let last_topic = self
+            .state
+            .last_topic
+            .as_mut()
+            .filter(|last| last.topic == *topic);
+        if let Some(matched) = last_topic
+            .as_ref()
+            .and_then(|last| last.current_match(dist, qos))
+        {
+            return Some(matched.clone());
+        }
+        if !dist.may_match(qos) {
+            return None;
+        }
+        let steps = Steps::default();
+        let matched = dist.matched_counting(self.state.tenant.number, topic.as_str(), &steps);
+        let matched = matched.filter(|matched| dist.may_use(matched, qos));
+        self.cx.charge_route_search(&steps);
+        if let Some(last_topic) = last_topic {
+            last_topic.matched = matched.clone();
+        }
+        matched
+    }
+}
+
+impl<P: PhaseType> Client<'_, P> {
+    /// Stops reading from the client until the stores, the other shards and the other nodes have caught up.
+    pub(crate) fn hold_publisher(&mut self) {
+        if !self.connection.pauses.has(Pause::Store) {
+            self.pause(Pause::Store);
+            self.cx.agenda.waiting_for_stores.push(self.id);
         }
     }
 }

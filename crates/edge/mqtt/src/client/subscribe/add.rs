@@ -11,7 +11,7 @@ use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bytestring::ByteString;
 
-use super::Subscribing;
+use crate::client::{Client, Connected};
 use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
 use crate::habits::foreign_filter;
@@ -22,22 +22,19 @@ use crate::session::filters::Added;
 use crate::session::request::{Item, Operation};
 use crate::subscriptions::RouteStep;
 
-impl Subscribing<'_> {
+impl Client<'_, Connected> {
     pub(crate) fn handle_subscribe(&mut self, subscribe: Subscribe) -> Result<(), Ending> {
         let version = self.connection.version;
         let habits = self.cx.edge.habits(self.connection.listener);
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let is_v3_bridge = session.is_v3_bridge;
-        let settings = session.tenant.settings.load();
+        let is_v3_bridge = self.state.is_v3_bridge;
+        let settings = self.state.tenant.settings.load();
         let id = subscribe
             .subscription_id
             .filter(|_| !planted(Fault::SubscriptionIdentifierLost));
         let asks_origin = subscribe.user_properties.iter().any(|it| it == REQUEST);
         let id = origin::option(id, asks_origin);
         let registry = &self.cx.edge.services.registry;
-        let may_ask = asks_origin && registry.records_origin(session.tenant.number);
+        let may_ask = asks_origin && registry.records_origin(self.state.tenant.number);
         let max = settings.max_topic_filters_per_sub as usize;
         let mut items = Vec::with_capacity(subscribe.subscriptions.len());
         for asked in subscribe.subscriptions {
@@ -53,7 +50,7 @@ impl Subscribing<'_> {
             if let Some(advice) = foreign_filter(&filter) {
                 (self.cx.edge.refusals).prefix(
                     self.cx.now_ms,
-                    Sender::of(&session.client),
+                    Sender::of(&self.state.client),
                     &filter,
                     advice,
                 );
@@ -68,7 +65,7 @@ impl Subscribing<'_> {
         }
         drop(settings);
         if asks_origin && !may_ask {
-            self.client().emit(EventKind::SubActionDisallow, |event| {
+            self.emit(EventKind::SubActionDisallow, |event| {
                 event.detail(
                     "the SUBSCRIBE asks for origins, and the tenant's setting MessageOrigin is off",
                 )
@@ -79,24 +76,23 @@ impl Subscribing<'_> {
     }
 
     pub(super) fn subscribe_transient(&mut self) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
+        let Some(mut request) = self.state.filter_request.take() else {
             return Ok(());
         };
-        let Some(mut request) = session.filter_request.take() else {
-            return Ok(());
-        };
-        let tenant = session.tenant.number;
-        let max = session.tenant.settings.load().max_topic_filters_per_inbox as usize;
+        let tenant = self.state.tenant.number;
+        let max = self
+            .state
+            .tenant
+            .settings
+            .load()
+            .max_topic_filters_per_inbox as usize;
         let mut steps = Vec::new();
         for item in &mut request.items {
             let Some(filter) = item.undecided() else {
                 continue;
             };
             let filter = &self.cx.subscriptions.own(tenant, filter);
-            let Some(session) = self.connection.session() else {
-                return Ok(());
-            };
-            let Some(added) = session.subscriptions.add(filter, item.options, max) else {
+            let Some(added) = self.state.subscriptions.add(filter, item.options, max) else {
                 item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
                 continue;
             };
@@ -113,31 +109,29 @@ impl Subscribing<'_> {
             }
         }
         let new = request.items.iter().filter(|item| item.is_new);
-        self.client()
-            .count_filters(new.filter_map(|item| item.filter.as_ref()), 1);
+        self.count_filters(new.filter_map(|item| item.filter.as_ref()), 1);
         self.await_routes(request, steps)
     }
 
     /// Removes a subscription whose route could not be added.
     pub(super) fn take_back(&mut self, tenant: TenantNumber, filter: &TopicFilter) {
-        if let Some(session) = self.connection.session() {
-            session.subscriptions.remove(filter);
-        }
+        self.state.subscriptions.remove(filter);
         // The removal of its route is already under way.
         self.remove_filter(tenant, filter);
-        self.client().emit(EventKind::MatchError, |event| {
+        self.emit(EventKind::MatchError, |event| {
             event.detail(filter.to_string())
         });
     }
 
     pub(super) fn subscribe_persistent(&mut self) -> Result<(), Ending> {
-        let inbox = self.cx.edge.services.inbox.clone();
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let max = session.tenant.settings.load().max_topic_filters_per_inbox;
-        let (reference, tenant) = (session.reference(), session.tenant.number);
-        let Some(request) = &session.filter_request else {
+        let max = self
+            .state
+            .tenant
+            .settings
+            .load()
+            .max_topic_filters_per_inbox;
+        let (reference, tenant) = (self.state.reference(), self.state.tenant.number);
+        let Some(request) = &self.state.filter_request else {
             return Ok(());
         };
         let undecided = request.items.iter().filter_map(|item| {
@@ -155,8 +149,9 @@ impl Subscribing<'_> {
         }
         (subscriptions.iter()).for_each(|new| self.permit_queued(new.filter.clone()));
         let done = self.stored_reply(tenant, subscriptions.len(), Completion::Subscribed);
+        let inbox = &self.cx.edge.services.inbox;
         inbox.subscribe(&reference, subscriptions, max, done);
-        self.client().watch_answers();
+        self.watch_answers();
         Ok(())
     }
 
@@ -180,7 +175,7 @@ impl Subscribing<'_> {
             if item.wants_retained()
                 && let Some(filter) = item.filter
             {
-                self.client().delivering().scan(filter, item.options, begun);
+                self.scan(filter, item.options, begun);
             }
         }
     }

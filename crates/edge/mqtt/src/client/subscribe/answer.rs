@@ -5,8 +5,8 @@ use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 
-use super::Subscribing;
 use super::operator::outcome;
+use crate::client::{Client, Connected};
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::diagnosis::Step;
@@ -16,7 +16,7 @@ use crate::operator::BY_OPERATOR;
 use crate::session::acks::AckKind;
 use crate::session::request::{Asker, Item, Operation};
 
-impl Subscribing<'_> {
+impl Client<'_, Connected> {
     /// Prepares the acknowledgement, now that every filter has its reason code.
     pub(super) fn finish_filters(&mut self) -> Result<(), Ending> {
         // Taken before SUBACK is sent: messages published after it get a later stamp.
@@ -41,60 +41,51 @@ impl Subscribing<'_> {
 
     /// Sends the acknowledgement. Every message that is published from now on has a stamp later than `begun`.
     pub(crate) fn acknowledge_filters(&mut self, begun: Hlc) -> Result<(), Ending> {
-        let is_v5 = self.connection.is_v5();
-        let Some(session) = self.connection.session() else {
+        let Some(request) = self.state.filter_request.take() else {
             return Ok(());
         };
-        let Some(request) = session.filter_request.take() else {
-            return Ok(());
-        };
-        let reasons = answers(&request.items, is_v5);
+        let reasons = answers(&request.items, self.connection.is_v5());
         let (kind, event) = match request.operation {
             Operation::Subscribe => (AckKind::Suback(reasons), EventKind::SubAcked),
             Operation::Unsubscribe => (AckKind::Unsuback(reasons), EventKind::UnsubAcked),
         };
         let is_operator = request.operator_since_ms().is_some();
         match request.asker {
-            Asker::Client { token } => session.acks.ready_with(token, kind),
+            Asker::Client { token } => self.state.acks.ready_with(token, kind),
             Asker::Operator { tell, .. } => tell(outcome(request.operation, &request.items)),
         }
         for item in &request.items {
-            if self.cx.is_tracing {
+            if self.cx.observers.is_tracing() {
                 let step = match request.operation {
                     Operation::Subscribe => Step::Subscribed,
                     Operation::Unsubscribe => Step::Unsubscribed,
                 };
-                self.client()
-                    .trace_filter(step, item.filter.as_ref(), item.reason);
+                self.trace_filter(step, item.filter.as_ref(), item.reason);
             }
             if item.reason == Some(ReasonCode::TOPIC_FILTER_INVALID) {
                 let reason = ReasonCode::TOPIC_FILTER_INVALID.0;
-                self.client()
-                    .emit(EventKind::InvalidTopicFilter, |event| event.reason(reason));
+                self.emit(EventKind::InvalidTopicFilter, |event| event.reason(reason));
             }
         }
         self.report_filters(&request.items, request.operation, is_operator);
         let count = request.items.len();
-        self.client().emit(event, |event| {
+        self.emit(event, |event| {
             if is_operator {
                 return event.detail(BY_OPERATOR);
             }
             event.detail(format!("answered a request with {count} topic filters"))
         });
-        self.client().release_acks();
+        self.release_acks();
         if request.operation == Operation::Subscribe {
             self.scan_granted(request.items, begun);
         }
-        self.client().resume(Pause::Filters);
+        self.resume(Pause::Filters);
         self.review()?;
         Ok(())
     }
 
     /// Reports each subscription that was granted or removed.
     fn report_filters(&mut self, items: &[Item], operation: Operation, is_operator: bool) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
         let detail = if is_operator { BY_OPERATOR } else { "" };
         for item in items {
             let activity = match (operation, &item.filter, item.reason) {
@@ -108,8 +99,8 @@ impl Subscribing<'_> {
             };
             (self.cx.edge.services).report_filter(
                 activity,
-                &session.client,
-                Some(session.epoch),
+                &self.state.client,
+                Some(self.state.epoch),
                 detail,
             );
         }

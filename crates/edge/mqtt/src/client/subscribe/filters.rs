@@ -3,12 +3,12 @@
 use bifrust_dist::MemberId;
 use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
 
-use super::Subscribing;
+use crate::client::{Client, Connected, PhaseType};
 use crate::session::balance::Balance;
 use crate::session::share::Shares;
 use crate::subscriptions::RouteStep;
 
-impl Subscribing<'_> {
+impl Client<'_, Connected> {
     /// Adds a filter of a transient session. Returns the filter's index and the next step for its
     /// route.
     pub(super) fn add_filter(
@@ -25,16 +25,43 @@ impl Subscribing<'_> {
         }
         let id = MemberId::Live(self.cx.member(self.id));
         self.mark_online(&id);
-        let settings = self
-            .connection
-            .session()
-            .map(|session| session.tenant.settings.load());
-        let members_max = settings.map_or(0, |settings| settings.max_shared_group_members);
+        let members_max = self.state.tenant.settings.load().max_shared_group_members;
         self.cx
             .subscriptions
             .join(self.id, tenant, filter, options, members_max)
     }
 
+    /// Reports a persistent session as connected, so that publishers prefer it.
+    pub(crate) fn mark_persistent_online(&mut self) {
+        let Some(persistent) = &self.state.persistent else {
+            return;
+        };
+        let id = MemberId::Inbox {
+            client: self.state.client.client.clone(),
+            incarnation: persistent.incarnation,
+        };
+        self.mark_online(&id);
+    }
+
+    fn mark_online(&mut self, id: &MemberId) {
+        if self.state.shares.is_none() {
+            let online = self
+                .cx
+                .edge
+                .services
+                .dist
+                .mark_online(self.state.tenant.number, id);
+            let loan = self.cx.memory.queues.room(self.state.tenant.number).lend();
+            let balance = match (id, &self.cx.edge.services.others) {
+                (MemberId::Inbox { .. }, Some(_)) => Balance::resumed(),
+                _ => Balance::default(),
+            };
+            self.state.shares = Some(Box::new(Shares::new(online, balance, loan)));
+        }
+    }
+}
+
+impl<P: PhaseType> Client<'_, P> {
     /// Removes a filter of a transient session.
     pub(crate) fn remove_filter(
         &mut self,
@@ -47,43 +74,8 @@ impl Subscribing<'_> {
             self.cx.subscriptions.remove(self.id.slot, tenant, filter)
         };
         if removed.is_some() {
-            self.client().count_filters([filter], -1);
+            self.count_filters([filter], -1);
         }
         removed
-    }
-
-    /// Reports a persistent session as connected, so that publishers prefer it.
-    pub(crate) fn mark_persistent_online(&mut self) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        let Some(persistent) = &session.persistent else {
-            return;
-        };
-        let id = MemberId::Inbox {
-            client: session.client.client.clone(),
-            incarnation: persistent.incarnation,
-        };
-        self.mark_online(&id);
-    }
-
-    fn mark_online(&mut self, id: &MemberId) {
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        if session.shares.is_none() {
-            let online = self
-                .cx
-                .edge
-                .services
-                .dist
-                .mark_online(session.tenant.number, id);
-            let loan = self.cx.queues.room(session.tenant.number).lend();
-            let balance = match (id, &self.cx.edge.services.others) {
-                (MemberId::Inbox { .. }, Some(_)) => Balance::resumed(),
-                _ => Balance::default(),
-            };
-            session.shares = Some(Box::new(Shares::new(online, balance, loan)));
-        }
     }
 }

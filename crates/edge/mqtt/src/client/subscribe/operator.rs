@@ -4,14 +4,14 @@
 use bifrust_model::{Subscription, SubscriptionOptions};
 use bifrust_mqtt_codec::ReasonCode;
 
-use super::Subscribing;
 use super::add::refusal_of;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::mailbox::Then;
 use crate::operator::{SubscriptionChange, SubscriptionOutcome};
 use crate::session::request::{Asker, Item, Operation};
 
-impl Subscribing<'_> {
+impl Client<'_, Connected> {
     /// Begins the change. The session must not be handling another one.
     pub(crate) fn change_for_operator(
         &mut self,
@@ -19,14 +19,11 @@ impl Subscribing<'_> {
         tell: Then<SubscriptionOutcome>,
     ) -> Result<(), Ending> {
         let since_ms = self.cx.now_ms;
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         let (operation, item) = match change {
             SubscriptionChange::Add(Subscription { filter, options }) => {
                 let options = SubscriptionOptions {
-                    no_local: (options.no_local || session.is_v3_bridge) && !filter.is_shared(),
-                    retain_as_published: options.retain_as_published || session.is_v3_bridge,
+                    no_local: (options.no_local || self.state.is_v3_bridge) && !filter.is_shared(),
+                    retain_as_published: options.retain_as_published || self.state.is_v3_bridge,
                     ..options
                 };
                 let records_origin = self
@@ -34,11 +31,11 @@ impl Subscribing<'_> {
                     .edge
                     .services
                     .registry
-                    .records_origin(session.tenant.number);
+                    .records_origin(self.state.tenant.number);
                 let item = match refusal_of(
                     &filter,
                     &options,
-                    &session.tenant.settings.load(),
+                    &self.state.tenant.settings.load(),
                     records_origin,
                 ) {
                     Some(reason) => Item::refused(reason),

@@ -8,7 +8,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
 use bifrust_usage::{Level, Levels, NoRoom};
 
-use super::Subscribing;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::timer::{STEP_MS, Timer};
 use crate::context::usage_counters::Limited;
@@ -24,15 +24,12 @@ enum Held {
     Read(HashSet<TopicFilter>),
 }
 
-impl Subscribing<'_> {
+impl Client<'_, Connected> {
     /// Applies the tenant's quotas to the permitted filters of a request, then carries it out.
     pub(super) fn limit_filters(&mut self, limited: &Limited) -> Result<(), Ending> {
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let is_persistent = session.persistent.is_some();
-        let has_retained = session.tenant.settings.load().retain_enabled;
-        let Some(request) = &mut session.filter_request else {
+        let is_persistent = self.state.persistent.is_some();
+        let has_retained = self.state.tenant.settings.load().retain_enabled;
+        let Some(request) = &mut self.state.filter_request else {
             return Ok(());
         };
         let rate = match (request.operation, is_persistent) {
@@ -44,7 +41,7 @@ impl Subscribing<'_> {
         if request.operation == Operation::Unsubscribe {
             // Never refused: it frees resources, and an UNSUBACK of MQTT 3 could not report a refusal.
             let count = request.items.iter().filter_map(Item::undecided).count();
-            self.client().charge(rate, count);
+            self.charge(rate, count);
             return self.change_filters();
         }
         let mut refused = Vec::new();
@@ -68,10 +65,7 @@ impl Subscribing<'_> {
 
     /// Finds room for the new filters of a SUBSCRIBE, then carries it out.
     pub(crate) fn retry_room(&mut self) -> Result<(), Ending> {
-        let is_persistent = self
-            .connection
-            .session()
-            .is_some_and(|it| it.persistent.is_some());
+        let is_persistent = self.state.persistent.is_some();
         self.find_room(if is_persistent {
             &Held::Unknown
         } else {
@@ -94,13 +88,10 @@ impl Subscribing<'_> {
     }
 
     fn find_room(&mut self, held: &Held) -> Result<(), Ending> {
-        let Some(limited) = self.client().limited() else {
+        let Some(limited) = self.limited() else {
             return self.change_filters();
         };
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let Some(request) = &mut session.filter_request else {
+        let Some(request) = &mut self.state.filter_request else {
             return Ok(());
         };
         let (mut reserved, mut full, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
@@ -111,7 +102,7 @@ impl Subscribing<'_> {
             };
             let (is_held, plain) = match held {
                 Held::InSession => (
-                    session.subscriptions.get(filter).is_some(),
+                    self.state.subscriptions.get(filter).is_some(),
                     Quota::TotalTransientSubscriptions,
                 ),
                 Held::Unknown => (false, Quota::TotalPersistentSubscriptions),
@@ -135,10 +126,10 @@ impl Subscribing<'_> {
                     reserved.push(reservation);
                 }
                 (Err(_), Held::Unknown) => {
-                    let reference = session.reference();
+                    let reference = self.state.reference();
                     let done = self.cx.reply(self.id, Completion::HeldRead);
                     self.cx.edge.services.inbox.subscriptions(&reference, done);
-                    self.client().watch_answers();
+                    self.watch_answers();
                     return Ok(());
                 }
                 // The requests of other clients may end without using the room.
@@ -150,7 +141,7 @@ impl Subscribing<'_> {
                     self.cx
                         .wheel
                         .arm(self.cx.now_ms + STEP_MS, self.id, Timer::Room);
-                    self.client().watch_answers();
+                    self.watch_answers();
                     return Ok(());
                 }
                 (Err(_), _) => full.push((at, quota)),
@@ -170,7 +161,7 @@ impl Subscribing<'_> {
     fn report_refusals(&mut self, quotas: Vec<Quota>) {
         for quota in quotas {
             let exceeded = self.cx.edge.services.usage.exceeded(quota);
-            self.client().report_refusal(exceeded, None);
+            self.report().exceeded(exceeded, None);
         }
     }
 }

@@ -6,21 +6,18 @@ use bifrust_mqtt_codec::{ReasonCode, Unsubscribe, Version};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 
-use super::Subscribing;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::mailbox::Completion;
 use crate::session::request::{Item, Operation};
 use crate::subscriptions::RouteStep;
 
-impl Subscribing<'_> {
+impl Client<'_, Connected> {
     pub(crate) fn handle_unsubscribe(&mut self, unsubscribe: Unsubscribe) -> Result<(), Ending> {
         let (version, is_v5) = (self.connection.version, self.connection.is_v5());
         let habits = self.cx.edge.habits(self.connection.listener);
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         let max = if is_v5 {
-            session.tenant.settings.load().max_topic_filters_per_sub as usize
+            self.state.tenant.settings.load().max_topic_filters_per_sub as usize
         } else {
             usize::MAX // A v3 UNSUBACK cannot report that some filters remain.
         };
@@ -43,11 +40,7 @@ impl Subscribing<'_> {
     }
 
     pub(super) fn unsubscribe_transient(&mut self) -> Result<(), Ending> {
-        let Some(mut request) = self
-            .connection
-            .session()
-            .and_then(|session| session.filter_request.take())
-        else {
+        let Some(mut request) = self.state.filter_request.take() else {
             return Ok(());
         };
         let mut steps = Vec::new();
@@ -55,16 +48,13 @@ impl Subscribing<'_> {
             let Some(filter) = item.undecided() else {
                 continue;
             };
-            let Some(session) = self.connection.session() else {
-                return Ok(());
-            };
             if planted(Fault::UnsubscribeIgnored) {
                 item.reason = Some(ReasonCode::SUCCESS);
                 continue;
             }
-            let tenant = session.tenant.number;
-            let existed = session.subscriptions.remove(filter);
-            if let Some(scans) = &mut session.scans {
+            let tenant = self.state.tenant.number;
+            let existed = self.state.subscriptions.remove(filter);
+            if let Some(scans) = &mut self.state.scans {
                 scans.cancel(filter);
             }
             let is_shared = filter.is_shared();
@@ -84,17 +74,13 @@ impl Subscribing<'_> {
     }
 
     pub(super) fn unsubscribe_persistent(&mut self) -> Result<(), Ending> {
-        let inbox = self.cx.edge.services.inbox.clone();
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
-        let (reference, tenant) = (session.reference(), session.tenant.number);
-        let Some(request) = &session.filter_request else {
+        let (reference, tenant) = (self.state.reference(), self.state.tenant.number);
+        let Some(request) = &self.state.filter_request else {
             return Ok(());
         };
         let undecided = request.items.iter().filter_map(Item::undecided);
         let filters: Vec<TopicFilter> = undecided.cloned().collect();
-        if let Some(scans) = &mut session.scans {
+        if let Some(scans) = &mut self.state.scans {
             for filter in &filters {
                 scans.cancel(filter);
             }
@@ -103,8 +89,9 @@ impl Subscribing<'_> {
             return self.finish_filters();
         }
         let done = self.stored_reply(tenant, filters.len(), Completion::Unsubscribed);
+        let inbox = &self.cx.edge.services.inbox;
         inbox.unsubscribe(&reference, filters, done);
-        self.client().watch_answers();
+        self.watch_answers();
         Ok(())
     }
 

@@ -7,53 +7,49 @@ use bifrust_model::{EventKind, Subscription, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
 
-use super::Subscribing;
+use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::mailbox::Completion;
-use crate::session::Session;
 use crate::session::grant::JudgedBy;
 use crate::session::recheck::Recheck;
 
-impl Subscribing<'_> {
+impl Client<'_, Connected> {
     /// Applies to a client what has changed since its last check. Returns the number of filters
     /// checked.
     pub(crate) fn review(&mut self) -> Result<usize, Ending> {
         let auth = self.cx.edge.services.auth.clone();
         let version = auth.version();
-        let Some(session) = self.connection.session() else {
-            return Ok(0);
-        };
         // While a SUBSCRIBE is being processed, the list of filters is not final. The end of that
         // request calls this function again.
-        if session.filter_request.is_some() {
+        if self.state.filter_request.is_some() {
             return Ok(0);
         }
-        let before = session.judged_by.version(version);
-        session.judged_by = JudgedBy::new(version);
-        let review = match session.review_grant() {
+        let before = self.state.judged_by.version(version);
+        self.state.judged_by = JudgedBy::new(version);
+        let review = match self.state.review_grant() {
             Some(review) => review,
             None if before == version => Review::Same,
-            None => auth.review(&session.client, before),
+            None => auth.review(&self.state.client, before),
         };
-        let is_stricter = session.follow_denial(&self.cx.edge.services.registry);
+        let is_stricter = self.state.follow_denial(&self.cx.edge.services.registry);
         let review = match review {
             Review::Same if is_stricter => Review::NewRules,
             review => review,
         };
-        if let (Review::NewRules, Some(last_topic)) = (&review, &mut session.last_topic) {
+        if let (Review::NewRules, Some(last_topic)) = (&review, &mut self.state.last_topic) {
             last_topic.access = (0, 0);
         }
         match review {
             Review::Same => Ok(0),
-            Review::NewRules if session.persistent.is_some() => {
-                let reference = session.reference();
+            Review::NewRules if self.state.persistent.is_some() => {
+                let reference = self.state.reference();
                 self.await_for_recheck(Recheck::restart);
                 let done = self.cx.reply(self.id, Completion::Subscriptions);
                 self.cx.edge.services.inbox.subscriptions(&reference, done);
                 Ok(1)
             }
             Review::NewRules => {
-                let subscriptions = session.subscriptions.all();
+                let subscriptions = self.state.subscriptions.all();
                 let count = subscriptions.len();
                 self.judge_again(subscriptions)?;
                 Ok(count)
@@ -61,7 +57,7 @@ impl Subscribing<'_> {
             Review::Revoked => Err(Ending::of(
                 EventKind::NotAuthorizedClient,
                 ReasonCode::NOT_AUTHORIZED,
-                if session.grant().is_some() {
+                if self.state.grant().is_some() {
                     "the credentials are no longer accepted"
                 } else {
                     "the user is gone or has another password"
@@ -76,17 +72,13 @@ impl Subscribing<'_> {
         result: Result<Vec<Subscription>, InboxError>,
     ) -> Result<(), Ending> {
         self.judge_again(result.map_err(review_failed)?)?;
-        self.client().delivering().end_awaiting();
+        self.end_awaiting();
         Ok(())
     }
 
     /// Lets the messages of a persistent session wait for one more answer.
     fn await_for_recheck(&mut self, prepare: impl FnOnce(&mut Recheck)) {
-        if let Some(persistent) = self
-            .connection
-            .session()
-            .and_then(|it| it.persistent.as_mut())
-        {
+        if let Some(persistent) = self.state.persistent.as_mut() {
             let recheck = persistent.recheck.get_or_insert_default();
             prepare(recheck);
             recheck.awaited += 1;
@@ -95,18 +87,14 @@ impl Subscribing<'_> {
 
     /// Notes a subscription whose queued messages the client may get.
     pub(super) fn permit_queued(&mut self, filter: TopicFilter) {
-        if let Some(recheck) = self.connection.session().and_then(Session::recheck) {
+        if let Some(recheck) = self.state.recheck() {
             recheck.permit(filter);
         }
     }
 
     /// Removes the subscriptions that the client may no longer have. What is queued by then is checked before it is sent.
     pub(crate) fn judge_again(&mut self, subscriptions: Vec<Subscription>) -> Result<(), Ending> {
-        let edge = self.cx.edge.clone();
         self.await_for_recheck(|_| {});
-        let Some(session) = self.connection.session() else {
-            return Ok(());
-        };
         let mut kept = Vec::new();
         let (mut refused, mut later, mut failure) = (Vec::new(), Vec::new(), None);
         for Subscription { filter, options } in subscriptions {
@@ -114,7 +102,7 @@ impl Subscribing<'_> {
                 filter: filter.plain(),
                 qos: options.qos,
             };
-            match edge.services.session_access(session, action) {
+            match self.cx.edge.services.session_access(self.state, action) {
                 Answer::Now(Ok(true)) => kept.push(filter),
                 Answer::Now(Ok(false)) => refused.push(filter),
                 Answer::Now(Err(error)) => {
@@ -136,7 +124,7 @@ impl Subscribing<'_> {
         if let Some(error) = failure {
             self.filter_check_failed(error)?;
         }
-        self.client().delivering().end_awaiting();
+        self.end_awaiting();
         Ok(())
     }
 
@@ -153,18 +141,18 @@ impl Subscribing<'_> {
                 self.permit_queued(filter);
             }
         }
-        self.client().delivering().end_awaiting();
+        self.end_awaiting();
         Ok(())
     }
 
     /// A failed check removes no subscription. But a grant may permit less than the one under which the subscription was
     /// made, so its connection ends, and the check is repeated when the client comes back.
     fn filter_check_failed(&mut self, error: AuthError) -> Result<(), Ending> {
-        let Some(session) = self.connection.session().filter(|it| it.grant().is_some()) else {
+        if self.state.grant().is_none() {
             return Ok(());
-        };
-        let bypass = session.tenant.settings.load().by_pass_perm_check_error;
-        if !self.client().is_granted(Err(error), bypass) {
+        }
+        let bypass = self.state.tenant.settings.load().by_pass_perm_check_error;
+        if !self.is_granted(Err(error), bypass) {
             return Err(Ending::of(
                 EventKind::ServerBusy,
                 ReasonCode::SERVER_BUSY,
@@ -179,33 +167,27 @@ impl Subscribing<'_> {
             return;
         }
         for filter in &filters {
-            self.client().emit(EventKind::SubActionDisallow, |event| {
+            self.emit(EventKind::SubActionDisallow, |event| {
                 event.detail(format!("{filter} is no longer allowed"))
             });
         }
-        let Some(session) = self.connection.session() else {
-            return;
-        };
-        if let Some(scans) = &mut session.scans {
+        if let Some(scans) = &mut self.state.scans {
             filters.iter().for_each(|filter| scans.cancel(filter));
         }
-        session.queue.doubt_all();
-        if session.persistent.is_some() {
-            let key = session.reference().key();
+        self.state.queue.doubt_all();
+        if self.state.persistent.is_some() {
+            let key = self.state.reference().key();
             self.await_for_recheck(|recheck| recheck.forbid(&filters));
-            let edge = self.cx.edge.clone();
-            if edge.services.registry.cluster_version() < SessionLimits::PROTOCOL {
+            if self.cx.edge.services.registry.cluster_version() < SessionLimits::PROTOCOL {
                 return self.unsubscribe_forbidden(filters);
             }
             let read = move |limits| Completion::LimitsRead(filters, limits);
             let done = self.cx.reply(self.id, read);
-            return edge.services.inbox.limits(&key, done);
+            return self.cx.edge.services.inbox.limits(&key, done);
         }
-        let tenant = session.tenant.number;
+        let tenant = self.state.tenant.number;
         for filter in filters {
-            if let Some(session) = self.connection.session() {
-                session.subscriptions.remove(&filter);
-            }
+            self.state.subscriptions.remove(&filter);
             if let Some((at, step)) = self.remove_filter(tenant, &filter) {
                 self.cx.step_route(at, step);
             }
@@ -231,9 +213,7 @@ impl Subscribing<'_> {
     }
 
     fn unsubscribe_forbidden(&mut self, filters: Vec<TopicFilter>) {
-        let Some(reference) = self.connection.session().map(|it| it.reference()) else {
-            return;
-        };
+        let reference = self.state.reference();
         let done = self.cx.reply(self.id, Completion::TakenAway);
         let inbox = &self.cx.edge.services.inbox;
         inbox.unsubscribe(&reference, filters, done);
@@ -244,7 +224,7 @@ impl Subscribing<'_> {
         result: Result<Vec<bool>, InboxError>,
     ) -> Result<(), Ending> {
         result.map_err(review_failed)?;
-        self.client().delivering().end_awaiting();
+        self.end_awaiting();
         Ok(())
     }
 }

@@ -1,0 +1,74 @@
+//! The memory that the connections of a shard share.
+
+use std::net::IpAddr;
+
+use bifrust_model::TenantNumber;
+use bytes::BytesMut;
+
+use super::input::Input;
+use super::timer::STEP_MS;
+use crate::session::charge::Pool;
+
+/// Large CONNECTs that are still arriving may use up to 1/4 of `max_queue_bytes`, in addition to it. The input of connected
+/// clients may use another quarter.
+const INPUT_PART: usize = 4;
+
+/// Maximum number of buffers kept for reuse.
+const BUFFERS_MAX: usize = 1024;
+
+/// Maximum size in bytes of a buffer that is kept.
+const BUFFER_KEPT: usize = 32 << 10;
+
+pub(crate) struct Memory {
+    /// For the messages that wait for sessions.
+    pub(crate) queues: Pool<TenantNumber>,
+    /// For CONNECTs that are still arriving, whose tenant is not known yet; by their network.
+    pub(crate) unauthenticated: Pool<IpAddr>,
+    pub(super) input: Input,
+    buffers: Vec<BytesMut>,
+    next_reclaim_ms: u64,
+}
+
+impl Memory {
+    pub(super) fn of(max_queue_bytes: usize) -> Self {
+        Self {
+            queues: Pool::of(max_queue_bytes),
+            unauthenticated: Pool::of(max_queue_bytes / INPUT_PART),
+            input: Input::of(max_queue_bytes / INPUT_PART),
+            buffers: Vec::new(),
+            next_reclaim_ms: 0,
+        }
+    }
+
+    /// Whether memory has to be taken back from the owners that are above their share.
+    #[inline]
+    pub(crate) fn must_reclaim(&self, now_ms: u64) -> bool {
+        (self.queues.is_overfull() || self.unauthenticated.is_overfull())
+            && now_ms >= self.next_reclaim_ms
+    }
+
+    /// Delays the next attempt if this one has freed too little, because each attempt visits all connections.
+    pub(crate) fn end_reclaim(&mut self, now_ms: u64) {
+        if self.must_reclaim(now_ms) {
+            self.next_reclaim_ms = now_ms + STEP_MS;
+        }
+    }
+
+    pub(crate) fn tidy(&mut self) {
+        self.queues.tidy();
+        self.unauthenticated.tidy();
+    }
+
+    /// An empty buffer for outgoing packets.
+    #[inline]
+    pub(crate) fn take_buffer(&mut self) -> BytesMut {
+        self.buffers.pop().unwrap_or_default()
+    }
+
+    pub(crate) fn return_buffer(&mut self, mut buffer: BytesMut) {
+        buffer.clear();
+        if (1..=BUFFER_KEPT).contains(&buffer.capacity()) && self.buffers.len() < BUFFERS_MAX {
+            self.buffers.push(buffer);
+        }
+    }
+}
