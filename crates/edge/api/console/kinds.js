@@ -183,7 +183,7 @@ export const KINDS = {
     hasState: true,
     forms: [
       {
-        help: "One topic filter per line, with %u for the user and %c for the client id. Ordered rules are checked first, and the first that matches decides. A default role applies to all users and authorities without rules or roles.",
+        help: "One topic filter per line, with %u for the user and %c for the client id. Ordered rules are checked first, and the first that matches decides. A default role applies to all users and authorities, in addition to their own rules.",
         /** @type {FieldsOf<"TopicRoleFields">} */
         fields: {
           rules: ["Ordered rules", OF_ROLE, "such as: deny publish firmware/#"],

@@ -30,6 +30,10 @@ export const ROLE_NAMES = { show: (names) => names && rules(names), edit: ruleFi
  */
 export function byRoles(own, named, defaults) {
   if (!named && !defaults?.length) return false;
-  const roles = (named ?? defaults ?? []).map((it) => h("div", {}, muted(named ? "role " : "default role "), name(it)));
+  // With an empty list, the default roles can only deny.
+  const allowing = own?.length === 0 || named?.length === 0 ? [] : (defaults ?? []);
+  const roles = [...new Set([...(named ?? []), ...allowing])].map((it) =>
+    h("div", {}, muted(named?.includes(it) ? "role " : "default role "), name(it)),
+  );
   return [(!!own?.length || !roles.length) && rules(own ?? []), roles];
 }

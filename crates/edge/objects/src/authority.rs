@@ -65,12 +65,14 @@ impl DeviceAuthority {
         })
     }
 
-    /// The roles that apply to its devices, if any can.
-    pub(crate) fn held(&self) -> Option<Held<'_>> {
-        Held::of(
-            self.roles.as_deref(),
-            self.filters.iter().any(Option::is_some),
-        )
+    pub(crate) fn held(&self) -> Held<'_> {
+        Held {
+            names: self.roles.as_deref(),
+            empty_lists: self
+                .filters
+                .each_ref()
+                .map(|list| list.as_ref().is_some_and(Vec::is_empty)),
+        }
     }
 
     /// Whether it names topic roles.

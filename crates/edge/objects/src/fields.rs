@@ -57,7 +57,7 @@ pub struct TopicRoleFields {
     /// `publish`, `subscribe` or `all`, then a topic filter, and optionally conditions such as `user=alice`.
     #[schema(example = json!(["deny publish firmware/#"]))]
     pub(crate) rules: Option<Vec<String>>,
-    /// Whether the role applies to all users and authorities of the tenant that have neither rules nor roles. Default: false.
+    /// Whether the role applies to all users and authorities of the tenant, in addition to their own rules and roles. Default: false.
     pub(crate) default: Option<bool>,
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn open(fields: &Fields) -> Result<TopicRole, String> {
     )
 }
 
-/// Whether the item is a role that applies to all users and authorities without rules or roles.
+/// Whether the item is a role that applies to all users and authorities of its tenant.
 pub fn is_default_role(item: &Item) -> bool {
     let role = item.object().filter(|it| it.kind == Kind::Role);
     role.is_some_and(|it| has_default_flag(&stored_fields(it)))
@@ -52,7 +52,7 @@ fn open_stored(target: &Target, object: &Object) -> TopicRole {
 }
 
 impl Objects {
-    /// The names of the tenant's roles that apply to its users and authorities without rules or roles.
+    /// The names of the tenant's roles that apply to all its users and authorities.
     pub fn default_roles(&self, tenant: &bifrust_model::TenantName) -> Vec<String> {
         self.roles.with(tenant, |roles| {
             roles.defaults().iter().map(ToString::to_string).collect()

@@ -207,9 +207,16 @@ impl PasswordAuth {
         self.with_account(client, |account| account.may_receive(client, topic))
     }
 
-    /// Whether the action is a publish and the client's user has only subscribe rules, or the reverse.
+    /// Whether the action is a publish and the client's user has only subscribe rules, or the reverse. A default role
+    /// has rules for both directions.
     pub fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool {
         self.with_account(client, |account| account.is_unnamed(action))
+            && (self.inner.accounts.roles).with(&client.tenant, |it| it.defaults().is_empty())
+    }
+
+    /// The number of the tenant's users in the users file that no user of the registry hides.
+    pub fn file_user_count(&self, tenant: &bifrust_model::TenantName) -> usize {
+        self.inner.accounts.file_user_count(tenant)
     }
 
     /// Asks the client's account; false if it has none.

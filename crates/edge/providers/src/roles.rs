@@ -26,19 +26,20 @@ pub use self::rule::{RoleRule, quote_rule_word};
 /// A role has changed: its tenant and name, and the role unless it was deleted.
 pub type RoleChange = (TenantName, String, Option<Arc<TopicRole>>);
 
-/// The roles that apply to a client.
-#[derive(Clone, Copy, Debug)]
-pub enum Held<'a> {
-    /// The roles that its user or authority names.
-    Named(&'a [Box<str>]),
-    /// The default roles of its tenant, because its user or authority has neither rules nor roles.
-    Defaults,
+/// The fields of a user or an authority that decide how roles apply to its clients.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Held<'a> {
+    /// The roles that the user or authority names. The tenant's default roles apply in addition.
+    pub names: Option<&'a [Box<str>]>,
+    /// Whether its own `publish` list, and its own `subscribe` list, is present and empty.
+    pub empty_lists: [bool; 2],
 }
 
-impl<'a> Held<'a> {
-    /// `None` for a client that has rules of its own and names no roles.
-    pub fn of(names: Option<&'a [Box<str>]>, has_own_rules: bool) -> Option<Self> {
-        (names.map(Self::Named)).or_else(|| (!has_own_rules).then_some(Self::Defaults))
+impl Held<'_> {
+    /// An empty list is how an admin says "nothing", so the default roles can then only deny.
+    fn gains_from_defaults(self, action: Action<'_>) -> bool {
+        let direction = usize::from(matches!(action, Action::Subscribe { .. }));
+        !self.empty_lists[direction] && self.names.is_none_or(|names| !names.is_empty())
     }
 }
 
@@ -53,7 +54,7 @@ pub struct TenantRoles {
 }
 
 impl TenantRoles {
-    /// The names of the roles that apply to users and authorities without rules or roles.
+    /// The names of the roles that apply to all users and authorities.
     pub fn defaults(&self) -> &[Box<str>] {
         &self.defaults
     }
@@ -67,34 +68,36 @@ impl TenantRoles {
         action: Action<'_>,
         is_allowed_by_own: impl FnOnce() -> bool,
     ) -> Option<Decision<'a>> {
-        let names = match held {
-            _ if matches!(action, Action::Unsubscribe { .. }) => return None,
-            Held::Defaults if self.defaults.is_empty() => return None,
-            Held::Defaults => &self.defaults[..],
-            Held::Named(names) => names,
-        };
+        let has_roles = held.names.is_some() || !self.defaults.is_empty();
+        if !has_roles || matches!(action, Action::Unsubscribe { .. }) {
+            return None;
+        }
+        let (named, gains) = (
+            held.names.unwrap_or_default(),
+            held.gains_from_defaults(action),
+        );
+        let defaults = self.defaults.iter().map(|name| (name, gains));
         let mut allowed = None;
-        for name in names {
+        for (name, may_allow) in named.iter().map(|name| (name, true)).chain(defaults) {
             // The missing role may have denied what another one allows.
             let Some((role, _)) = self.by_name.get(name) else {
                 return Some(Decision::MissingRole(name));
             };
             match role.decide(name, client, action) {
                 Some(denial) if !denial.is_allowed() => return Some(denial),
-                decision => allowed = allowed.or(decision),
+                decision => allowed = allowed.or(decision.filter(|_| may_allow)),
             }
         }
         let by_own = || is_allowed_by_own().then_some(Decision::OwnRule);
-        Some((allowed.or_else(by_own)).unwrap_or(Decision::NoRule(names)))
+        let defaults = if gains { &self.defaults[..] } else { &[] };
+        Some((allowed.or_else(by_own)).unwrap_or(Decision::NoRule(named, defaults)))
     }
 
     /// Whether a client may have lost rights after this version.
     pub fn has_changed(&self, held: Held<'_>, version: u64) -> bool {
         let is_newer = |name| (self.by_name.get(name)).is_none_or(|(_, since)| *since > version);
-        match held {
-            Held::Named(names) => names.iter().any(is_newer),
-            Held::Defaults => self.defaults_since > version || self.defaults.iter().any(is_newer),
-        }
+        let named = held.names.unwrap_or_default();
+        self.defaults_since > version || named.iter().chain(&self.defaults).any(is_newer)
     }
 
     fn set(&mut self, name: &str, role: Option<Arc<TopicRole>>, version: u64) {
@@ -140,7 +143,8 @@ impl Roles {
             (changed.entry(tenant).or_insert_with(present)).set(name, role.clone(), version);
         }
         for (tenant, roles) in changed {
-            if roles.by_name.is_empty() {
+            // `defaults_since` must outlive the last role, because clients may not have been reviewed yet.
+            if roles.by_name.is_empty() && roles.defaults_since == 0 {
                 self.tenants.pin().remove(tenant);
             } else {
                 self.tenants.pin().insert(tenant.clone(), Arc::new(roles));

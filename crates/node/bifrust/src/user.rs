@@ -137,14 +137,21 @@ pub(crate) fn rights(user: &types::User, direction: Direction) -> String {
         Direction::Publish => &user.publish,
         Direction::Subscribe => &user.subscribe,
     };
-    let (roles, kind) = match &user.roles {
-        Some(roles) => (roles, "role"),
-        None => (&user.default_roles, "default role"),
-    };
-    if user.roles.is_some() || !roles.is_empty() {
-        let own = rules.iter().flatten().cloned();
-        let all: Vec<_> = own
-            .chain(roles.iter().map(|it| format!("({kind} {it})")))
+    let is_left_to_acl = user.acl.is_some() && rules.is_none();
+    if user.roles.is_some() || !(user.default_roles.is_empty() || is_left_to_acl) {
+        let named = user.roles.as_deref().unwrap_or_default();
+        // With an empty list, the default roles can only deny.
+        let gains = [rules, &user.roles]
+            .into_iter()
+            .flatten()
+            .all(|list| !list.is_empty());
+        let defaults = user
+            .default_roles
+            .iter()
+            .filter(|it| gains && !named.contains(it));
+        let all: Vec<_> = (rules.iter().flatten().cloned())
+            .chain(named.iter().map(|it| format!("(role {it})")))
+            .chain(defaults.map(|it| format!("(default role {it})")))
             .collect();
         return in_words(Some(&all));
     }

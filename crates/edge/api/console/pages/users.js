@@ -97,7 +97,7 @@ function edit(view, user, refresh) {
     "One topic filter per line, with %u for the user and %c for the client id. An empty field allows no topic. ",
     "A star sets no list, which allows all topics unless roles or the setting DenyUnnamedDirection apply.",
     " Topic roles take one name per line, or a star for no list.",
-    !!user?.default_roles?.length && " With any list of its own, the user loses the default roles and their denials.",
+    " The tenant's default roles apply in addition. With an empty field, only their denials apply.",
     user?.acl && " If you change both fields, they replace the user's acl.",
   ];
   const fields = [

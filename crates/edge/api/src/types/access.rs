@@ -92,7 +92,8 @@ pub struct User {
     /// The names of its topic roles. With this list, even an empty one, null in `publish` or `subscribe` allows no topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roles: Option<Vec<String>>,
-    /// The tenant's default roles, which decide in place of "all topics" because the user has neither rules nor roles.
+    /// The tenant's default roles, whose denials always apply. The user also gets what they allow, unless `roles` or the
+    /// list for that direction is empty. Null in `publish` or `subscribe` then allows no further topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub default_roles: Vec<String>,
     /// Present if a rule has `${clientid}` or `${username}`, which are no placeholders here.

@@ -15,8 +15,8 @@ pub struct TenantObject {
     /// What its certificates say: `expires_at`; for an authority also `subject`, the number `revoked`, how many of
     /// those are only `kept`, and the issuers of its lists in `revoked_by`.
     /// A webhook whose receiver has to confirm its URL has `confirmation`: `pending`, `confirmed` or `refused`.
-    /// A topic role has the number of `users` and `authorities` that name it. An authority without rules or roles has the
-    /// `default_roles` that apply to it.
+    /// A topic role has the number of `users` and `authorities` that it applies to. An authority has the tenant's
+    /// `default_roles`.
     #[schema(value_type = Object)]
     pub facts: Value,
     /// Present if an authority, or a JWT method for tokens without rules, has rules for only one direction.

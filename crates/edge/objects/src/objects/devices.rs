@@ -366,7 +366,7 @@ impl Device {
     /// What its roles and the rules of its authority say together; `None` if no role applies.
     fn decide(&self, client: &ClientInfo, action: Action<'_>) -> Option<Decision<'_>> {
         let by_own = || self.authority.rules.allow(client, action) == Some(true);
-        (self.roles.1).decide(self.authority.held()?, client, action, by_own)
+        (self.roles.1).decide(self.authority.held(), client, action, by_own)
     }
 
     /// Takes over the present version of its authority. Returns false if that would not accept the connection.
@@ -404,7 +404,9 @@ impl Permissions for Device {
     }
 
     fn is_unnamed(&self, action: Action<'_>) -> bool {
-        !self.authority.has_roles() && self.authority.rules.is_unnamed(action)
+        !self.authority.has_roles()
+            && self.roles.1.defaults().is_empty()
+            && self.authority.rules.is_unnamed(action)
     }
 
     fn are_fixed(&self) -> bool {
@@ -426,8 +428,7 @@ impl Permissions for Device {
         }
         let (version, _) =
             std::mem::replace(&mut self.roles, self.objects.roles_now(&self.entry.tenant));
-        let has_new_roles =
-            (self.authority.held()).is_some_and(|it| self.roles.1.has_changed(it, version));
+        let has_new_roles = self.roles.1.has_changed(self.authority.held(), version);
         if rules == self.authority.rules_hash && !has_new_roles {
             Review::Same
         } else {

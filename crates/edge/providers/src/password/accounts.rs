@@ -95,6 +95,13 @@ impl Accounts {
         self.file.load().find(tenant, user).map(look)
     }
 
+    pub(super) fn file_user_count(&self, tenant: &TenantName) -> usize {
+        let (file, registry) = (self.file.load(), self.registry.pin());
+        let is_hidden =
+            |user: &str| matches!(registry.get(&Name(tenant, user)), Some(Entry::User(_)));
+        file.names(tenant).filter(|user| !is_hidden(user)).count()
+    }
+
     /// The hashes that each refusal of the tenant computes; none if it has no passwords.
     pub(super) fn decoys_of(&self, tenant: &TenantName) -> Vec<Arc<super::Hash>> {
         let mut candidates = self.decoys().usual(tenant);
@@ -115,7 +122,7 @@ impl Accounts {
             |held: Held<'_>| (self.roles).with(&client.tenant, |it| it.has_changed(held, version));
         let review = self.with(&client.tenant, user, |account| {
             match account.review(version) {
-                Review::Same if account.held().is_some_and(has_new_roles) => Review::NewRules,
+                Review::Same if has_new_roles(account.held()) => Review::NewRules,
                 review => review,
             }
         });

@@ -136,6 +136,11 @@ impl Table {
         names.get(user).or_else(others)
     }
 
+    pub(super) fn names(&self, tenant: &TenantName) -> impl Iterator<Item = &str> {
+        let names = self.tenants.get(tenant).into_iter().flatten();
+        names.map(|(name, _)| &**name)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -172,9 +177,8 @@ impl Account {
         let is_one_sided = user.publish.is_some() && acl.is_none();
         let same_rules = old.filter(|old| {
             let was_one_sided = old.publish.is_some() && old.acl.is_none();
-            // A user that loses its last rule gets the default roles.
-            let has_rules = user.publish.is_some() || subscribe.is_some() || acl.is_some();
-            (old.subscribe == subscribe && old.roles == roles && old.has_own_rules() == has_rules)
+            // An `acl` allows subscriptions that the default roles may not allow.
+            (old.subscribe == subscribe && old.roles == roles && old.has_acl() == acl.is_some())
                 && (subscribe.is_some() || was_one_sided == is_one_sided)
         });
         Some(Self {
@@ -209,13 +213,12 @@ impl Account {
         self.acl.is_some()
     }
 
-    fn has_own_rules(&self) -> bool {
-        self.publish.is_some() || self.subscribe.is_some() || self.acl.is_some()
-    }
-
-    /// The roles that apply to the user, if any can.
-    pub(super) fn held(&self) -> Option<Held<'_>> {
-        Held::of(self.roles.as_deref(), self.has_own_rules())
+    pub(super) fn held(&self) -> Held<'_> {
+        Held {
+            names: self.roles.as_deref(),
+            empty_lists: [&self.publish, &self.subscribe]
+                .map(|list| list.as_ref().is_some_and(|it| it.len() == 0)),
+        }
     }
 
     /// What the user's roles and its own lists say together; `None` if no role applies.
@@ -225,8 +228,10 @@ impl Account {
         client: &ClientInfo,
         action: Action<'_>,
     ) -> Option<Decision<'a>> {
-        roles.decide(self.held()?, client, action, || {
-            self.list_allows(client, action) == Some(true)
+        roles.decide(self.held(), client, action, || {
+            // Without a list and named roles, the `acl` holds the user's own rules. The callers check it.
+            let is_left_to_acl = self.has_acl() && self.roles.is_none();
+            self.list_allows(client, action).unwrap_or(is_left_to_acl)
         })
     }
 
@@ -273,10 +278,8 @@ impl Account {
 
     /// Whether the user may perform the action.
     pub(super) fn allows(&self, roles: &Roles, client: &ClientInfo, action: Action<'_>) -> bool {
-        let by_roles = self.held().and_then(|_| {
-            roles.with(&client.tenant, |roles| {
-                self.decide(roles, client, action).map(Decision::is_allowed)
-            })
+        let by_roles = roles.with(&client.tenant, |roles| {
+            self.decide(roles, client, action).map(Decision::is_allowed)
         });
         by_roles.or_else(|| self.list_allows(client, action)) != Some(false)
             && self.acl_allows(client, action)

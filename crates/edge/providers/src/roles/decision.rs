@@ -13,8 +13,8 @@ pub enum Decision<'a> {
     List(&'a str, &'static str),
     /// A rule of the client's own user or authority allows the action.
     OwnRule,
-    /// Neither these roles nor the client's own rules allow the action.
-    NoRule(&'a [Box<str>]),
+    /// Neither these named roles, these default roles, nor the client's own rules allow the action.
+    NoRule(&'a [Box<str>], &'a [Box<str>]),
     /// The client names this role, but the role does not exist.
     MissingRole(&'a str),
     /// This node cannot read this role.
@@ -27,7 +27,7 @@ impl Decision<'_> {
         match self {
             Self::Rule(_, rule) => rule.allows(),
             Self::List(..) | Self::OwnRule => true,
-            Self::NoRule(_) | Self::MissingRole(_) | Self::UnreadableRole(_) => false,
+            Self::NoRule(..) | Self::MissingRole(_) | Self::UnreadableRole(_) => false,
         }
     }
 }
@@ -43,16 +43,15 @@ impl fmt::Display for Decision<'_> {
             Self::OwnRule => f.write_str(
                 "a rule of the client's user or authority allows it, and no role denies it",
             ),
-            Self::NoRule([]) => {
-                f.write_str("no rule allows it, and the client's list of roles is empty")
-            }
-            Self::NoRule([role]) => write!(f, "no rule allows it; the client has the role {role}"),
-            Self::NoRule(roles) => {
-                write!(
-                    f,
-                    "no rule allows it; the client has the roles {}",
-                    roles.join(", ")
-                )
+            Self::NoRule(named, defaults) => {
+                let others = defaults.iter().filter(|it| !named.contains(it));
+                let roles: Vec<&str> = named.iter().chain(others).map(|it| &**it).collect();
+                f.write_str("no rule allows it; ")?;
+                match roles[..] {
+                    [] => f.write_str("the client's list of roles or of topics is empty"),
+                    [role] => write!(f, "the client has the role {role}"),
+                    _ => write!(f, "the client has the roles {}", roles.join(", ")),
+                }
             }
             Self::MissingRole(role) => {
                 write!(f, "the role {role} does not exist, so everything is denied")

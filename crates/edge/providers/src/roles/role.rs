@@ -62,7 +62,7 @@ impl TopicRole {
         }
     }
 
-    /// Whether the role applies to all users and authorities of its tenant that have neither rules nor roles.
+    /// Whether the role applies to all users and authorities of its tenant.
     pub fn is_default(&self) -> bool {
         self.is_default
     }

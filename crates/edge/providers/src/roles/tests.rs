@@ -38,6 +38,13 @@ fn tenant<const N: usize>(roles: [(&str, TopicRole); N]) -> TenantRoles {
     all
 }
 
+fn named(names: &[Box<str>]) -> Held<'_> {
+    Held {
+        names: Some(names),
+        ..Held::default()
+    }
+}
+
 fn allows(rules: &[&str], client: &ClientInfo, action: Action<'_>) -> bool {
     (role(rules, false).decide("r", client, action)).is_some_and(Decision::is_allowed)
 }
@@ -170,15 +177,46 @@ fn a_denial_or_a_missing_role_outweighs_other_roles_and_own_rules() {
     ] {
         let names: Vec<Box<str>> = names.iter().map(|it| Box::from(*it)).collect();
         let decision = all
-            .decide(Held::Named(&names), &client("c"), publish(topic), || own)
+            .decide(named(&names), &client("c"), publish(topic), || own)
             .unwrap();
         assert_eq!(decision.is_allowed(), is_allowed, "{decision}");
         assert!(decision.to_string().contains(reason), "{decision}");
     }
     assert!(
-        all.decide(Held::Defaults, &client("c"), publish("b"), || false)
+        all.decide(Held::default(), &client("c"), publish("b"), || false)
             .is_none()
     );
+}
+
+#[test]
+fn own_rules_and_roles_add_to_a_default_role_and_never_lift_its_denials() {
+    let all = tenant([
+        ("base", role(&["deny all secret", "allow all base"], true)),
+        ("more", role(&["allow all secret"], false)),
+    ]);
+    let (more, no_publish) = (
+        [Box::from("more")],
+        Held {
+            names: None,
+            empty_lists: [true, false],
+        },
+    );
+    let may = |held, action, own| {
+        all.decide(held, &client("c"), action, || own)
+            .unwrap()
+            .is_allowed()
+    };
+    for (held, gains) in [
+        (Held::default(), true),
+        (named(&more), true),
+        (named(&[]), false),
+        (no_publish, false),
+    ] {
+        assert!(!may(held, publish("secret"), true), "{held:?}");
+        assert!(may(held, subscribe("own"), true) && !may(held, subscribe("other"), false));
+        assert_eq!(may(held, publish("base"), false), gains, "{held:?}");
+    }
+    assert!(may(no_publish, subscribe("base"), false));
 }
 
 #[test]
@@ -190,14 +228,14 @@ fn only_the_clients_of_a_changed_role_are_reviewed() {
     ]);
     let names = [Box::from("own")];
     let changed = |all: &TenantRoles, version| {
-        [Held::Defaults, Held::Named(&names)].map(|it| all.has_changed(it, version))
+        [Held::default(), named(&names)].map(|it| all.has_changed(it, version))
     };
     assert_eq!(
         [1, 2, 3].map(|it| changed(&all, it)),
         [[true, true], [false, true], [false, false]]
     );
     all.set("more", Some(Arc::new(role(&[], false))), 4);
-    assert_eq!(changed(&all, 3), [true, false]);
+    assert_eq!(changed(&all, 3), [true, true]);
     all.set("own", None, 5);
     assert_eq!(changed(&all, 4), [false, true]);
 }

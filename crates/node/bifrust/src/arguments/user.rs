@@ -23,7 +23,7 @@ Rules are topic filters: %c is the client id, %u the user name. Without --publis
 a new user may publish to (subscribe to) everything in its tenant, and one that is there keeps its
 rules; '#' allows everything again. With the tenant's setting DenyUnnamedDirection, rules for only
 one direction allow nothing in the other. A user with topic roles may use only what a role or one
-of its own rules allows. A user without rules or roles gets the tenant's default roles, if any.
+of its own rules allows. The tenant's default roles apply to every user, and no rule lifts their denials.
 
 Without --file, the user hides one of the same name in the users file, and keeps the rules of that
 one. Rules for both directions replace them all, also an acl.")]
@@ -105,7 +105,7 @@ pub(crate) struct UserAdd {
     /// Take all topic roles away; the user keeps only what its own rules allow, and without rules nothing
     #[arg(long, conflicts_with_all = ["file", "roles"])]
     pub(crate) no_roles: bool,
-    /// Remove the list of topic roles; a user without rules then gets the default roles, or else all topics
+    /// Remove the list of topic roles; without rules and default roles, the user may then use all topics
     #[arg(long, conflicts_with_all = ["file", "roles", "no_roles"])]
     pub(crate) reset_roles: bool,
 }

@@ -97,7 +97,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     writeln!(
         io::stdout(),
         "wrote {path} (rules: {}), from the format of EMQX {}\n\
-         Its role emqx applies to each user and authority of the tenant {tenant} that has no rules or roles of its own.\n\
+         Its role emqx applies to each user and authority of the tenant {tenant}, in addition to their own rules.\n\
          It does not apply to clients that a token, an HTTP service or LDAP accepts.\n\
          Before you import the users, run: bifrust apply --file {path}",
         converted.rules.len(),

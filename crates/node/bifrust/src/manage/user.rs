@@ -86,14 +86,10 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
             printable(&name)
         );
     }
-    let has_role = |role: &&String| {
-        (user.roles.iter().flatten().chain(&user.default_roles)).any(|it| it == *role)
-    };
-    for role in (before.iter().flat_map(|it| &it.default_roles)).filter(|it| !has_role(it)) {
-        let (name, role) = (printable(&name), printable(role));
+    let has_new_rules = !(add.publish.is_empty() && add.subscribe.is_empty());
+    if has_new_rules && user.roles.is_none() && !user.default_roles.is_empty() {
         eprintln!(
-            "warning: {name}: the default role {role} no longer applies, and neither do its denials; to keep the role, \
-             add --role {role}"
+            "note: these rules add to the tenant's default roles; to allow only the user's own rules, add --no-roles"
         );
     }
     print_rights(&user);

@@ -261,6 +261,16 @@ fn the_role_of_an_acl_file_limits_users_without_rules_and_survives_export_and_re
         "any"
     ));
     assert!(run(&api, "user list", "").contains("(default role emqx)"));
+    run(
+        &api,
+        "user add --user acme/pump --keep-password --publish extra",
+        "",
+    );
+    until("the user's own rule applies", || {
+        may_publish(&mut pump, "extra")
+    });
+    assert!(may_publish(&mut pump, "up/p"));
+    assert_eq!(api.list("/v1/tenants/acme/roles")[0]["facts"]["users"], 2);
     fails(
         &api,
         "role delete emqx --tenant acme",

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bifrust_model::TenantName;
-use bifrust_objects::{lost_revocation_count, stored_fields, takeover_warnings};
+use bifrust_objects::{is_default_role, lost_revocation_count, stored_fields, takeover_warnings};
 use bifrust_registry::{
     Change, DEFAULT_PLAN, Item, Kind, Registry, Switch, Target, TenantState, User,
 };
@@ -15,7 +15,7 @@ use crate::problem::Problem;
 use crate::types::{Direction, UnnamedDirection};
 use crate::v1::objects::revoking::{dropped_count, last_deletions};
 use crate::v1::plans;
-use crate::v1::roles::{ends_default, placeholder_warning_of};
+use crate::v1::roles::{ends_default, has_default, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
 
 /// The users of the users files that changes hide or reveal.
@@ -67,7 +67,7 @@ impl Namesakes {
             (originals.get(&target)).map_or_else(|| registry.get(&target), |item| (*item).clone())
         };
         let mut takeovers = takeovers(changes, registry);
-        let mut denials = HashMap::new();
+        let (mut denials, mut defaults) = (HashMap::new(), HashMap::new());
         let last = last_deletions(registry, changes);
         let of_change = |change: &Change| {
             let namesake = self.get(&change.target).map(|_| match change.after {
@@ -75,15 +75,20 @@ impl Namesakes {
                 None => "the user of the same name in the users file applies again, with its old password and rules",
             });
             let unnamed = change.after.as_ref().and_then(unnamed_direction);
-            let unnamed =
-                unnamed
-                    .zip(change.target.tenant.clone())
-                    .and_then(|(direction, tenant)| {
-                        let denied = *denials
-                            .entry(tenant)
-                            .or_insert_with_key(|it| denies(it, after));
-                        UnnamedDirection { direction, denied }.warning()
-                    });
+            let unnamed = unnamed
+                .zip(change.target.tenant.clone())
+                .filter(|(_, tenant)| {
+                    let has_default = defaults
+                        .entry(tenant.clone())
+                        .or_insert_with(|| has_default_after(changes, registry, tenant));
+                    !(*has_default && matches!(change.target.kind, Kind::User | Kind::Authority))
+                })
+                .and_then(|(direction, tenant)| {
+                    let denied = *denials
+                        .entry(tenant)
+                        .or_insert_with_key(|it| denies(it, after));
+                    UnnamedDirection { direction, denied }.warning()
+                });
             let count = dropped_count(change, &last);
             let dropped = (count > 0).then(|| {
                 format!(
@@ -106,6 +111,16 @@ impl Namesakes {
     }
 }
 
+/// Whether the tenant is certain to have a default role after the changes. Such a role leaves no direction open.
+fn has_default_after(changes: &[Change], registry: &Registry, tenant: &TenantName) -> bool {
+    let mut own = changes
+        .iter()
+        .filter(|it| it.target.kind == Kind::Role && it.target.tenant.as_ref() == Some(tenant));
+    own.clone()
+        .any(|it| it.after.as_ref().is_some_and(is_default_role))
+        || (has_default(registry, tenant) && !own.any(ends_default))
+}
+
 /// The warnings for a change that removes the last topic rules of a user or an object, or that ends revocations. Those are
 /// only counted if the request `may_drop` them.
 pub(crate) fn lifted_limits(change: &Change, may_drop: bool) -> Vec<String> {
@@ -118,8 +133,8 @@ pub(crate) fn lifted_limits(change: &Change, may_drop: bool) -> Vec<String> {
             .to_owned()
     });
     let no_default = ends_default(change).then(|| {
-        "it is no longer a default role; unless the tenant has another one, its users and authorities without rules or \
-         roles may publish and subscribe to every topic"
+        "it is no longer a default role, so its denials end; unless the tenant has another one, its users and authorities \
+         without rules or roles may publish and subscribe to every topic"
             .to_owned()
     });
     let objects = before.object().zip(after.object());

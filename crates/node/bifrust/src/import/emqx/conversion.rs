@@ -56,15 +56,7 @@ pub(super) fn convert(
     report: &mut Report,
 ) -> Result<Converted, Mistake> {
     let (mut draft, place) = (Draft::default(), |line| Place::Line(file.to_owned(), line));
-    let is_closed = no_match == Effect::Deny
-        || rules
-            .iter()
-            .any(|it| it.effect == Effect::Deny && it.matches_everything());
-    // The role denies what it does not allow, so it needs no denial behind the last rule that allows. Without these, the
-    // role can be combined with others.
-    let last_needed =
-        (rules.iter().rposition(|it| it.effect == Effect::Allow)).map_or(0, |at| at + 1);
-    for (at, rule) in rules.iter().enumerate() {
+    for rule in rules {
         let mut notes = Notes {
             version,
             effect: rule.effect,
@@ -76,10 +68,9 @@ pub(super) fn convert(
                 Level::NoEffect,
                 "an earlier rule matches everything, so this rule is left out",
             );
-        } else if is_closed
-            && (at >= last_needed || rule.effect == Effect::Deny && rule.matches_everything())
-        {
-            draft.is_complete = rule.matches_everything();
+        } else if rule.effect == Effect::Deny && rule.matches_everything() {
+            // Clients are denied whatever nothing allows. As a rule of the role, this would also override each user's own rules.
+            draft.is_complete = true;
         } else {
             draft
                 .add(rule, &mut notes)

@@ -118,7 +118,7 @@ pub(crate) struct TopicRole {
     #[arg(long = "rule", value_name = "RULE")]
     #[serde(serialize_with = "list")]
     rules: Option<Vec<String>>,
-    /// Whether the role applies to all users and CAs that have neither rules nor roles [default: false]
+    /// Whether the role applies to all users and CAs, in addition to their own rules [default: false]
     #[arg(long, value_name = "BOOL")]
     default: Option<bool>,
 }

@@ -168,6 +168,7 @@ impl Plan {
         } else if Direction::unnamed(user.publish.is_some(), user.subscribe.is_some()).is_some()
             && user.acl.is_none()
             && user.roles.is_none()
+            && !has_default_role
             && !self.registry.denies_unnamed_direction(&self.tenant)
         {
             warn(
