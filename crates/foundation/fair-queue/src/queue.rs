@@ -141,6 +141,20 @@ impl<T, K: Key> FairQueue<T, K> {
         }
     }
 
+    /// Lowers an earlier [`charge`](Self::charge) of a tenant to what the work has really cost.
+    pub fn refund(&mut self, key: &K, charged: usize, cost: usize) {
+        let Some(place) = self.places.get(key) else {
+            return;
+        };
+        // What exceeded the limit of the debt was never charged.
+        let charged = i64::from(saturate(charged)).min(DEBT_MAX * self.quantum);
+        let excess = (charged - i64::from(saturate(cost))).max(0);
+        // A lane that was alone has been forgiven its debt, and must not save up the refunds.
+        let one_turn = self.quantum * i64::from(key.weight(&self.weights).get());
+        let lane = &mut self.lanes[place.wrapping_sub(self.left)];
+        lane.credit = (lane.credit + excess).min(one_turn.max(lane.credit));
+    }
+
     /// Passes items of the next tenant to `handle` until its turn is over or they have cost `limit`. `handle` returns
     /// the additional cost of an item, as for [`charge`](Self::charge). Returns the tenant.
     #[inline]

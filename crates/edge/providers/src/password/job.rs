@@ -80,7 +80,8 @@ impl Job {
         }
     }
 
-    fn cost(&self) -> Option<Cost> {
+    /// The cost of the hash that [`Self::run`] computes.
+    pub(super) fn cost(&self) -> Option<Cost> {
         match &self.subject {
             Subject::Unknown(hash) => Some(hash.cost()),
             Subject::User { account, .. } => account.hash.as_ref().map(Hash::cost),

@@ -60,7 +60,10 @@ impl Inner {
             (entry.answering).answer(granted.map_or(REFUSED, |granted| Ok(Ok(granted))));
         }
         due.answering.answer(match granted {
-            Some(granted) if early.is_none() => Ok(Ok(granted.clone())),
+            Some(granted) if early.is_none() => {
+                self.state().queue.refund_decoys(job);
+                Ok(Ok(granted.clone()))
+            }
             _ => {
                 job.run_decoys();
                 REFUSED

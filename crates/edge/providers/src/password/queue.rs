@@ -45,6 +45,11 @@ pub(super) struct Turn {
     pub(super) early: Option<(Place, Job)>,
 }
 
+/// What these hashes cost beyond the one turn that each check pays.
+fn extra_turns(costs: impl Iterator<Item = Cost>) -> usize {
+    Cost::in_own_hashes(costs).saturating_sub(1)
+}
+
 impl Queue {
     pub(super) fn new(items: usize, weights: Weights) -> Self {
         let bytes = items.saturating_mul(UNIT_BYTES).max(BYTES_MIN);
@@ -123,7 +128,7 @@ impl Queue {
             if let Some(Turn { due, early }) = &turn {
                 let job = early.as_ref().map_or(&due.job, |(_, job)| job);
                 // Otherwise a tenant could take a larger share of the threads by importing costly hashes.
-                (self.turns).charge(Cost::in_own_hashes(job.costs()).saturating_sub(1));
+                self.turns.charge(extra_turns(job.costs()));
             }
             if lane.bytes() == 0 {
                 self.lanes.remove(&tenant);
@@ -134,6 +139,13 @@ impl Queue {
                 return turn;
             }
         }
+    }
+
+    /// Gives back the charge for the decoys after a correct password. Each turn is first charged as a refusal, so that the
+    /// order of refusals does not depend on the user's own hash.
+    pub(super) fn refund_decoys(&mut self, job: &Job) {
+        let cost = extra_turns(job.cost().into_iter());
+        (self.turns).refund(&job.owner.tenant, extra_turns(job.costs()), cost);
     }
 
     /// Notes that a check has failed before its turn.

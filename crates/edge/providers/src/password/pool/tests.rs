@@ -284,6 +284,19 @@ fn a_tenant_with_costly_hashes_gets_fewer_turns() {
     assert!((9..=11).contains(&costly), "{costly}");
 }
 
+#[test]
+fn correct_logins_are_not_charged_for_decoys() {
+    let names = ["mixed/a", "mixed/b", "mixed/c"];
+    let bed = Bed::of(&[&names[..], &["other/alice"]].concat(), 1000);
+    bed.change("mixed", "bob", Some(with_bcrypt("mixed", "bob", "12")));
+    let _others = bed.flood("other/N", 30);
+    let mut logins = names.map(|name| bed.login(name, "right"));
+    for _ in 0..2 * names.len() {
+        bed.turn();
+    }
+    assert!(logins.iter_mut().all(Login::is_accepted));
+}
+
 proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
 
