@@ -7,6 +7,9 @@ const ANSWER_WITHIN_MS = 40_000;
 /** Gets the event `ended` when the node no longer accepts the login, and `left` when the console stops using it. */
 export const login = new EventTarget();
 
+/** Gets the event `answer` when a request about a tenant succeeds. The `detail` has its `name`, and whether it `exists`. */
+export const tenants = new EventTarget();
+
 export class ApiError extends Error {
   /**
    * @param {number} status 0 if there was no answer
@@ -64,6 +67,10 @@ async function request(method, template, input) {
     throw new ApiError(0, "the node does not answer");
   }
   const body = response.headers.get("Content-Type")?.endsWith("json") ? JSON.parse(text) : text;
+  if (response.ok && input.path?.tenant) {
+    const detail = { name: input.path.tenant, exists: !response.headers.has("X-BifRust-Unknown-Tenant") };
+    tenants.dispatchEvent(new CustomEvent("answer", { detail }));
+  }
   if (response.ok) return body;
   if (response.status === 401 && !input.bearer) login.dispatchEvent(new Event("ended"));
   throw new ApiError(response.status, body?.detail ?? `the answer has the status ${response.status}`);

@@ -1,6 +1,6 @@
 // Starts the console, and shows the page that the address names.
 
-import { ApiError, call, login } from "./api.js";
+import { ApiError, call, login, tenants } from "./api.js";
 import { toasts } from "./controls.js";
 import { fill, h, startOver } from "./dom.js";
 import { reason } from "./format.js";
@@ -33,6 +33,24 @@ function home(caller) {
   // Only a node with --dev has this default, and then all clients are in that tenant.
   const tenant = caller.tenant ?? (caller.default_tenant === "dev" ? "dev" : "");
   return href(tenant, tenant ? "overview" : "dashboard");
+}
+
+/**
+ * The lists of a tenant that does not exist are empty, which would hide a mistyped name.
+ * @param {HTMLElement} main
+ * @param {View} view
+ */
+function warnOfUnknownTenant(main, { tenant, signal }) {
+  const warning = note("warning", `The tenant ${tenant} does not exist. `, link(href("", "tenants"), "Check its name"));
+  /** @param {Event} event */
+  const follow = (event) => {
+    const { name, exists } = /** @type {CustomEvent<{name: string, exists: boolean}>} */ (event).detail;
+    if (name !== tenant) return;
+    if (exists) warning.remove();
+    else if (!warning.isConnected) main.prepend(warning);
+  };
+  tenants.addEventListener("answer", follow, { signal });
+  signal.addEventListener("abort", () => warning.remove());
 }
 
 /** @param {boolean} [isSame] whether only the parameters have changed, so that the focus stays */
@@ -69,6 +87,7 @@ async function showPage(isSame) {
   const module = await route.load().catch(() => null);
   if (signal.aborted) return;
   if (!module) return reloadWhenBack(main, signal);
+  warnOfUnknownTenant(main, view);
   if (isSame) return void fill(main, module.render(view));
   startOver(main, module.render(view));
   main.focus({ preventScroll: true });

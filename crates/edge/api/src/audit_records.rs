@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::waiting::Waiting;
 use crate::broker::{BrokerSlot, answer};
 use crate::nodes::{NodeRequest, Nodes};
+use crate::outage;
 use crate::types::AuditRecord;
 
 /// Pause after a failed write, and between writes of records that are no changes. Any caller can cause many of those.
@@ -131,7 +132,7 @@ impl AuditRecords {
             return Some(false);
         };
         let (appends, taken) = self.waiting().batch(takes_all)?;
-        let stored = answer(WRITE_WITHIN, |done| {
+        let stored = answer(outage::REGISTRY, WRITE_WITHIN, |done| {
             registry.append_audit_records(appends, done);
         });
         let is_stored = stored.await == Some(true);

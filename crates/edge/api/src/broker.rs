@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use crate::audit_records::AuditRecords;
 use crate::login::Logins;
 use crate::nodes::Nodes;
+use crate::outage;
 use crate::problem::Problem;
 use crate::types::{AuthTest, AuthTestReport};
 use crate::user_imports::UserImports;
@@ -62,9 +63,14 @@ impl Broker {
         Ok(self.services.registry.known(name))
     }
 
+    /// The number of the tenant's users that only this node's users file has.
+    pub(crate) fn file_user_count(&self, tenant: &TenantName) -> u64 {
+        (self.passwords.as_ref()).map_or(0, |it| it.file_user_count(tenant) as u64)
+    }
+
     /// Waits until this node has every change of the registry that any node has acknowledged.
     pub(crate) async fn read_registry(&self) -> Result<(), Problem> {
-        match answer(REGISTRY_WITHIN, |done| {
+        match answer(outage::REGISTRY, REGISTRY_WITHIN, |done| {
             self.services.registry.catch_up(done)
         })
         .await
@@ -77,14 +83,15 @@ impl Broker {
     }
 }
 
-/// Calls a service; `None` if it does not answer in time.
+/// Calls a service; `None` if it does not answer in time, or [cannot answer](outage::wait).
 pub(crate) async fn answer<T: Send + 'static>(
+    needs: outage::Needs,
     within: Duration,
     begin: impl FnOnce(Then<T>),
 ) -> Option<T> {
     let (tell, told) = oneshot::channel();
     begin(Box::new(move |result| drop(tell.send(result))));
-    tokio::time::timeout(within, told).await.ok()?.ok()
+    outage::wait(needs, within, told).await?.ok()
 }
 
 /// The [`Broker`], set once the node has started. Clones share it.

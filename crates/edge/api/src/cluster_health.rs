@@ -18,6 +18,7 @@ pub(crate) mod watch;
 use std::collections::BTreeMap;
 
 pub(crate) use self::data::RangeSurvey;
+use self::data::outage_of;
 use self::kind::Kind;
 use self::starts::Starts;
 use crate::health::Readiness;

@@ -17,6 +17,7 @@ use self::pager::Pager;
 use crate::audit_notes;
 use crate::broker::answer;
 use crate::caller::Caller;
+use crate::outage;
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::Page;
@@ -116,7 +117,12 @@ pub(crate) fn missing(target: &Target) -> Problem {
 
 /// Waits until this node has all changes that other nodes have acknowledged.
 pub(crate) async fn catch_up(registry: &Registry) -> Result<(), Problem> {
-    if answer(ANSWER_WITHIN, |done| registry.catch_up(done)).await == Some(true) {
+    if answer(outage::REGISTRY, ANSWER_WITHIN, |done| {
+        registry.catch_up(done)
+    })
+    .await
+        == Some(true)
+    {
         return Ok(());
     }
     Err(Problem::unavailable(
@@ -136,7 +142,7 @@ pub(crate) async fn commit(
         return Ok(());
     }
     let prepared = audit_notes::prepare(&changes);
-    let result = answer(ANSWER_WITHIN, |done| {
+    let result = answer(outage::REGISTRY, ANSWER_WITHIN, |done| {
         registry.change_as(author, changes, done)
     })
     .await;

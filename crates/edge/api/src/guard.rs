@@ -54,7 +54,9 @@ use crate::handler::ApiState;
 
 use crate::holder::{Account, Holder};
 use crate::listener::{Peer, Place};
+use crate::outage;
 use crate::problem::Problem;
+use crate::types::UNKNOWN_TENANT_HEADER;
 
 /// Requests without valid credentials that one address may send per second.
 const FAILURES_PER_SECOND: u32 = 10;
@@ -204,6 +206,16 @@ impl Guard {
         Some(broker.services.registry.known(tenant)?.number)
     }
 
+    /// Whether the name may be mistyped. The default tenant and the tenants of the users file enter the registry only with
+    /// their first client, but their names are known to be right.
+    fn is_unknown(&self, tenant: &TenantName) -> bool {
+        let is_default = tenant.as_str() == bifrust_model::DEFAULT_TENANT
+            || (self.api.access.is_dev && tenant.as_str() == bifrust_providers::DEV_TENANT);
+        !is_default
+            && self.number_of(tenant).is_none()
+            && (self.api.broker.get()).is_some_and(|it| it.file_user_count(tenant) == 0)
+    }
+
     /// The tenant whose audit log gets a request of the operator.
     fn reader(&self, parts: &Parts) -> LogOwner {
         let OfTenant(name) = parts.extensions.get()?;
@@ -248,7 +260,22 @@ impl Guard {
         }
         parts.extensions.insert(sizes);
         parts.extensions.insert(charge.clone());
-        let response = next.run(Request::from_parts(parts, body)).await;
+        let named = parts.extensions.get::<OfTenant>().map(|it| it.0.clone());
+        let unknown = named.filter(|name| self.is_unknown(name));
+        let operation = next.run(Request::from_parts(parts, body));
+        // A recovery gives up the nodes that do not answer, so they get their full time.
+        let mut response = if path == "/v1/cluster/recovery" {
+            operation.await
+        } else {
+            outage::watch(self.api.cluster.clone(), operation).await
+        };
+        // The operation may have created the tenant.
+        if let Some(name) =
+            unknown.filter(|name| response.status().is_success() && self.is_unknown(name))
+            && let Ok(name) = HeaderValue::from_str(name.as_str())
+        {
+            response.headers_mut().insert(UNKNOWN_TENANT_HEADER, name);
+        }
         let refusal = (payer.as_ref()).and_then(|it| it.late_refusal(&method, path, &response));
         outbound::counted(refusal.unwrap_or(response), Some(charge), payer)
     }

@@ -45,6 +45,7 @@ pub mod node_names;
 mod nodes;
 mod openapi;
 mod operations;
+mod outage;
 mod owner;
 mod page;
 mod parse;

@@ -92,6 +92,13 @@ impl NodeRequest for Preview {
     type Answer = Option<Login>;
 }
 
+/// The kinds of links that a request uses up. The request must not log anybody in with another kind.
+#[derive(Clone, Copy)]
+pub(crate) struct Spending {
+    pub(crate) of_tenant: bool,
+    pub(crate) of_operator: bool,
+}
+
 /// Makes and checks the cookies and links of logins.
 pub struct Logins {
     seal: Seal,
@@ -156,17 +163,33 @@ impl Logins {
     pub(crate) async fn of_link(
         &self,
         secret: &str,
-        uses_up: bool,
+        Spending {
+            of_tenant,
+            of_operator,
+        }: Spending,
         now: u64,
     ) -> Option<Result<Login, Problem>> {
         let Some((node, number)) = self.seal.open("link", secret.strip_prefix(LINK_PREFIX)?) else {
             return Some(Err(SPENT_LINK));
         };
-        let (node, request) = (NodeId(node), Redeem { number, now });
-        let answer = if uses_up {
-            self.nodes.ask(node, &request).await
+        let (node, redeem) = (NodeId(node), Redeem { number, now });
+        let preview = if of_tenant && of_operator {
+            None
         } else {
-            self.nodes.ask(node, &Preview(request)).await
+            Some(self.nodes.ask(node, &Preview(Redeem { number, now })).await)
+        };
+        let is_spent = |preview: &Result<Option<Login>, NoAnswer>| match preview {
+            Ok(Some(Login {
+                tenant: Some(_), ..
+            })) => of_tenant,
+            Ok(Some(_)) => of_operator,
+            // A node of version 0.2.0 has no preview.
+            Err(NoAnswer::Unsupported) => of_tenant || of_operator,
+            Ok(None) | Err(_) => false,
+        };
+        let answer = match preview.filter(|it| !is_spent(it)) {
+            Some(preview) => preview,
+            None => self.nodes.ask(node, &redeem).await,
         };
         Some(match answer {
             Ok(Some(login)) => Ok(login),
@@ -212,6 +235,29 @@ pub(crate) mod tests {
         assert_eq!(logins(2, None).of_cookie(&cookie, 0), None);
         for cut in 0..cookie.len() {
             assert_eq!(own.of_cookie(&cookie[..cut], 0), None);
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_request_that_accepts_its_kind_uses_up_a_link() {
+        let logins = logins(1, None);
+        for tenant in [None, Some(("acme".to_owned(), 1))] {
+            let has_tenant = tenant.is_some();
+            let (secret, _) = logins
+                .link_to(Login { tenant, ..login() }, Holder::Administrators, 0)
+                .unwrap();
+            for (of_tenant, is_valid) in
+                [(!has_tenant, true), (has_tenant, true), (has_tenant, false)]
+            {
+                let spending = Spending {
+                    of_tenant,
+                    of_operator: !of_tenant,
+                };
+                assert_eq!(
+                    logins.of_link(&secret, spending, 0).await.unwrap().is_ok(),
+                    is_valid
+                );
+            }
         }
     }
 

@@ -34,6 +34,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::outage;
+
 /// The number of this service on the links between nodes.
 const SERVICE: u16 = 4;
 
@@ -311,8 +313,16 @@ impl Nodes {
             ..Outgoing::default()
         };
         let node = (links.rpc.node(member.host.node, member.host.rpc)).map_err(failure)?;
-        let answer = node.call(outgoing, kind.timeout).await.map_err(failure)?;
-        Ok(answer.payload)
+        let call = node.call(outgoing, kind.timeout);
+        // A node without a majority suspects the dead nodes for a long time before it declares them down.
+        let answer = if member.state == MemberState::Suspect {
+            outage::wait(outage::DELIVERY, kind.timeout, call)
+                .await
+                .ok_or(NoAnswer::TimedOut)?
+        } else {
+            call.await
+        };
+        Ok(answer.map_err(failure)?.payload)
     }
 }
 

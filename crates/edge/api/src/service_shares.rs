@@ -67,7 +67,7 @@ pub async fn publish_service_shares(
 ) {
     let mut published = None;
     loop {
-        if let Some(all) = answer(COUNT_EVERY, |done| ranges.ranges(done)).await {
+        if let Some(all) = answer(&[], COUNT_EVERY, |done| ranges.ranges(done)).await {
             let rule = match registry.get(&Target::placement(this)) {
                 Some(Item::Placement(rule)) => Some(rule.roles),
                 _ => None,
@@ -136,8 +136,13 @@ impl ServiceShares {
     pub(crate) fn totals(&self) -> BTreeMap<String, ServiceTotal> {
         let totals = WORDS.into_iter().filter_map(|(word, service)| {
             let counts = (self.published.values()).filter_map(|it| it.ranges.get(service));
+            let led = counts
+                .clone()
+                .map(|[_, leads]| *leads)
+                .fold(0, u32::saturating_add);
             let total = ServiceTotal {
-                ranges: (counts.map(|[_, leads]| *leads)).reduce(u32::saturating_add)?,
+                // Ranges without a leader still exist.
+                ranges: counts.map(|[replicas, _]| *replicas).max()?.max(led),
                 work_per_second: self.work_of(service),
             };
             Some((word.to_owned(), total))
@@ -157,6 +162,18 @@ mod tests {
 
     use super::*;
     use crate::node_names::Profile;
+
+    #[test]
+    fn ranges_without_a_leader_are_counted() {
+        let (mut shares, ranges) = (
+            ServiceShares::default(),
+            [("inbox".to_owned(), [3, 0])].into(),
+        );
+        shares
+            .published
+            .insert(NodeId(1), Published { ranges, rule: None });
+        assert_eq!(shares.totals()["sessions"].ranges, 3);
+    }
 
     #[test]
     fn a_share_is_a_nodes_part_of_the_work_of_one_service() {

@@ -47,3 +47,6 @@ pub use crate::declared::fields::{
     KeyName, LabelName, NodeName, PlanName, QuotaName, Rule, SettingName, Table,
     Tenant as CheckedTenant, Weight,
 };
+
+/// A successful response has this header if the request names a tenant that does not exist. Its value is that name.
+pub const UNKNOWN_TENANT_HEADER: &str = "x-bifrust-unknown-tenant";

@@ -171,6 +171,12 @@ impl Diagnosis {
         self.settled_history().causes(&owners, tenant, examples_max)
     }
 
+    /// Up to when trouble of the tenant was forgotten to make room, in milliseconds since 1970.
+    pub fn trouble_forgotten_ms(&self, tenant: &TenantName) -> Option<u64> {
+        let number = self.0.registry.known(tenant)?.number;
+        lock(&self.0.history).forgotten_ms(Some(number))
+    }
+
     /// The parts of the history that the audience may see under this name.
     fn owners(&self, tenant: &TenantName, audience: Audience) -> Vec<Owner> {
         let number = self.0.registry.known(tenant).map(|tenant| tenant.number);

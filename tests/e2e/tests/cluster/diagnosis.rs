@@ -226,6 +226,15 @@ fn refusals_ends_and_missing_permissions_are_explained() {
     let broker = Broker::builder().strict().config(config).start();
     let api = Api::of(&broker);
     let connect = |id, password| Connect::v5(id).user("acme/u").password(password);
+    // No client has connected yet, so only the users file knows acme.
+    for (tenant, is_unknown) in [("acme", false), ("default", false), ("amce", true)] {
+        let listed = api.cli(&["client", "list", "--tenant", tenant], "");
+        assert_eq!(
+            (listed.code, listed.stderr.contains("does not exist")),
+            (0, is_unknown),
+            "{listed:?}"
+        );
+    }
     let about = "client?client_id=c";
     finding(&api, "acme", about, "warning no_history");
     for _ in 0..3 {
@@ -239,7 +248,10 @@ fn refusals_ends_and_missing_permissions_are_explained() {
         "{text}"
     );
     let foreign = lines(&findings(&api, "other", about), &["code"]);
-    assert_eq!(foreign, ["not_connected", "no_history", "no_tenant"]);
+    assert_eq!(
+        foreign,
+        ["not_connected", "no_history", "history_begins", "no_tenant"]
+    );
 
     let mut first = broker.connect(&connect("c", "right"));
     let mut second = broker.connect(&connect("c", "right"));
@@ -307,7 +319,7 @@ fn each_reason_for_a_missing_message_is_found() {
     assert!(find("one", "to=away", "warning dropped").contains("refused the newest"));
     let fine = api.cli_json(&["explain", "message", "--topic", "Home/a", "--to", "live"]);
     let levels = lines(fine["findings"].as_array().expect("findings"), &["level"]);
-    assert_eq!(levels, ["ok"; 4]);
+    assert_eq!(levels, ["ok"; 5]);
     assert_eq!(api.cli(&["client", "kick", "live"], "").code, 0);
     let kicked = finding(&api, "dev", "client?client_id=live", "problem disconnected");
     assert!(kicked.contains("audit log"), "{kicked}");
@@ -424,6 +436,9 @@ fn each_end_of_a_connection_is_remembered_and_a_session_stores_it() {
         last_disconnect(&api, "stored", "disconnect")["address"],
         before["address"]
     );
+    for about in ["client?client_id=stored", "message?topic=t&to=stored"] {
+        finding(&api, "dev", about, "warning history_begins");
+    }
     last_disconnect(&api, "crashed", "node_failed");
     last_disconnect(&api, "new", "created");
     let shown = api.cli(&["client", "show", "stored-silent"], "").stdout;

@@ -160,7 +160,7 @@ export function render(view) {
       ["Roles", (it) => it.member?.roles?.join(", ") ?? "–"],
       ["Zone", (it) => it.member?.zone ?? "–"],
       ["Address", (it) => it.member?.address ?? "–"],
-      ["Leads", (it) => (it.member ? `${it.member.leads} of ${it.member.ranges}` : "–"), "number"],
+      ["Leads", (it) => (it.member?.ranges ? `${it.member.leads} of ${it.member.ranges}` : "–"), "number"],
       ["Connections", (it) => it.report?.state && count(it.report.state.connections), "number"],
       ["Memory", (it) => it.report?.state && bytes(it.report.state.memory_bytes ?? 0), "number"],
       ["Version", (it) => it.report?.state?.version],

@@ -68,8 +68,9 @@ export function render(view) {
   const advice = ["If a message is missing all the same, ", link(view.href("why"), "ask why"), "."];
   return [
     header("Problems", "Refusals, drops and lost connections that the nodes remember, the most recent first."),
-    live(view, 5, load, ({ items, missing_nodes }) => [
+    live(view, 5, load, ({ items, missing_nodes, complete_since: since }) => [
       incomplete(missing_nodes),
+      since && note("plain", "Nodes forget when they restart or need the room. Complete since: ", time(since)),
       items.length
         ? items.map((it) => causeCard(view, it))
         : card(null, empty("Nothing was refused or dropped", advice)),

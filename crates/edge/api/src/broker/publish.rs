@@ -8,6 +8,7 @@ use bifrust_mqtt::{Draft, Publisher, Unpublished};
 use bifrust_registry::{RegistryError, TenantStatus};
 
 use super::{Broker, answer};
+use crate::outage;
 use crate::problem::Problem;
 
 /// Maximum time to wait for the stores and the other nodes.
@@ -23,7 +24,10 @@ impl Broker {
         let tenant = if registry.must_exist() {
             self.existing_tenant(name).await?
         } else {
-            let found = answer(PUBLISH_WITHIN, |done| registry.tenant(name, done)).await;
+            let found = answer(outage::REGISTRY, PUBLISH_WITHIN, |done| {
+                registry.tenant(name, done)
+            })
+            .await;
             found
                 .unwrap_or(Err(RegistryError::Unknown))
                 .map_err(|error| match error {
@@ -77,6 +81,6 @@ impl Broker {
 async fn in_time<T>(
     publish: impl Future<Output = Result<T, Unpublished>>,
 ) -> Result<T, Unpublished> {
-    let result = tokio::time::timeout(PUBLISH_WITHIN, publish).await;
+    let result = outage::wait(outage::DELIVERY, PUBLISH_WITHIN, publish).await;
     result.unwrap_or(Err(Unpublished::Unknown))
 }

@@ -6,6 +6,7 @@ use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_retain::{Cursor, PageLimit, RetainError};
 
 use super::{Broker, answer};
+use crate::outage;
 use crate::problem::Problem;
 
 /// Maximum size of the messages that one page reads, in bytes.
@@ -30,7 +31,7 @@ impl Broker {
             messages,
             bytes: PAGE_BYTES,
         };
-        let page = answer(READ_WITHIN, |done| {
+        let page = answer(outage::RETAINED, READ_WITHIN, |done| {
             retain.scan(tenant, filter, from, limit, now_ms, done)
         });
         (page.await.unwrap_or(Err(RetainError::Stopping))).map_err(failed)
@@ -44,7 +45,7 @@ impl Broker {
         age: Duration,
     ) -> Result<u64, Problem> {
         let (retain, now_ms) = (&self.services.retain, self.services.clock.now_ms());
-        let removed = answer(REMOVE_WITHIN, |done| {
+        let removed = answer(outage::RETAINED, REMOVE_WITHIN, |done| {
             retain.remove(tenant, filter, age, now_ms, done)
         });
         match removed.await {

@@ -14,6 +14,7 @@ use super::requests::{
 };
 use crate::broker::Broker;
 use crate::nodes::NoAnswer;
+use crate::outage;
 use crate::problem::Problem;
 
 /// How long an action is tried while its client is connecting or disconnecting, and the pause between two attempts.
@@ -157,7 +158,7 @@ impl Target<'_> {
         let services = &self.broker.services;
         let changed =
             bifrust_mqtt::change_stored_subscription(services, &self.tenant, stored, change);
-        let changed = tokio::time::timeout(INBOX_WITHIN, changed).await;
+        let changed = outage::wait(outage::DELIVERY, INBOX_WITHIN, changed).await;
         Ok(changed.unwrap_or(Outcome::Unknown))
     }
 

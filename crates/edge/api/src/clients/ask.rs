@@ -8,6 +8,7 @@ use bifrust_model::NodeId;
 use super::requests::Stopping;
 use crate::broker::{Broker, answer};
 use crate::nodes::{Answers, NoAnswer, NodeRequest};
+use crate::outage;
 use crate::problem::Problem;
 
 /// Maximum time for an answer of the inbox service.
@@ -48,7 +49,7 @@ pub(super) async fn call<T: Send + 'static>(
     within: Duration,
     begin: impl FnOnce(Then<Result<T, InboxError>>),
 ) -> Result<T, InboxError> {
-    (answer(within, begin).await).unwrap_or(Err(InboxError::Unknown))
+    (answer(outage::SESSIONS, within, begin).await).unwrap_or(Err(InboxError::Unknown))
 }
 
 pub(crate) async fn read<T: Send + 'static>(

@@ -14,6 +14,7 @@ use super::find::Found;
 use super::requests::{ClientAt, Place};
 use crate::broker::{Broker, answer};
 use crate::nodes::NoAnswer;
+use crate::outage;
 use crate::problem::Problem;
 
 /// Maximum number of pages of routes that one request searches.
@@ -47,7 +48,7 @@ pub(crate) async fn list_members(
             break;
         };
         let left = limit - members.len();
-        let page = answer(READ_WITHIN, |done| {
+        let page = answer(outage::ROUTES, READ_WITHIN, |done| {
             broker.services.dist.group_members(tenant, from, left, done)
         });
         let page: MemberPage = (page.await.and_then(Result::ok)).ok_or_else(|| {

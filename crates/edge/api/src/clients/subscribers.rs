@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use super::ask::read;
 use super::list::AT_ONCE;
 use crate::broker::{Broker, answer};
+use crate::outage;
 use crate::problem::Problem;
 
 const MATCH_WITHIN: Duration = Duration::from_secs(15);
@@ -25,7 +26,9 @@ pub(super) async fn stored_subscribers(
     limit: usize,
 ) -> Result<SessionPage, Problem> {
     let (dist, inbox) = (&broker.services.dist, &broker.services.inbox);
-    let matched = answer(MATCH_WITHIN, |done| dist.match_topic(tenant, topic, done));
+    let matched = answer(outage::ROUTES, MATCH_WITHIN, |done| {
+        dist.match_topic(tenant, topic, done)
+    });
     let matched = (matched.await.and_then(Result::ok)).ok_or_else(|| {
         Problem::unavailable("the subscription routes cannot be read now; try again")
     })?;

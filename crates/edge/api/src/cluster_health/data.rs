@@ -4,13 +4,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::kind::Kind;
-use super::{ClusterView, has_storing_role, ids, is_down, is_unreached, joined};
+use super::{ClusterView, Observation, has_storing_role, ids, is_down, is_unreached, joined};
 use crate::service_shares::WORDS;
 use crate::types::HealthState::{Degraded, Down, Healthy};
 use crate::types::{Cluster, HealthCause, Node, Range};
 
 /// An election, or a slow answer of a node, that takes less time than this is no outage.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Requests give up on a range that lacks its majority and has had no leader for this long. A node that was suspected by
+/// mistake has answered by then.
+const HOPELESS_AFTER: Duration = Duration::from_secs(2);
 
 /// The service without which clients are still served.
 const OPTIONAL: &str = "retain";
@@ -120,10 +124,13 @@ impl ClusterView<'_> {
         })
     }
 
+    /// A running node that was slow to answer may have the ranges that the survey lacks.
+    fn is_loss_certain(&self, survey: &RangeSurvey) -> bool {
+        self.lacks_storing_node() && !survey.silent.iter().any(|id| self.is_running(id))
+    }
+
     fn no_copy_cause(&self, survey: &RangeSurvey) -> Option<HealthCause> {
-        // A running node that was slow to answer may have the missing ranges.
-        let is_certain =
-            self.lacks_storing_node() && !survey.silent.iter().any(|id| self.is_running(id));
+        let is_certain = self.is_loss_certain(survey);
         let mut outage = Outage::default();
         for (word, service) in WORDS {
             let mut uncovered = survey.uncovered.iter();
@@ -248,6 +255,29 @@ impl ClusterView<'_> {
         });
         stuck.into_iter().chain(differing)
     }
+}
+
+/// Says why one of these services cannot answer any request; `None` while each has a range that may have a leader soon.
+pub(super) fn outage_of(seen: &Observation<'_>, services: &[&str]) -> Option<String> {
+    let (cluster, survey) = (seen.cluster?, seen.survey?);
+    let view = ClusterView { seen, cluster };
+    let is_lost = |service: &str| {
+        let mut ranges = survey
+            .ranges
+            .iter()
+            .filter(|(range, _)| range.service == service);
+        let mut gaps = survey.uncovered.iter().filter(|(one, _)| *one == service);
+        ranges.all(|(range, time)| *time >= HOPELESS_AFTER && !view.has_majority(range))
+            && gaps.all(|(_, time)| *time >= HOPELESS_AFTER && view.is_loss_certain(survey))
+    };
+    let (word, _) = WORDS
+        .into_iter()
+        .find(|(_, name)| services.contains(name) && is_lost(name))?;
+    let absent = view.voters().into_iter().filter(|id| !view.is_running(id));
+    let nodes = view.subject(absent.collect(), "is", "are")?;
+    Some(format!(
+        "{nodes} down or cannot be reached, so the service {word} has no majority; run `bifrust cluster status`"
+    ))
 }
 
 /// Whether the nodes have to be asked for their ranges. The landscape suffices while it shows that all copies work.

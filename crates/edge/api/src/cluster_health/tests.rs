@@ -85,9 +85,13 @@ impl Scene {
     }
 
     fn health(&self) -> ClusterHealth {
+        self.observe(assess)
+    }
+
+    fn observe<T>(&self, judge: impl FnOnce(&Observation<'_>) -> T) -> T {
         let cluster: Cluster = serde_json::from_value(self.cluster.clone()).unwrap();
         let named = |node: &Node| Some((node.id.clone(), node.name.clone()?));
-        assess(&Observation {
+        judge(&Observation {
             readiness: self.readiness,
             own: OwnNode::default(),
             cluster: Some(&cluster),
@@ -289,4 +293,22 @@ fn the_cluster_is_degraded_until_a_node_with_data_has_started() {
     scene.assert(Degraded, &["node s2 is starting"]);
     scene.starting = "m2";
     scene.assert(Healthy, &["node m2 is starting"]);
+}
+
+#[test]
+fn requests_give_up_only_on_a_service_that_cannot_elect_a_leader() {
+    let outage = |mut scene: Scene, service, seconds| {
+        let time = Duration::from_secs(seconds);
+        scene.survey.ranges.iter_mut().for_each(|it| it.1 = time);
+        scene.survey.uncovered.iter_mut().for_each(|it| it.1 = time);
+        scene.observe(|seen| outage_of(seen, &[service]))
+    };
+    let cause = outage(Scene::standard("down", "suspect"), "inbox", 2).unwrap();
+    assert!(cause.starts_with("nodes b and c are down"), "{cause}");
+    assert_eq!(outage(Scene::standard("down", "suspect"), "inbox", 1), None);
+    assert_eq!(outage(Scene::standard("down", "alive"), "inbox", 60), None);
+    for down in [&["k1", "k2"][..], &["k1", "k2", "k3"]] {
+        assert!(outage(Scene::sub_clusters(down), "retain", 2).is_some());
+        assert_eq!(outage(Scene::sub_clusters(down), "registry", 60), None);
+    }
 }

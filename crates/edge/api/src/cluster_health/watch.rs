@@ -9,7 +9,7 @@ use bifrust_storage::Store;
 use serde::{Deserialize, Serialize};
 
 use super::data::needs_survey;
-use super::{Observation, OwnNode, RangeSurvey, Starts, assess};
+use super::{Observation, OwnNode, RangeSurvey, Starts, assess, outage_of};
 use crate::cluster::ClusterSlot;
 use crate::health::Health;
 use crate::node_names;
@@ -50,7 +50,20 @@ pub(crate) struct Findings {
 impl Findings {
     /// The health of the cluster. `cluster` is the present membership, if this node has one.
     pub(crate) fn assess(&self, cluster: Option<&Cluster>) -> ClusterHealth {
-        assess(&Observation {
+        self.observe(cluster, assess)
+    }
+
+    /// See [`outage_of`].
+    pub(crate) fn outage_of(&self, cluster: &Cluster, services: &[&str]) -> Option<String> {
+        self.observe(Some(cluster), |seen| outage_of(seen, services))
+    }
+
+    fn observe<T>(
+        &self,
+        cluster: Option<&Cluster>,
+        judge: impl FnOnce(&Observation<'_>) -> T,
+    ) -> T {
+        judge(&Observation {
             readiness: self.health.readiness(),
             own: self.own,
             cluster: cluster.filter(|cluster| shares_data(cluster)),

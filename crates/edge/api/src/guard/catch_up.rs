@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::broker::answer;
+use crate::outage;
 
 /// Minimum time between the beginnings of two reads.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -61,7 +62,12 @@ impl CatchUp {
         }
         sleep_until(last.map_or(asked, |last| last + PAUSE)).await;
         let begun = Instant::now();
-        answer(WAIT_MAX.saturating_sub(asked.elapsed()), read).await;
+        answer(
+            outage::REGISTRY,
+            WAIT_MAX.saturating_sub(asked.elapsed()),
+            read,
+        )
+        .await;
         self.last.send_replace(Some(begun));
     }
 }

@@ -10,7 +10,7 @@ use crate::declared::fields::Time;
 use crate::extract::Running;
 use crate::health::Readiness;
 use crate::listener::Peer;
-use crate::login::{self, Login, cookie};
+use crate::login::{self, Login, Spending, cookie};
 use crate::problem::Problem;
 
 /// The only path that accepts the secret of a link.
@@ -51,17 +51,26 @@ impl Guard {
     pub(super) async fn identify(&self, peer: Peer, request: &Parts) -> Result<Caller, Problem> {
         let headers = &request.headers;
         let is_for_tenants = request.extensions.get::<TenantsOnly>().is_some();
+        let is_cut_off = self.api.health.readiness() == Readiness::CutOff;
+        // A link that is refused below must still work at another node or port.
+        let spending = Spending {
+            of_tenant: !request.method.is_safe() && !is_cut_off,
+            of_operator: !request.method.is_safe() && !is_for_tenants,
+        };
         let caller = if let Some(credentials) = headers.get(header::AUTHORIZATION) {
-            self.confirmed(request, self.of_bearer(credentials, request))
-                .await?
+            Self::confirmed(
+                is_cut_off,
+                request,
+                self.of_bearer(credentials, request, spending),
+            )
+            .await?
         } else {
             let value = cookie::value(headers).filter(|_| cookie::is_from_console(headers));
             let logged_in = match value {
                 Some((value, has_prefix)) => {
                     let lacks_prefix =
                         !has_prefix && cookie::is_https(headers, self.api.tls.is_some());
-                    self.confirmed(request, self.of_cookie(value, lacks_prefix))
-                        .await
+                    Self::confirmed(is_cut_off, request, self.of_cookie(value, lacks_prefix)).await
                 }
                 None => Err(NO_CREDENTIALS),
             };
@@ -85,11 +94,11 @@ impl Guard {
     /// A node that is cut off does not learn of deleted keys. So it accepts only the operator's keys, and only for the
     /// requests that show the outage.
     async fn confirmed(
-        &self,
+        is_cut_off: bool,
         request: &Parts,
         identify: impl Future<Output = Result<Caller, Problem>>,
     ) -> Result<Caller, Problem> {
-        if self.api.health.readiness() != Readiness::CutOff {
+        if !is_cut_off {
             return identify.await;
         }
         if !is_open_in_outage(request) {
@@ -104,6 +113,7 @@ impl Guard {
         &self,
         credentials: &HeaderValue,
         request: &Parts,
+        spending: Spending,
     ) -> Result<Caller, Problem> {
         let bearer = credentials.to_str().unwrap_or_default().split_once(' ');
         let Some((_, secret)) = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
@@ -117,9 +127,8 @@ impl Guard {
         if let Some(caller) = caller::find(&broker, secret) {
             return Ok(caller);
         }
-        let uses_up = !request.method.is_safe();
         if request.uri.path() == LOGIN_PATH
-            && let Some(login) = broker.logins.of_link(secret, uses_up, Time::now().0).await
+            && let Some(login) = broker.logins.of_link(secret, spending, Time::now().0).await
         {
             return self.of_login(&broker, login?).await;
         }

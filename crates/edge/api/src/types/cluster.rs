@@ -58,7 +58,7 @@ pub struct Cluster {
 /// The ranges and the work of a service. Nodes of version 0.2.0 and earlier do not report their part.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ServiceTotal {
-    /// Number of its ranges that have a leader.
+    /// Number of its ranges. While some have no leader, this is a lower bound.
     pub ranges: u32,
     /// Reads, commands, and each further session of a message; an average over about 10 s.
     pub work_per_second: u64,

@@ -110,7 +110,7 @@ pub struct Explanation {
 /// A connection that has ended.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct LastDisconnect {
-    /// When the connection ended. For `node_failed`, when the cluster noticed the end.
+    /// When the connection ended. If its node has failed or was restarted since, when the cluster stored the end.
     #[schema(format = DateTime)]
     pub at: String,
     /// When the connection began.

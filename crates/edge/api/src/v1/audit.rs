@@ -11,6 +11,7 @@ use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Query, Running, with_json};
 use crate::handler::{Routes, routes};
 use crate::holder::Holder;
+use crate::outage;
 use crate::page::Longest;
 use crate::problem::Problem;
 use crate::types::{AuditRecord, ClusterPage, MissingNode};
@@ -68,7 +69,7 @@ async fn newest(
         Some(tenant) => broker.nodes.ask_all(&ReadTenantAudit(tenant.0)).await,
         None => broker.nodes.ask_all(&ReadAudit).await,
     };
-    let stored = answer(READ_WITHIN, |done| {
+    let stored = answer(outage::REGISTRY, READ_WITHIN, |done| {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         broker.services.registry.audit_records(tenant, limit, done);
     });

@@ -7,7 +7,7 @@ use bifrust_model::{NodeId, SessionKey, TenantNumber};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::explain::last_disconnect;
+use super::explain::stored_disconnect;
 use super::search;
 use super::selection::{Named, Wanted, Whose};
 use super::subscriptions::subscription_of;
@@ -270,6 +270,12 @@ async fn get_client(
     if in_memory.is_none() {
         client.queued_messages = stored.messages;
     }
+    let mut last_disconnect = None;
+    if let Some(ended) = last_end {
+        let last = stored_disconnect(&broker, &tenant, &client.client_id, &ended).await;
+        client.disconnected_at = client.disconnected_at.map(|_| last.at.clone());
+        last_disconnect = Some(last);
+    }
     let show = |subscription| subscription_of(&client.client_id, subscription);
     Ok(Json(ClientDetails {
         queued_bytes: stored.bytes + in_memory.unwrap_or(0),
@@ -283,7 +289,7 @@ async fn get_client(
         subscriptions: subscriptions.iter().map(show).collect(),
         more_subscriptions: last.is_some(),
         limits: super::sessions::shown(details.limits),
-        last_disconnect: last_end.map(|ended| last_disconnect(&broker.services.clock, &ended)),
+        last_disconnect,
         client,
     }))
 }

@@ -14,7 +14,7 @@ mod roles;
 
 use bifrust_mqtt::Services;
 
-pub(super) use self::last_connection::last_disconnect;
+pub(super) use self::last_connection::stored_disconnect;
 use crate::handler::Routes;
 use crate::nodes::Nodes;
 

@@ -11,10 +11,11 @@ use bifrust_providers::placeholder_warning;
 use bifrust_registry::{Change, Item, Kind, Registry, Target};
 use serde_json::{Value, json};
 
+use crate::broker::Broker;
 use crate::problem::Problem;
 use crate::types::User;
 
-/// Maximum number of roles that apply to one client. Each check of a topic asks all of them.
+/// Maximum number of roles that one client names, and of default roles. Each check of a topic asks all of them.
 const HELD_MAX: usize = 8;
 
 /// The item that a request must not change as it does, and why.
@@ -71,8 +72,20 @@ impl<'a> Uses<'a> {
     }
 
     /// The `facts` of a role.
-    pub(crate) fn facts(&self, role: &str) -> Value {
-        let [users, authorities] = self.counts(role);
+    pub(crate) fn facts(&self, broker: &Broker, role: &str) -> Value {
+        let stored = self
+            .registry
+            .get(&Target::new(Some(self.tenant), Kind::Role, role));
+        let [users, authorities] = match self.registry.known(self.tenant) {
+            Some(tenant) if stored.as_ref().is_some_and(is_default_role) => {
+                let count = |kind| self.registry.count(tenant.number, kind);
+                [
+                    count(Kind::User) + broker.file_user_count(self.tenant),
+                    count(Kind::Authority),
+                ]
+            }
+            _ => self.counts(role),
+        };
         json!({"users": users, "authorities": authorities})
     }
 }
@@ -218,13 +231,13 @@ fn check_defaults(
     Ok(())
 }
 
-/// Whether the change takes a role away from the users and authorities that have no rules or roles.
+/// Whether the change takes a default role away from the users and authorities.
 pub(crate) fn ends_default(change: &Change) -> bool {
     change.before.as_ref().is_some_and(is_default_role)
         && !change.after.as_ref().is_some_and(is_default_role)
 }
 
-/// Whether the tenant has a role for the users that have no rules or roles.
+/// Whether the tenant has a default role.
 pub(crate) fn has_default(registry: &Registry, tenant: &TenantName) -> bool {
     let roles = registry.list(&Target::new(Some(tenant), Kind::Role, ""), usize::MAX);
     roles.iter().any(|(_, item)| is_default_role(item))
@@ -232,11 +245,11 @@ pub(crate) fn has_default(registry: &Registry, tenant: &TenantName) -> bool {
 
 /// Tells the reader which default roles apply to the user.
 pub(crate) fn add_defaults(objects: &Objects, user: &mut User) {
-    let lists = [&user.publish, &user.subscribe, &user.acl, &user.roles];
-    if lists.iter().all(|it| it.is_none())
-        && let Ok(tenant) = TenantName::new(&user.tenant)
-    {
+    if let Ok(tenant) = TenantName::new(&user.tenant) {
         user.default_roles = objects.default_roles(&tenant);
+    }
+    if !user.default_roles.is_empty() {
+        user.unnamed_direction = None;
     }
 }
 

@@ -69,7 +69,7 @@ pub fn serve_splits(nodes: &Nodes, driver: &Driver) {
     let driver = driver.clone();
     nodes.serve(move |split: ProposeSplit| {
         let driver = driver.clone();
-        let proposed = answer(ProposeSplit::TIMEOUT, move |done| {
+        let proposed = answer(&[], ProposeSplit::TIMEOUT, move |done| {
             driver.call(move |core| done(split.run(core)));
         });
         async {

@@ -17,6 +17,7 @@ use crate::broker::Broker;
 use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
+use crate::outage;
 use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{CurrentUse, MeteredUse, Page, QuotaUse, Usage, UsageRecord};
@@ -285,8 +286,8 @@ pub(super) async fn read(
 ) -> Result<Vec<Record>, Problem> {
     let (tell, told) = oneshot::channel();
     registry.records(wanted, Box::new(|result| drop(tell.send(result))));
-    match tokio::time::timeout(READ_WITHIN, told).await {
-        Ok(Ok(result)) => result.map_err(|error| Problem::unavailable(error.to_string())),
+    match outage::wait(outage::REGISTRY, READ_WITHIN, told).await {
+        Some(Ok(result)) => result.map_err(|error| Problem::unavailable(error.to_string())),
         _ => Err(Problem::unavailable("the registry did not answer in time")),
     }
 }

@@ -60,6 +60,8 @@ pub(super) struct History {
     /// The counts of the entries that had to make room, so that the totals stay right for a fleet with more clients than
     /// the history has entries. Only for tenants that still have entries, which bounds it.
     forgotten: BTreeMap<Owner, HashMap<CauseKey, u64, RandomState>>,
+    /// The time of the newest entry that had to make room, for the tenants in `forgotten`.
+    forgotten_ms: BTreeMap<Owner, u64>,
 }
 
 impl Default for History {
@@ -67,6 +69,7 @@ impl Default for History {
         Self {
             entries: FairMap::new(ENTRIES_MAX),
             forgotten: BTreeMap::new(),
+            forgotten_ms: BTreeMap::new(),
         }
     }
 }
@@ -92,7 +95,12 @@ impl History {
             },
         };
         if let Some((owner, Stored { trouble, .. })) = self.entries.insert(owner, key, stored) {
-            self.forget(owner, cause_of(&trouble.last), trouble.count);
+            self.forget(
+                owner,
+                cause_of(&trouble.last),
+                trouble.count,
+                trouble.last.at_ms,
+            );
         }
         Filed { owner, key, cause }
     }
@@ -104,18 +112,25 @@ impl History {
                 trouble.count += count;
                 trouble.last.at_ms = trouble.last.at_ms.max(last_ms);
             }
-            None => self.forget(filed.owner, filed.cause, count),
+            None => self.forget(filed.owner, filed.cause, count, last_ms),
         }
     }
 
     /// The counts of unknown tenants are not kept, because they belong to many names.
-    fn forget(&mut self, owner: Owner, cause: CauseKey, count: u64) {
+    fn forget(&mut self, owner: Owner, cause: CauseKey, count: u64, at_ms: u64) {
         if owner.is_some() && self.entries.has_owner(owner) {
             let counts = self.forgotten.entry(owner).or_default();
             *counts.entry(cause).or_default() += count;
+            let until_ms = self.forgotten_ms.entry(owner).or_default();
+            *until_ms = at_ms.max(*until_ms);
         } else {
             self.forgotten.remove(&owner);
+            self.forgotten_ms.remove(&owner);
         }
+    }
+
+    pub(super) fn forgotten_ms(&self, owner: Owner) -> Option<u64> {
+        self.forgotten_ms.get(&owner).copied()
     }
 
     /// The newest entries of these owners that have the name of the tenant, and fit.
@@ -227,5 +242,6 @@ mod tests {
         history.repeat(first, 9, 2);
         let causes = history.causes(&[owner], &tenant, 1);
         assert_eq!((causes.len(), causes[0].count), (1, 30_010));
+        assert_eq!(history.forgotten_ms(owner), Some(2));
     }
 }

@@ -1,12 +1,12 @@
 //! Sends requests to the management API.
 
 use std::fmt;
+use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use bifrust_api::node_names::{has_id, with_names};
-use bifrust_api::types::ClusterPage;
-use bifrust_api::types::NodeNames;
+use bifrust_api::types::{ClusterPage, NodeNames, UNKNOWN_TENANT_HEADER};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -323,6 +323,9 @@ impl Client {
             let request = request.header(header::CONTENT_TYPE, media_type);
             self.agent.run(request.body(body)?)?
         };
+        if let Some(name) = answer.headers().get(UNKNOWN_TENANT_HEADER) {
+            warn_of_unknown_tenant(name.to_str().unwrap_or_default());
+        }
         let body = answer.body_mut().with_config();
         let bytes = body.limit(ANSWER_BYTES_MAX).read_to_vec()?;
         Ok((answer.status(), bytes))
@@ -373,4 +376,15 @@ impl Client {
             format!("no node answers at {node}; if its HTTP port has TLS, use --api https://{node}")
         })
     }
+}
+
+/// This is no error, because a script may wait for the first client of a tenant, which creates the tenant.
+fn warn_of_unknown_tenant(name: &str) {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        eprintln!(
+            "warning: the tenant {} does not exist; check its name with `bifrust tenant list`",
+            printable(name)
+        );
+    });
 }

@@ -5,14 +5,17 @@ use std::future::ready;
 
 use bifrust_model::TenantName;
 use bifrust_mqtt::Diagnosis;
+use futures_util::future::join;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::advice;
+use super::last_connection::Recalled;
 use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::nodes::{NodeRequest, Nodes};
-use crate::types::{Cause, ClusterPage, Trouble};
+use crate::types::{Cause, MissingNode, Trouble};
 use crate::v1::entry::{audience, cause_of, trouble_of};
 
 const EXAMPLES_MAX: usize = 5;
@@ -59,25 +62,39 @@ pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
     });
 }
 
+/// The recent trouble of a tenant.
+#[derive(Serialize, ToSchema)]
+struct CauseList {
+    items: Vec<Cause>,
+    /// Always null.
+    next: Option<String>,
+    /// The nodes that gave no answer. If there are any, the list is incomplete.
+    missing_nodes: Vec<MissingNode>,
+    /// Earlier trouble may be forgotten, because a node was started then or needed the room.
+    #[schema(format = DateTime)]
+    complete_since: Option<String>,
+}
+
 /// List the recent refusals and drops of a tenant, grouped by cause
 ///
 /// Dropped messages are counted one by one. Each node remembers its part in memory, until it restarts or needs the room. The list has only one page. The tenant need
 /// not exist.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/problems", tag = "diagnosis", security(("key" = ["viewer"])),
-    responses((status = 200, description = "The causes, the most recent first", body = ClusterPage<Cause>)))]
+    responses((status = 200, description = "The causes, the most recent first", body = CauseList)))]
 async fn list_problems(
     Running(broker): Running,
     caller: Caller,
     OfTenant(tenant): OfTenant,
-) -> Json<ClusterPage<Cause>> {
-    let (tenant, is_of_tenant) = (tenant.to_string(), caller.tenant.is_some());
-    let answers = broker
-        .nodes
-        .ask_all(&Causes {
-            tenant,
-            is_of_tenant,
-        })
-        .await;
+) -> Json<CauseList> {
+    let request = Causes {
+        tenant: tenant.to_string(),
+        is_of_tenant: caller.tenant.is_some(),
+    };
+    let (answers, recalled) = join(
+        broker.nodes.ask_all(&request),
+        Recalled::by_all(&broker, &tenant, ""),
+    )
+    .await;
     let mut merged = BTreeMap::new();
     for mut cause in answers.answered.into_iter().flat_map(|(_, it)| it) {
         let Some(Trouble { last, .. }) = cause.examples.first() else {
@@ -103,5 +120,10 @@ async fn list_problems(
     }
     let mut causes: Vec<_> = merged.into_values().collect();
     causes.sort_by(|one, other| other.examples[0].last.at.cmp(&one.examples[0].last.at));
-    Json(ClusterPage::new(causes, None, &answers.missing))
+    Json(CauseList {
+        items: causes,
+        next: None,
+        missing_nodes: MissingNode::all(&answers.missing),
+        complete_since: recalled.trouble_horizon().map(|(at, _)| at.to_owned()),
+    })
 }

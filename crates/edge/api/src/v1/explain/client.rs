@@ -2,6 +2,7 @@
 
 use bifrust_inbox::{EndReason, StoredSession};
 use bifrust_kv::Clock;
+use futures_util::future::join;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -52,17 +53,15 @@ async fn explain_client(
     let is_state_known = found.is_ok();
     let Found { connection, stored } = found.unwrap_or_default();
     // Read after the state, so that they have the end of a connection that was found missing.
-    let history = all
-        .history(&broker, &tenant, Whose::Client(id.clone()))
-        .await;
-    let mut recalled = Recalled::default();
+    let history = all.history(&broker, &tenant, Whose::Client(id.clone()));
+    let (history, mut recalled) = join(history, Recalled::by_all(&broker, &tenant, &id)).await;
     let last = match &stored {
         Some(stored) => stored.last_end.map(|ended| last_disconnect(clock, &ended)),
-        None => {
-            recalled = Recalled::by_all(&broker, &tenant, &id).await;
-            recalled.last.take()
-        }
+        None => recalled.last.take(),
     };
+    let last = last.map(|it| it.with_time_from(&history));
+    // A persistent session forgets no connection.
+    let horizon = recalled.horizon().filter(|_| stored.is_none());
     let mut cause = None;
     if connection.is_some() {
         if let Some(last) = &last {
@@ -76,7 +75,7 @@ async fn explain_client(
             .position(|it| is_cause(&it.last, last.as_ref()));
         let is_explained = cause.is_some();
         match (&last, &stored) {
-            (Some(last), _) => add_last(&mut all, last, is_explained, &recalled),
+            (Some(last), _) => add_last(&mut all, last, is_explained, horizon),
             (None, _) if is_explained => {}
             (None, Some(stored)) => add_unrecorded(&mut all, clock, stored),
             (None, None) => add_unknown(&mut all, &recalled),
@@ -84,6 +83,8 @@ async fn explain_client(
     }
     all.last_disconnect = last;
     add_history(&mut all, history, cause);
+    let created_at = stored.map(|it| time(wall_ms_of(clock, it.incarnation)));
+    all.add_horizon(recalled.trouble_horizon(), created_at.as_deref());
     if is_state_known {
         all.tenant(&broker, &tenant).await?;
     }
@@ -122,23 +123,18 @@ fn is_cause(trouble: &Happening, last: Option<&LastDisconnect>) -> bool {
     match (&*trouble.step, last) {
         ("refused" | "disconnected", None) => true,
         ("refused", Some(last)) => trouble.at >= last.at,
-        ("disconnected", Some(last)) => {
-            // The history has no normal disconnects, and no ends that a node could not report.
-            let is_in_history = !matches!(
-                last.end_reason(),
-                EndReason::Disconnect | EndReason::DisconnectWithWill | EndReason::NodeFailed
-            );
-            let is_same_end = is_in_history
-                && trouble.at >= last.connected_at
-                && (&trouble.node, trouble.reason_code) == (&last.node, last.reason_code);
-            is_same_end || trouble.at > last.at
-        }
+        ("disconnected", Some(last)) => last.is_same_end(trouble) || trouble.at > last.at,
         _ => false,
     }
 }
 
 /// `is_explained`: an entry of the history has the cause, with more details and its own advice.
-fn add_last(all: &mut Findings, last: &LastDisconnect, is_explained: bool, recalled: &Recalled) {
+fn add_last(
+    all: &mut Findings,
+    last: &LastDisconnect,
+    is_explained: bool,
+    horizon: Option<(&str, &str)>,
+) {
     let is_normal = matches!(
         last.end_reason(),
         EndReason::Disconnect | EndReason::Created | EndReason::Restored
@@ -155,7 +151,7 @@ fn add_last(all: &mut Findings, last: &LastDisconnect, is_explained: bool, recal
         last.sentence("The last connection"),
         advice,
     );
-    if let Some((horizon, why)) = recalled.horizon().filter(|(at, _)| **at > *last.at) {
+    if let Some((horizon, why)) = horizon.filter(|(at, _)| **at > *last.at) {
         let text = format!(
             "A later connection that ended before {horizon} may be forgotten, because {why}."
         );

@@ -68,6 +68,23 @@ impl Findings {
         });
     }
 
+    /// Says how far back the history reaches, so that nobody takes an empty history for proof that nothing was lost.
+    /// `created_at` is when the client's persistent session began.
+    pub(super) fn add_horizon(&mut self, horizon: Option<(&str, &str)>, created_at: Option<&str>) {
+        let Some((at, why)) = horizon else {
+            return;
+        };
+        let text = format!(
+            "Dropped messages and refusals from before {at} may be forgotten, because {why}."
+        );
+        if created_at.is_some_and(|created_at| created_at < at) {
+            let advice = "The session is older, so it may have lost messages that are not shown. The nodes' logs have the first drop of a session.";
+            self.add(Level::Warning, "history_begins", text, advice);
+        } else {
+            self.ok("history_begins", text);
+        }
+    }
+
     /// The newest trouble on all nodes, newest first.
     pub(super) async fn history(
         &mut self,
@@ -149,5 +166,20 @@ pub(super) async fn find<'a>(
     match found.await {
         Err(problem) if problem.status == axum::http::StatusCode::NOT_FOUND => Ok(None),
         found => found.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_that_is_older_than_the_history_gets_a_warning() {
+        let mut all = Findings::for_caller(&Caller::local(0));
+        for created_at in [Some("1"), Some("3"), None] {
+            all.add_horizon(Some(("2", "a node was started then")), created_at);
+        }
+        let levels: Vec<_> = all.findings.iter().map(|it| it.level).collect();
+        assert_eq!(levels, [Level::Warning, Level::Ok, Level::Ok]);
     }
 }

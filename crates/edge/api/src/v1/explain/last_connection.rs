@@ -3,6 +3,7 @@
 //! A persistent session stores that connection. For other clients, the node that had it remembers it in memory.
 
 use std::future::ready;
+use std::time::Duration;
 
 use bifrust_inbox::{EndReason, EndedConnection};
 use bifrust_kv::Clock;
@@ -13,11 +14,15 @@ use bifrust_registry::PROTOCOL_0_3;
 use serde::{Deserialize, Serialize};
 
 use super::advice;
+use super::history::{History, Whose};
 use crate::broker::Broker;
 use crate::clients::wall_ms;
 use crate::nodes::{NodeRequest, Nodes};
-use crate::types::LastDisconnect;
+use crate::types::{Happening, LastDisconnect, Trouble};
 use crate::v1::entry::time;
+
+/// The node that had a connection may be dead, and only adds a detail to the answer.
+const HISTORY_WITHIN: Duration = Duration::from_millis(500);
 
 /// The name of a reason in the API, its words, and the event whose advice fits it.
 fn words(reason: EndReason) -> (&'static str, &'static str, Option<EventKind>) {
@@ -77,7 +82,7 @@ fn words(reason: EndReason) -> (&'static str, &'static str, Option<EventKind>) {
 }
 
 /// An ended connection as the API shows it.
-pub(crate) fn last_disconnect(clock: &Clock, ended: &EndedConnection) -> LastDisconnect {
+pub(super) fn last_disconnect(clock: &Clock, ended: &EndedConnection) -> LastDisconnect {
     let (reason, text, _) = words(ended.reason);
     LastDisconnect {
         at: time(wall_ms(clock, ended.ended_ms)),
@@ -93,7 +98,49 @@ pub(crate) fn last_disconnect(clock: &Clock, ended: &EndedConnection) -> LastDis
     }
 }
 
+/// The ended connection that a session has stored, with the time at which its node saw it end.
+pub(crate) async fn stored_disconnect(
+    broker: &Broker,
+    tenant: &TenantName,
+    client: &str,
+    ended: &EndedConnection,
+) -> LastDisconnect {
+    let request = History {
+        tenant: tenant.to_string(),
+        of: Whose::Client(client.to_owned()),
+        is_of_tenant: true,
+    };
+    let history =
+        tokio::time::timeout(HISTORY_WITHIN, broker.nodes.ask(ended.node, &request)).await;
+    let history = history.ok().and_then(Result::ok).unwrap_or_default();
+    last_disconnect(&broker.services.clock, ended).with_time_from(&history)
+}
+
 impl LastDisconnect {
+    /// Whether an entry of the history is the end of this connection.
+    pub(super) fn is_same_end(&self, entry: &Happening) -> bool {
+        let has_same_reason = match self.end_reason() {
+            // The history has no normal disconnects.
+            EndReason::Disconnect | EndReason::DisconnectWithWill => false,
+            // The node could not store its reason. A takeover is the end of the connection before this one.
+            EndReason::NodeFailed => entry.reason_code != Some(ReasonCode::SESSION_TAKEN_OVER.0),
+            _ => entry.reason_code == self.reason_code,
+        };
+        has_same_reason
+            && entry.step == "disconnected"
+            && entry.node == self.node
+            && entry.at >= self.connected_at
+    }
+
+    /// A session has the time at which the end could be stored. After an outage, that is much later than the end itself.
+    pub(super) fn with_time_from(mut self, history: &[Trouble]) -> Self {
+        let mut entries = history.iter().map(|it| &it.last);
+        if let Some(end) = entries.find(|it| self.is_same_end(it) && it.at < self.at) {
+            self.at.clone_from(&end.at);
+        }
+        self
+    }
+
     /// A reason that only a newer node knows counts as `closed`.
     pub(super) fn end_reason(&self) -> EndReason {
         let known = (EndReason::ALL.into_iter()).find(|it| words(*it).0 == self.reason);
@@ -140,7 +187,8 @@ impl LastDisconnect {
     }
 }
 
-/// Asks a node what it remembers of a client without a persistent session. Needs cluster version 5.
+/// Asks a node what it remembers of a client without a persistent session, and how far back its history reaches.
+/// Needs cluster version 5.
 #[derive(Serialize, Deserialize)]
 struct Recall {
     tenant: String,
@@ -160,6 +208,8 @@ pub(super) struct Recalled {
     started_at: Option<String>,
     /// Up to when connections of the tenant were forgotten to make room.
     forgotten_until: Option<String>,
+    /// Up to when refusals and drops of the tenant were forgotten to make room.
+    trouble_forgotten_until: Option<String>,
 }
 
 impl Recalled {
@@ -181,6 +231,9 @@ impl Recalled {
                 last: both.max_by(|one, other| one.connected_at.cmp(&other.connected_at)),
                 started_at: all.started_at.max(one.started_at),
                 forgotten_until: all.forgotten_until.max(one.forgotten_until),
+                trouble_forgotten_until: all
+                    .trouble_forgotten_until
+                    .max(one.trouble_forgotten_until),
             };
         }
         all
@@ -188,23 +241,64 @@ impl Recalled {
 
     /// The time up to which connections may be forgotten, and why.
     pub(super) fn horizon(&self) -> Option<(&str, &'static str)> {
+        self.since_start_or(self.forgotten_until.as_deref())
+    }
+
+    /// Like [`Self::horizon`], for refusals and dropped messages.
+    pub(super) fn trouble_horizon(&self) -> Option<(&str, &'static str)> {
+        self.since_start_or(self.trouble_forgotten_until.as_deref())
+    }
+
+    fn since_start_or<'a>(
+        &'a self,
+        forgotten_until: Option<&'a str>,
+    ) -> Option<(&'a str, &'static str)> {
         let started = (self.started_at.as_deref()).map(|at| (at, "a node was started then"));
-        let forgotten =
-            (self.forgotten_until.as_deref()).map(|at| (at, "older connections had to make room"));
-        started.max(forgotten)
+        started.max(forgotten_until.map(|at| (at, "older entries had to make room")))
     }
 }
 
 pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis, clock: &Clock) {
     let (diagnosis, clock) = (diagnosis.clone(), clock.clone());
     nodes.serve(move |Recall { tenant, client }| {
-        let found = TenantName::new(&tenant).map(|it| diagnosis.last_connection(&it, &client));
+        let found =
+            TenantName::new(&tenant).map(|it| (diagnosis.last_connection(&it, &client), it));
         let at = |node_ms| time(wall_ms(&clock, node_ms));
-        let recalled = found.map(|found| Recalled {
+        let recalled = found.map(|(found, tenant)| Recalled {
             last: found.last_end.map(|ended| last_disconnect(&clock, &ended)),
             started_at: Some(at(found.started_ms)),
             forgotten_until: found.forgotten_ms.map(at),
+            trouble_forgotten_until: diagnosis.trouble_forgotten_ms(&tenant).map(time),
         });
         ready(recalled.unwrap_or_default())
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn an_end_that_was_stored_late_has_the_time_from_the_history() {
+        for (reason, node, at, expected) in [
+            ("closed", "a", "5", "5"),
+            ("node_failed", "a", "5", "5"),
+            ("disconnect", "a", "5", "9"),
+            ("closed", "b", "5", "9"),
+            ("closed", "a", "1", "9"),
+        ] {
+            let stored =
+                json!({"connected_at": "2", "at": "9", "reason": reason, "text": "", "node": "a"});
+            let entry =
+                json!({"at": at, "first_at": at, "count": 1, "node": node, "step": "disconnected"});
+            let stored: LastDisconnect = from_value(stored).unwrap();
+            assert_eq!(
+                stored.with_time_from(&[from_value(entry).unwrap()]).at,
+                expected,
+                "{reason} {node} {at}"
+            );
+        }
+    }
 }

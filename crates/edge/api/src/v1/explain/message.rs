@@ -11,15 +11,17 @@ use utoipa::IntoParams;
 
 use super::findings::{Findings, find};
 use super::history::Whose;
+use super::last_connection::Recalled;
 use super::{advice, near, roles};
 use crate::broker::Broker;
 use crate::caller::Caller;
-use crate::clients::{Found, Target};
+use crate::clients::{Found, Target, wall_ms_of};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::parse::{client_id, qos_of};
 use crate::problem::Problem;
 use crate::types::{Direction, Explanation, Level};
+use crate::v1::entry::time;
 
 /// Number of subscriptions that are read at once, and at most.
 const PAGE: usize = 1_000;
@@ -79,6 +81,7 @@ async fn explain_message(
         qos,
         from,
         to,
+        session_created_at: None,
         all,
     };
     if way.check_topic() {
@@ -97,6 +100,8 @@ struct Way<'a> {
     qos: Option<Qos>,
     from: Option<ClientId>,
     to: ClientId,
+    /// When the receiver's persistent session began.
+    session_created_at: Option<String>,
     all: Findings,
 }
 
@@ -292,6 +297,11 @@ impl Way<'_> {
             );
             self.all.ok("connected", text);
         }
+        let clock = &self.broker.services.clock;
+        self.session_created_at = found
+            .stored
+            .as_ref()
+            .map(|it| time(wall_ms_of(clock, it.incarnation)));
         let client = self.client_info(to.clone(), &found);
         let action = Direction::Subscribe.action();
         if self.broker.services.is_unnamed(&client, None, action) && !self.has_grant(&found).await {
@@ -509,5 +519,10 @@ impl Way<'_> {
                 self.all.add_trouble(Level::Warning, subject, trouble);
             }
         }
+        let recalled = Recalled::by_all(self.broker, &self.tenant.name, self.to.as_str()).await;
+        (self.all).add_horizon(
+            recalled.trouble_horizon(),
+            self.session_created_at.as_deref(),
+        );
     }
 }

@@ -143,18 +143,15 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         .max()
         .unzip();
     let (fields, registry) = (shown_fields(object), &broker.services.registry);
-    let unnamed =
-        Direction::unnamed_in(&fields).zip(tenant.as_ref().filter(|_| kind != Kind::Role));
+    let default_roles = (tenant.as_ref().filter(|_| kind == Kind::Authority))
+        .map(|it| broker.objects.default_roles(it))
+        .filter(|names| !names.is_empty());
+    let has_roles = kind == Kind::Role || default_roles.is_some();
+    let unnamed = Direction::unnamed_in(&fields).zip(tenant.as_ref().filter(|_| !has_roles));
     let unnamed_direction = unnamed.map(|(direction, tenant)| UnnamedDirection {
         direction,
         denied: registry.denies_unnamed_direction(tenant),
     });
-    let is_open = kind == Kind::Authority
-        && !["publish", "subscribe", "roles"]
-            .iter()
-            .any(|it| fields.contains_key(*it));
-    let default_roles =
-        (tenant.as_ref().filter(|_| is_open)).map(|it| broker.objects.default_roles(it));
     let placeholders = placeholder_warning_in(&fields);
     let owned = tenant.map(|it| broker.objects.of(&it));
     let entry = owned.as_ref().and_then(|it| it.find(kind, &name).cloned());
@@ -165,10 +162,10 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
     if let Some((_, newest)) = own.iter().filter_map(|it| it.confirmation.clone()).max() {
         facts["confirmation"] = newest.into();
     }
-    if let Some(names) = default_roles.filter(|it| !it.is_empty()) {
+    if let Some(names) = default_roles {
         facts["default_roles"] = names.into();
     }
-    let facts = uses.map_or(facts, |it| it.facts(&name));
+    let facts = uses.map_or(facts, |it| it.facts(broker, &name));
     TenantObject {
         name,
         fields,
