@@ -52,7 +52,7 @@ const PLANS = {
 function proofCard(view) {
   const load = () => call("get", "/v1/tenants/{tenant}/proof-name", { path: { tenant: view.tenant } });
   return card(
-    "Prove that an authority is yours",
+    "Prove that a CA is yours",
     muted("Let it sign a certificate for this tenant's proof name. Never sign such a name for somebody else."),
     live(view, 0, load, ({ common_name }) => [
       copyable("Proof name", common_name),
@@ -66,7 +66,7 @@ function proofCard(view) {
 }
 
 /** @type {Field} */
-const CA = ["Authorities of the server", types.PEM, "the public ones"];
+const CA = ["CAs of the server", types.PEM, "the public ones"];
 
 /** @type {Field} */
 const TYPES = ["Types of events", types.WORDS, "default"];
@@ -98,7 +98,7 @@ const IDENTITY = types.choice({
 
 const STRICTNESS = types.choice({ "": "the default", true: "is refused", false: "is a warning" });
 
-const TOKEN_AGAIN = "Enter the token again if you change the URL or the authorities.";
+const TOKEN_AGAIN = "Enter the token again if you change the URL or the CAs.";
 const GROUPS = "The groups of types are `default`, `drops` and `all`.";
 
 /** @type {Kind} */
@@ -138,16 +138,16 @@ export const KINDS = {
     hasState: true,
     forms: [
       {
-        help: "Without a certificate and its key, clients get those of the listener. Put intermediate authorities after the certificate.",
+        help: "Without a certificate and its key, clients get the listener's certificate. Put intermediate CAs after the certificate.",
         /** @type {FieldsOf<"HostFields">} */
         fields: { certificate: ["Certificate", types.PEM], key: ["Private key", types.SECRET_PEM] },
       },
     ],
   },
   authorities: {
-    title: "Authorities",
-    noun: "authority",
-    about: "A device with a certificate of one of these authorities connects without a user.",
+    title: "Certificate authorities",
+    noun: "CA",
+    about: "A device with a certificate from one of these CAs connects without a user.",
     onDelete: "Its devices are disconnected.",
     endsSessions: "Also end the persistent sessions of revoked certificates",
     store: storeAt("/v1/tenants/{tenant}/authorities"),
@@ -177,13 +177,13 @@ export const KINDS = {
   roles: {
     title: "Topic roles",
     noun: "role",
-    about: "Named sets of topic rules for users and authorities. A change applies to connected clients too.",
+    about: "Named sets of topic rules for users and CAs. A change applies to connected clients too.",
     onDelete: "A role that is in use, or that is a default role, cannot be deleted.",
     store: storeAt("/v1/tenants/{tenant}/roles"),
     hasState: true,
     forms: [
       {
-        help: "One topic filter per line, with %u for the user and %c for the client id. Ordered rules are checked first, and the first that matches decides. A default role applies to all users and authorities, in addition to their own rules.",
+        help: "One topic filter per line, with %u for the user and %c for the client id. Ordered rules are checked first, and the first that matches decides. A default role applies to all users and CAs, in addition to their own rules.",
         /** @type {FieldsOf<"TopicRoleFields">} */
         fields: {
           rules: ["Ordered rules", OF_ROLE, "such as: deny publish firmware/#"],
@@ -195,9 +195,9 @@ export const KINDS = {
     ],
   },
   methods: {
-    title: "Methods",
-    noun: "method",
-    about: "Authenticate clients by tokens or by your HTTP service. Changing a method disconnects its clients.",
+    title: "Authenticators",
+    noun: "authenticator",
+    about: "Authenticate clients by tokens or by your HTTP service. Changing an authenticator disconnects its clients.",
     onDelete: "The clients that it has accepted are disconnected.",
     store: storeAt("/v1/tenants/{tenant}/methods"),
     needs: ["self_service", "secrets"],
@@ -226,14 +226,14 @@ export const KINDS = {
     title: "Chain",
     noun: "chain",
     about:
-      "The order in which a client is tried. Without a chain: authorities, JWT methods, the listener's methods, HTTP methods.",
+      "The order in which the broker asks the authenticators. Without a chain: CAs, JWT, the listener's authenticators, HTTP.",
     onDelete: "The default order applies again.",
     store: CHAIN,
     isSingle: true,
     hasState: true,
     forms: [
       {
-        help: "Names of methods, `certificate` for the authorities, `password` and `anonymous`. Clients of an authority or method that you leave out are disconnected.",
+        help: "Names of authenticators, `certificate` for the CAs, `password` and `anonymous`. Clients of a CA or authenticator that you leave out are disconnected.",
         /** @type {FieldsOf<"ChainFields">} */
         fields: { methods: ["Order", types.WORDS] },
       },

@@ -1,4 +1,4 @@
-// Shows and edits the topic roles of users and authorities.
+// Shows and edits the topic roles of users and CAs.
 
 import { h } from "./dom.js";
 import { area, editor, lines, ruleField, rules } from "./fields.js";

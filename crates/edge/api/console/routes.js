@@ -26,7 +26,7 @@ export const OF_TENANT = [
   { name: "users", title: "Users", load: () => import("./pages/users.js") },
   objects("roles", "Topic roles", "roles"),
   objects("authorities", "CAs", "authorities"),
-  objects("methods", "Methods", "methods", "chain"),
+  objects("methods", "Authenticators", "methods", "chain"),
   objects("bans", "Bans", "bans"),
   objects("hosts", "Hosts", "hosts"),
   objects("sinks", "Sinks", "sinks"),
