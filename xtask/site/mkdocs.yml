@@ -30,10 +30,9 @@ nav:
   - README.md
   - All pages: docs/README.md
   - Getting started:
-      - docs/getting-started/tour.md
+      - docs/getting-started/tutorial.md
       - docs/getting-started/concepts.md
       - docs/getting-started/init.md
-      - docs/getting-started/postgresql.md
       - docs/getting-started/install.md
       - docs/getting-started/containers.md
       - docs/getting-started/clients.md

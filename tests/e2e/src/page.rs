@@ -82,7 +82,7 @@ pub fn run_script(script: &str, folder: &Path, variables: &[(&str, &str)]) -> Ou
 }
 
 /// The files `*.log` of a folder, for the message of a failed test.
-fn logs(folder: &Path) -> String {
+pub fn logs(folder: &Path) -> String {
     let files = fs::read_dir(folder).expect("our own folder").flatten();
     let logs =
         (files.map(|file| file.path())).filter(|path| path.extension() == Some("log".as_ref()));

@@ -12,6 +12,7 @@ mod postgres;
 mod retained;
 mod servers;
 mod sessions;
+mod tutorial;
 
 use std::time::{Duration, Instant};
 

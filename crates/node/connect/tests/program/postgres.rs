@@ -3,11 +3,10 @@
 mod standby;
 mod tables;
 
-use bifrust_e2e::page::{Page, run_script};
-use bifrust_e2e::{Broker, Connect, Property, Publish, localhost};
+use bifrust_e2e::{Connect, Property, Publish};
 use serde_json::json;
 
-use crate::connector::{Connector, PROGRAM};
+use crate::connector::Connector;
 use crate::servers::{Postgres, decoded};
 use crate::{dead_letters, hostile_messages, source, user_property};
 
@@ -114,45 +113,4 @@ fn a_publisher_can_neither_suppress_a_row_nor_block_the_route_with_a_value_that_
         .map(|row| (row["user_name"].as_str(), row["id"] == "7"))
         .collect();
     assert_eq!(found, [(Some("alice"), false), (Some("bridge"), true)]);
-}
-
-#[test]
-fn the_commands_of_the_getting_started_page_lead_to_rows() {
-    let (broker, postgres) = (Broker::builder().nodes(1).start(), Postgres::start());
-    let (work, port) = (
-        tempfile::tempdir().unwrap(),
-        postgres.address.port().to_string(),
-    );
-    let socket = postgres.process.folder().to_str().unwrap();
-    // The page has the default addresses, and these servers have others.
-    let script = (Page::read("docs/getting-started/postgresql.md")
-        .blocks("sh postgres")
-        .concat())
-    .replace("bifrust-connect", PROGRAM)
-    .replace("127.0.0.1:1883", &broker.tcp().to_string())
-    .replace("127.0.0.1:8091", &broker.api().to_string())
-    .replace(
-        "[source]",
-        &format!("metrics.address = \"{}\"\n[source]", localhost::reserve()),
-    )
-    .replace(
-        "bifrust pub",
-        &format!("bifrust pub -p {}", broker.tcp().port()),
-    )
-    .replace(
-        "/var/run/postgresql",
-        &format!("{socket}&port={port}&user=postgres"),
-    );
-    let api = broker.api().to_string();
-    let variables = [
-        ("BIFRUST_API", &*api),
-        ("PGHOST", socket),
-        ("PGPORT", &port),
-        ("PGUSER", "postgres"),
-    ];
-    let output = run_script(&script, work.path(), &variables);
-    assert!(
-        output.code == 0 && output.stdout.contains(" thermometer | sensors/hall | 19.5"),
-        "{output:?}"
-    );
 }
