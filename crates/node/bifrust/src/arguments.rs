@@ -124,7 +124,7 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 2 for a mistake in the file.
     Diff(manage::state::Diff),
-    /// Make the tenants, users, API keys and placement rules as a file says
+    /// Apply a file that declares tenants, users, API keys and placement rules
     ///
     /// What the file does not name stays as it is, unless --prune is given. The whole file is checked before anything
     /// is changed.
@@ -158,7 +158,7 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 2 config, 3 data folder locked.
     Backup(BackupArguments),
-    /// Fill the data folder of a new node from a backup
+    /// Restore a backup into the data folder of a new node
     ///
     /// The folder must be empty or missing. A node can start from it only after the whole backup was read and checked.
     /// Run this command as the user that the node will run as.

@@ -58,7 +58,7 @@ pub(crate) struct Common {
 /// The flag `--tenant` of commands that concern one tenant.
 #[derive(Args, Debug)]
 pub(crate) struct InTenant {
-    /// The tenant [default: that of the API key; else `dev` on a node with --dev; else `default`]
+    /// The tenant [default: the API key's tenant; else `dev` on a node with --dev; else `default`]
     #[arg(long, value_name = "NAME", global = true, value_parser = bifrust_model::TenantName::new)]
     tenant: Option<bifrust_model::TenantName>,
 }

@@ -81,7 +81,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
     },
-    /// Let the node leave: the others no longer wait for it, and it stops
+    /// Take this node out of the cluster, and stop it
     Leave {
         /// Leave even if a range loses its majority
         #[arg(long)]
@@ -96,7 +96,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Exit code 1 if some data is still unavailable.
     Recover(crate::recover::Arguments),
-    /// Make a node with data of its own share it with the cluster, from its next start on
+    /// Replicate this node's separate data to the cluster, from the node's next start on
     Share,
     /// Evict another node: it stops if it still runs, and the others no longer wait for it
     Evict {

@@ -72,7 +72,7 @@ impl UserName {
 pub(crate) struct UserAdd {
     #[command(flatten)]
     pub(crate) name: UserName,
-    /// File with the password; its last line end does not count
+    /// File with the password; a final line break is ignored
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
     /// Read no password and accept none: for the user `anonymous`, and for users with a certificate

@@ -23,7 +23,7 @@ pub(crate) struct Target {
     /// User name, TENANT/USER for a tenant other than the default one
     #[arg(short = 'u', long, value_name = "USER")]
     username: Option<String>,
-    /// File with the password; its last line end does not count. The variable
+    /// File with the password; a final line break is ignored. The variable
     /// BIFRUST_PASSWORD can contain the password instead
     #[arg(long, value_name = "FILE", conflicts_with = "password")]
     password_file: Option<PathBuf>,
@@ -41,10 +41,10 @@ pub(crate) struct Target {
     /// Keep alive in seconds, 0 for none
     #[arg(short, long, default_value_t = 60, value_name = "SECONDS")]
     keepalive: u16,
-    /// Keep the session when the connection ends
+    /// Use a persistent session, which outlives the connection
     #[arg(short = 'c', long = "disable-clean-session", requires = "id")]
     keep_session: bool,
-    /// Seconds that a kept session lives without a connection, -1 for ever, MQTT 5
+    /// Session expiry in seconds, -1 for ever, MQTT 5
     #[arg(
         short = 'x',
         long,

@@ -14,7 +14,7 @@ const CHANGES_SHOWN: usize = 3;
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
-    /// Show the log that this tenant can read [default: that of the API key; else the operator's log]
+    /// Show the log that this tenant can read [default: the API key's tenant; else the operator's log]
     #[arg(long, value_name = "NAME", value_parser = TenantName::new)]
     tenant: Option<TenantName>,
     /// Maximum number of records

@@ -39,7 +39,7 @@ struct Test {
     /// The user name as a client sends it, such as TENANT/USER
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// File with the password or token; its last line end does not count
+    /// File with the password or token; a final line break is ignored
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// The client sends no password

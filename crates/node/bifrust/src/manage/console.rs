@@ -12,7 +12,7 @@ pub(crate) struct Arguments {
     /// The only tenant that the login may manage [default: all that the caller may manage]
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
-    /// The role of the login [default: that of the caller]
+    /// The role of the login [default: the caller's role]
     #[arg(long, value_parser = ["viewer", "operator", "admin"])]
     role: Option<String>,
     #[command(flatten)]

@@ -24,7 +24,7 @@ pub(crate) struct Remote {
     /// need none
     #[arg(long, value_name = "FILE", global = true)]
     api_key_file: Option<PathBuf>,
-    /// PEM file with the CAs that may have signed the node's certificate [default: those of the system]
+    /// PEM file with the CAs that may have signed the node's certificate [default: the system's CAs]
     #[arg(long, value_name = "FILE", global = true)]
     cafile: Option<PathBuf>,
     /// Use the address and key that `bifrust context add` saved under this name [default: BIFRUST_CONTEXT]

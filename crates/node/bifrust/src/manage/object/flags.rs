@@ -46,7 +46,7 @@ pub(crate) struct Authority {
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     certificate: Option<PathBuf>,
-    /// A certificate that it has signed for the name that `bifrust tenant proof-name` prints
+    /// A certificate that the CA has signed for the name that `bifrust tenant proof-name` prints
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "contents")]
     proof: Option<PathBuf>,
