@@ -1,33 +1,30 @@
 //! Creates and connects the services of a node.
 
+mod api;
 mod configs;
 mod hints;
 mod logins;
+mod replication;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_api::{
-    Broker, BrokerSlot, FigureSources, Health, HealthWatch, MeterRegistry, Readiness,
-};
+use bifrust_api::{Broker, BrokerSlot, FigureSources, HealthWatch, MeterRegistry, Readiness};
 use bifrust_config::internal;
 use bifrust_dist::Dist;
 use bifrust_fair_queue::Weights;
 use bifrust_inbox::Inbox;
-use bifrust_kv::{Clock, Placement, Timekeeper};
+use bifrust_kv::{Clock, Timekeeper};
 use bifrust_model::{Incarnation, NodeId, NodeRef};
 use bifrust_mqtt::{
-    Diagnosis, Drain, Durations, Listener, ListenerKind, LiveSessions, Mailboxes, OtherNodes,
-    Services, SysConfig, SysTopics,
+    Diagnosis, Drain, Durations, Listener, LiveSessions, Mailboxes, OtherNodes, Services,
+    SysConfig, SysTopics,
 };
 use bifrust_plugin_api::{Auth, EventSink, Events, Meter, Meters, SettingsSource};
-use bifrust_providers::{
-    ConfigSettings, DevAuth, EventLog, PasswordAuth, PasswordConfig, UserFile,
-};
+use bifrust_providers::{ConfigSettings, DevAuth, EventLog, PasswordAuth, PasswordConfig};
 use bifrust_registry::{AlwaysHeld, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
-use bifrust_storage::Store;
 use bifrust_usage::Usage;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
@@ -40,7 +37,7 @@ use crate::bridge::Bridge;
 use crate::builder::{Builder, Providers};
 use crate::certificates::Certificates;
 use crate::cluster::Ended;
-use crate::cluster::version::{self, Version};
+use crate::cluster::version;
 use crate::config::Config;
 use crate::damage;
 use crate::error::StartError;
@@ -49,9 +46,8 @@ use crate::metering::Metering;
 use crate::registry::{self, Deletions, Rollbacks};
 use crate::running::RunningNode;
 use crate::settings::ProvidedSettings;
-use crate::sharing::{self, Data, Drainer, SERVICES, Sharing};
+use crate::sharing::{self, Data, Drainer, Sharing};
 use crate::tenant;
-use crate::test_variables::TEST_VARIABLES;
 use crate::timing::Timing;
 
 /// Starts a node; returns when it serves clients. The first nodes of a cluster wait for each other before that.
@@ -108,7 +104,7 @@ fn open(
     let events = Events::new(event_sinks);
     let mut certificates = Certificates::default();
     let broker = BrokerSlot::default();
-    node.api = open_api(&config, &meters, &events, node, &broker, &mut certificates)?;
+    node.api = api::open(&config, &meters, &events, node, &broker, &mut certificates)?;
     let has_dev_auth = config.is_dev && providers.auth.is_none();
     let auth: Arc<dyn Auth> = if let Some(provided) = providers.auth {
         provided
@@ -180,7 +176,7 @@ fn open(
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
     node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
     let (ranges, is_creator) = if shares {
-        open_replicated(node, &store, &config, &clock, &events, this, data)?
+        replication::open(node, &store, &config, &clock, &events, this, data)?
     } else {
         let ranges = bifrust_kv::Node::open(
             store.clone(),
@@ -340,61 +336,33 @@ fn open(
         backups: node.backup_slot.clone(),
     };
     background.handle.spawn(figures.serve(&nodes));
-    if let Some((part, driver)) = node.part().zip(ranges.driver()) {
-        bifrust_api::serve_checks(&nodes, &driver);
-        bifrust_api::serve_splits(&nodes, &driver);
-        let (cluster, registry) = (part.cluster().clone(), services.registry.clone());
-        let shares =
-            bifrust_api::publish_service_shares(this.id, cluster, ranges.clone(), registry);
-        background.handle.spawn(shares);
-        let checks = sharing::Checks {
-            this: this.id,
-            driver,
-            cluster: part.cluster().clone(),
-            registry: services.registry.clone(),
-            clock: services.clock.clone(),
-            api: node.cluster_slot.clone(),
-        };
-        background.handle.spawn(checks.run(&*watch_meters));
-    }
+    replication::start_checks(node, &services, &nodes, &ranges, &background);
     if let Some(part) = node.part().filter(|_| shares) {
         if let Some(files) = set_aside {
             let cluster = part.cluster().clone();
             let removal = damage::remove_when_replaced(files, this.id, cluster, ranges.clone());
             background.handle.spawn(removal);
         }
-        let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
-        let (cluster, health) = (part.cluster(), &node.health);
         let lost = sharing::take_lost_nodes(&config.data);
         sharing::serve_recovery(
             &nodes,
             &ranges,
             &services.registry,
-            cluster,
+            part.cluster(),
             &node.when_ended,
             &config.data,
         );
         broker.set_sharing_nodes(nodes.clone());
-        let (tell_led, led) = tokio::sync::watch::channel(sharing::Led::default());
-        let leaders = sharing::watch_leaders(
-            this.id,
-            cluster.clone(),
-            ranges.clone(),
-            health.clone(),
-            services.retain.clone(),
-            tell_led,
-            timing.leaderless,
+        let led = replication::start_tasks(
+            node,
+            part.cluster(),
+            &services,
+            &nodes,
+            &ranges,
+            &store,
+            &background,
         );
-        background.handle.spawn(leaders);
-        let version = Version::new(part.cluster(), &store, &ranges, &services.registry);
-        background.handle.spawn(version.run());
-        background.handle.spawn(node.cluster_slot.start_gatekeeper(
-            part.cluster().clone(),
-            nodes.clone(),
-            services.registry.clone(),
-        ));
-        let accept = registry::accept_replicas_when_read(services.registry.clone(), ranges.clone());
-        background.handle.spawn(accept);
+        let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
         sharing::wait_for_ranges(part.cluster(), expect, is_creator, led, &node.cluster_slot);
         // Only now may sessions expire.
         ranges.settle_time();
@@ -502,97 +470,10 @@ fn open(
     }
     node.server = Some(server);
 
-    let users = (!config.is_dev).then(|| UserFile::new(&config.auth.file));
-    let passwords = node.passwords();
-    node.backup_slot.set(move || {
-        let users = users.as_ref().map(UserFile::text).transpose()?.flatten();
-        let in_force = passwords.as_ref().map_or(0, |it| it.user_count());
-        if users.is_none() && in_force > 0 {
-            let path = config.auth.file.display();
-            let why = format!(
-                "{path} has no users, but this node still accepts {in_force} users that it read \
-                 earlier; restore the file first"
-            );
-            return Err(why.into());
-        }
-        Ok(ranges.back_up(env!("CARGO_PKG_VERSION"), users)?)
-    });
+    api::serve_backups(node, config, ranges);
     (node.intake_slot).set(move |tenant| Ok(Box::new(tenant::Intake::begin(&intake, tenant)?)));
     node.health.set(Readiness::Ready);
     Ok(())
-}
-
-/// Opens the ranges that this node shares with the others of its cluster, once it has one. Also returns whether this
-/// node has just created them.
-fn open_replicated(
-    node: &mut RunningNode,
-    store: &Store,
-    config: &Config,
-    clock: &Clock,
-    events: &Events,
-    this: NodeRef,
-    data: Data,
-) -> Result<(bifrust_kv::Node, bool), StartError> {
-    let runtime = sharing::Runtime::start("sharing").map_err(StartError::service("kv"))?;
-    let Some(part) = node.part() else {
-        unreachable!("only nodes of a cluster share their ranges");
-    };
-    sharing::wait_for_cluster(part.cluster());
-    // Asked before the ranges are open: afterwards, other nodes may add replicas.
-    let has_ranges = bifrust_kv::has_ranges(store, &SERVICES).map_err(StartError::service("kv"))?;
-    let is_creator = data == Data::None && has_ranges;
-    bifrust_kv::adopt(store, &SERVICES).map_err(StartError::service("kv"))?;
-    part.rpc().share_clock(sharing::clock(clock, events));
-    let others = bifrust_kv::OtherNodes {
-        node: this,
-        cluster: part.cluster().clone(),
-        rpc: part.rpc().clone(),
-        runtime: runtime.handle.clone(),
-        rules: sharing::rules(),
-        leads_for: TEST_VARIABLES.leads_for,
-        placement: (config.cluster.as_ref())
-            .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
-        zone: internal::zone(config).map(str::to_owned),
-        has_stored_replicas: has_ranges,
-        has_stored_time: data == Data::Replicated,
-    };
-    let (store, kv) = (store.clone(), kv_config(config, &node.weights));
-    let ranges = bifrust_kv::Node::open_replicated(store, kv, clock.clone(), others);
-    node.sharing = Some(runtime);
-    Ok((ranges.map_err(StartError::service("kv"))?, is_creator))
-}
-
-fn open_api(
-    config: &Config,
-    meters: &Arc<MeterRegistry>,
-    events: &Events,
-    node: &RunningNode,
-    broker: &BrokerSlot,
-    certificates: &mut Certificates,
-) -> Result<Option<bifrust_api::Server>, StartError> {
-    let Some(address) = config.api else {
-        return Ok(None);
-    };
-    // WebSocket listeners negotiate HTTP/1.1, as this port must.
-    let tls =
-        (config.api_tls.as_ref()).map(|files| certificates.open(ListenerKind::Wss, files, false));
-    let server = bifrust_api::Server::start(bifrust_api::Config {
-        address,
-        tenant_address: internal::tenant_api(config),
-        access: config.api_access.clone(),
-        has_legacy_routes: internal::has_legacy_routes(config),
-        memory_limit: size(config.memory.limit),
-        tls: tls.transpose()?,
-        broker: broker.clone(),
-        meters: meters.clone(),
-        events: events.clone(),
-        health: Health::clone(&node.health),
-        cluster: node.cluster_slot.clone(),
-        backup: node.backup_slot.clone(),
-        intake: node.intake_slot.clone(),
-        before_scrape: node.gauges(&**meters, config.data.clone()),
-    })?;
-    Ok(Some(server))
 }
 
 fn open_users(config: &Config, weights: &Weights) -> Result<PasswordAuth, StartError> {

@@ -1,0 +1,66 @@
+//! Opens the HTTP port, and connects it to the node's backups.
+
+use std::sync::Arc;
+
+use bifrust_api::{BrokerSlot, Health, MeterRegistry};
+use bifrust_config::internal;
+use bifrust_mqtt::ListenerKind;
+use bifrust_plugin_api::Events;
+use bifrust_providers::UserFile;
+
+use super::configs::size;
+use crate::certificates::Certificates;
+use crate::config::Config;
+use crate::error::StartError;
+use crate::running::RunningNode;
+
+pub(super) fn open(
+    config: &Config,
+    meters: &Arc<MeterRegistry>,
+    events: &Events,
+    node: &RunningNode,
+    broker: &BrokerSlot,
+    certificates: &mut Certificates,
+) -> Result<Option<bifrust_api::Server>, StartError> {
+    let Some(address) = config.api else {
+        return Ok(None);
+    };
+    // WebSocket listeners negotiate HTTP/1.1, as this port must.
+    let tls =
+        (config.api_tls.as_ref()).map(|files| certificates.open(ListenerKind::Wss, files, false));
+    let server = bifrust_api::Server::start(bifrust_api::Config {
+        address,
+        tenant_address: internal::tenant_api(config),
+        access: config.api_access.clone(),
+        has_legacy_routes: internal::has_legacy_routes(config),
+        memory_limit: size(config.memory.limit),
+        tls: tls.transpose()?,
+        broker: broker.clone(),
+        meters: meters.clone(),
+        events: events.clone(),
+        health: Health::clone(&node.health),
+        cluster: node.cluster_slot.clone(),
+        backup: node.backup_slot.clone(),
+        intake: node.intake_slot.clone(),
+        before_scrape: node.gauges(&**meters, config.data.clone()),
+    })?;
+    Ok(Some(server))
+}
+
+pub(super) fn serve_backups(node: &RunningNode, config: Config, ranges: bifrust_kv::Node) {
+    let users = (!config.is_dev).then(|| UserFile::new(&config.auth.file));
+    let passwords = node.passwords();
+    node.backup_slot.set(move || {
+        let users = users.as_ref().map(UserFile::text).transpose()?.flatten();
+        let in_force = passwords.as_ref().map_or(0, |it| it.user_count());
+        if users.is_none() && in_force > 0 {
+            let path = config.auth.file.display();
+            let why = format!(
+                "{path} has no users, but this node still accepts {in_force} users that it read \
+                 earlier; restore the file first"
+            );
+            return Err(why.into());
+        }
+        Ok(ranges.back_up(env!("CARGO_PKG_VERSION"), users)?)
+    });
+}
