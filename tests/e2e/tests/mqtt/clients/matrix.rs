@@ -72,6 +72,9 @@ impl Kind {
             Self::Rumqttc if version == Version::V31 => {
                 Some("its modules are 3.1.1 and 5.0, each with the protocol name `MQTT`")
             }
+            Self::Rumqttc if matches!(carrier, Carrier::Tls | Carrier::Wss) => {
+                Some("the tests build it without TLS, whose dependencies have security advisories")
+            }
             _ => None,
         }
     }

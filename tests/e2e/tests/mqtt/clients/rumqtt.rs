@@ -1,7 +1,6 @@
 //! rumqttc, whose versions are two modules of the same shape. Each client has a thread that drives
 //! its connection.
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -10,10 +9,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::Carrier;
 use bifrust_e2e::client::PATIENCE;
-use rumqttc::{TlsConfiguration, Transport, v5};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
+use rumqttc::{Transport, v5};
 
 use crate::clients::client::{
     Client, Failure, Message, Options, Outcome, Place, Program, fail, same,
@@ -45,36 +41,13 @@ enum Event {
 /// Maximum packet size, larger than every message.
 const MAX_PACKET: usize = 1 << 20;
 
-/// The host in the form that rumqttc needs: a URL for WebSocket.
-fn host(place: &Place) -> String {
+/// The transport, and the host in the form that rumqttc needs: a URL for WebSocket.
+fn transport(place: &Place) -> (Transport, String) {
     match place.carrier {
-        Carrier::Tcp | Carrier::Tls => place.address.ip().to_string(),
-        Carrier::Ws => format!("ws://{}/mqtt", place.address),
-        Carrier::Wss => format!("wss://{}/mqtt", place.address),
+        Carrier::Tcp => (Transport::Tcp, place.address.ip().to_string()),
+        Carrier::Ws => (Transport::Ws, format!("ws://{}/mqtt", place.address)),
+        Carrier::Tls | Carrier::Wss => unreachable!("the matrix has no such cell"),
     }
-}
-
-fn transport(place: &Place) -> Transport {
-    match place.carrier {
-        Carrier::Tcp => Transport::Tcp,
-        Carrier::Tls => Transport::Tls(tls(place)),
-        Carrier::Ws => Transport::Ws,
-        Carrier::Wss => Transport::Wss(tls(place)),
-    }
-}
-
-fn tls(place: &Place) -> TlsConfiguration {
-    let pem = fs::read(&place.ca).expect("the broker's CA");
-    let ca = CertificateDer::from_pem_slice(&pem).expect("PEM");
-    let mut roots = RootCertStore::empty();
-    roots.add(ca).expect("a CA");
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider has them");
-    let config = builder.with_root_certificates(roots).with_no_client_auth();
-    TlsConfiguration::Rustls(Arc::new(config))
 }
 
 /// Sets a longer connection timeout than the default of five seconds. The two versions of rumqttc
@@ -113,9 +86,10 @@ macro_rules! client {
         impl $name {
             fn open(place: &Place, options: &Options) -> Outcome<Box<dyn Client>> {
                 let (id, port) = (options.id.clone(), place.address.port());
-                let mut config = $($module)::+::MqttOptions::new(id, host(place), port);
+                let (transport, host) = transport(place);
+                let mut config = $($module)::+::MqttOptions::new(id, host, port);
                 config.set_keep_alive(Duration::from_secs(30));
-                config.set_transport(transport(place));
+                config.set_transport(transport);
                 if let Some((user, password)) = &options.user {
                     config.set_credentials(user.clone(), password.clone());
                 }

@@ -73,10 +73,13 @@ pub(crate) fn cases_of(cell: Cell) -> usize {
     cases.filter(|case| (case.lacks)(cell).is_none()).count()
 }
 
-/// Whether ordinary runs include this pair: each pair of clients once, in 5.0, from TLS to TCP.
+/// Whether ordinary runs include this pair: each pair of clients once, in 5.0, from TLS to TCP. A client
+/// without TLS publishes over WebSocket.
 pub(crate) fn is_pair_of_slice(from: Cell, to: Cell) -> bool {
     let is_v5 = from.version == Version::V5 && to.version == Version::V5;
-    is_v5 && from.carrier == Carrier::Tls && to.carrier == Carrier::Tcp
+    let has_tls = from.kind.lacks(Carrier::Tls, Version::V5).is_none();
+    let carrier = if has_tls { Carrier::Tls } else { Carrier::Ws };
+    is_v5 && from.carrier == carrier && to.carrier == Carrier::Tcp
 }
 
 fn text() -> String {
@@ -108,7 +111,8 @@ fn text() -> String {
                 {
                     let what = match carrier {
                         Carrier::Ws | Carrier::Wss => "WS and WSS".to_owned(),
-                        _ => format!("MQTT {}", version.name()),
+                        Carrier::Tls => "TLS and WSS".to_owned(),
+                        Carrier::Tcp => format!("MQTT {}", version.name()),
                     };
                     let _ = writeln!(text, "- {}, {what}: {why}.", kind.name());
                 }
