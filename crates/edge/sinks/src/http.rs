@@ -16,7 +16,7 @@ pub(crate) fn client(sink: &str, service: &Service, suffix: &str) -> Result<Clie
         url = format!("{}{suffix}{query}", base.trim_end_matches('/'));
     }
     let headers = service.headers.iter();
-    let client = Client::new(&bifrust_http_client::Config {
+    let client = Client::for_any_address(&bifrust_http_client::Config {
         url,
         ca_file: service.ca_file.clone(),
         headers: headers

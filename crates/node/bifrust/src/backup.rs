@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bifrust_kv::backup::{Next, Reader, Totals};
 use bifrust_node::TenantBackup;
-use ureq::http::{Method, StatusCode};
+use hyper::{Method, StatusCode};
 
 use crate::arguments::BackupArguments;
 use crate::manage::Refusal;

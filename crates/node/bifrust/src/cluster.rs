@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use bifrust_api::types::{Cluster, Copies, Node};
-use ureq::http::Method;
+use hyper::Method;
 
 use crate::arguments::{ClusterArguments, ClusterCommand};
 use crate::escape;

@@ -12,7 +12,7 @@ use bifrust_api::types::{Began, RegistryRow, RegistryRows, RestoredItems};
 use bifrust_model::TenantName;
 use bifrust_node::{RestoredTenant, SelectError, Selection};
 use bytes::Bytes;
-use ureq::http::Method;
+use hyper::Method;
 
 use crate::arguments::RestoreArguments;
 use crate::backup::{TOLD_EVERY, in_words};

@@ -5,13 +5,10 @@ use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bifrust_http_client::{Location, Response, pause_of};
+use bifrust_http_client::{ExchangeError, HEAD_BYTES_MAX, Http1, Location, Response, pause_of};
 use bytes::Bytes;
 use futures_util::future::select_ok;
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::Request;
-use hyper::client::conn::http1::{Builder, SendRequest};
-use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -31,15 +28,12 @@ const ADDRESSES_MAX: usize = 3;
 /// Time after which the next address is tried too (RFC 8305, 5).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
-/// Maximum size of the headers of a response.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-
 /// Maximum bytes from the socket for a handshake or a response, with everything that TLS and HTTP add.
 const WIRE_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
 
 /// Dropping it closes the socket.
 pub(crate) struct Connection {
-    sender: SendRequest<Full<Bytes>>,
+    http: Http1,
     budget: Budget,
     /// The pause that the last response has asked for.
     pub(crate) pause: Option<Duration>,
@@ -155,61 +149,35 @@ impl Connection {
         peer: IpAddr,
         budget: Budget,
     ) -> Result<Self, RequestError> {
-        let opened = Builder::new()
-            .max_buf_size(HEAD_BYTES_MAX)
-            .handshake(TokioIo::new(stream))
-            .await;
-        let (sender, driver) = opened.map_err(failed)?;
-        // Its errors also reach the request.
-        let _driver = egress.run(async { drop(driver.await) });
+        let (http, driver) = Http1::over(stream, HEAD_BYTES_MAX).await.map_err(failed)?;
         Ok(Self {
-            sender,
+            http,
             budget,
             pause: None,
             allowed_origin: None,
             peer,
-            _driver,
+            _driver: egress.run(driver),
         })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+        self.http.is_closed()
     }
 
     pub(crate) async fn exchange(
         &mut self,
-        request: Request<Full<Bytes>>,
+        request: Request<Bytes>,
     ) -> Result<Response, RequestError> {
         self.budget.set(WIRE_BYTES_MAX);
-        self.sender.ready().await.map_err(|error| broken(&error))?;
-        let response = self
-            .sender
-            .send_request(request)
-            .await
-            .map_err(|error| broken(&error))?;
-        let status = response.status().as_u16();
-        self.pause =
-            pause_of(response.headers(), SystemTime::now()).filter(|_| matches!(status, 429 | 503));
-        let allowed = response.headers().get(ALLOWED_ORIGIN);
-        self.allowed_origin = allowed.and_then(|it| Some(it.to_str().ok()?.to_owned()));
-        match Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
-            .collect()
-            .await
-        {
-            Ok(body) => Ok(Response {
-                status,
-                body: body.to_bytes().into(),
-            }),
-            Err(error) if error.is::<LengthLimitError>() => Err(RequestError::TooLarge { status }),
-            Err(error) => Err(broken(&*error)),
-        }
-    }
-}
-
-/// The texts of hyper's errors leave out their causes.
-fn broken(error: &dyn std::error::Error) -> RequestError {
-    match error.source() {
-        Some(cause) => failed(format!("{error}: {cause}")),
-        None => failed(error),
+        let response =
+            (self.http).exchange(request, RESPONSE_BYTES_MAX as u64, |status, headers| {
+                self.pause = pause_of(status, headers, SystemTime::now());
+                let allowed = headers.get(ALLOWED_ORIGIN);
+                self.allowed_origin = allowed.and_then(|it| Some(it.to_str().ok()?.to_owned()));
+            });
+        response.await.map_err(|error| match error {
+            ExchangeError::TooLarge { status } => RequestError::TooLarge { status },
+            ExchangeError::Io(error) => failed(error),
+        })
     }
 }

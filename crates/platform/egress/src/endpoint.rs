@@ -3,11 +3,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use bifrust_http_client::{Location, Response};
+use bifrust_http_client::{IDLE_FOR, Location, PRODUCT, Response};
 use bifrust_tls_files::ServerCheck;
 use bytes::Bytes;
-use http_body_util::Full;
-use hyper::body::Body as _;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
 use hyper::{Method, Request, Uri};
 use rustls::ClientConfig;
@@ -25,9 +23,6 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Time limit of a request, from the resolution of its name to the last byte of the response.
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long an idle connection stays open.
-const IDLE_FOR: Duration = Duration::from_secs(15);
 
 /// Maximum length of a URL.
 const URL_BYTES_MAX: usize = 2048;
@@ -225,10 +220,10 @@ impl Endpoint {
         method: Method,
         headers: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<Request<Full<Bytes>>, RequestError> {
+    ) -> Result<Request<Bytes>, RequestError> {
         let mut request = (Request::builder().method(method).uri(&self.location.target))
             .header(HOST, &self.location.authority)
-            .header(USER_AGENT, concat!("bifrust/", env!("CARGO_PKG_VERSION")));
+            .header(USER_AGENT, PRODUCT);
         if let Some(value) = &self.authorization {
             request = request.header(AUTHORIZATION, value);
         }
@@ -238,10 +233,10 @@ impl Endpoint {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        request.body(Full::new(body)).map_err(failed)
+        request.body(body).map_err(failed)
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response, RequestError> {
+    async fn exchange(&self, request: Request<Bytes>) -> Result<Response, RequestError> {
         let mut newest = std::iter::from_fn(|| Some(lock(&self.idle).pop()?.connection));
         let is_usable = |it: &Connection| !it.is_closed() && self.lacks_consent(it).is_none();
         if let Some(mut connection) = newest.find(is_usable) {
@@ -257,12 +252,12 @@ impl Endpoint {
     async fn exchange_on(
         &self,
         connection: &mut Connection,
-        request: Request<Full<Bytes>>,
+        request: Request<Bytes>,
     ) -> Result<Response, RequestError> {
         let headers = request.headers().iter();
         let head = headers.map(|(name, value)| name.as_str().len() + value.len());
         let head = self.location.target.len() + head.sum::<usize>();
-        (self.sent)(head as u64 + request.body().size_hint().lower());
+        (self.sent)((head + request.body().len()) as u64);
         let response = connection.exchange(request).await?;
         if let Some(pause) = connection.pause {
             *lock(&self.paused_until) = Some(Instant::now() + pause);

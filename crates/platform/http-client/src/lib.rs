@@ -5,14 +5,20 @@
 //! redirect, which could take credentials to another host.
 //!
 //! ```text
-//! Client -> ureq -> dialer: proxy, TLS -> server: the addresses of a name -> wire
+//! Client -> Pool -> Http1: hyper
+//!                -> dialer: proxy, TLS -> Server: the addresses of a name -> Wire
 //! ```
+//!
+//! [`Http1`] and [`Pool`] open no socket, so each caller has to bring its address policy. [`Client`] reaches any address,
+//! the command line reaches one node, and `bifrust-egress` reaches only public addresses for the URLs of tenants.
 //!
 //! URLs, proxy variables and files of authorities mean what they mean to curl; docs/operating/outgoing.md has the
 //! exceptions. Clients of other protocols use [`Location`], [`Server`] and [`tls_config`].
 
 mod dialer;
+mod http1;
 mod location;
+mod pool;
 mod proxy;
 mod server;
 mod wire;
@@ -22,19 +28,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bifrust_tls_files::{FileError, ServerCheck};
+use bytes::Bytes;
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use hyper::{Method, Request, Uri};
 use rustls::ClientConfig;
-use ureq::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
 
 use self::dialer::Dialer;
+pub use self::http1::{ExchangeError, Http1, PRODUCT};
 pub use self::location::Location;
+pub use self::pool::{Limits, Pool};
 pub use self::server::Server;
-pub use self::wire::{Wire, agent};
+pub use self::wire::Wire;
 
 /// Maximum pause that a service can ask for. One wrong header must not cut it off for a day.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// Size of the buffer for each direction of a connection. It also limits the response headers.
-const BUFFER_BYTES: usize = 32 * 1024;
+/// Maximum size of the headers of a service's response.
+pub const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// How long an idle connection to a service is kept for another request.
+pub const IDLE_FOR: Duration = Duration::from_secs(15);
 
 /// A service and the limits of requests to it.
 #[derive(Clone)]
@@ -101,11 +114,11 @@ pub struct Response {
 /// Sends requests to one URL. Clones share their connections.
 #[derive(Clone)]
 pub struct Client {
-    agent: ureq::Agent,
-    url: Uri,
+    pool: Arc<Pool>,
+    authority: String,
+    /// The path and the query; the whole URL for a forwarding proxy.
+    target: Uri,
     headers: HeaderMap,
-    timeout: Duration,
-    response_bytes_max: u64,
     /// The end of the pause that the service has asked for.
     paused_until: Arc<Mutex<Option<Instant>>>,
 }
@@ -124,10 +137,12 @@ pub fn tls_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, ConfigErr
     Ok(Arc::new(check.builder().with_no_client_auth()))
 }
 
-/// The pause that a `Retry-After` asks for, in seconds or as a date (RFC 9110, 10.2.3).
-pub fn pause_of(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+/// The pause that a response asks for with `Retry-After`, in seconds or as a date (RFC 9110, 10.2.3).
+pub fn pause_of(status: u16, headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = |name| headers.get(name)?.to_str().ok();
-    let asked = text(header::RETRY_AFTER)?.trim();
+    let asked = text(header::RETRY_AFTER)
+        .filter(|_| matches!(status, 429 | 503))?
+        .trim();
     let date = |text| httpdate::parse_http_date(text).ok();
     let pause = match asked.parse() {
         Ok(seconds) => {
@@ -152,47 +167,48 @@ fn add_header(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), Co
 }
 
 impl Client {
-    /// Checks the config, and reads the authorities and the proxy variables; does not connect yet.
-    pub fn new(config: &Config) -> Result<Self, ConfigError> {
+    /// Checks the config, and reads the authorities and the proxy variables; does not connect yet. The client also
+    /// reaches private addresses, so the URL must come from the operator, never from a tenant.
+    pub fn for_any_address(config: &Config) -> Result<Self, ConfigError> {
         let location = Location::of_http(&config.url)?;
         let dialer = Dialer::new(&location, config.ca_file.as_deref())?;
+        let proxy = dialer.forwarding_proxy();
         let url = format!("http://{}{}", location.authority, location.target);
-        let url = url.parse().map_err(|_| ConfigError::Url("is invalid"))?;
+        let url: Uri = url.parse().map_err(|_| ConfigError::Url("is invalid"))?;
+        let path = url.path_and_query().filter(|_| proxy.is_none()).cloned();
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("host", Some(&*location.authority)),
             ("authorization", location.credentials.as_deref()),
-            ("proxy-authorization", dialer.proxy_credentials()),
+            (
+                "proxy-authorization",
+                proxy.and_then(|it| it.credentials.as_deref()),
+            ),
         ] {
             value.map_or(Ok(()), |value| add_header(&mut headers, name, value))?;
         }
         for (name, value) in &config.headers {
             add_header(&mut headers, name, value)?;
         }
-        let options = ureq::Agent::config_builder()
-            .proxy(None)
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .user_agent(concat!("bifrust/", env!("CARGO_PKG_VERSION")))
-            .timeout_global(Some(config.timeout))
-            .max_idle_connections(config.idle_connections_max)
-            .max_idle_connections_per_host(config.idle_connections_max)
-            .input_buffer_size(BUFFER_BYTES)
-            .output_buffer_size(BUFFER_BYTES)
-            .max_response_header_size(BUFFER_BYTES / 2);
-        Ok(Self {
-            agent: agent(options.build(), dialer),
-            url,
-            headers,
+        let limits = Limits {
             timeout: config.timeout,
-            response_bytes_max: config.response_bytes_max,
+            head_bytes_max: HEAD_BYTES_MAX,
+            body_bytes_max: config.response_bytes_max,
+            idle_max: config.idle_connections_max,
+            idle_for: IDLE_FOR,
+        };
+        Ok(Self {
+            pool: Arc::new(Pool::new(limits, move |deadline| dialer.dial(deadline))),
+            authority: location.authority,
+            target: path.map_or(url, Uri::from),
+            headers,
             paused_until: Arc::default(),
         })
     }
 
     /// Sends a GET request.
     pub fn get(&self) -> Result<Response, RequestError> {
-        self.send(Method::GET, &[], ())
+        self.send(Method::GET, &[], &[])
     }
 
     /// Sends a POST request with `headers`, such as `content-type`, besides those of the config.
@@ -207,7 +223,7 @@ impl Client {
 
     /// Sends a DELETE request.
     pub fn delete(&self) -> Result<Response, RequestError> {
-        self.send(Method::DELETE, &[], ())
+        self.send(Method::DELETE, &[], &[])
     }
 
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -218,29 +234,25 @@ impl Client {
         &self,
         method: Method,
         headers: &[(&str, &str)],
-        body: impl ureq::AsSendBody,
+        body: &[u8],
     ) -> Result<Response, RequestError> {
         if *self.paused_until() > Some(Instant::now()) {
             return Err(RequestError::Paused);
         }
-        let mut request = Request::new(body);
+        let mut request = Request::new(Bytes::copy_from_slice(body));
         *request.method_mut() = method;
-        *request.uri_mut() = self.url.clone();
+        *request.uri_mut() = self.target.clone();
         *request.headers_mut() = self.headers.clone();
         for (name, value) in headers {
             add_header(request.headers_mut(), name, value)
                 .map_err(|error| RequestError::Failed(error.to_string()))?;
         }
-        let received = self.agent.run(request).and_then(|mut response| {
-            let status = response.status().as_u16();
-            if matches!(status, 429 | 503)
-                && let Some(pause) = pause_of(response.headers(), SystemTime::now())
-            {
+        let received = self.pool.send(request, |status, headers| {
+            if let Some(pause) = pause_of(status, headers, SystemTime::now()) {
                 let mut until = self.paused_until();
                 if *until < Some(Instant::now()) && !pause.is_zero() {
-                    let service = self.url.authority().map(ToString::to_string);
                     tracing::warn!(
-                        service,
+                        service = self.authority,
                         status,
                         ?pause,
                         "this service has sent Retry-After, so it gets no request for that time"
@@ -248,21 +260,14 @@ impl Client {
                 }
                 *until = until.max(Some(Instant::now() + pause));
             }
-            let body = response
-                .body_mut()
-                .with_config()
-                .limit(self.response_bytes_max)
-                .read_to_vec()?;
-            Ok(Response { status, body })
         });
+        let limits = &self.pool.limits;
         received.map_err(|error| match error {
-            ureq::Error::Timeout(_) => RequestError::Timeout(self.timeout),
-            ureq::Error::Io(error) if error.kind() == std::io::ErrorKind::TimedOut => {
-                RequestError::Timeout(self.timeout)
+            ExchangeError::TooLarge { .. } => RequestError::TooLarge(limits.body_bytes_max),
+            ExchangeError::Io(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+                RequestError::Timeout(limits.timeout)
             }
-            ureq::Error::BodyExceedsLimit(_) => RequestError::TooLarge(self.response_bytes_max),
-            ureq::Error::Io(error) => RequestError::Failed(error.to_string()),
-            other => RequestError::Failed(other.to_string()),
+            ExchangeError::Io(error) => RequestError::Failed(error.to_string()),
         })
     }
 }

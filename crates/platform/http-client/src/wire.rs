@@ -1,7 +1,7 @@
-//! Connections that this program opens itself, in the form that `ureq` sends requests on.
+//! A blocking connection with a time limit, with or without TLS.
 
-use std::fmt;
 use std::io::{self, Read, Write};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,30 +9,8 @@ use std::time::{Duration, Instant};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvFlags, recv};
 use rustls::{ClientConnection, StreamOwned};
-use ureq::config::Config;
-use ureq::http::Uri;
-use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
-use ureq::unversioned::transport::{Buffers, Connector, LazyBuffers, NextTimeout, Transport};
 
-/// An agent whose connections come from `connector`, which also looks up names and adds TLS. Its URLs begin with
-/// `http://` in any case.
-pub fn agent(config: Config, connector: impl Connector) -> ureq::Agent {
-    ureq::Agent::with_parts(config, connector, NoLookup)
-}
-
-#[derive(Debug)]
-struct NoLookup;
-
-impl Resolver for NoLookup {
-    fn resolve(
-        &self,
-        _: &Uri,
-        _: &Config,
-        _: NextTimeout,
-    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        Ok(self.empty())
-    }
-}
+use crate::Server;
 
 pub(crate) trait Stream: Read + Write + Send + Sync {}
 
@@ -93,27 +71,19 @@ pub struct Wire {
     socket: OwnedFd,
     pub(crate) stream: Box<dyn Stream>,
     deadline: Deadline,
-    buffers: LazyBuffers,
-}
-
-impl fmt::Debug for Wire {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.socket.fmt(f)
-    }
+    /// The server that learns of timeouts, and its address.
+    pub(crate) peer: Option<(Server, SocketAddr)>,
 }
 
 impl Wire {
     /// A connection on a socket that blocks.
-    pub fn new(
-        socket: impl AsFd + Read + Write + Send + Sync + 'static,
-        config: &Config,
-    ) -> io::Result<Self> {
+    pub fn new(socket: impl AsFd + Read + Write + Send + Sync + 'static) -> io::Result<Self> {
         let deadline = Deadline::default();
         Ok(Self {
             socket: socket.as_fd().try_clone_to_owned()?,
             deadline: deadline.clone(),
             stream: Box::new(Limited { socket, deadline }),
-            buffers: LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size()),
+            peer: None,
         })
     }
 
@@ -125,36 +95,21 @@ impl Wire {
     }
 
     /// Sets the time limit of the next calls.
-    pub(crate) fn limit(&self, deadline: Option<Instant>) {
-        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = deadline;
-    }
-}
-
-/// When a time limit of `ureq` ends.
-pub(crate) fn deadline(timeout: NextTimeout) -> Option<Instant> {
-    Instant::now().checked_add(*timeout.not_zero()?)
-}
-
-impl Transport for Wire {
-    fn buffers(&mut self) -> &mut dyn Buffers {
-        &mut self.buffers
+    pub(crate) fn limit(&self, deadline: Instant) {
+        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = Some(deadline);
     }
 
-    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
-        self.limit(deadline(timeout));
-        self.stream.write_all(&self.buffers.output()[..amount])?;
-        Ok(self.stream.flush()?)
+    /// Records that the server did not answer in time.
+    pub(crate) fn note_silence(&self) {
+        if let Some((server, address)) = &self.peer {
+            server.note_silence(*address);
+        }
     }
 
-    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
-        self.limit(deadline(timeout));
-        let amount = self.stream.read(self.buffers.input_append_buf())?;
-        self.buffers.input_appended(amount);
-        Ok(amount > 0)
-    }
-
-    fn is_open(&mut self) -> bool {
+    /// Whether the socket is open, and no connection to the server has timed out while this one was idle.
+    pub(crate) fn is_usable(&self, idle_since: Instant) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        recv(&self.socket, &mut [0], flags) == Err(rustix::io::Errno::AGAIN)
+        (self.peer.as_ref()).is_none_or(|(server, _)| !server.was_silent_since(idle_since))
+            && recv(&self.socket, &mut [0], flags) == Err(rustix::io::Errno::AGAIN)
     }
 }

@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bifrust_model::{DriftError, Hlc, HybridClock};
-use rtime_clock::adjtime::{Timex, adjtimex};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The clocks that the node's time is made from.
@@ -46,10 +45,16 @@ impl Clocks for SystemClocks {
         since.tv_sec.unsigned_abs() * 1000 + since.tv_nsec.unsigned_abs() / 1_000_000
     }
 
+    #[expect(unsafe_code, reason = "neither rustix nor nix wraps adjtimex")]
     fn is_synchronised(&self) -> bool {
+        // SAFETY: `timex` consists of integers, so zeros are a valid value, and the pointer is to a local variable.
+        // With `modes` at zero, the call changes no clock.
+        let (state, timex) = unsafe {
+            let mut timex: libc::timex = std::mem::zeroed();
+            (libc::adjtimex(&raw mut timex), timex)
+        };
         // The flag STA_UNSYNC says less: chrony may leave it set. Where the call is forbidden, nothing is known.
-        let mut timex = Timex::new();
-        adjtimex(&mut timex).is_ok() && timex.0.maxerror < UNSYNCHRONISED_ERROR_US
+        state >= 0 && timex.maxerror < UNSYNCHRONISED_ERROR_US
     }
 }
 

@@ -91,7 +91,7 @@ impl HttpAuth {
         let limits = &config.limits;
         let token = config.token.as_ref().map(Secret::read).transpose()?;
         let header = token.map(|token| ("authorization".to_owned(), format!("Bearer {token}")));
-        let client = Client::new(&bifrust_http_client::Config {
+        let client = Client::for_any_address(&bifrust_http_client::Config {
             url: config.url.clone(),
             ca_file: config.ca_file.clone(),
             headers: header.into_iter().collect(),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use bifrust_api::types::Cluster;
 use humantime::format_duration;
-use ureq::http::{Method, StatusCode};
+use hyper::{Method, StatusCode};
 
 use super::{counted, forced};
 use crate::manage::{Client, Refusal, Unread};

@@ -4,7 +4,7 @@ use bifrust_api::types::SplitReport;
 use bifrust_model::TenantName;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use ureq::http::Method;
+use hyper::Method;
 
 use super::counted;
 use crate::manage::Client;

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use bifrust_api::types::TenantObject;
 use clap::{Args, Subcommand};
+use hyper::{Method, StatusCode};
 use serde_json::json;
-use ureq::http::{Method, StatusCode};
 
 use super::output::cell;
 use super::{Answer, Common, InTenant, Refusal, Unread};

@@ -1,16 +1,18 @@
 //! Sends requests to the management API.
 
 use std::fmt;
+use std::io;
 use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use bifrust_api::node_names::{has_id, with_names};
 use bifrust_api::types::{ClusterPage, NodeNames, UNKNOWN_TENANT_HEADER};
+use bifrust_http_client::{ExchangeError, Limits, Pool};
+use hyper::{Method, Request, StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
-use ureq::http::{Method, Request, StatusCode, header};
 
 use super::wire::{self, Target};
 use crate::escape::printable;
@@ -68,7 +70,7 @@ pub(crate) struct Client {
     target: Target,
     key: Option<String>,
     prefix: &'static str,
-    agent: ureq::Agent,
+    pool: Pool,
 }
 
 impl Client {
@@ -103,16 +105,16 @@ impl Client {
         key: Option<String>,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
-        let config = ureq::Agent::config_builder()
-            .timeout_global(Some(timeout))
-            .http_status_as_error(false)
-            .max_redirects(0)
+        let limits = Limits {
+            timeout,
+            head_bytes_max: 64 << 10,
+            body_bytes_max: ANSWER_BYTES_MAX,
+            idle_max: 3,
             // The node closes connections that are idle for 5 s.
-            .max_idle_age(Duration::from_secs(2))
-            .proxy(None)
-            .build();
+            idle_for: Duration::from_secs(2),
+        };
         Ok(Self {
-            agent: wire::agent(config, &target, key.is_none())?,
+            pool: wire::pool(limits, target.clone(), key.is_none())?,
             target,
             key,
             prefix: "v1/",
@@ -296,10 +298,10 @@ impl Client {
                 Ok((status, bytes)) => {
                     return self.accepted(status, bytes, !path.starts_with(NAMES_PATH));
                 }
-                Err(ureq::Error::Io(error))
+                Err(ExchangeError::Io(error))
                     if is_repeatable
                         && tries < TRIES
-                        && error.kind() != std::io::ErrorKind::TimedOut => {}
+                        && error.kind() != io::ErrorKind::TimedOut => {}
                 Err(error) => return Err(self.unreachable(error)),
             }
         }
@@ -310,25 +312,27 @@ impl Client {
         method: &Method,
         path: &str,
         (media_type, body): (&str, &[u8]),
-    ) -> Result<(StatusCode, Vec<u8>), ureq::Error> {
-        // `wire` adds TLS, so the scheme is the same for all targets.
-        let url = format!("http://{}/{}{path}", self.target.authority(), self.prefix);
-        let mut request = Request::builder().method(method).uri(url);
+    ) -> Result<(StatusCode, Vec<u8>), ExchangeError> {
+        let mut request = (Request::builder().method(method))
+            .uri(format!("/{}{path}", self.prefix))
+            .header(
+                header::HOST,
+                self.target.authority().trim_end_matches(":80"),
+            );
         if let Some(key) = &self.key {
             request = request.header(header::AUTHORIZATION, format!("Bearer {key}"));
         }
-        let mut answer = if matches!(*method, Method::GET | Method::DELETE) && body.is_empty() {
-            self.agent.run(request.body(())?)?
-        } else {
-            let request = request.header(header::CONTENT_TYPE, media_type);
-            self.agent.run(request.body(body)?)?
-        };
-        if let Some(name) = answer.headers().get(UNKNOWN_TENANT_HEADER) {
-            warn_of_unknown_tenant(name.to_str().unwrap_or_default());
+        if !matches!(*method, Method::GET | Method::DELETE) || !body.is_empty() {
+            request = request.header(header::CONTENT_TYPE, media_type);
         }
-        let body = answer.body_mut().with_config();
-        let bytes = body.limit(ANSWER_BYTES_MAX).read_to_vec()?;
-        Ok((answer.status(), bytes))
+        let request = request.body(body.to_vec().into());
+        let answer = (self.pool).send(request.map_err(io::Error::other)?, |_, headers| {
+            if let Some(name) = headers.get(UNKNOWN_TENANT_HEADER) {
+                warn_of_unknown_tenant(name.to_str().unwrap_or_default());
+            }
+        })?;
+        let status = StatusCode::from_u16(answer.status).map_err(io::Error::other)?;
+        Ok((status, answer.body))
     }
 
     /// The body of a successful answer; any other becomes a [`Refusal`], which names its nodes if `has_names`.
@@ -365,9 +369,9 @@ impl Client {
         format!("{node} answers, but not like a node of this version")
     }
 
-    fn unreachable(&self, error: ureq::Error) -> anyhow::Error {
+    fn unreachable(&self, error: ExchangeError) -> anyhow::Error {
         let node = self.target.authority();
-        let refused = matches!(&error, ureq::Error::Io(error) if error.kind() == std::io::ErrorKind::ConnectionRefused);
+        let refused = matches!(&error, ExchangeError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused);
         anyhow!(error).context(if refused {
             format!("no node answers at {node}; name its HTTP port with --api ADDR:PORT")
         } else if self.target.has_tls {

@@ -9,8 +9,8 @@ use bifrust_api::types::{
 };
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use hyper::Method;
 use serde::de::DeserializeOwned;
-use ureq::http::Method;
 
 use super::client::Query;
 use super::{Answer, Client, Common, InTenant, Output, Unread, columns, segment};

@@ -136,7 +136,7 @@ impl<F: Flags> Arguments<F> {
                 let before = (F::REPORTS_CHANGES.then(|| client.find::<TenantObject>(&path(name))))
                     .transpose()?;
                 let object: Answer<TenantObject> =
-                    client.send(ureq::http::Method::PUT, &path(name), &query, &fields)?;
+                    client.send(hyper::Method::PUT, &path(name), &query, &fields)?;
                 warn(&object);
                 if let Some(before) = before {
                     report_changes(one, before.as_ref(), &object);
@@ -176,7 +176,7 @@ pub(super) fn reencrypt(client: &Client, output: &Output) -> anyhow::Result<()> 
     let mut all = Reencrypted::default();
     loop {
         let some: Reencrypted = client.send(
-            ureq::http::Method::POST,
+            hyper::Method::POST,
             "secrets/reencrypt",
             &[("after", all.next.as_deref())],
             &(),

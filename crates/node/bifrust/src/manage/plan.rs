@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use bifrust_api::types::{Bounds, Plan, PlanFields, SettingName};
 use bifrust_text::units::Unit;
 use clap::{Args, Subcommand};
+use hyper::Method;
 use serde_json::Value;
-use ureq::http::Method;
 
 use super::output::Column;
 use super::tenant::{assignment, in_words, plain, table, watching_denial};

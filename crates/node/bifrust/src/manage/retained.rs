@@ -14,7 +14,7 @@ use bifrust_api::types::{
     RetainedMessage, RetainedTopic,
 };
 use clap::{Args, Subcommand};
-use ureq::http::Method;
+use hyper::Method;
 
 use super::confirm::Confirm;
 use super::output::Column;

@@ -8,8 +8,8 @@ use anyhow::Context as _;
 use bifrust_api::types::{Difference, DifferenceList};
 use bifrust_node::config::{Place, Problem, Problems};
 use clap::Args;
+use hyper::{Method, StatusCode};
 use serde_json::Value;
-use ureq::http::{Method, StatusCode};
 
 use super::confirm::Confirm;
 use super::{Client, Common, Output, Refusal, Remote};

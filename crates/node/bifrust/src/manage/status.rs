@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bifrust_api::service_word;
 use bifrust_api::types::{ClusterHealth, ClusterPage, HealthState, NodeReport, Range};
 use clap::Args;
-use ureq::http::StatusCode;
+use hyper::StatusCode;
 
 use super::{Answer, Client, Common, Output, Refusal, columns};
 use crate::cluster_health;

@@ -8,8 +8,8 @@ use bifrust_api::types::{
 };
 use bifrust_model::TenantName;
 use clap::{ArgGroup, Args, Subcommand};
+use hyper::Method;
 use serde_json::{Value, json};
-use ureq::http::Method;
 
 use super::confirm::Confirm;
 use super::output::cell;

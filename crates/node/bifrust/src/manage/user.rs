@@ -5,7 +5,7 @@ use std::io::Write as _;
 use base64::Engine as _;
 use bifrust_api::types::{Direction, Rule, User, UserChanges, UserSource};
 use bifrust_providers::OTHER_USERS;
-use ureq::http::Method;
+use hyper::Method;
 
 use super::{Answer, Client, Output, Unread, checked, columns, segment, warn_of_missing};
 use crate::arguments::{UserAdd, UserList, UserName};

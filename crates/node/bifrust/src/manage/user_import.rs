@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use bifrust_api::types::{TenantObject, UserImport, UserImportState};
 use clap::Args;
-use ureq::http::{Method, StatusCode};
+use hyper::{Method, StatusCode};
 
 use super::{Answer, Client, InTenant, Output, Refusal};
 use crate::escape::printable;

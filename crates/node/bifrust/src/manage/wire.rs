@@ -1,6 +1,5 @@
 //! Connections to a node's API: the Unix socket if the node runs on this machine, else TCP or TLS.
 
-use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::os::unix::net::UnixStream;
@@ -9,9 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bifrust_client_transport::tls;
-use bifrust_http_client::Wire;
-use ureq::http::Uri;
-use ureq::unversioned::transport::{ConnectionDetails, Connector};
+use bifrust_http_client::{Limits, Pool, Wire};
+use hyper::Uri;
 
 /// Maximum time to connect to one address.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
@@ -79,51 +77,20 @@ impl Target {
 }
 
 /// An HTTP client whose connections all go to `target`.
-pub(super) fn agent(
-    config: ureq::config::Config,
-    target: &Target,
-    prefers_socket: bool,
-) -> anyhow::Result<ureq::Agent> {
+pub(super) fn pool(limits: Limits, target: Target, prefers_socket: bool) -> anyhow::Result<Pool> {
     let host = target.host.trim_matches(['[', ']']);
     let read = || tls::Config::read(host, "http/1.1", target.cafile.as_deref(), None, false);
-    let dialer = Dialer {
-        tls: target.has_tls.then(read).transpose()?,
-        target: target.clone(),
-        prefers_socket,
-    };
-    Ok(bifrust_http_client::agent(config, dialer))
-}
-
-struct Dialer {
-    target: Target,
-    tls: Option<tls::Config>,
-    prefers_socket: bool,
-}
-
-impl fmt::Debug for Dialer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.target.fmt(f)
-    }
-}
-
-impl Connector for Dialer {
-    type Out = Wire;
-
-    fn connect(
-        &self,
-        details: &ConnectionDetails<'_>,
-        _: Option<()>,
-    ) -> Result<Option<Wire>, ureq::Error> {
-        let local = self.prefers_socket.then(|| self.target.connect_locally());
-        if let Some(stream) = local.flatten() {
-            return Ok(Some(Wire::new(stream, details.config)?));
+    let tls = target.has_tls.then(read).transpose()?;
+    Ok(Pool::new(limits, move |_| {
+        if prefers_socket && let Some(stream) = target.connect_locally() {
+            return Wire::new(stream);
         }
-        let wire = Wire::new(self.target.connect()?, details.config)?;
-        Ok(Some(match &self.tls {
+        let wire = Wire::new(target.connect()?)?;
+        Ok(match &tls {
             Some(tls) => wire.with_tls(tls.connection().map_err(io::Error::other)?),
             None => wire,
-        }))
-    }
+        })
+    }))
 }
 
 #[cfg(test)]

@@ -133,7 +133,7 @@ fn api(section: &Section<'_>) -> Option<bifrust_http_client::Config> {
         response_bytes_max: 1 << 20,
     };
     section
-        .check("api", bifrust_http_client::Client::new(&config))
+        .check("api", bifrust_http_client::Client::for_any_address(&config))
         .map(|_| config)
 }
 

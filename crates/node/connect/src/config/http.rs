@@ -42,7 +42,7 @@ pub(super) fn read(route: &Section<'_>) -> Option<Client> {
         idle_connections_max: 1,
         response_bytes_max: 16 << 20,
     };
-    section.check("url", Client::new(&config))
+    section.check("url", Client::for_any_address(&config))
 }
 
 /// The table `headers`, with names in lower case.

@@ -260,7 +260,10 @@ fn token_endpoint(oauth: &Section<'_>) -> Option<TokenSource> {
     };
     Some(TokenSource::Endpoint {
         client: oauth
-            .check("token_url", bifrust_http_client::Client::new(&config))?
+            .check(
+                "token_url",
+                bifrust_http_client::Client::for_any_address(&config),
+            )?
             .into(),
         form: format!("grant_type=client_credentials{}", scope.unwrap_or_default()),
     })

@@ -46,7 +46,8 @@ impl Api {
     ) -> anyhow::Result<Result<Value, String>> {
         let mut config = self.clients.clone();
         config.url += suffix;
-        let response = send(&Client::new(&config)?).context("cannot reach source.api")?;
+        let response =
+            send(&Client::for_any_address(&config)?).context("cannot reach source.api")?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let detail = format!("{:.300}", body["detail"].as_str().unwrap_or_default());
         let advice = match response.status {

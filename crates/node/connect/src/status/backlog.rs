@@ -16,7 +16,7 @@ pub(crate) async fn watch_backlog(mut api: Config, client_id: String, route: Arc
         "?limit=1&prefix={}",
         utf8_percent_encode(&client_id, NON_ALPHANUMERIC)
     );
-    let client = match Client::new(&api) {
+    let client = match Client::for_any_address(&api) {
         Ok(client) => client,
         Err(error) => {
             return tracing::warn!(route = %route.name, "the backlog is unknown: source.api: {error}");

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bifrust_egress::{Cause, Endpoint};
 use bifrust_http_client::{Client, Config, Location, Response};
+use futures_util::FutureExt as _;
 use serde::Deserialize;
 
 use super::keys::{self, Found};
@@ -11,7 +13,7 @@ use crate::decode_text;
 use crate::methods::{INPUT_BYTES_MAX, short};
 
 /// What follows an issuer's URL in that of its metadata.
-pub(super) const METADATA: &str = "/.well-known/openid-configuration";
+const METADATA: &str = "/.well-known/openid-configuration";
 
 /// Where a JWKS is.
 #[derive(Clone, Debug)]
@@ -22,17 +24,47 @@ pub enum KeyUrl {
     OfIssuer(String),
 }
 
-pub(super) struct Fetcher {
-    /// The URL of the JWKS, once it is known, and its client.
-    keys: Option<(String, Client)>,
-    discovery: Option<Discovery>,
+/// A URL with the client that may reach it. A URL that the metadata name inherits the client's address policy.
+pub(super) trait Document: Sized {
+    async fn get(&self) -> Result<Response, String>;
+    fn at(&self, url: &str) -> Result<Self, String>;
 }
 
-struct Discovery {
+/// A URL of the operator.
+impl Document for (Client, Config) {
+    async fn get(&self) -> Result<Response, String> {
+        self.0.get().map_err(|error| error.to_string())
+    }
+
+    fn at(&self, url: &str) -> Result<Self, String> {
+        let mut config = self.1.clone();
+        config.url = url.to_owned();
+        let client =
+            Client::for_any_address(&config).map_err(|error| format!("jwks_uri: {error}"))?;
+        Ok((client, config))
+    }
+}
+
+/// A URL of a tenant.
+impl Document for Endpoint {
+    async fn get(&self) -> Result<Response, String> {
+        let turn = self.turn(Cause::Tenant, 0).await;
+        let turn = turn.ok_or("too many requests of the tenant wait")?;
+        turn.get().await.map_err(|error| error.to_string())
+    }
+
+    fn at(&self, url: &str) -> Result<Self, String> {
+        self.sibling(url)
+    }
+}
+
+/// Finds the JWKS of an issuer.
+pub(super) struct Discovery<D> {
     issuer: String,
-    config: Config,
-    client: Client,
+    /// The time after which the metadata are read again.
     interval: Duration,
+    /// The URL of the JWKS, once it is known.
+    keys: Option<(String, D)>,
     /// When the issuer last named a URL that works.
     done: Option<Instant>,
 }
@@ -43,93 +75,91 @@ struct Metadata {
     jwks_uri: String,
 }
 
-impl Fetcher {
-    /// Checks the URL and reads `ca_file`; does not connect yet. An issuer is asked again after `interval`.
-    pub(super) fn new(
-        url: KeyUrl,
-        ca_file: Option<PathBuf>,
-        timeout: Duration,
-        interval: Duration,
-    ) -> Result<Self, String> {
-        let config = Config {
-            url: match &url {
-                KeyUrl::Direct(url) => url.clone(),
-                KeyUrl::OfIssuer(issuer) => metadata_url(issuer),
-            },
-            ca_file,
-            headers: Vec::new(),
-            timeout,
-            idle_connections_max: 0,
-            response_bytes_max: INPUT_BYTES_MAX,
-        };
-        let client = Client::new(&config).map_err(|error| error.to_string())?;
-        Ok(match url {
-            KeyUrl::Direct(url) => Self {
-                keys: Some((url, client)),
-                discovery: None,
-            },
-            KeyUrl::OfIssuer(issuer) => Self {
-                keys: None,
-                discovery: Some(Discovery {
-                    issuer,
-                    config,
-                    client,
-                    interval,
-                    done: None,
-                }),
-            },
-        })
-    }
-
-    pub(super) fn fetch(&mut self) -> Result<Found, String> {
-        let discovered = self.discovery.as_mut().map(|it| it.update(&mut self.keys));
-        // While only the metadata are out of reach, the URL that they named last is used.
-        let Some((_, client)) = &self.keys else {
-            let why = discovered.and_then(Result::err).unwrap_or_default();
-            return Err(format!("{METADATA} of the issuer: {why}"));
-        };
-        if let Some((Err(why), discovery)) = discovered.zip(self.discovery.as_mut()) {
-            tracing::warn!(
-                issuer = discovery.issuer,
-                why,
-                "could not read {METADATA} of the issuer, so its previous jwks_uri is used"
-            );
-            discovery.done = Some(Instant::now());
-        }
-        let found = get(client).and_then(|text| keys::of_jwks(&text, false));
-        found.map_err(|why| match &mut self.discovery {
-            Some(discovery) => {
-                discovery.done = None;
-                format!("jwks_uri of the issuer: {why}")
-            }
-            None => format!("jwks_url: {why}"),
-        })
-    }
+/// A blocking function that fetches the operator's keys. Checks the URL and reads `ca_file`; does not connect yet.
+pub(super) fn fetcher(
+    url: KeyUrl,
+    ca_file: Option<PathBuf>,
+    timeout: Duration,
+    interval: Duration,
+) -> Result<impl FnMut() -> Result<Found, String>, String> {
+    let (url, mut discovery) = match url {
+        KeyUrl::Direct(url) => (url, None),
+        KeyUrl::OfIssuer(issuer) => (
+            metadata_url(&issuer),
+            Some(Discovery::new(issuer, interval)),
+        ),
+    };
+    let config = Config {
+        url,
+        ca_file,
+        headers: Vec::new(),
+        timeout,
+        idle_connections_max: 0,
+        response_bytes_max: INPUT_BYTES_MAX,
+    };
+    let client = Client::for_any_address(&config).map_err(|error| error.to_string())?;
+    let document = (client, config);
+    Ok(move || {
+        let fetched = fetch(&document, discovery.as_mut(), Ok).now_or_never();
+        fetched.expect("a blocking client never awaits")
+    })
 }
 
-impl Discovery {
-    fn update(&mut self, keys: &mut Option<(String, Client)>) -> Result<(), String> {
+/// Fetches keys and passes them through `check`. With `discovery`, the document is the issuer's metadata, else the JWKS.
+pub(super) async fn fetch<D: Document, T>(
+    document: &D,
+    discovery: Option<&mut Discovery<D>>,
+    check: fn(Found) -> Result<T, String>,
+) -> Result<T, String> {
+    let parse = |response| check(keys::of_jwks(&text_of(response)?, false)?);
+    let Some(discovery) = discovery else {
+        let found = document.get().await.and_then(parse);
+        return found.map_err(|why| format!("jwks_url: {why}"));
+    };
+    let failure = discovery.update(document).await.err();
+    // While only the metadata are out of reach, the URL that they named last is used.
+    let Some((_, jwks)) = &discovery.keys else {
+        let why = failure.unwrap_or_default();
+        return Err(format!("{METADATA} of the issuer: {why}"));
+    };
+    if let Some(why) = failure {
+        tracing::warn!(
+            issuer = discovery.issuer,
+            why,
+            "could not read {METADATA} of the issuer, so its previous jwks_uri is used"
+        );
+        discovery.done = Some(Instant::now());
+    }
+    jwks.get().await.and_then(parse).map_err(|why| {
+        discovery.done = None;
+        format!("jwks_uri of the issuer: {why}")
+    })
+}
+
+impl<D: Document> Discovery<D> {
+    pub(super) fn new(issuer: String, interval: Duration) -> Self {
+        Self {
+            issuer,
+            interval,
+            keys: None,
+            done: None,
+        }
+    }
+
+    async fn update(&mut self, metadata: &D) -> Result<(), String> {
         if self.done.is_some_and(|done| done.elapsed() < self.interval) {
             return Ok(());
         }
-        let url = jwks_url(&self.issuer, &get(&self.client)?)?;
-        if keys.as_ref().is_none_or(|(known, _)| *known != url) {
-            let client = Client::new(&Config {
-                url: url.clone(),
-                ..self.config.clone()
-            });
-            *keys = Some((url, client.map_err(|error| format!("jwks_uri: {error}"))?));
+        let url = jwks_url(&self.issuer, &text_of(metadata.get().await?)?)?;
+        if self.keys.as_ref().is_none_or(|(known, _)| *known != url) {
+            self.keys = Some((url.clone(), metadata.at(&url)?));
         }
         self.done = Some(Instant::now());
         Ok(())
     }
 }
 
-fn get(client: &Client) -> Result<String, String> {
-    text_of(client.get().map_err(|error| error.to_string())?)
-}
-
-pub(super) fn text_of(response: Response) -> Result<String, String> {
+fn text_of(response: Response) -> Result<String, String> {
     if response.status != 200 {
         let status = response.status;
         return Err(format!("the response has the status {status}, not 200"));
@@ -143,7 +173,7 @@ pub(super) fn metadata_url(issuer: &str) -> String {
 }
 
 /// The URL of the keys in the metadata of the issuer `expected`.
-pub(super) fn jwks_url(expected: &str, metadata: &str) -> Result<String, String> {
+fn jwks_url(expected: &str, metadata: &str) -> Result<String, String> {
     let Metadata {
         issuer,
         jwks_uri: url,

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use bifrust_plugin_api::Counter;
 use tokio::sync::watch;
 
-use super::fetch::{Fetcher, KeyUrl};
+use super::fetch::{KeyUrl, fetcher};
 use super::keys::{self, Found, Key};
 use crate::methods::{Secret, Surroundings, read_bytes};
 
@@ -208,8 +208,8 @@ fn read_of(source: KeySource) -> Result<(Read, Duration), String> {
             timeout,
             interval,
         } => {
-            let mut fetcher = Fetcher::new(url, ca_file, timeout, interval)?;
-            (Box::new(move || fetcher.fetch()), interval)
+            let fetch = fetcher(url, ca_file, timeout, interval)?;
+            (Box::new(fetch), interval)
         }
     })
 }

@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bifrust_egress::{Cause, Endpoint};
+use bifrust_egress::Endpoint;
 use bifrust_plugin_api::AuthError;
 use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::claims::Notices;
-use super::fetch::{METADATA, jwks_url, metadata_url, text_of};
+use super::fetch::{Discovery, fetch, metadata_url};
 use super::keys::{self, Found, Key};
 use super::{TokenRules, Verified, crypto, verify, why_unsigned};
 use crate::methods::breaker::Breaker;
@@ -192,7 +192,9 @@ impl Fetched {
         if let Some(at) = tried_at {
             tokio::time::sleep_until((at + INTERVAL_MIN).into()).await;
         }
-        let fetched = self.fetch().await;
+        // Each fetch reads the metadata anew, so that their failure goes to the tenant and not to the node's log.
+        let mut discovery = (self.issuer.clone()).map(|it| Discovery::new(it, Duration::ZERO));
+        let fetched = fetch(&self.endpoint, discovery.as_mut(), limited).await;
         let (mut state, now) = (self.state(), Instant::now());
         let result = fetched.map(|keys| (state.keys, state.fetched_at) = (keys, Some(now)));
         (state.tried_at, state.is_fetching) = (Some(now), false);
@@ -202,33 +204,9 @@ impl Fetched {
         drop(self.result.send_replace(result));
     }
 
-    async fn fetch(&self) -> Result<Arc<Vec<Key>>, String> {
-        let parse = |text: String| limited(keys::of_jwks(&text, false)?);
-        let first = get(&self.endpoint).await;
-        let Some(issuer) = &self.issuer else {
-            return first
-                .and_then(parse)
-                .map_err(|why| format!("jwks_url: {why}"));
-        };
-        let named = first.and_then(|metadata| self.endpoint.sibling(&jwks_url(issuer, &metadata)?));
-        let named = named.map_err(|why| format!("{METADATA} of the issuer: {why}"))?;
-        get(&named)
-            .await
-            .and_then(parse)
-            .map_err(|why| format!("jwks_uri of the issuer: {why}"))
-    }
-
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-async fn get(endpoint: &Endpoint) -> Result<String, String> {
-    let turn = endpoint
-        .turn(Cause::Tenant, 0)
-        .await
-        .ok_or("too many requests of the tenant wait")?;
-    text_of(turn.get().await.map_err(|error| error.to_string())?)
 }
 
 fn limited(found: Found) -> Result<Arc<Vec<Key>>, String> {
