@@ -44,7 +44,7 @@ pub(crate) enum ClusterCommand {
     Repair(crate::cluster::repair::RepairArguments),
     /// Move the node's clients and leaderships to the other nodes, then say that it can be stopped
     ///
-    /// The node accepts no clients until `resume`, or until it is started again. The drain waits with its beginning
+    /// The node accepts no clients until `resume`, or until it is started again. The drain does not begin
     /// while a range would lose its majority without the node.
     Drain {
         /// Drain this node instead of the one that is asked: its name, its id, or a unique beginning of that id

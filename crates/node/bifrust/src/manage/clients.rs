@@ -54,7 +54,7 @@ enum Command {
     ///
     /// If the user has the session already, it keeps its queue, and gets the subscriptions and limits.
     Create(Create),
-    /// Replace the limits of a persistent session; without flags, those of its tenant apply again
+    /// Replace the limits of a persistent session; without flags, the tenant's limits apply again
     Limit {
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         client_id: String,

@@ -31,7 +31,7 @@ enum Command {
     },
     /// Create or change a plan
     ///
-    /// What is left out stays as it is; `NAME=` removes an entry. Each flag may be given more than once.
+    /// Fields that you leave out are kept; `NAME=` removes an entry. Each flag may be given more than once.
     #[command(after_help = "Examples:
   bifrust plan set default --quota TotalConnections=10
   bifrust plan set pro --quota TotalConnections=5000 --adjustable MaxInflight=1..64 --adjustable RetainEnabled
@@ -39,7 +39,7 @@ enum Command {
     Set {
         /// The name of the plan; `default` applies to each tenant without another one
         name: String,
-        /// A setting that replaces the one of the config
+        /// A setting that overrides the config
         #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
         setting: Vec<(String, Value)>,
         /// The limit of a quota

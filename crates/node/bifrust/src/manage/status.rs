@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
     /// Print only the cluster's health, and exit with 6 if it is degraded, and with 7 if it is down
     #[arg(long, conflicts_with = "ranges")]
     check: bool,
-    /// Wait until all is well, also for a node that does not answer yet, but at most this long [default: 60s]
+    /// Wait until the check passes, also for a node that does not answer yet, but at most this long [default: 60s]
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]

@@ -107,7 +107,7 @@ impl Named {
 
 #[derive(Args, Debug)]
 struct Values {
-    /// A setting that replaces the one of the config; may be given more than once
+    /// A setting that overrides the config; may be given more than once
     #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
     setting: Vec<(String, Value)>,
     /// The limit of a quota; may be given more than once

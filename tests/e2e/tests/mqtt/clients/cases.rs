@@ -43,45 +43,45 @@ pub(crate) const CASES: [Case; 14] = [
     case(
         "QoS 0, 1, 2",
         quality,
-        "published with each, granted each, in order",
+        "messages arrive in order, with each QoS of the publisher and the subscription",
     ),
     case(
         "retained",
         retained,
-        "the last one, once it is not live, until it is cleared",
+        "a new subscriber gets the latest retained message, until that message is cleared",
     ),
     case(
         "wildcards",
         wildcards,
-        "`+` and `#` take what they match and nothing else",
+        "filters with `+` and `#` receive exactly the matching topics",
     ),
-    case("unsubscribe", unsubscribe, "nothing comes after it"),
+    case("unsubscribe", unsubscribe, "no further message arrives"),
     case(
         "will",
         will,
-        "of each QoS and retained, after a cut, not after DISCONNECT",
+        "a lost connection sends the will, with each QoS and RETAIN, and DISCONNECT does not",
     ),
     case(
         "session resumed",
         resumed,
-        "what was queued comes in order, also after a cut",
+        "queued messages arrive in order, also after a lost connection",
     ),
     case(
         "clean start",
         clean_start,
-        "neither what was queued nor a subscription is left",
+        "the old session's queue and subscriptions are gone",
     ),
     case("300,000 bytes", large, "with each QoS"),
     Case {
         name: "user properties",
-        what: "names twice and other letters",
+        what: "repeated names and non-ASCII text are preserved",
         run: user_properties,
-        lacks: |cell| (cell.version != Version::V5).then_some("properties came with 5.0"),
+        lacks: |cell| (cell.version != Version::V5).then_some("MQTT 3 has no properties"),
     },
     case(
         "password",
         password,
-        "a wrong one is refused by its code, the right one is not",
+        "a wrong password gets its reason code, and the right password is accepted",
     ),
     Case {
         name: "takeover",
@@ -95,13 +95,17 @@ pub(crate) const CASES: [Case; 14] = [
     case(
         "overlapping filters",
         overlap,
-        "one message for three filters that match",
+        "a message that matches three filters arrives once",
     ),
-    case("tenants", tenants, "the same client ids and topics, apart"),
+    case(
+        "tenants",
+        tenants,
+        "tenants with equal client ids and topics stay isolated",
+    ),
     case(
         "shared subscription",
         shared,
-        "three members share, each message comes once",
+        "each message reaches exactly one of three members",
     ),
 ];
 

@@ -66,11 +66,13 @@ impl Kind {
     pub(crate) fn lacks(self, carrier: Carrier, version: Version) -> Option<&'static str> {
         let is_websocket = matches!(carrier, Carrier::Ws | Carrier::Wss);
         match self {
-            Self::Gmqtt if is_websocket => Some("it opens plain and TLS sockets only"),
-            Self::Mosquitto if is_websocket => Some("no option of 2.0 speaks WebSocket"),
-            Self::Gmqtt if version == Version::V31 => Some("its CONNECT says `MQTT` always"),
+            Self::Gmqtt if is_websocket => Some("the library supports only TCP and TLS"),
+            Self::Mosquitto if is_websocket => Some("version 2.0 does not support WebSocket"),
+            Self::Gmqtt if version == Version::V31 => {
+                Some("the library cannot send the protocol name `MQIsdp`")
+            }
             Self::Rumqttc if version == Version::V31 => {
-                Some("its modules are 3.1.1 and 5.0, each with the protocol name `MQTT`")
+                Some("the library implements only MQTT 3.1.1 and 5.0")
             }
             Self::Rumqttc if matches!(carrier, Carrier::Tls | Carrier::Wss) => {
                 Some("the tests build it without TLS, whose dependencies have security advisories")

@@ -11,13 +11,13 @@ use bifrust_e2e::Carrier;
 use crate::clients::cases::CASES;
 use crate::clients::matrix::{Cell, Kind, Version};
 
-const HEAD: &str = "# Clients
+const HEAD: &str = "# Tested clients
 
-What clients that people use do with the broker, over every transport and in every version that they
-have. Written by the test that runs them (`tests/e2e/tests/mqtt/clients/`; `BIFRUST_BLESS=1` writes it anew).
+Use this page to check whether your MQTT library is tested with BifRust, and over which transports and MQTT versions.
+For code to start from, see the [client examples](../getting-started/clients.md).
 
-`./verify transports` runs all of it, prints these tables with what passed, and fails if anything did
-not; `./verify` runs every cell below and one pair of cells for each pair of clients, both ways.
+`./verify` tests each client alone, and each pair of clients once in each direction. `./verify transports` tests all pairs below.
+With `BIFRUST_BLESS=1`, the tests in `tests/e2e/tests/mqtt/clients/` generate this page.
 ";
 
 const SUITES: &str = "
@@ -93,15 +93,15 @@ fn text() -> String {
     let _ = write!(
         text,
         "\n## Each client\n\n\
-         {} cells, {cases} cases: a cell is a client over a transport in a version, its number that of\n\
-         its cases. A dash is a cell that the client does not have.\n\n\
+         {} cells, {cases} test cases. Each cell has the number of test cases for one client, MQTT version\n\
+         and transport. A dash marks a combination that is not tested.\n\n\
          | client | MQTT | TCP | TLS | WS | WSS |\n|---|---|---|---|---|---|\n",
         all.len(),
     );
     for kind in Kind::ALL {
         text.push_str(&rows(kind, |cell| cases_of(cell).to_string()));
     }
-    text.push_str("\nEmpty cells:\n\n");
+    text.push_str("\nCombinations that are not tested:\n\n");
     for kind in Kind::ALL {
         let mut told = BTreeSet::new();
         for version in Version::ALL {
@@ -124,16 +124,16 @@ fn text() -> String {
         let _ = write!(text, "- {}: {}", case.name, case.what);
         let whys: BTreeSet<&str> = all.iter().filter_map(|cell| (case.lacks)(*cell)).collect();
         for why in whys {
-            let _ = write!(text, "; not everywhere, as {why}");
+            let _ = write!(text, "; skipped in some cells, because {why}");
         }
         text.push_str(".\n");
     }
     let of = |kind: Kind| kind.cells().len();
     let _ = write!(
         text,
-        "\n## Each client to each\n\n\
-         {} pairs of cells, from every one to every one: a retained message and messages of QoS 0, 1 and 2,\n\
-         each of which comes once, as it was sent.\n\n{}",
+        "\n## Messages between clients\n\n\
+         {} pairs of the cells above exchange a retained message and messages of QoS 0, 1 and 2.\n\
+         Each message must arrive once and unchanged. The table counts these pairs.\n\n{}",
         all.len() * all.len(),
         pairs(|from, to| (of(from) * of(to)).to_string())
     );

@@ -35,7 +35,7 @@ impl Flags for Host {
         "NAME" => it.name,
         "EXPIRES" => it.facts["expires_at"],
     );
-    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+    const EXAMPLES: &str = "Fields that you leave out are kept. Examples:
   bifrust host set mqtt.acme.example --tenant acme      the operator grants the name
   bifrust host set mqtt.acme.example --certificate fullchain.pem --key privkey.pem";
 }
@@ -92,7 +92,7 @@ impl Flags for Authority {
         "ACCEPTED" => it.succeeded,
         "REFUSED" => it.failed,
     );
-    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+    const EXAMPLES: &str = "Fields that you leave out are kept. Examples:
   bifrust authority set devices --certificate ca.pem --proof proof.pem --publish 'devices/%u/#'
   bifrust authority set devices --revocation-list crl.pem --end-sessions
   bifrust authority set devices --unset kept_revocations      only its present lists count";
@@ -218,7 +218,7 @@ impl Flags for Method {
         "REFUSED" => it.failed,
         "LAST ERROR" => it.last_error,
     );
-    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+    const EXAMPLES: &str = "Fields that you leave out are kept. Examples:
   bifrust method set login --kind jwt --issuer https://id.acme.example --audience mqtt
   bifrust method set backend --kind http --url https://acme.example/mqtt --token-file token.txt";
 }
@@ -258,7 +258,7 @@ impl Flags for Sink {
         "DROPPED" => it.failed,
         "LAST ERROR" => it.last_error,
     );
-    const EXAMPLES: &str = "What is left out stays as it is. Examples:
+    const EXAMPLES: &str = "Fields that you leave out are kept. Examples:
   bifrust sink set backend --kind webhook --url https://acme.example/events --secret-file secret.txt
   bifrust sink set live --kind topic --types default,drops";
 }
