@@ -260,8 +260,7 @@ impl Guard {
         }
         parts.extensions.insert(sizes);
         parts.extensions.insert(charge.clone());
-        let named = parts.extensions.get::<OfTenant>().map(|it| it.0.clone());
-        let unknown = named.filter(|name| self.is_unknown(name));
+        let unknown = tenant_to_check(&parts, path).filter(|name| self.is_unknown(name));
         let operation = next.run(Request::from_parts(parts, body));
         // A recovery gives up the nodes that do not answer, so they get their full time.
         let mut response = if path == "/v1/cluster/recovery" {
@@ -379,6 +378,19 @@ impl Guard {
             self.audit.write(record, place).await;
         }
         response
+    }
+}
+
+/// The tenant whose name gets a warning if it is unknown.
+fn tenant_to_check(parts: &Parts, path: &str) -> Option<TenantName> {
+    match path {
+        // An import says itself that it creates the tenant.
+        "/v1/tenants/{tenant}/user-import" => None,
+        "/v1/keys" => {
+            let mut pairs = parts.uri.query()?.split('&');
+            TenantName::new(pairs.find_map(|it| it.strip_prefix("tenant="))?).ok()
+        }
+        _ => parts.extensions.get::<OfTenant>().map(|it| it.0.clone()),
     }
 }
 

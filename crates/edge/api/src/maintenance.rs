@@ -21,6 +21,7 @@ use tokio::sync::{Mutex, oneshot};
 
 use crate::node_names::with_names;
 use crate::nodes::Nodes;
+use crate::outage;
 use crate::problem::{LEFT_CLUSTER, Problem};
 use crate::replicas::{Replicas, Shortfall};
 use crate::service_shares::service_word;
@@ -197,8 +198,8 @@ async fn answer<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let (tell, told) = oneshot::channel();
     ask(Box::new(move |answer| drop(tell.send(answer))));
-    match tokio::time::timeout(ANSWER_WITHIN, told).await {
-        Ok(Ok(answer)) => Ok(answer?),
+    match outage::wait(outage::REGISTRY, ANSWER_WITHIN, told).await {
+        Some(Ok(answer)) => Ok(answer?),
         _ => Err(Failure::Silence),
     }
 }

@@ -90,6 +90,15 @@ pub enum EndReport {
         /// See [`EndedConnection::reason_code`].
         reason_code: Option<u8>,
     },
+    /// Like [`Self::Now`], for an end that an earlier attempt could not store.
+    Earlier {
+        /// Why the connection ended.
+        reason: EndReason,
+        /// See [`EndedConnection::reason_code`].
+        reason_code: Option<u8>,
+        /// The time of the first attempt.
+        ended_ms: u64,
+    },
     /// The record that a backup has for the session.
     Saved(Box<EndedConnection>),
 }

@@ -273,7 +273,12 @@ async fn get_client(
     let mut last_disconnect = None;
     if let Some(ended) = last_end {
         let last = stored_disconnect(&broker, &tenant, &client.client_id, &ended).await;
-        client.disconnected_at = client.disconnected_at.map(|_| last.at.clone());
+        // That field has whole seconds.
+        if let (Some(at), Some((seconds, _))) =
+            (&mut client.disconnected_at, last.at.split_once('.'))
+        {
+            *at = format!("{seconds}Z");
+        }
         last_disconnect = Some(last);
     }
     let show = |subscription| subscription_of(&client.client_id, subscription);

@@ -11,7 +11,9 @@ use bifrust_session_dict::ConnectionRef;
 use super::{CLIENT_BYTES_MAX, Inbox, refusal};
 use crate::schema::Prefix;
 use crate::store::{self, Answer, Attached, Command, Ownership, Query, Reply, WillFate};
-use crate::{Detach, EarlierWill, EndReason, InboundId, InboxError, Open, Opened, SessionRef};
+use crate::{
+    Detach, EarlierWill, EndReason, EndReport, InboundId, InboxError, Open, Opened, SessionRef,
+};
 
 /// Subscriptions read per page.
 const PAGE: usize = 1024;
@@ -311,17 +313,34 @@ impl Inbox {
         if !online.contains(&key) {
             return done(Ok(())); // Already detached, or nothing is stored.
         }
-        online.leave(&key, session.epoch);
+        let stamp = self.hub().clock.stamp();
+        let report = match (
+            how.report,
+            online.leave(&key, session.epoch, stamp.millis()),
+        ) {
+            (
+                EndReport::Now {
+                    reason,
+                    reason_code,
+                },
+                Some(ended_ms),
+            ) => EndReport::Earlier {
+                reason,
+                reason_code,
+                ended_ms,
+            },
+            (report, _) => report,
+        };
         let drops_when_stopping = (session.tenant.settings.load()).no_lwt_when_server_shutting_down;
         let command = Command::Detach(Box::new(store::Detach {
             session: key.clone(),
             epoch: session.epoch,
-            stamp: self.hub().clock.stamp(),
+            stamp,
             will: WillFate::of(how.cause, drops_when_stopping),
             expiry_seconds: how.expiry_seconds,
             sent_before: Some(how.sent_before),
             routed: how.routed,
-            report: self.hub().end_report(how.report),
+            report: self.hub().end_report(report),
         }));
         let inbox = self.clone();
         let (lane, epoch) = (key.clone(), session.epoch);

@@ -1,6 +1,7 @@
 //! Keeps in memory which connection owns which session, for work that needs no rows: direct
 //! delivery of QoS 0 messages, reading pages of the queue, and tracking what clients have released.
 
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -34,7 +35,8 @@ const EARLY_MAX: usize = 65_536;
 #[derive(Debug)]
 struct Entry {
     epoch: u64,
-    is_leaving: bool,
+    /// When the connection first tried to leave the session.
+    left_ms: Option<NonZeroU64>,
     /// `None` for a transient session, which is only here because of its will.
     durable: Option<Durable>,
 }
@@ -131,7 +133,7 @@ impl Online {
         };
         let entry = Entry {
             epoch: ownership.epoch,
-            is_leaving: false,
+            left_ms: None,
             durable: Some(durable),
         };
         let replaced = shard.insert(session.clone(), entry);
@@ -142,7 +144,7 @@ impl Online {
     pub(crate) fn attach_transient(&self, session: SessionKey, epoch: u64) {
         let entry = Entry {
             epoch,
-            is_leaving: false,
+            left_ms: None,
             durable: None,
         };
         self.shard(named(&session)).insert(session, entry);
@@ -154,12 +156,15 @@ impl Online {
     }
 
     /// Records that the connection is about to leave the session. From now on no message bypasses
-    /// the queue.
-    pub(crate) fn leave(&self, session: &SessionKey, epoch: u64) {
+    /// the queue. Returns the time of the first call if this one repeats it.
+    pub(crate) fn leave(&self, session: &SessionKey, epoch: u64, now_ms: u64) -> Option<u64> {
         let mut shard = self.shard(named(session));
-        if let Some(entry) = shard.get_mut(session).filter(|entry| entry.epoch == epoch) {
-            entry.is_leaving = true;
-        }
+        let entry = shard
+            .get_mut(session)
+            .filter(|entry| entry.epoch == epoch)?;
+        let first_ms = entry.left_ms;
+        entry.left_ms = first_ms.or(NonZeroU64::new(now_ms.max(1)));
+        first_ms.map(NonZeroU64::get)
     }
 
     /// Removes a connection that has left its session. Returns true if the session is persistent.
@@ -181,7 +186,7 @@ impl Online {
     ) -> Option<(ConnectionRef, u64)> {
         let named = Named { tenant, client };
         let shard = self.shard(named);
-        let entry = shard.get(&named).filter(|entry| !entry.is_leaving)?;
+        let entry = shard.get(&named).filter(|entry| entry.left_ms.is_none())?;
         let durable = entry.durable.as_ref()?;
         (durable.incarnation == incarnation).then_some((durable.owner, entry.epoch))
     }
@@ -319,7 +324,7 @@ mod tests {
         let newer = ownership(4, 1);
         online.attach(&newer);
         assert!(!online.attach(&ownership(3, 1)));
-        online.leave(&newer.session, 3);
+        online.leave(&newer.session, 3, 5);
         assert!(!online.remove(&newer.session, 3));
         assert_eq!(online.session_state(&newer.session, 3), None);
         let client = &newer.session.client;
@@ -330,7 +335,8 @@ mod tests {
             None,
             "another session"
         );
-        online.leave(&newer.session, 4);
+        let firsts = [10, 20, 30].map(|now_ms| online.leave(&newer.session, 4, now_ms));
+        assert_eq!(firsts, [None, Some(10), Some(10)]);
         assert_eq!(online.receiver(TenantNumber(1), client, 5), None);
         assert!(online.remove(&newer.session, 4));
     }

@@ -123,6 +123,15 @@ fn note_end(meta: &mut Meta, command: &Detach) {
             reason,
             reason_code,
         } => meta.ended(command.stamp, *reason, *reason_code),
+        EndReport::Earlier {
+            reason,
+            reason_code,
+            ended_ms,
+        } => meta.ended(
+            bifrust_model::Hlc::from_millis(*ended_ms),
+            *reason,
+            *reason_code,
+        ),
         EndReport::Saved(ended) => **ended,
     });
     meta.address = None;

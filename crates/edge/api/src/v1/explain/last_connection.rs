@@ -132,7 +132,7 @@ impl LastDisconnect {
             && entry.at >= self.connected_at
     }
 
-    /// A session has the time at which the end could be stored. After an outage, that is much later than the end itself.
+    /// If the node could not report the end, as in an outage, the session has a later time than the history.
     pub(super) fn with_time_from(mut self, history: &[Trouble]) -> Self {
         let mut entries = history.iter().map(|it| &it.last);
         if let Some(end) = entries.find(|it| self.is_same_end(it) && it.at < self.at) {

@@ -260,9 +260,20 @@ fn a_session_remembers_how_its_last_connection_ended() {
     assert_eq!(last_end(&bed), timed_out);
     bed.apply_twice(connect(30, true));
     assert_eq!(last_end(&bed), timed_out, "a clean start keeps it");
+    let epoch = attached(bed.apply(connect(40, false))).epoch;
     bed.apply_twice(connect(40, false));
     assert_eq!(
         last_end(&bed),
         Some((30, 40, EndReason::NodeFailed, address(30)))
     );
+    let (reason, reason_code, ended_ms) = (EndReason::Closed, None, 45);
+    bed.apply_twice(Command::Detach(Box::new(Detach {
+        report: AtEnd(Some(EndReport::Earlier {
+            reason,
+            reason_code,
+            ended_ms,
+        })),
+        ..detach_at(90, epoch)
+    })));
+    assert_eq!(last_end(&bed), Some((40, 45, reason, address(40))));
 }

@@ -168,24 +168,47 @@ impl Field for Attach {
 
 impl Field for EndReport {
     fn put(&self, out: &mut BytesMut) {
-        matches!(self, Self::Saved(_)).put(out);
         match self {
             Self::Now {
                 reason,
                 reason_code,
-            } => put_reason(out, *reason, *reason_code),
-            Self::Saved(ended) => ended.put(out),
+            } => {
+                out.extend_from_slice(&[0]);
+                put_reason(out, *reason, *reason_code);
+            }
+            Self::Saved(ended) => {
+                out.extend_from_slice(&[1]);
+                ended.put(out);
+            }
+            Self::Earlier {
+                reason,
+                reason_code,
+                ended_ms,
+            } => {
+                out.extend_from_slice(&[2]);
+                put_reason(out, *reason, *reason_code);
+                ended_ms.put(out);
+            }
         }
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
-        if bool::take(from)? {
-            return Field::take(from).map(Self::Saved);
+        match from.u8()? {
+            0 => take_reason(from).map(|(reason, reason_code)| Self::Now {
+                reason,
+                reason_code,
+            }),
+            1 => Field::take(from).map(Self::Saved),
+            2 => {
+                let ((reason, reason_code), ended_ms) = (take_reason(from)?, Field::take(from)?);
+                Ok(Self::Earlier {
+                    reason,
+                    reason_code,
+                    ended_ms,
+                })
+            }
+            _ => Err(RecordError::Invalid("end of a connection")),
         }
-        take_reason(from).map(|(reason, reason_code)| Self::Now {
-            reason,
-            reason_code,
-        })
     }
 }
 
