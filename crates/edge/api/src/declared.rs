@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bifrust_model::TenantName;
 use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState};
+use bifrust_text::search::Search;
 use serde::Serialize;
 
 use self::pager::Pager;
@@ -184,20 +185,21 @@ pub(crate) fn page<T: Serialize>(
     show: impl Fn(Target, Item) -> Option<T>,
 ) -> Result<Page<T>, Problem> {
     let mut pager = Pager::new(registry, kind, only, paging)?;
-    while pager.step(&show) {}
+    while pager.step(&Search::default(), &show) {}
     Ok(pager.page)
 }
 
-/// Like [`page`], for a `show` that may leave out most items. Other requests get the thread between the steps.
+/// Like [`page`], for the items whose names match a search. Other requests get the thread between the steps.
 pub(crate) async fn search<T: Serialize>(
     registry: &Registry,
     kind: Kind,
     only: Option<&TenantName>,
+    search: &Search,
     paging: &Paging,
     show: impl Fn(Target, Item) -> Option<T>,
 ) -> Result<Page<T>, Problem> {
     let mut pager = Pager::new(registry, kind, only, paging)?;
-    while pager.step(&show) {
+    while pager.step(search, &show) {
         tokio::task::yield_now().await;
     }
     Ok(pager.page)
@@ -211,6 +213,31 @@ mod tests {
     use super::pager::PAGE_BYTES_MAX;
     use super::testing::Fixture;
     use super::*;
+
+    #[tokio::test]
+    async fn a_search_goes_past_steps_without_a_match_and_its_pages_leave_none_out() {
+        let (fixture, tenant) = (Fixture::new().await, Fixture::tenant());
+        for number in 100..250 {
+            let target = Target::user(&tenant, &format!("u{number}"));
+            fixture
+                .set(&target, Some(Item::User(User::default())))
+                .await;
+        }
+        let (registry, part) = (&fixture.registry, Search::new("U22"));
+        let show = |target: Target, _: Item| Some(target.name);
+        let (mut after, mut seen) = (None::<String>, Vec::new());
+        for _ in 0..3 {
+            let paging: Paging =
+                serde_json::from_value(json!({"limit": 4, "after": after})).unwrap();
+            let page = search(registry, Kind::User, None, &part, &paging, show);
+            let page = page.await.unwrap();
+            seen.extend(page.items);
+            after = page.next;
+        }
+        let expected: Vec<_> = (220..230).map(|number| format!("u{number}")).collect();
+        assert_eq!((seen, after), (expected, None));
+        fixture.stop();
+    }
 
     #[tokio::test]
     async fn large_items_make_short_pages_that_leave_none_out() {

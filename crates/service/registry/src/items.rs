@@ -68,12 +68,18 @@ impl Items {
         self.lock().all.get(id).map(|owned| owned.item.clone())
     }
 
-    /// The items of the owner and kind of `after`, with later names.
-    pub(crate) fn page(&self, after: &Id, limit: usize) -> Vec<(String, Item)> {
+    /// The items with wanted names among the next `limit` items of the owner and kind of `after`.
+    pub(crate) fn page(
+        &self,
+        after: &Id,
+        limit: usize,
+        mut is_wanted: impl FnMut(&str) -> bool,
+    ) -> Vec<(String, Item)> {
         let state = self.lock();
         (state.all.range((Bound::Excluded(after), Bound::Unbounded)))
             .take_while(|(id, _)| (id.owner, id.kind) == (after.owner, after.kind))
             .take(limit)
+            .filter(|(id, _)| is_wanted(&id.name))
             .map(|(id, owned)| (id.name.clone(), owned.item.clone()))
             .collect()
     }

@@ -2,6 +2,7 @@
 
 use bifrust_model::TenantName;
 use bifrust_registry::{Item, Kind, Registry, Target};
+use bifrust_text::search::Search;
 use serde::Serialize;
 
 use crate::page::Paging;
@@ -14,8 +15,8 @@ const SEARCHED_MAX: usize = 2_000;
 /// Size of a page of users or keys, as JSON, at which it ends. One user can have 32 KiB of rules.
 pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Number of items that are copied from the registry at once.
-const COPIED_MAX: usize = 64;
+/// Number of items that one step looks at, under the lock of the registry.
+const STEP_ITEMS: usize = 64;
 
 /// Maximum number of items that one page looks at.
 const READ_MAX: usize = 500_000;
@@ -64,11 +65,19 @@ impl<'a, T: Serialize> Pager<'a, T> {
         })
     }
 
-    /// Reads the next few items. Returns false when the page is complete.
-    pub(super) fn step(&mut self, show: &impl Fn(Target, Item) -> Option<T>) -> bool {
-        let some = self.registry.list(&self.at, COPIED_MAX);
-        let is_last_of_tenant = some.len() < COPIED_MAX;
-        self.items_read += some.len();
+    /// Reads the next few items, and copies only those whose names match. Returns false when the page is complete.
+    pub(super) fn step(
+        &mut self,
+        search: &Search,
+        show: &impl Fn(Target, Item) -> Option<T>,
+    ) -> bool {
+        let (mut count, mut goes_on_after) = (0, None);
+        let some = self.registry.list_where(&self.at, STEP_ITEMS, |name| {
+            count += 1;
+            goes_on_after = (count == STEP_ITEMS).then(|| name.to_owned());
+            search.matches(name)
+        });
+        self.items_read += count;
         for (name, item) in some {
             self.at.name = name;
             if let Some(shown) = show(self.at.clone(), item) {
@@ -80,7 +89,9 @@ impl<'a, T: Serialize> Pager<'a, T> {
                 return false;
             }
         }
-        if is_last_of_tenant {
+        if let Some(name) = goes_on_after {
+            self.at.name = name;
+        } else {
             let following = self.registry.tenants(self.at.tenant.as_ref(), 1).pop();
             let Some(following) = following.filter(|_| !self.has_one_owner) else {
                 return false;

@@ -185,7 +185,18 @@ impl Registry {
     /// Up to `limit` items with their names: those of the owner and kind of `after` whose names
     /// follow its name. An empty name starts the list.
     pub fn list(&self, after: &Target, limit: usize) -> Vec<(String, Item)> {
-        (self.id(after)).map_or_else(Vec::new, |after| self.items.page(&after, limit))
+        self.list_where(after, limit, |_| true)
+    }
+
+    /// Like [`Self::list`], but copies only the items with wanted names. `limit` also counts the skipped items.
+    /// `is_wanted` gets each name in order, under a lock, so it must not call the registry.
+    pub fn list_where(
+        &self,
+        after: &Target,
+        limit: usize,
+        is_wanted: impl FnMut(&str) -> bool,
+    ) -> Vec<(String, Item)> {
+        (self.id(after)).map_or_else(Vec::new, |after| self.items.page(&after, limit, is_wanted))
     }
 
     /// Up to `limit` tenants whose names follow `after`.

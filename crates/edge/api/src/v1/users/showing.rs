@@ -85,12 +85,10 @@ pub(super) async fn page(
     // A node of version 0.2.0 ignores the search.
     files.users.retain(|(_, name), _| search.matches(name));
     let show = |target: Target, item| match item {
-        Item::User(user) if search.matches(&target.name) => {
-            Some(of_registry(registry, &target, user, false))
-        }
+        Item::User(user) => Some(of_registry(registry, &target, user, false)),
         _ => None,
     };
-    let registered = declared::search(registry, Kind::User, only, paging, show).await?;
+    let registered = declared::search(registry, Kind::User, only, search, paging, show).await?;
     let mut all = BTreeMap::new();
     for mut user in registered.items {
         let key = (user.tenant.clone(), user.name.clone());
