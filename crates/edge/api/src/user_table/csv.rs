@@ -13,8 +13,8 @@ const SEPARATORS: [u8; 4] = *b",;\t|";
 /// Maximum number of rows above the header.
 const TITLE_ROWS_MAX: usize = 100;
 
-const NO_HEADER: &str = "the file has no header: one of its first lines must name the columns, such as \
-     `user_id,password` or `user_id,password_hash,salt,is_superuser`. A JSON file must begin with `[` or `{`";
+const NO_HEADER: &str = "the file has no header: one of its first lines must name `user_id` and the other columns, \
+     such as `user_id,password` or `user_id,password_hash,salt,is_superuser`. A JSON file must begin with `[` or `{`";
 
 /// The rows of a text with their lines.
 struct Rows<'a> {
@@ -160,6 +160,13 @@ fn content(column: Column, cell: &str) -> Result<&str, String> {
         )),
         _ if text_cell::is_rounded_number(trimmed) => Err(format!(
             "a spreadsheet has rounded {name} like a number; open the original file again with this column as text"
+        )),
+        Column::Name | Column::Password | Column::Salt if text_cell::has_added_decimals(trimmed) => Err(format!(
+            "{name} is a whole number with decimals, like 12.0; save this column as text, or use JSON if the decimals \
+             belong to the value"
+        )),
+        _ if trimmed.contains(|it: char| it.is_ascii_control()) => Err(format!(
+            "{name} contains a control character, such as a tab or a colour code; remove the character, or use JSON"
         )),
         // MySQL and PostgreSQL write these for a missing value.
         Column::Salt | Column::IsSuperuser if ["NULL", "\\N"].contains(&trimmed) => Ok(""),

@@ -168,6 +168,23 @@ fn a_mistake_in_a_table_is_named_with_its_line_and_without_the_secret() {
 }
 
 #[test]
+fn a_cell_that_another_program_has_changed_is_refused() {
+    for (row, expected) in [
+        ("1002.0;s3cret", "user_id is a whole number with decimals"),
+        ("a;1234,00", "password is a whole number with decimals"),
+        ("3.5e+14;s3cret", "a spreadsheet has rounded user_id"),
+        ("\u{1b}[32ma;s3cret", "user_id contains a control character"),
+    ] {
+        assert_mistake(
+            format!("user_id;password\n{row}"),
+            &format!("line 2: {expected}"),
+        );
+    }
+    let file = "user_id,password\n'1.0,x\n10.0.0.0,x\nv1.0,x\n1.05,x";
+    assert_eq!(users(with_prefix(file)).len(), 4);
+}
+
+#[test]
 fn a_mistake_in_a_hash_or_in_json_is_named_with_its_line_and_without_the_secret() {
     let hashed = "user_id,password_hash,salt\n";
     let costly = format!("$2b$13${}", ".".repeat(53));

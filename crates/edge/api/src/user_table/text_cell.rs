@@ -37,8 +37,18 @@ fn needs_apostrophe(name: &str) -> bool {
 
 /// Whether a cell is a long number that a spreadsheet has rounded, such as `3.56938E+14`.
 pub(super) fn is_rounded_number(cell: &str) -> bool {
-    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
-    cell.split_once("E+").is_some_and(|(digits, exponent)| {
+    let parts = cell.split_once("E+").or_else(|| cell.split_once("e+"));
+    parts.is_some_and(|(digits, exponent)| {
         is_digits(&digits.replacen(['.', ','], "", 1)) && is_digits(exponent)
     })
+}
+
+/// Whether a cell is a whole number with decimals, such as `1002.0`. Spreadsheets and pandas write serial numbers so.
+pub(super) fn has_added_decimals(cell: &str) -> bool {
+    cell.split_once(['.', ','])
+        .is_some_and(|(whole, decimals)| is_digits(whole) && ["0", "00"].contains(&decimals))
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit())
 }
