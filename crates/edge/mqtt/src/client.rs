@@ -15,7 +15,7 @@
 //! | [`Closing`] | what is left to do | send the last bytes, and give the session back |
 //! | any [`PhaseType`] | not accessible | write, pause and resume |
 //!
-//! [`late`] handles the answers that arrive after their phase is over.
+//! [`late`] handles the answers that arrive after their phase is over, and the results of QoS 0 publishes.
 
 mod ack;
 mod acl;
@@ -138,16 +138,6 @@ impl Client<'_, Phase> {
             state: P::state_in(self.state)?,
             cx: self.cx,
         })
-    }
-
-    /// The client in a phase that it is about to enter. The caller stores `state` afterwards.
-    fn entering<'a, P: PhaseType>(&'a mut self, state: &'a mut P::State) -> Client<'a, P> {
-        Client {
-            id: self.id,
-            connection: self.connection,
-            state,
-            cx: self.cx,
-        }
     }
 }
 

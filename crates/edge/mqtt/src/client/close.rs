@@ -122,7 +122,7 @@ impl Client<'_, Closing> {
         self.connection.transport.is_none() && !self.state.waits_for_services()
     }
 
-    /// The second half: informs the services, and sends the last bytes.
+    /// Follows [`Client::begin_close`]: informs the services, and sends the last bytes.
     pub(crate) fn finish_close(&mut self, session: Option<Box<Session>>, ending: &Ending) {
         if let Some(session) = session {
             self.begin_leaving(*session, ending);

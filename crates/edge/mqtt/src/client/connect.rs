@@ -129,7 +129,7 @@ impl Client<'_, Phase> {
         let is_enhanced = method.is_some();
         let user_properties = connect.properties.user_properties.clone();
         let exchange = method.map(|method| Box::new(Exchange::new(method, request.clone())));
-        let mut connecting = Box::new(Connecting {
+        let connecting = Box::new(Connecting {
             connect,
             exchange,
             packet_len,
@@ -143,8 +143,11 @@ impl Client<'_, Phase> {
             judged_by: JudgedBy::new(edge.services.auth.version()),
         });
         self.connection.pause(Pause::Connect, self.cx.now_ms);
-        let mut client = self.entering::<Connecting>(&mut connecting);
-        let asked = if is_enhanced {
+        *self.state = Phase::Connecting(connecting);
+        let mut client = self
+            .in_phase::<Connecting>()
+            .expect("the phase was just set");
+        if is_enhanced {
             client.begin_exchange(data)
         } else if let Some(chain) = listener.and_then(|listener| listener.chain.as_ref()) {
             let later =
@@ -155,9 +158,7 @@ impl Client<'_, Phase> {
             Ok(())
         } else {
             client.ask_provider(request)
-        };
-        *self.state = Phase::Connecting(connecting);
-        asked
+        }
     }
 }
 

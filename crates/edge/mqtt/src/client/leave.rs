@@ -130,7 +130,6 @@ impl Client<'_, Closing> {
             report,
             ..
         } = leaving;
-        self.cx.forget_input(self.id);
         let key = session.key();
         if !session.has_rows {
             self.release(&key);

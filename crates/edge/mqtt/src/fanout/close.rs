@@ -65,6 +65,9 @@ impl Fanout<'_> {
             return;
         };
         client.leave_if_done();
+        if client.state.leaving.is_none() {
+            client.cx.forget_input(id);
+        }
         if client.is_done()
             && let Some(slot) = self.connections.remove(id)
         {

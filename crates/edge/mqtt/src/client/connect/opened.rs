@@ -80,10 +80,11 @@ impl Client<'_, Phase> {
         if let Some(known) = KnownTopics::new(aliases_taken, alias_seed) {
             session.topic_aliases.get_or_insert_default().to_client = Some(known);
         }
-        let mut client = self.entering::<Connected>(&mut session);
-        let served = client.begin_serving(&accepted, opened, connack, begun);
         *self.state = Phase::Serving(Box::new(session));
-        served
+        let mut client = self
+            .in_phase::<Connected>()
+            .expect("the phase was just set");
+        client.begin_serving(&accepted, opened, connack, begun)
     }
 }
 
