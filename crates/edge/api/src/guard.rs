@@ -245,6 +245,7 @@ impl Guard {
         let (mut parts, body) = request.into_parts();
         let path = parts.extensions.get::<MatchedPath>().cloned();
         let path = path.as_ref().map_or("", MatchedPath::as_str);
+        let is_operator = own.is_none();
         let (method, payer) = (parts.method.clone(), self.payer(own, &parts, path));
         if let Some(refusal) = payer
             .as_ref()
@@ -266,7 +267,7 @@ impl Guard {
         let mut response = if path == "/v1/cluster/recovery" {
             operation.await
         } else {
-            outage::watch(self.api.cluster.clone(), operation).await
+            outage::watch(self.api.cluster.clone(), is_operator, operation).await
         };
         // The operation may have created the tenant.
         if let Some(name) =

@@ -37,15 +37,18 @@ tokio::task_local! {
     static REQUEST: Watched;
 }
 
-/// Runs an operation. If it fails after an outage has ended one of its waits, the error gets the cause.
+/// Runs an operation. If it fails after an outage has ended one of its waits, the error gets the cause. Tenants do not
+/// learn the names of nodes, which may reveal the operator's hosts.
 pub(crate) async fn watch(
     slot: ClusterSlot,
+    is_operator: bool,
     operation: impl Future<Output = Response>,
 ) -> Response {
     let explained = async {
         let response = operation.await;
         match REQUEST.with(|request| request.cause.take()) {
-            Some(cause) => with_cause(response, &cause),
+            Some(cause) if is_operator => with_cause(response, &cause),
+            Some(_) => with_cause(response, "the broker has an outage; contact its operator"),
             None => response,
         }
     };

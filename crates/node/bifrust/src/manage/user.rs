@@ -87,7 +87,8 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
         );
     }
     let has_new_rules = !(add.publish.is_empty() && add.subscribe.is_empty());
-    if has_new_rules && user.roles.is_none() && !user.default_roles.is_empty() {
+    if has_new_rules && user.roles.is_none() && user.acl.is_none() && !user.default_roles.is_empty()
+    {
         eprintln!(
             "note: these rules add to the tenant's default roles; to allow only the user's own rules, add --no-roles"
         );

@@ -246,8 +246,8 @@ pub(crate) fn export(
         .filter(|it| it.fields.get("default") == Some(&true.into()))
     {
         eprintln!(
-            "warning: the file does not contain the default role {}; in a tenant without that role, the users that have no \
-             rules may use all topics",
+            "warning: the file does not contain the default role {}; in a tenant without that role, users may use all topics \
+             in each direction for which they have no rules",
             printable(&role.name)
         );
     }

@@ -64,6 +64,8 @@ pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
 
 /// The recent trouble of a tenant.
 #[derive(Serialize, ToSchema)]
+// Generated clients know the type by this name.
+#[schema(as = ClusterPage_Cause)]
 struct CauseList {
     items: Vec<Cause>,
     /// Always null.

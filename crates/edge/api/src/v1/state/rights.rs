@@ -121,9 +121,15 @@ fn has_default_after(changes: &[Change], registry: &Registry, tenant: &TenantNam
         || (has_default(registry, tenant) && !own.any(ends_default))
 }
 
-/// The warnings for a change that removes the last topic rules of a user or an object, or that ends revocations. Those are
-/// only counted if the request `may_drop` them.
+/// The warnings for a change that makes or ends a default role, removes the last topic rules of a user or an object, or
+/// ends revocations. Revocations are only counted if the request `may_drop` them.
 pub(crate) fn lifted_limits(change: &Change, may_drop: bool) -> Vec<String> {
+    let is_default = |item: &Option<Item>| item.as_ref().is_some_and(is_default_role);
+    if is_default(&change.after) && !is_default(&change.before) {
+        let warning = "a default role applies to all users and CAs of the tenant: they lose what it denies, and gain what it \
+                       allows even if their own rules are narrower; a user with --no-roles gains nothing";
+        return vec![warning.to_owned()];
+    }
     let (Some(before), Some(after)) = (&change.before, &change.after) else {
         return Vec::new();
     };
@@ -134,7 +140,7 @@ pub(crate) fn lifted_limits(change: &Change, may_drop: bool) -> Vec<String> {
     });
     let no_default = ends_default(change).then(|| {
         "it is no longer a default role, so its denials end; unless the tenant has another one, its users and authorities \
-         without rules or roles may publish and subscribe to every topic"
+         without roles may use every topic in each direction for which they have no rules"
             .to_owned()
     });
     let objects = before.object().zip(after.object());
