@@ -317,6 +317,10 @@ fn each_reason_for_a_missing_message_is_found() {
     }
     assert!(find("one", "to=away", "problem queue_full").contains("2 of 2"));
     assert!(find("one", "to=away", "warning dropped").contains("refused the newest"));
+    let full = api.cli_json(&["explain", "client", "away"]).to_string();
+    assert!(full.contains("queue is full: 2 of 2"), "{full}");
+    api.cli(&["client", "limit", "away", "--max-messages", "5"], "");
+    assert!(find("one", "to=away", "ok queue_has_room").contains("2 of 5"));
     let fine = api.cli_json(&["explain", "message", "--topic", "Home/a", "--to", "live"]);
     let levels = lines(fine["findings"].as_array().expect("findings"), &["level"]);
     assert_eq!(levels, ["ok"; 5]);

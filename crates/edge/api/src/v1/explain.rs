@@ -10,6 +10,7 @@ mod history;
 mod last_connection;
 mod message;
 mod near;
+mod queue;
 mod roles;
 
 use bifrust_mqtt::Services;

@@ -12,12 +12,17 @@ pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failure
 
 pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
     load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes. At the quota \
-    TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB.";
+    TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. If the session has its own limits, raise those instead.";
+
+pub(super) const FULL_AT_OWN_LIMIT: &str = "The session has its own limit, which replaces the tenant's setting. Let the \
+    client read its messages, or raise the limit with `bifrust client limit`.";
 
 pub(super) const OFFLINE_QOS0: &str =
     "Publish and subscribe with QoS 1, or turn on the setting QoS0OfflineQueue.";
 
-pub(super) const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and add one that allows the topic. With the tenant's setting \
+pub(super) const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and its roles: a denial in a role \
+     overrides every rule that allows the topic. `bifrust auth test` with --publish or --subscribe shows the reason. \
+     With the tenant's setting \
      DenyUnnamedDirection, rules for only one direction allow nothing in the other.";
 
 const BY_OPERATOR: &str = "An operator caused this; the audit log says who. The client may connect again unless its tenant \

@@ -10,6 +10,7 @@ use super::advice;
 use super::findings::{Findings, find};
 use super::history::Whose;
 use super::last_connection::{Recalled, last_disconnect};
+use super::queue::Queue;
 use crate::caller::Caller;
 use crate::clients::{Found, wall_ms_of};
 use crate::extract::{Json, OfTenant, Query, Running};
@@ -48,6 +49,10 @@ async fn explain_client(
     let mut all = Findings::for_caller(&caller);
     // The history can explain a failure of the stores, so it is shown without the state too.
     let found = find(&broker, &tenant, &id).await;
+    let queue = match &found {
+        Ok(Some((target, found))) => Some(Queue::read(target, found).await),
+        _ => None,
+    };
     let found = found.map(|found| found.map(|(_, found)| found).unwrap_or_default());
     add_state(&mut all, &format!("{client:?}"), &found);
     let is_state_known = found.is_ok();
@@ -83,6 +88,9 @@ async fn explain_client(
     }
     all.last_disconnect = last;
     add_history(&mut all, history, cause);
+    if let Some(queue) = queue {
+        add_queue(&mut all, queue);
+    }
     let created_at = stored.map(|it| time(wall_ms_of(clock, it.incarnation)));
     all.add_horizon(recalled.trouble_horizon(), created_at.as_deref());
     if is_state_known {
@@ -111,6 +119,31 @@ fn add_state(all: &mut Findings, client: &str, found: &Result<Found, Problem>) {
             all.add(
                 Level::Warning,
                 "state_unknown",
+                text,
+                "Run `bifrust status`.",
+            );
+        }
+    }
+}
+
+/// After a restart has emptied the history, a full queue is the only sign of lost messages.
+fn add_queue(all: &mut Findings, queue: Result<Queue, Problem>) {
+    match queue {
+        Ok(Queue {
+            size,
+            advice_if_full: Some(advice),
+        }) => {
+            let text = format!(
+                "The client's queue is full: {size}. Messages may have been dropped or refused."
+            );
+            all.add(Level::Warning, "queue_full", text, advice);
+        }
+        Ok(_) => {}
+        Err(Problem { detail, .. }) => {
+            let text = format!("It is unknown whether the client's queue is full: {detail}.");
+            all.add(
+                Level::Warning,
+                "queue_unknown",
                 text,
                 "Run `bifrust status`.",
             );

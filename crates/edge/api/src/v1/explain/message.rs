@@ -6,12 +6,14 @@ use std::time::Duration;
 use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Subscription, Tenant, Topic};
 use bifrust_mqtt::{Draft, Unpublished, foreign_filter, foreign_topic};
 use bifrust_plugin_api::{Action, Answer};
+use futures_util::future::join;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::findings::{Findings, find};
 use super::history::Whose;
 use super::last_connection::Recalled;
+use super::queue::Queue;
 use super::{advice, near, roles};
 use crate::broker::Broker;
 use crate::caller::Caller;
@@ -474,19 +476,13 @@ impl Way<'_> {
 
     async fn check_queue(&mut self, target: &Target<'_>, found: &Found) -> Result<(), Problem> {
         let connection = found.connection.as_ref();
-        let (messages, bytes) = match target.details(found).await?.stored_queue {
-            Some(queue) => (queue.messages, queue.bytes),
-            None => connection.map_or((0, 0), |it| (it.queued_messages, it.queued_bytes)),
-        };
-        let (messages_max, bytes_max) = (
-            self.settings.session_inbox_size,
-            self.settings.session_inbox_bytes,
-        );
-        let size = format!("{messages} of {messages_max} messages, {bytes} of {bytes_max} bytes");
-        if messages >= messages_max.into() || bytes >= bytes_max {
+        let Queue {
+            size,
+            advice_if_full,
+        } = Queue::read(target, found).await?;
+        if let Some(advice) = advice_if_full {
             let text = format!("The receiver's queue is full: {size}.");
-            self.all
-                .add(Level::Problem, "queue_full", text, advice::FULL_QUEUE);
+            self.all.add(Level::Problem, "queue_full", text, advice);
         } else if let Some(connection) = connection.filter(|it| it.queued_messages > 0) {
             let text = format!(
                 "The receiver lags: its queue has {size}, and it has not acknowledged {} messages.",
@@ -510,16 +506,20 @@ impl Way<'_> {
             Some(("The topic", Whose::Topic(self.topic.clone()))),
             Some(("The receiver", Whose::Client(self.to.to_string()))),
         ];
-        for (subject, whose) in sources.into_iter().flatten() {
-            for trouble in self
-                .all
-                .history(self.broker, &self.tenant.name, whose)
-                .await
-            {
-                self.all.add_trouble(Level::Warning, subject, trouble);
+        let (broker, tenant, all) = (self.broker, &self.tenant.name, &mut self.all);
+        let histories = async move {
+            for (subject, whose) in sources.into_iter().flatten() {
+                for trouble in all.history(broker, tenant, whose).await {
+                    all.add_trouble(Level::Warning, subject, trouble);
+                }
             }
-        }
-        let recalled = Recalled::by_all(self.broker, &self.tenant.name, self.to.as_str()).await;
+        };
+        // Asked at the same time, because each round waits for a node that hangs.
+        let ((), recalled) = join(
+            histories,
+            Recalled::by_all(broker, tenant, self.to.as_str()),
+        )
+        .await;
         (self.all).add_horizon(
             recalled.trouble_horizon(),
             self.session_created_at.as_deref(),
