@@ -56,7 +56,7 @@ use crate::holder::{Account, Holder};
 use crate::listener::{Peer, Place};
 use crate::outage;
 use crate::problem::Problem;
-use crate::types::UNKNOWN_TENANT_HEADER;
+use crate::types::{CREATED_TENANT_HEADER, UNKNOWN_TENANT_HEADER};
 
 /// Requests without valid credentials that one address may send per second.
 const FAILURES_PER_SECOND: u32 = 10;
@@ -206,14 +206,16 @@ impl Guard {
         Some(broker.services.registry.known(tenant)?.number)
     }
 
+    fn is_unknown(&self, tenant: &TenantName) -> bool {
+        self.number_of(tenant).is_none() && self.may_be_mistyped(tenant)
+    }
+
     /// Whether the name may be mistyped. The default tenant and the tenants of the users file enter the registry only with
     /// their first client, but their names are known to be right.
-    fn is_unknown(&self, tenant: &TenantName) -> bool {
+    fn may_be_mistyped(&self, tenant: &TenantName) -> bool {
         let is_default = tenant.as_str() == bifrust_model::DEFAULT_TENANT
             || (self.api.access.is_dev && tenant.as_str() == bifrust_providers::DEV_TENANT);
-        !is_default
-            && self.number_of(tenant).is_none()
-            && (self.api.broker.get()).is_some_and(|it| it.file_user_count(tenant) == 0)
+        !is_default && (self.api.broker.get()).is_some_and(|it| it.file_user_count(tenant) == 0)
     }
 
     /// The tenant whose audit log gets a request of the operator.
@@ -268,12 +270,12 @@ impl Guard {
         } else {
             outage::watch(self.api.cluster.clone(), operation).await
         };
-        // The operation may have created the tenant.
-        if let Some(name) =
-            unknown.filter(|name| response.status().is_success() && self.is_unknown(name))
-            && let Ok(name) = HeaderValue::from_str(name.as_str())
-        {
-            response.headers_mut().insert(UNKNOWN_TENANT_HEADER, name);
+        if let Some(name) = unknown {
+            if self.is_unknown(&name) {
+                name_tenant(&mut response, UNKNOWN_TENANT_HEADER, &name);
+            } else if matches!(method, Method::PUT | Method::POST) {
+                name_tenant(&mut response, CREATED_TENANT_HEADER, &name);
+            }
         }
         let refusal = (payer.as_ref()).and_then(|it| it.late_refusal(&method, path, &response));
         outbound::counted(refusal.unwrap_or(response), Some(charge), payer)
@@ -307,10 +309,17 @@ impl Guard {
                 is_recorded = !method.is_safe() || head.route == HASH_EXPORT_PATH;
                 let run = self.run(own.clone(), Request::from_parts(parts, body), next);
                 let run = Box::pin(audit_notes::collect(run));
-                let (response, mut notes) = match &own {
+                let (mut response, mut notes) = match &own {
                     Some(tenant) => self.paces.run(tenant.number, run).await,
                     None => run.await,
                 };
+                // The tenant of a new key is in the body, which `run` does not read.
+                if head.route == "/v1/keys"
+                    && let Some(name) = notes.changed_tenant()
+                    && self.may_be_mistyped(name)
+                {
+                    name_tenant(&mut response, CREATED_TENANT_HEADER, name);
+                }
                 background = notes.background.take();
                 if is_recorded {
                     self.describe(&mut record, &method, head, notes);
@@ -378,6 +387,15 @@ impl Guard {
             self.audit.write(record, place).await;
         }
         response
+    }
+}
+
+/// Adds a header with the tenant's name to a successful response.
+fn name_tenant(response: &mut Response, header: &'static str, tenant: &TenantName) {
+    if response.status().is_success()
+        && let Ok(name) = HeaderValue::from_str(tenant.as_str())
+    {
+        response.headers_mut().insert(header, name);
     }
 }
 

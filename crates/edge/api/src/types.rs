@@ -50,3 +50,6 @@ pub use crate::declared::fields::{
 
 /// A successful response has this header if the request names a tenant that does not exist. Its value is that name.
 pub const UNKNOWN_TENANT_HEADER: &str = "x-bifrust-unknown-tenant";
+
+/// A successful response has this header if the request has created its tenant as a side effect. Its value is the name.
+pub const CREATED_TENANT_HEADER: &str = "x-bifrust-created-tenant";

@@ -12,6 +12,11 @@ const BYTES_MAX: usize = u16::MAX as usize;
 /// The password in `file`, or from stdin without a file. At a terminal, the user types it twice
 /// without seeing it.
 pub(crate) fn read(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
+    read_with_hint(file, "")
+}
+
+/// Like [`read`]. `hint` is appended to the error about an empty password.
+pub(crate) fn read_with_hint(file: Option<&Path>, hint: &str) -> anyhow::Result<Vec<u8>> {
     let password = match file {
         Some(file) => from_file(file)?,
         None if io::stdin().is_terminal() => typed_twice()?,
@@ -24,7 +29,7 @@ pub(crate) fn read(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
             without_line_end(without_mark(bytes))
         }
     };
-    ensure!(!password.is_empty(), "the password is empty");
+    ensure!(!password.is_empty(), "the password is empty{hint}");
     ensure!(
         password.len() <= BYTES_MAX,
         "the password is longer than {BYTES_MAX} bytes"

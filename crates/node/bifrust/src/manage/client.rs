@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use bifrust_api::node_names::{has_id, with_names};
-use bifrust_api::types::{ClusterPage, NodeNames, UNKNOWN_TENANT_HEADER};
+use bifrust_api::types::{CREATED_TENANT_HEADER, ClusterPage, NodeNames, UNKNOWN_TENANT_HEADER};
 use bifrust_http_client::{ExchangeError, Limits, Pool};
 use hyper::{Method, Request, StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -327,6 +327,10 @@ impl Client {
         }
         let request = request.body(body.to_vec().into());
         let answer = (self.pool).send(request.map_err(io::Error::other)?, |_, headers| {
+            if let Some(name) = headers.get(CREATED_TENANT_HEADER) {
+                let name = printable(name.to_str().unwrap_or_default());
+                eprintln!("note: created the tenant {name}, which did not exist");
+            }
             if let Some(name) = headers.get(UNKNOWN_TENANT_HEADER) {
                 warn_of_unknown_tenant(name.to_str().unwrap_or_default());
             }

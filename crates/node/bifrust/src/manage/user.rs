@@ -43,8 +43,13 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
             .map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
         Some(unknown)
     } else {
+        let hint = if is_new {
+            ""
+        } else {
+            "; to change only the rules or roles of this user, add --keep-password"
+        };
         (!add.keep_password)
-            .then(|| password::read(add.password_file.as_deref()))
+            .then(|| password::read_with_hint(add.password_file.as_deref(), hint))
             .transpose()?
     };
     let changed = |given, nothing| {
@@ -73,6 +78,9 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
     let user: Answer<User> = client.send(Method::PUT, &path, &[], &changes)?;
     let what = if is_new { "added" } else { "changed" };
     output.done(&user, &format!("{what} {name}"))?;
+    if let Some(before) = &before {
+        note_removed(&name, before, &user);
+    }
     if user.hides_file_user {
         let has_both = changes.publish.is_some() && changes.subscribe.is_some();
         let kept = if is_new && !has_both {
@@ -94,6 +102,25 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
     }
     print_rights(&user);
     Ok(())
+}
+
+/// A flag replaces its whole list, which surprises somebody who wanted to add one entry.
+fn note_removed(name: &str, before: &User, after: &User) {
+    let lists = [
+        ("publish", &before.publish, &after.publish),
+        ("subscribe", &before.subscribe, &after.subscribe),
+        ("roles", &before.roles, &after.roles),
+    ];
+    for (field, old, kept) in lists {
+        let kept = kept.as_deref().unwrap_or_default();
+        for entry in old.iter().flatten().filter(|it| !kept.contains(it)) {
+            eprintln!(
+                "note: {}: removed from {field}: {}",
+                printable(name),
+                printable(entry)
+            );
+        }
+    }
 }
 
 pub(crate) fn remove(client: &Client, output: &Output, name: &UserName) -> anyhow::Result<()> {

@@ -183,6 +183,25 @@ fn a_change_of_a_user_keeps_what_it_does_not_name() {
         "user add --user u --keep-password --publish own/#",
         "",
     );
+    says(
+        &api,
+        "user add --user acem/u --publish a",
+        "pw",
+        &["created the tenant acem"],
+    );
+    says(
+        &api,
+        "user add --user acem/u --keep-password --publish b",
+        "",
+        &["removed from publish: a"],
+    );
+    run(&api, "user remove --user acem/u", "");
+    says(
+        &api,
+        "key create k --role viewer --tenant amce",
+        "",
+        &["created the tenant amce"],
+    );
     let forbidden = Publish::new("other", "").qos(1);
     assert_eq!(client.publish(&forbidden), NOT_AUTHORIZED);
     let verifier = || api.get("/v1/state").ok()["tenants"]["default"]["users"]["u"]["scram"].take();
