@@ -239,6 +239,12 @@ impl ClusterSlot {
         });
     }
 
+    /// Forgets the failed attempts to reach an address that has a link now. Refusals stay, because they need an operator.
+    pub fn handle_established_link(&self, address: SocketAddr) {
+        self.recently_refused()
+            .retain(|link| link.address != address || !link.reason.starts_with("failed"));
+    }
+
     pub(crate) fn recently_refused(&self) -> MutexGuard<'_, Vec<RefusedLink>> {
         let mut refused = self
             .0
@@ -281,6 +287,9 @@ mod tests {
             let refused = slot.recently_refused();
             refused.iter().map(|link| link.address.port()).collect()
         };
+        let replaced = SocketAddr::from(([10, 0, 0, 1], 2));
+        slot.handle_refused_link(replaced, "failed: Connection refused".to_owned());
+        slot.handle_established_link(replaced);
         assert_eq!(ports(&slot), [2]);
         (2..40).for_each(|host| refuse(host, host.into()));
         assert_eq!(ports(&slot), Vec::from_iter(24..40));

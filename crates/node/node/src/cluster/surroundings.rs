@@ -172,7 +172,10 @@ impl Observer for Links {
             bifrust_rpc::Event::Refused { address, refusal } => {
                 self.api.handle_refused_link(*address, refusal.to_string());
             }
-            _ => {}
+            bifrust_rpc::Event::Connected { address, .. } => {
+                self.api.handle_established_link(*address);
+            }
+            bifrust_rpc::Event::Ended { why: None, .. } => {}
         }
         Logged.observe(event);
     }
