@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bifrust_kv::backup::{Next, Reader, Totals};
+use bifrust_kv::backup::{Next, ReadError, Reader, Totals};
 use bifrust_node::TenantBackup;
 use hyper::{Method, StatusCode};
 
@@ -168,6 +168,12 @@ impl Target {
             is_free,
             "{name} exists and is not a file; --to - writes to stdout"
         );
+        if let Ok(mut old) = File::open(to)
+            && old.metadata().is_ok_and(|it| it.len() > 0)
+            && matches!(Reader::begin(&mut old), Err(ReadError::Foreign))
+        {
+            eprintln!("warning: {name} exists and is not a backup; the new backup replaces it");
+        }
         let file = claim(&unfinished).with_context(|| unfinished.display().to_string())?;
         Ok(Self {
             out: Box::new(file.try_clone()?),

@@ -23,6 +23,7 @@ pub(crate) fn run(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
         let file = File::open(&arguments.from).with_context(|| name.clone())?;
         (name, Box::new(BufReader::new(file)))
     };
+    let had_users_file = config.auth.file.exists();
     let mut told = Instant::now();
     let restored = bifrust_node::restore_with_warnings(&config, &mut *from, |totals| {
         if told.elapsed() >= TOLD_EVERY {
@@ -48,6 +49,9 @@ pub(crate) fn run(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
     );
     let users = config.auth.file.display();
     match restored.users {
+        Users::Restored if had_users_file => {
+            eprintln!("{users} already has the users of the backup, and was not changed")
+        }
         Users::Restored => eprintln!("{users}: restored the users file"),
         Users::Kept => {
             eprintln!("{users} exists and was not changed: the users in the backup may differ")

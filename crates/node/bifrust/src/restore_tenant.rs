@@ -131,50 +131,61 @@ fn restore_data(
         counted(&restored),
         selection.header().node
     );
+    if restored.retained > 0 {
+        eprintln!("the count of retained messages includes any that the broker already had");
+    }
     for line in left_out(&restored) {
         eprintln!("{line}");
     }
     Ok(())
 }
 
+fn amount(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 fn counted(restored: &RestoredTenant) -> String {
     format!(
-        "{} sessions with {} subscriptions and {} queued messages, {} retained messages",
-        restored.sessions, restored.subscriptions, restored.messages, restored.retained
+        "{} with {} and {}, {}",
+        amount(restored.sessions, "session"),
+        amount(restored.subscriptions, "subscription"),
+        amount(restored.messages, "queued message"),
+        amount(restored.retained, "retained message")
     )
 }
 
 /// A line for each reason why something was left out.
 fn left_out(restored: &RestoredTenant) -> Vec<String> {
     let reasons = [
-        (
-            restored.existing,
-            "sessions were left out: their clients have one already",
-        ),
-        (
-            restored.expired,
-            "sessions were left out: they have expired since the backup",
-        ),
+        (restored.existing, "session", "the client has one already"),
+        (restored.expired, "session", "expired since the backup"),
         (
             restored.subscriptions_left_out,
-            "shared subscriptions were left out: their groups are full (MaxSharedGroupMembers)",
+            "shared subscription",
+            "the group is full (MaxSharedGroupMembers)",
         ),
         (
             restored.messages_left_out,
-            "queued messages were left out: the queues are full (SessionInboxSize, SessionInboxBytes) or take no QoS 0 \
+            "queued message",
+            "the queues are full (SessionInboxSize, SessionInboxBytes) or take no QoS 0 \
              (QoS0OfflineQueue)",
         ),
         (
             restored.retained_newer,
-            "retained messages were left out: their topics have newer ones",
+            "retained message",
+            "the topic has a newer one",
         ),
         (
             restored.too_large,
-            "messages were left out: clusters store messages of up to 16 MiB",
+            "message",
+            "clusters store messages of up to 16 MiB",
         ),
     ];
-    let reasons = reasons.iter().filter(|(count, _)| *count > 0);
+    let reasons = reasons.iter().filter(|(count, ..)| *count > 0);
     reasons
-        .map(|(count, why)| format!("{count} {why}"))
+        .map(|&(count, noun, why)| {
+            let verb = if count == 1 { "was" } else { "were" };
+            format!("{} {verb} left out: {why}", amount(count, noun))
+        })
         .collect()
 }

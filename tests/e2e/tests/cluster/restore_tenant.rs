@@ -160,9 +160,9 @@ fn a_tenant_comes_back_into_a_cluster_that_serves_clients() {
     let mut online = broker.connect(&of("acme", &Connect::v5("online")));
     online.subscribe("live", 1);
 
-    let counts = "1 sessions with 3 subscriptions and 303 queued messages, 1 retained messages";
-    let existing = "2 sessions were left out: their clients have one already";
-    let newer = "1 retained messages were left out: their topics have newer ones";
+    let counts = "1 session with 3 subscriptions and 303 queued messages, 1 retained message";
+    let existing = "2 sessions were left out: the client has one already";
+    let newer = "1 retained message was left out: the topic has a newer one";
     restored(&broker, &file, &[counts, existing, newer]);
     let nothing = "0 sessions with 0 subscriptions and 0 queued messages";
     let existing = "3 sessions were left out";
@@ -293,7 +293,7 @@ fn messages_of_qos_0_come_back_if_the_tenant_queues_them() {
     writer.ping(); // Behind the last message.
     let file = backup(&old, &home);
     let broker = start();
-    let counts = "1 sessions with 1 subscriptions and 20 queued messages";
+    let counts = "1 session with 1 subscription and 20 queued messages";
     restored(&broker, &file, &[counts]);
     let mut client = broker.connect(&kept("acme", "worker"));
     let received: Vec<_> = (0..20).map(|_| client.receive()).collect();
