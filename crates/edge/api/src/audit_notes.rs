@@ -1,6 +1,6 @@
 //! Collects what an operation has been sent and what it changes, for its audit record.
 //!
-//! No handler takes part, so none can forget to. The guard runs each operation that can change something within
+//! Handlers add only results, so none can forget a change. The guard runs each operation that can change something within
 //! [`collect`]. The extractors of bodies call [`note_body`], and `declared::commit` calls [`note_changes`]. Work that
 //! goes on after the response is noted only if it runs in [`spawn`].
 
@@ -28,7 +28,7 @@ tokio::task_local! {
 
 #[derive(Default)]
 pub(crate) struct Notes {
-    /// The fields of the request's body.
+    /// The fields of the request's body, and the operation's results.
     pub(crate) body: Fields,
     pub(crate) changes: ChangeList,
     /// The part of the changes that concerns each tenant.
@@ -106,6 +106,11 @@ pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) {
 /// Does nothing outside of [`collect`], as do the following functions.
 pub(crate) fn note_body(fields: Fields) {
     let _ = NOTES.try_with(|notes| notes.borrow_mut().body = fields); // as said above
+}
+
+/// Adds a result that neither the status nor a change of the registry shows.
+pub(crate) fn note_result(name: &str, value: serde_json::Value) {
+    let _ = NOTES.try_with(|notes| notes.borrow_mut().body.insert(name.to_owned(), value)); // as said above
 }
 
 /// Describes changes before they are handed to the registry.

@@ -47,7 +47,7 @@ pub(crate) fn is_shown(name: &str) -> bool {
 }
 
 fn is_secret(name: &str) -> bool {
-    SECRET_WORDS.iter().any(|word| name.contains(word))
+    name != "salt_position" && SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
 fn cut(text: &str) -> String {
@@ -166,6 +166,8 @@ mod tests {
         let shown = |name, text: &str| of_item(name, text.into());
         assert_eq!(shown("url", "https://u:P@h:8/a@P?t=P"), "https://h:8/…");
         assert_eq!(shown("jwks_url", "https://h/"), "https://h");
+        assert_eq!(shown_parameter("salt_position", "prefix"), "prefix");
+        assert_eq!(shown_parameter("salt", "P"), HIDDEN);
         assert_eq!(shown("client_secret", "P"), HIDDEN);
         assert_eq!(shown("reason", &"ä".repeat(300)), "ä".repeat(256) + "…");
     }

@@ -308,5 +308,6 @@ async fn delete_retained(
     let age = Duration::from_secs(aged.older_than_seconds.unwrap_or(0).into());
     let tenant = broker.existing_tenant(&name).await?.number;
     let deleted = broker.remove_retained(tenant, filter, age).await?;
+    crate::audit_notes::note_result("deleted", deleted.into());
     Ok(Json(DeletedRetained { deleted }))
 }

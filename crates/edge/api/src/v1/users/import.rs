@@ -87,6 +87,9 @@ async fn import_users(
         (plan, table.rows, report)
     });
     let (plan, rows, mut report) = checked.await?;
+    if !report.errors.is_empty() {
+        audit_notes::note_result("result", "file rejected".into());
+    }
     if options.dry_run {
         return Ok((StatusCode::OK, Json(report)));
     }
