@@ -107,11 +107,14 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             .on_terminal(std::io::stdout().is_terminal()),
         half_taken: HashSet::new(),
         printed: 0,
+        is_refused: false,
     };
-    let code = subscriber.run(deadline)?;
-    // All requested messages are printed, so a lost connection does not matter.
-    let _ = subscriber.client.disconnect();
-    Ok(code)
+    let ended = subscriber.run(deadline);
+    if ended.is_ok() || subscriber.is_refused {
+        // No further message is expected, so a lost connection does not matter.
+        let _ = subscriber.client.disconnect();
+    }
+    ended
 }
 
 /// The filters given by -t and in the URL.
@@ -155,6 +158,8 @@ struct Subscriber<'a> {
     /// QoS 2 messages that were printed and not yet released by PUBREL.
     half_taken: HashSet<PacketId>,
     printed: u64,
+    /// Whether the broker has granted no subscription.
+    is_refused: bool,
 }
 
 impl Subscriber<'_> {
@@ -215,7 +220,7 @@ impl Subscriber<'_> {
         }
     }
 
-    fn check(&self, suback: &Suback) -> anyhow::Result<()> {
+    fn check(&mut self, suback: &Suback) -> anyhow::Result<()> {
         let mut granted = 0;
         for (filter, code) in self.filters.iter().zip(&suback.reasons) {
             if code.is_error() {
@@ -224,6 +229,7 @@ impl Subscriber<'_> {
                 granted += 1;
             }
         }
+        self.is_refused = granted == 0;
         ensure!(granted > 0, "the broker granted no subscription");
         Ok(())
     }

@@ -12,8 +12,8 @@ use utoipa::{IntoParams, ToSchema};
 use super::{Password, Remarks};
 
 const NO_SALT_POSITION: &str = "the file does not say whether the salt stands before or after the password; give the \
-     salt position `prefix` or `suffix`, as in EMQX's `password_hash_algorithm.salt_position`. For PBKDF2, give the \
-     algorithm and the iterations instead";
+     salt position `prefix` or `suffix` (--salt-position), as in EMQX's `password_hash_algorithm.salt_position`. For PBKDF2, give the \
+     algorithm and the iterations instead (--algorithm, --iterations)";
 
 const UNUSED_SALT: &str = "the file has salts, but the salt position `disable` ignores them; if EMQX uses the salts, the \
      passwords will not match";

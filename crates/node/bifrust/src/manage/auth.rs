@@ -39,6 +39,9 @@ struct Test {
     /// The user name as a client sends it, such as TENANT/USER
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
+    /// The tenant of --user: the client sends TENANT/USER as its user name
+    #[arg(long, value_name = "NAME", requires = "user", value_parser = bifrust_model::TenantName::new)]
+    tenant: Option<bifrust_model::TenantName>,
     /// File with the password or token; a final line break is ignored
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -72,7 +75,10 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let password = password.transpose()?.map(String::from_utf8).transpose();
     let test = AuthTest {
         port: flags.port,
-        user_name: flags.user.clone(),
+        user_name: match (&flags.tenant, &flags.user) {
+            (Some(tenant), Some(user)) => Some(format!("{tenant}/{user}")),
+            (_, user) => user.clone(),
+        },
         password: password.ok().context("the password is not UTF-8")?,
         client_id: flags.client_id.clone(),
         host: flags.host.clone(),

@@ -93,7 +93,8 @@ pub(crate) fn import(
     output: &Output,
     arguments: &ImportArguments,
 ) -> anyhow::Result<()> {
-    let path = format!("{}/user-import", arguments.tenant.path(client)?);
+    let tenant = arguments.tenant.name(client)?;
+    let path = format!("tenants/{tenant}/user-import");
     let Some(file) = &arguments.file else {
         let found = if arguments.cancel {
             client.delete(&path, &[])?
@@ -101,7 +102,7 @@ pub(crate) fn import(
             client.get(&path, &[])?
         };
         let report = follow(client, &path, found)?;
-        return conclude(output, &report, arguments.cancel);
+        return conclude(output, &tenant, &report, arguments.cancel);
     };
     let bytes = read(file).with_context(|| file.display().to_string())?;
     let send = |is_dry_run: bool| {
@@ -117,9 +118,14 @@ pub(crate) fn import(
         eprintln!("error: {}", printable(&error.to_string()));
     }
     if arguments.dry_run || checked.state == UserImportState::Invalid {
-        return conclude(output, &checked, false);
+        return conclude(output, &tenant, &checked, false);
     }
-    conclude(output, &follow(client, &path, send(false)?)?, false)
+    conclude(
+        output,
+        &tenant,
+        &follow(client, &path, send(false)?)?,
+        false,
+    )
 }
 
 impl ImportArguments {
@@ -185,10 +191,15 @@ fn follow(
 }
 
 /// Prints the result, and fails unless the import has done what was asked.
-fn conclude(output: &Output, report: &Answer<UserImport>, cancels: bool) -> anyhow::Result<()> {
+fn conclude(
+    output: &Output,
+    tenant: &str,
+    report: &Answer<UserImport>,
+    cancels: bool,
+) -> anyhow::Result<()> {
     let outcomes = report.outcomes;
     let counts = format!(
-        "{} added, {} replaced, {} unchanged, {} kept",
+        "{} added, {} replaced, {} unchanged, {} kept in the tenant {tenant}",
         outcomes.added, outcomes.replaced, outcomes.unchanged, outcomes.kept
     );
     let users = report.users;

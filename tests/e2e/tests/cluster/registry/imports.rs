@@ -41,7 +41,7 @@ fn imported_users_connect_with_their_old_passwords_and_only_replace_changes_them
     let imported = run(&api, IMPORT, EMQX);
     assert_eq!(
         imported,
-        "imported 2 users: 2 added, 0 replaced, 0 unchanged, 0 kept\n"
+        "imported 2 users: 2 added, 0 replaced, 0 unchanged, 0 kept in the tenant acme\n"
     );
     let mut pump = broker.connect(&login("pump", "acme/pump", "old"));
     let mut valve = broker.connect(&login("valve", "acme/valve", "U*U"));

@@ -14,7 +14,7 @@ use crate::v1::users::{Hashes, stored};
 /// Stands for the hash of a plain password while the file is checked. It has the length of a real one.
 const UNKNOWN_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$......................$...........................................";
 
-const KEPT: &str = "these users exist, and stay as they are; to change them, import with `replace`";
+const KEPT: &str = "these users exist, and stay as they are; to change them, import with the option to replace them (--replace)";
 
 const PLACEHOLDERS: &str = "in the rules of these users, ${clientid} and ${username} are plain text; write %c for the \
      client id and %u for the user name";
