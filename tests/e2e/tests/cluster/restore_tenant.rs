@@ -373,7 +373,7 @@ fn a_restore_that_is_not_possible_names_the_reason() {
         &run_command(&mut other_user, ""),
         "only the user that the node runs as",
     );
-    restored(&broker, &file, &["1 retained messages"]);
+    restored(&broker, &file, &["1 retained message"]);
     assert!(broker.terminate().success());
     refused(&restore(&broker, &file, "acme"), "no node answers at");
 
