@@ -56,6 +56,12 @@ fn a_file_of_version_5_keeps_its_order_and_conditions() {
 }
 
 #[test]
+fn a_denial_behind_the_last_rule_that_allows_is_kept_for_users_with_own_rules() {
+    let text = r#"{allow, all, publish, ["a"]}. {deny, all, publish, ["b"]}. {deny, all}."#;
+    assert_eq!(rules_of(text), ["allow publish a", "deny publish b"]);
+}
+
+#[test]
 fn each_version_has_its_own_placeholders() {
     let topics = r#"["a/%c", "b/${username}", "c/x%c"]}."#;
     assert_eq!(
