@@ -163,7 +163,7 @@ impl Online {
             .get_mut(session)
             .filter(|entry| entry.epoch == epoch)?;
         let first_ms = entry.left_ms;
-        entry.left_ms = first_ms.or(NonZeroU64::new(now_ms.max(1)));
+        entry.left_ms = first_ms.or_else(|| NonZeroU64::new(now_ms.max(1)));
         first_ms.map(NonZeroU64::get)
     }
 
