@@ -85,7 +85,7 @@ impl TenantRoles {
             };
             match role.decide(name, client, action) {
                 Some(denial) if !denial.is_allowed() => return Some(denial),
-                decision => allowed = allowed.or(decision.filter(|_| may_allow)),
+                decision => allowed = allowed.or_else(|| decision.filter(|_| may_allow)),
             }
         }
         let by_own = || is_allowed_by_own().then_some(Decision::OwnRule);
