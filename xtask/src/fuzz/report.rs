@@ -118,8 +118,7 @@ stat::number_of_executed_units: 901
             finding: None,
         };
         assert_eq!(outcome, expected);
-        assert_eq!(outcome.told("codec", false), None);
-        assert!(outcome.told("codec", true).is_some());
+        assert_eq!(outcome.told("codec"), None);
     }
 
     #[test]
@@ -128,7 +127,7 @@ stat::number_of_executed_units: 901
             "{DONE}thread '<unnamed>' (7) panicked at a.rs:3:5:\nindex out of bounds\n\
              Test unit written to run/codec/crash-1\n"
         );
-        let told = Outcome::read(&log, false, 1.0).told("codec", false);
+        let told = Outcome::read(&log, false, 1.0).told("codec");
         let expected = "codec: a.rs:3:5: index out of bounds [run/codec/crash-1]";
         assert_eq!(told.as_deref(), Some(expected));
     }
@@ -149,10 +148,10 @@ stat::number_of_executed_units: 901
             6.0,
         );
         assert!(
-            told.told("codec", false)
+            told.told("codec")
                 .is_some_and(|told| told.contains("timeout"))
         );
-        let told = Outcome::read("", false, 0.0).told("codec", false);
+        let told = Outcome::read("", false, 0.0).told("codec");
         assert_eq!(told.as_deref(), Some("codec: no output"));
     }
 }
