@@ -34,6 +34,8 @@ export class Connection {
   /** The requests that wait, by packet identifier; CONNECT has 0. @type {Map<number, (result: number | Error) => void>} */
   #waiting = new Map();
   #whyEnded = "the connection has ended";
+  /** The bytes of the PUBACKs for the frame that is being read. @type {number[]} */
+  #acknowledgements = [];
 
   /**
    * @param {string} url
@@ -52,6 +54,8 @@ export class Connection {
       const [packets, left] = mqtt.split(bytes);
       rest = left;
       for (const packet of packets) this.#handle(packet, received);
+      // Each frame passes through another process of the browser, so the PUBACKs share one.
+      if (this.#acknowledgements.length) this.#socket.send(new Uint8Array(this.#acknowledgements.splice(0)));
     };
     const pings = setInterval(() => this.#send(mqtt.PINGREQ, 0, []), PING_EVERY_MS);
     this.#socket.onerror = () => {
@@ -158,7 +162,7 @@ export class Connection {
     else if (type === mqtt.DISCONNECT) this.#whyEnded = `the broker has ended the connection: ${inWords(body[0] ?? 0)}`;
     else if (type === mqtt.PUBLISH) {
       const message = mqtt.message(packet);
-      if (message.id) this.#send(mqtt.PUBACK, 0, mqtt.twoBytes(message.id));
+      if (message.id) this.#acknowledgements.push(...mqtt.encode(mqtt.PUBACK, 0, mqtt.twoBytes(message.id)));
       received(message);
     }
   }
