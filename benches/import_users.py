@@ -13,6 +13,7 @@ import argparse
 import concurrent.futures
 import hashlib
 import json
+import os
 import pathlib
 import socket
 import subprocess
@@ -28,6 +29,7 @@ import nodes
 
 HEADER = "user_id,password_hash,salt,is_superuser"
 NEIGHBOURS = 3000
+LOGINS_AT_ONCE = 64
 PATIENCE = 600
 
 
@@ -81,6 +83,10 @@ def wait_for_users(brokers: list[compare.Broker], tenant: str, count: int) -> No
         time.sleep(0.05)
 
 
+def cpu_seconds(brokers: list[compare.Broker]) -> float:
+    return sum(compare.cpu_seconds(it.process.pid) for it in brokers)
+
+
 def measure(options: argparse.Namespace, brokers: list[compare.Broker], results: goals.Results) -> None:
     neighbours, text = min(NEIGHBOURS, options.users), table(options.users)
     import_users(options, brokers[0], "neighbour", table(neighbours))
@@ -92,7 +98,8 @@ def measure(options: argparse.Namespace, brokers: list[compare.Broker], results:
         wait_for_users(brokers, "fleet", options.users)
         return time.monotonic() - began
 
-    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+    with concurrent.futures.ThreadPoolExecutor(LOGINS_AT_ONCE) as pool:
+        cpu_before = cpu_seconds(brokers)
         importing, refused = pool.submit(timed_import), 0
         waits: list[float] = []
         while not waits or not importing.done():
@@ -101,13 +108,16 @@ def measure(options: argparse.Namespace, brokers: list[compare.Broker], results:
             waits.append(time.monotonic() - began)
             time.sleep(0.02)
         results.add(f"import of {options.users:,} users, until all nodes have them", importing.result(), "s", 60)
+        results.note("CPU time of all nodes meanwhile", cpu_seconds(brokers) - cpu_before, "s")
+        results.note("load average of the machine", os.getloadavg()[0], "threads")
         results.note("logins of another tenant meanwhile", len(waits), "logins")
         results.note("their median", clients.percentile_ms(waits, 50), "ms")
         results.add("the slowest of them", 1000 * max(waits), "ms", 1000)
         results.add_lost("refused in the other tenant", refused, "logins")
-        began = time.monotonic()
+        began, cpu_before = time.monotonic(), cpu_seconds(brokers)
         accepted = sum(pool.map(lambda number: is_accepted(brokers, "fleet", number), range(options.users)))
         results.note("all users connect with their old passwords", time.monotonic() - began, "s")
+        results.note("CPU time of all nodes for these logins", cpu_seconds(brokers) - cpu_before, "s")
         results.add_lost("old passwords refused", options.users - accepted, "logins")
     for name, variant in as_spreadsheets_save(text).items():
         report = import_users(options, brokers[1], "fleet", variant)

@@ -9,8 +9,10 @@ costs a password hash.
     cargo build --profile measure -p bifrust && benches/roles.py
 """
 
+import concurrent.futures
 import contextlib
 import json
+import os
 import pathlib
 import resource
 import socket
@@ -21,6 +23,7 @@ import tempfile
 import time
 
 import command_line
+import compare
 import nodes
 from clients import PATIENCE
 
@@ -28,6 +31,9 @@ PASSWORD = "a password"
 LOGINS = 30
 # One source address has too few ports for all clients.
 CLIENTS_PER_ADDRESS = 10_000
+CONNECTS_AT_ONCE = 64
+# Open files that the script needs besides its clients.
+SPARE_FILES = 100
 
 
 def text(value: str) -> bytes:
@@ -57,9 +63,12 @@ def subscriber(port: int, number: int) -> socket.socket:
 def main() -> None:
     parser = command_line.parser(__doc__)
     parser.add_argument("--users", default=100_000, type=int)
-    parser.add_argument("--clients", default=100_000, type=int, help="at most the limit of open files")
-    options = command_line.parse(parser, users=300, clients=60)
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    room = most - SPARE_FILES
+    parser.add_argument("--clients", default=min(100_000, room), type=int, help="default here: %(default)s")
+    options = command_line.parse(parser, users=300, clients=60)
+    if options.clients > room:
+        parser.error(f"the limit of open files allows {room} clients; lower --clients, or raise `ulimit -Hn`")
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     with (
         tempfile.TemporaryDirectory() as folder,
@@ -82,14 +91,17 @@ def main() -> None:
         run("apply -f -", json.dumps({"tenants": {"fleet": {"users": users, "roles": roles}}}))
         for node in range(3):
             run("diff -f -", "{}", node)  # It waits until the node has all changes.
-        for number in range(options.clients):
-            clients.enter_context(subscriber(brokers[number % 3].port, number))
-        began = time.monotonic()
+        with concurrent.futures.ThreadPoolExecutor(CONNECTS_AT_ONCE) as pool:
+            for client in pool.map(lambda it: subscriber(brokers[it % 3].port, it), range(options.clients)):
+                clients.enter_context(client)
+        began, cpu_before = time.monotonic(), sum(compare.cpu_seconds(it.process.pid) for it in brokers)
         run("role set devices --tenant fleet --unset subscribe")
         print(f"the change of a role with {len(users):,} users: {time.monotonic() - began:.2f} s")
         while json.loads(run("subscription list --tenant fleet --limit 1 -o json")):
             time.sleep(0.1 if time.monotonic() < began + PATIENCE else sys.exit("subscriptions are left"))
         print(f"until the subscriptions of {options.clients:,} clients have ended: {time.monotonic() - began:.2f} s")
+        cpu = sum(compare.cpu_seconds(it.process.pid) for it in brokers) - cpu_before
+        print(f"CPU time of all nodes meanwhile: {cpu:.2f} s; load average {os.getloadavg()[0]:.1f}")
 
 
 if __name__ == "__main__":

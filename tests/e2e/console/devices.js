@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import { connect } from "node:net";
 import mqtt from "mqtt";
-import { CONNECT, SUBSCRIBE, encode, text } from "../../../crates/edge/api/console/packets.js";
+import { CONNECT, DISCONNECT, SUBSCRIBE, encode, text } from "../../../crates/edge/api/console/packets.js";
 import { token } from "./cluster.js";
 
 const open = [];
@@ -32,21 +32,48 @@ export async function each(count, task, atOnce = 64) {
   await Promise.all(Array.from({ length: atOnce }, worker));
 }
 
+/** Connects a client of MQTT 3.1.1 that subscribes to `commands/NUMBER`. A bare socket costs far less than MQTT.js. */
+async function subscriber(nodes, number, clientId, login, isPersistent) {
+  const { host, tcp } = nodes[number % nodes.length];
+  const socket = connect(tcp, host);
+  socket.on("error", () => undefined);
+  const ask = (packet) =>
+    new Promise((resolve, reject) => {
+      const fail = () => reject(new Error(`the connection of ${clientId} has ended`, { cause: socket.errored }));
+      socket.once("close", fail).write(packet);
+      socket.once("data", (answer) => {
+        socket.off("close", fail);
+        if (answer.at(-1) === 0) resolve();
+        else reject(new Error(`${clientId} was refused with code ${answer.at(-1)}`));
+      });
+    });
+  await ask(encode(CONNECT, 0, [...text("MQTT"), 4, isPersistent ? 0xc0 : 0xc2, 0, 0, ...text(clientId), ...login]));
+  await ask(encode(SUBSCRIBE, 2, [0, 1, ...text(`commands/${number}`), 0]));
+  return socket;
+}
+
+const meterLogin = (tenant) => [...text(`${tenant}/meters`), ...text(token(tenant, "meters"))];
+
 /** Connects many clients that subscribe to a topic and then do nothing: `meter-00000` and so on, on all nodes in turn. */
 export function fleet(nodes, tenant, count) {
-  const login = [...text(`${tenant}/meters`), ...text(token(tenant, "meters"))];
+  const login = meterLogin(tenant);
   return each(count, async (number) => {
-    const { host, tcp } = nodes[number % nodes.length];
-    const socket = connect(tcp, host);
+    const socket = await subscriber(nodes, number, `meter-${String(number).padStart(5, "0")}`, login, false);
     open.push(() => socket.destroy());
-    const id = text(`meter-${String(number).padStart(5, "0")}`);
-    socket.write(encode(CONNECT, 0, [...text("MQTT"), 4, 0xc2, 0, 0, ...id, ...login]));
-    const [answer] = await once(socket, "data");
-    if (answer[3] !== 0) throw new Error(`client ${number} was refused with code ${answer[3]}`);
-    socket.write(encode(SUBSCRIBE, 2, [0, 1, ...text(`commands/${number}`), 0]));
-    await once(socket, "data");
-    socket.on("error", () => undefined);
   });
+}
+
+/** Leaves many persistent sessions with a subscription each. Many clients connect at once, so that they share syncs. */
+export function offlineFleet(nodes, tenant, count, nameOf) {
+  const login = meterLogin(tenant);
+  const visit = async (number) => {
+    const socket = await subscriber(nodes, number, nameOf(number), login, true);
+    // The node closes first, so that this client's port is free again at once.
+    socket.write(encode(DISCONNECT, 0, []));
+    await once(socket, "close");
+    if ((number + 1) % 10_000 === 0) console.error(`${number + 1} of ${count} sessions are stored`);
+  };
+  return each(count, visit, 512);
 }
 
 /** Gives the tenant `acme` something of everything. Returns a client that may publish anywhere. */

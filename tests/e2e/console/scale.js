@@ -13,6 +13,7 @@ import { launch } from "./browser.js";
 import { Cluster } from "./cluster.js";
 import { closeDevices } from "./devices.js";
 import explorer from "./scale/explorer.js";
+import { withCost } from "./scale/figures.js";
 import pages from "./scale/pages.js";
 import search from "./scale/search.js";
 
@@ -28,7 +29,7 @@ for (const name of positionals.length ? positionals : Object.keys(PARTS)) {
   if (!(name in PARTS)) throw new Error(`there is no part ${name}; use ${Object.keys(PARTS).join(", ")}`);
   const [cluster, browser] = await Promise.all([Cluster.start(3), launch()]);
   try {
-    await PARTS[name]({ cluster, browser, scaled });
+    await withCost(cluster, `the part ${name}`, () => PARTS[name]({ cluster, browser, scaled }));
   } finally {
     closeDevices();
     await Promise.all([browser.close(), cluster.stop()]);

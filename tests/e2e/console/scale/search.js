@@ -3,21 +3,21 @@
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { open } from "../browser.js";
-import { each } from "../devices.js";
-import { ROUNDS, report, timed } from "./figures.js";
+import { offlineFleet } from "../devices.js";
+import { ROUNDS, report, timed, withCost } from "./figures.js";
 
 /** Number of searches that one tenant keeps under way while another one is measured. */
 const FLOOD = 32;
 
 const nameOf = (number) => `Device-${String(number).padStart(6, "0")}`;
 
-/** Calls the API of a node without waiting for the other nodes. */
-async function call(node, key, path, method = "GET", body = undefined) {
+/** Reads from the API of one node. */
+async function call(node, key, path) {
   const headers = { Authorization: `Bearer ${key}` };
-  const response = await fetch(`${node.url}/v1/tenants/${path}`, { method, headers, body: JSON.stringify(body) });
+  const response = await fetch(`${node.url}/v1/tenants/${path}`, { headers });
   const text = await response.text();
   if (!response.ok) throw new Error(`${path}: ${text}`);
-  return text && JSON.parse(text);
+  return JSON.parse(text);
 }
 
 async function populate(cluster, count) {
@@ -28,11 +28,9 @@ async function populate(cluster, count) {
   const [first] = Object.values((await cluster.api("GET", "/v1/state")).tenants.quiet.users);
   const users = Object.fromEntries(Array.from({ length: count }, (_, at) => [nameOf(at), first]));
   const quotas = { TotalUsers: 2 * count };
-  await cluster.api("POST", "/v1/state/apply", { tenants: { fleet: { quotas, users } } });
-  await each(count, (at) => {
-    const session = { user: nameOf(at), subscriptions: [{ filter: `commands/${at}` }] };
-    return call(cluster.nodes[at % 3], cluster.key, `fleet/clients/${nameOf(at)}/session`, "PUT", session);
-  });
+  const state = { tenants: { fleet: { quotas, users } } };
+  await withCost(cluster, `storing ${count} users`, () => cluster.api("POST", "/v1/state/apply", state));
+  await withCost(cluster, `storing ${count} sessions`, () => offlineFleet(cluster.nodes, "fleet", count, nameOf));
 }
 
 async function measureNeighbour(cluster) {
@@ -70,13 +68,15 @@ export default async function ({ cluster, browser, scaled }) {
     ["clients?search=nobody", 0],
     [`subscriptions?topic=commands/${count - 1}`, 1],
   ]) {
-    const times = [];
+    const [times, cpuBefore] = [[], cluster.cpuSeconds()];
     for (const node of cluster.nodes) {
       let page;
       times.push(await timed(async () => (page = await call(node, cluster.key, `fleet/${path}`))));
       assert.deepEqual([page.items.length, page.next], [found, null], path);
     }
     report(`${path} among ${count}, at each node`, times, "ms", 1000);
+    const cpu = (1000 * (cluster.cpuSeconds() - cpuBefore)) / times.length;
+    console.log(`  CPU time of all nodes: ${cpu.toFixed(0)} ms for each search`);
   }
   const [tab, times] = [await open(browser, cluster.cli("console")), []];
   for (let round = 0; round < ROUNDS; round++) {
