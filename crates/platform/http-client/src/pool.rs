@@ -3,6 +3,7 @@
 //! hyper reads and writes a pipe in memory, and the calling thread copies between that pipe and the socket. So a request
 //! needs neither a runtime nor a second thread.
 
+use std::cell::Cell;
 use std::io::ErrorKind::{ConnectionAborted, ConnectionReset, TimedOut, UnexpectedEof};
 use std::io::{self, Read as _, Write as _};
 use std::pin::{Pin, pin};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use hyper::header::{ACCEPT, HeaderValue};
+use hyper::header::{ACCEPT, HeaderValue, TRANSFER_ENCODING};
 use hyper::{HeaderMap, Request};
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, DuplexStream, ReadBuf};
 
@@ -139,6 +140,13 @@ impl Link {
         let woken = Arc::new(Woken(AtomicBool::new(false)));
         let waker = Waker::from(woken.clone());
         let context = &mut Context::from_waker(&waker);
+        let is_chunked = Cell::new(false);
+        let on_head = |status, headers: &HeaderMap| {
+            let encoding = headers.get_all(TRANSFER_ENCODING).iter().next_back();
+            is_chunked
+                .set(encoding.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked")));
+            on_head(status, headers);
+        };
         let mut exchange = pin!(self.http.exchange(request, body_bytes_max, on_head));
         let mut has_ended = false;
         loop {
@@ -166,6 +174,9 @@ impl Link {
                     {
                         return Err(error.into());
                     }
+                    // Some servers close after the last chunk, without the final empty line. That line cannot complete a body
+                    // that was cut off earlier.
+                    _ if is_chunked.take() => at_once(self.pipe.write_all(b"\r\n"))??,
                     _ if std::mem::replace(&mut has_ended, true) => {
                         return Err(io::Error::from(UnexpectedEof).into());
                     }

@@ -69,6 +69,7 @@ async fn large_bodies_pass_in_each_framing_even_if_the_caller_is_a_task() {
         format!("HTTP/1.0 200 OK\r\n{}\r\n{text}", "a: b\r\n".repeat(128)),
         format!("HTTP/1.1 100 Go\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length: 100000\r\n\r\n{text}"),
         format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}0\r\n\r\n"),
+        format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}0\r\n"),
     ] {
         let (response, request) = post(text.as_bytes(), response);
         assert!(request.starts_with("POST /p?q HTTP/1.1\r\n") && request.ends_with(&text));
@@ -82,6 +83,7 @@ fn an_empty_post_has_a_length_and_an_incomplete_or_oversized_head_or_body_fails(
         String::new(),
         "HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nfo".to_owned(),
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nfo\r\n".to_owned(),
+        "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nfo".to_owned(),
         format!("HTTP/1.1 200 OK\r\na: {}\r\n\r\n", "b".repeat(100_000)),
     ] {
         let (response, request) = post(&[], response);
