@@ -197,11 +197,11 @@ fn settings_bound_groups() {
         }
     }
     let log = broker.log();
-    // The harness sets this variable, and each start warns about it.
-    let variable = "BIFRUST_TEST_WAITS_PERCENT";
+    // The harness sets test variables, and each start warns about them.
+    let expected = "is only for tests";
     let mut warnings = log.lines().filter(|line| line.contains("WARN"));
     assert!(
-        warnings.all(|line| line.contains(variable)),
+        warnings.all(|line| line.contains(expected)),
         "clients could fill it: {log}"
     );
 }
