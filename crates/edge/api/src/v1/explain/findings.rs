@@ -68,7 +68,7 @@ impl Findings {
         });
     }
 
-    /// Says how far back the history reaches, so that nobody takes an empty history for proof that nothing was lost.
+    /// Says how far back the history reaches, because an empty history does not prove that nothing was lost.
     /// `created_at` is when the client's persistent session began.
     pub(super) fn add_horizon(&mut self, horizon: Option<(&str, &str)>, created_at: Option<&str>) {
         let Some((at, why)) = horizon else {
