@@ -89,7 +89,13 @@ impl Fanout<'_> {
     /// read, write, pause and resume, and to handle PUBLISH and its acknowledgements.
     #[inline]
     pub(crate) fn in_flow<P: PhaseType>(&mut self, id: ConnectionId) -> Option<Client<'_, P>> {
-        self.in_flow_at(id.slot).filter(|client| client.id == id)
+        let Slot { connection, phase } = self.connections.get(id)?;
+        Some(Client {
+            id,
+            connection,
+            state: P::state_in(phase)?,
+            cx: self.cx,
+        })
     }
 
     /// The same for the connection that has a slot now.

@@ -192,7 +192,7 @@ impl Client<'_, Connected> {
 }
 
 impl<P: PhaseType> Client<'_, P> {
-    /// Marks the connection to be closed after the current operation, which may be that of another connection.
+    /// Marks the connection to be closed after the current operation, which may belong to another connection.
     pub(crate) fn close_later(&mut self, ending: Ending) {
         if !std::mem::replace(&mut self.connection.is_marked_to_close, true) {
             self.cx.agenda.close(self.id, ending);

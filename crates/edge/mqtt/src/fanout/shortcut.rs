@@ -7,7 +7,7 @@
 
 use bifrust_dist::Matched;
 use bifrust_model::Qos;
-use bifrust_mqtt_codec::{PacketType, decode_plain_publish};
+use bifrust_mqtt_codec::{PacketType, PlainPublish, decode_plain_publish};
 
 use super::Fanout;
 use crate::client::Connected;
@@ -50,22 +50,27 @@ impl Fanout<'_> {
         else {
             return false;
         };
-        let is_done = self.deliver_plain(id, &last_topic, first, body).is_some()
-            || may_forward && self.forward_plain(id, &last_topic, body).is_some();
-        if let Some(session) = self.connections.session(id) {
-            session.last_topic = Some(last_topic);
+        let mut handled = self.deliver_plain(id, &last_topic, first, body);
+        if handled.is_none() && may_forward {
+            handled = self.forward_plain(id, &last_topic, body);
         }
-        is_done
+        if let Some(mut publisher) = self.in_flow::<Connected>(id) {
+            publisher.state.last_topic = Some(last_topic);
+            if let Some(publish) = &handled {
+                publisher.acknowledge_plain(publish);
+            }
+        }
+        handled.is_some()
     }
 
-    /// Writes a publish to its only receiver, a transient session of this shard, and acknowledges it.
-    fn deliver_plain(
+    /// Writes a publish to its only receiver, a transient session of this shard.
+    fn deliver_plain<'b>(
         &mut self,
         id: ConnectionId,
         last_topic: &LastTopic,
         first: u8,
-        body: &[u8],
-    ) -> Option<()> {
+        body: &'b [u8],
+    ) -> Option<PlainPublish<'b>> {
         let (matched, local) = (last_topic.matched.as_ref()?, last_topic.local.as_ref()?);
         let [target] = &local.targets[..] else {
             return None;
@@ -83,23 +88,22 @@ impl Fanout<'_> {
         {
             return None;
         }
-        let mut receiver = self.receiver::<Connected>(target.slot)?;
+        let mut receiver = self.in_flow_at::<Connected>(target.slot)?;
         if !receiver.takes_at_once(target, qos, 1, body.len() + GROWTH_MAX) {
             return None;
         }
         receiver.write_plain(topic, qos, publish.payload);
         self.cx.work += DELIVERY_WORK;
-        self.in_flow::<Connected>(id)?.acknowledge_plain(&publish);
-        Some(())
+        Some(publish)
     }
 
     /// Passes a QoS 0 publish to the other node that has all its receivers, which are transient sessions.
-    fn forward_plain(
+    fn forward_plain<'b>(
         &mut self,
         id: ConnectionId,
         last_topic: &LastTopic,
-        body: &[u8],
-    ) -> Option<()> {
+        body: &'b [u8],
+    ) -> Option<PlainPublish<'b>> {
         let matched = last_topic.matched.as_ref()?;
         let [target] = &matched.live[..] else {
             return None;
@@ -115,7 +119,7 @@ impl Fanout<'_> {
             decode_plain_publish(publisher.connection.version, PUBLISH_QOS_0, body, topic)?;
         (publisher.accepts_at_once(last_topic, Qos::AtMostOnce)
             && publisher.forward_plain(target, topic, publish.payload))
-        .then(|| publisher.acknowledge_plain(&publish))
+        .then_some(publish)
     }
 
     /// Whether all receivers are transient sessions of this shard.
