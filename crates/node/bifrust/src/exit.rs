@@ -49,7 +49,7 @@ pub(crate) fn tell(error: &anyhow::Error) -> ExitCode {
     if code == PORT_TAKEN {
         eprintln!(
             "another program listens there, perhaps another node: stop it, or choose another port \
-             with --tcp, --ws, --api or in the config"
+             with --tcp, --tls, --ws, --wss, --api or in the config"
         );
     }
     ExitCode::from(code)

@@ -218,7 +218,7 @@ fn sizes_may_have_a_unit_and_divide_the_memory() {
     assert_eq!(limit, 1 << 30);
     let told = problems("[limits]\nmemory_limit = \"1MiB\"\n");
     let expected = "b.toml:2: limits.memory_limit: \"1MiB\" is 1048576 bytes, which is out of range; \
-                    expected bytes from 134217728 to 1099511627776, or a size such as \"4MB\"";
+                    expected bytes from 134217728 to 1099511627776, or a size such as \"1GB\"";
     assert_eq!(told, [expected]);
 }
 

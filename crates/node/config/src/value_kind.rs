@@ -84,12 +84,18 @@ impl fmt::Display for ValueKind {
                     range.end()
                 )
             }
-            Self::Bytes(range) => write!(
-                f,
-                "bytes from {} to {}, or a size such as \"4MB\"",
-                range.start(),
-                range.end()
-            ),
+            Self::Bytes(range) => {
+                let (least, most) = (*range.start(), *range.end());
+                // People copy the example, so it has to be in the range.
+                let example = if least > 4 << 20 {
+                    "1GB"
+                } else if most < 4 << 20 {
+                    "4KB"
+                } else {
+                    "4MB"
+                };
+                write!(f, "bytes from {least} to {most}, or a size such as \"{example}\"")
+            }
             Self::Duration(unit, range) => write!(
                 f,
                 "{} from {} to {}, or a duration such as \"5s\"",

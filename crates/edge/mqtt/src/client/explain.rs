@@ -43,7 +43,9 @@ pub(super) fn publish(reason: ReasonCode) -> Option<&'static str> {
             "the topic is beyond a limit, or its prefix is not supported"
         }
         ReasonCode::PAYLOAD_FORMAT_INVALID => "the payload is not the UTF-8 that it says it is",
-        ReasonCode::QUOTA_EXCEEDED => "the stores cannot take the message; it was not published",
+        ReasonCode::QUOTA_EXCEEDED => {
+            "the stores cannot take the message; it was not published: they are full or busy, or it exceeds 16 MiB"
+        }
         reason if reason.is_error() => "the message was not published",
         _ => return None,
     })

@@ -94,7 +94,7 @@ kind = "tpc"
          without quotes",
         "b.toml:11: settings.MaxTopicLenght: is not a known key; did you mean MaxTopicLength?",
         "b.toml:12: settings.MaxClientIdLength: 22 is out of range; expected bytes from 23 to 8192, \
-         or a size such as \"4MB\"",
+         or a size such as \"4KB\"",
         "b.toml:13: settings.MaxLastWillBytes: MaxLastWillBytes is 2000000 and must not be above \
          MaxUserPayloadBytes, which is 1048576; lower the first or raise the second",
         "b.toml:14: settings.max_connections: is not a known key here; there is \
