@@ -30,8 +30,11 @@ use crate::survey::AskRanges;
 /// How long the registry may take to answer. Longer than an election.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Number of attempts to change the record while other nodes change it too.
+/// Number of attempts to change the record while other nodes change it too, or while a replica is behind.
 const TRIES: usize = 5;
+
+/// Pause after a replica was behind. After each change of leader, followers are behind until their next sync.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(250);
 
 /// Pause between two attempts to bring this node's entries up to date.
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
@@ -139,7 +142,7 @@ impl Gatekeeper {
 
     /// Adds `node` to the record if all ranges can do without it.
     async fn enter(&self, own: &mut Own, node: NodeId) -> Result<(), Problem> {
-        for _ in 0..TRIES {
+        for attempt in 1..=TRIES {
             let mut record = answer(|done| self.registry.maintenance(done)).await?;
             let status = self.status().await?;
             let replicas = Replicas::ask(&self.nodes).await;
@@ -149,7 +152,11 @@ impl Gatekeeper {
             record.entries.retain(|entry| is_known(entry.node.id));
             let in_maintenance: Vec<_> = record.entries.iter().map(|it| it.node.id).collect();
             if let Some(shortfall) = replicas.shortfall(node, &in_maintenance) {
-                return Err(refusal(node, &shortfall));
+                if shortfall.behind.is_empty() || attempt == TRIES {
+                    return Err(refusal(node, &shortfall));
+                }
+                tokio::time::sleep(CATCH_UP_PAUSE).await;
+                continue;
             }
             let by = status.own.node;
             let entry = entries::current(&status, node).map(|node| MaintenanceEntry { node, by });

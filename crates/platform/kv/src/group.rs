@@ -183,7 +183,7 @@ impl Group {
             voted: (stored.state.term, stored.state.vote),
             voting: None,
             commit_told: 0,
-            commit_marks: lag::CommitMarks::default(),
+            commit_marks: lag::CommitMarks::at(stored.state.commit),
         };
         group.draw_timeout();
         Ok(group)

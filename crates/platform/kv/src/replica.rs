@@ -113,7 +113,7 @@ pub(crate) trait Driven: Send {
     /// Ids of the replicas that do not keep up, if this one leads.
     fn behind(&self) -> Vec<u64>;
 
-    /// The replicas that lack committed entries, if this one leads.
+    /// The replicas that lack committed entries: the followers of a leader, or this one while it installs a snapshot.
     fn lagging(&self) -> Vec<Lag>;
 
     /// The keyspaces of the service.
@@ -553,6 +553,14 @@ impl<C: Coprocessor> Driven for Replica<C> {
     }
 
     fn lagging(&self) -> Vec<Lag> {
+        // During an installation the replica answers no leader, so only its own node can tell why it lags.
+        if self.is_installing && !self.is_obsolete {
+            return vec![Lag {
+                replica: self.id,
+                index: self.applied.index,
+                is_copying: true,
+            }];
+        }
         self.group.lagging()
     }
 

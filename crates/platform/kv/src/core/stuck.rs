@@ -16,6 +16,9 @@ use crate::{RangeId, Round};
 const STALLED_AFTER_MS: u64 = 5_000;
 const COPYING_AFTER_MS: u64 = 15_000;
 
+/// Milliseconds after which a replica reports that it installs a copy, so that its leader's report of a stall comes later.
+const INSTALLING_AFTER_MS: u64 = 3_000;
+
 /// Milliseconds for which a refused heartbeat counts. A leader sends several each second.
 const REFUSAL_COUNTS_MS: u64 = 2_000;
 
@@ -79,10 +82,18 @@ pub(super) struct Stuck {
     stopped: Vec<RangeId>,
     /// Replicas on this node that have refused a heartbeat because they lack entries, with the milliseconds since then.
     refused: BTreeMap<RangeId, u64>,
-    /// Followers of the leaders here that lack committed entries: the last index that each has, and for how many
-    /// milliseconds.
-    lagging: BTreeMap<(RangeId, NodeId), (u64, u64)>,
+    /// Replicas that lack committed entries.
+    lagging: BTreeMap<(RangeId, NodeId), Standstill>,
     last_round_ms: u64,
+}
+
+/// For how long a replica has stored no entry.
+struct Standstill {
+    /// The last entry that the replica has.
+    index: u64,
+    for_ms: u64,
+    /// The value of `for_ms` when the replica was last seen copying.
+    copied_ms: Option<u64>,
 }
 
 impl Stuck {
@@ -127,12 +138,23 @@ impl Core {
                     continue;
                 };
                 let key = (*range, follower.node);
-                let unchanged = lagged.get(&key).filter(|(index, _)| *index == lag.index);
-                let for_ms = unchanged.map_or(0, |(_, ms)| ms + passed_ms);
-                stuck.lagging.insert(key, (lag.index, for_ms));
-                let (reason, limit_ms) = match lag.is_copying {
-                    true => (StuckReason::Copying, COPYING_AFTER_MS),
-                    false => (StuckReason::Stalled, STALLED_AFTER_MS),
+                let unchanged = lagged.get(&key).filter(|old| old.index == lag.index);
+                let for_ms = unchanged.map_or(0, |old| old.for_ms + passed_ms);
+                let copied_before = unchanged.and_then(|old| old.copied_ms);
+                let copied_ms = lag.is_copying.then_some(for_ms).or(copied_before);
+                let standstill = Standstill {
+                    index: lag.index,
+                    for_ms,
+                    copied_ms,
+                };
+                stuck.lagging.insert(key, standstill);
+                let (reason, limit_ms) = if follower.node == self.node {
+                    (StuckReason::Copying, INSTALLING_AFTER_MS)
+                } else if copied_ms.is_some_and(|ms| for_ms - ms < STALLED_AFTER_MS) {
+                    // After the last piece, the follower's node needs a moment to report the installation.
+                    (StuckReason::Copying, COPYING_AFTER_MS)
+                } else {
+                    (StuckReason::Stalled, STALLED_AFTER_MS)
                 };
                 if for_ms >= limit_ms {
                     stuck.found.insert(key, reason);

@@ -224,6 +224,23 @@ fn a_follower_is_behind_while_it_lacks_what_was_committed_seconds_ago() {
 }
 
 #[test]
+fn a_new_leader_does_not_count_on_a_follower_that_was_behind() {
+    let mut cluster = Cluster::new(3);
+    let first = cluster.leader();
+    let (slow, restarted) = ((first + 1) % 3, (first + 2) % 3);
+    let id = cluster.nodes[slow].0.status(RANGE).unwrap().replica;
+    cluster.away = Some(slow);
+    cluster.execute(first, "+a");
+    cluster.ticks(5);
+    cluster.dead.push(restarted);
+    cluster.ticks(40);
+    assert!(!cluster.nodes[first].0.status(RANGE).unwrap().is_leading);
+    cluster.dead.clear();
+    let second = cluster.leader();
+    assert_eq!(cluster.nodes[second].0.survey().remove(0).behind, [id]);
+}
+
+#[test]
 fn replicas_promise_nothing_before_a_sync() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();

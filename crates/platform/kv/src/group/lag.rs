@@ -6,10 +6,19 @@ use super::Group;
 const MARK_TICKS: u8 = 10;
 
 /// What a leader had committed in each of the last seconds, oldest first.
-#[derive(Default)]
 pub(super) struct CommitMarks {
     indexes: [u64; 3],
     ticks: u8,
+}
+
+impl CommitMarks {
+    /// The marks of a replica that does not lead. If it is elected, it must not count on followers that lack `commit`.
+    pub(super) fn at(commit: u64) -> Self {
+        Self {
+            indexes: [commit; 3],
+            ticks: 0,
+        }
+    }
 }
 
 /// A follower that lacks committed entries.
@@ -17,7 +26,7 @@ pub(crate) struct Lag {
     pub(crate) replica: u64,
     /// The last entry that it is known to have synced.
     pub(crate) index: u64,
-    /// Whether it fetches a snapshot.
+    /// Whether it fetches or installs a snapshot.
     pub(crate) is_copying: bool,
 }
 
@@ -39,11 +48,11 @@ impl Group {
     }
 
     pub(super) fn tick_commit_marks(&mut self) {
+        let commit = self.state().commit;
         if !self.leads() {
-            self.commit_marks = CommitMarks::default();
+            self.commit_marks = CommitMarks::at(commit);
             return;
         }
-        let commit = self.state().commit;
         let CommitMarks { indexes, ticks } = &mut self.commit_marks;
         if *ticks == 0 {
             *indexes = [indexes[1], indexes[2], commit];
@@ -51,7 +60,8 @@ impl Group {
         *ticks = (*ticks + 1) % MARK_TICKS;
     }
 
-    /// Whether this replica leads, and the other one has not synced what was committed two to three seconds ago.
+    /// Whether this replica leads, and the other one is not known to have synced what was committed two to three seconds
+    /// ago, or before the election.
     pub(crate) fn is_behind(&self, replica: u64) -> bool {
         let progress = self.raw.raft.prs().get(replica).filter(|_| self.leads());
         progress.is_some_and(|one| one.matched < self.commit_marks.indexes[0])

@@ -41,28 +41,30 @@ impl StuckReport {
         this: NodeId,
         found: StuckReplicas,
     ) -> StuckReplicas {
-        if found != self.found {
-            let entries: Vec<_> = found.iter().map(encode).take(PUBLISHED_MAX).collect();
-            if published::publish_list(cluster, ROW, &entries).await {
-                self.log_news(&found);
-                self.found.clone_from(&found);
-            }
-        }
-        let mut all = found;
+        let mut all = found.clone();
         let of_others = published::lists_of_others(&cluster.landscape().load(), ROW, this);
         for (replica, reason) in of_others.into_iter().filter_map(decode) {
             let known = all.entry(replica).or_insert(reason);
             *known = reason.min(*known);
+        }
+        if found != self.found {
+            let entries: Vec<_> = found.iter().map(encode).take(PUBLISHED_MAX).collect();
+            if published::publish_list(cluster, ROW, &entries).await {
+                self.log_news(&found, &all);
+                self.found = found;
+            }
         }
         let own = all.keys().filter(|(_, node)| *node == this).count();
         self.gauge.set(i64::try_from(own).unwrap_or(i64::MAX));
         all
     }
 
-    fn log_news(&self, found: &StuckReplicas) {
+    fn log_news(&self, found: &StuckReplicas, all: &StuckReplicas) {
         for (replica @ (range, node), reason) in found {
-            // A copy is part of each new replica's start.
-            if *reason != StuckReason::Copying && self.found.get(replica) != Some(reason) {
+            // A copy is part of each new replica's start. Only the replica's node knows that it installs one.
+            let is_copying =
+                [Some(reason), all.get(replica)].contains(&Some(&StuckReason::Copying));
+            if !is_copying && self.found.get(replica) != Some(reason) {
                 let why = reason.explanation();
                 tracing::warn!(range = range.0, %node, "a replica cannot follow the log of its range: {why}");
             }

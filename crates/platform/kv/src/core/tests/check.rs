@@ -156,6 +156,48 @@ fn a_check_ends_soon_without_a_replica_that_stores_no_entries_and_is_repeated_wh
 }
 
 #[test]
+fn a_replica_reports_a_long_installation_before_its_leader_reports_a_stall() {
+    let (mut cluster, new) = (Cluster::found(2, 3, 3), 2);
+    cluster.away = Some(new);
+    let leader = cluster.leader();
+    cluster.away = None;
+    let is_installing = |cluster: &Cluster| {
+        (cluster.nodes[new].0.status(RANGE)).is_some_and(|one| one.is_installing)
+    };
+    let has_begun = (0..1_000).any(|_| {
+        if !cluster.step() {
+            (cluster.nodes.iter_mut()).for_each(|node| node.0.handle_tick());
+        }
+        is_installing(&cluster)
+    });
+    assert!(has_begun);
+
+    // Without turns, the installation lasts. The node is up all the same.
+    cluster.dead.push(new);
+    let mut round = Round {
+        up: (1..=3).map(NodeId).collect(),
+        ..Round::default()
+    };
+    let mut stuck_after = |cluster: &mut Cluster, seconds| {
+        for _ in 0..seconds {
+            round.boot_ms += 1_000;
+            for (core, ..) in &mut cluster.nodes {
+                core.handle_round(&round);
+            }
+            cluster.ticks(10);
+        }
+        [cluster.stuck(leader), cluster.stuck(new)].concat()
+    };
+    let (copying, stalled) = ((new, StuckReason::Copying), (new, StuckReason::Stalled));
+    assert_eq!(stuck_after(&mut cluster, 3), []);
+    assert_eq!(stuck_after(&mut cluster, 4), [copying]);
+    // The leader cannot tell an installation from a copy that has failed.
+    assert_eq!(stuck_after(&mut cluster, 4), [stalled, copying]);
+    cluster.dead.clear();
+    assert_eq!(stuck_after(&mut cluster, 2), []);
+}
+
+#[test]
 fn a_comparison_ends_without_a_replica_that_has_the_entry_and_does_not_answer() {
     let (mut cluster, leader) = filled();
     let is_running = |cluster: &Cluster| cluster.comparisons(leader).latest.unwrap().is_running();
