@@ -76,6 +76,8 @@ fn retain_replaces(scene: &Scene<'_>) {
         ("31 [<t> [03 <new>] 'new']", "31 [<t> [03 <new>] 'new']"),
     ] {
         publisher.publish(packet);
+        // PINGRESP can overtake a message of QoS 0, which the new subscriber would then get live.
+        publisher.publish("32 [<end> 0002 [] 'end']");
         publisher.ping();
         let mut peer = scene.v5("c");
         peer.ask("82 [0001 [] <t> 02]", "90 [0001 [] 02]");
