@@ -4,7 +4,7 @@ name: bifrust
 
 services:
   bifrust:
-    image: ${BIFRUST_IMAGE:-bifrust:0.3.0}
+    image: ${BIFRUST_IMAGE:-bifrust:0.4.0}
     restart: unless-stopped
     environment:
       BIFRUST_FIRST_USER: ${BIFRUST_FIRST_USER:-first}
