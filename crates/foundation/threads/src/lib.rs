@@ -1,0 +1,1 @@
+//! Named threads that are stopped, joined and supervised.

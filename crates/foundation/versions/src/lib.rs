@@ -1,0 +1,1 @@
+//! The cluster version that each feature needs.
