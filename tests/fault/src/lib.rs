@@ -83,10 +83,16 @@ impl LossyDisk {
 
     /// Makes the process that `command` will start use this disk.
     pub fn attach(&self, command: &mut Command) {
-        command
-            .env("LD_PRELOAD", &self.shim)
-            .env("LOSSY_DIR", &self.data)
-            .env("LOSSY_JOURNAL", &self.journal);
+        command.envs(self.environment());
+    }
+
+    /// The variables that make a process use this disk.
+    pub fn environment(&self) -> [(&'static str, &Path); 3] {
+        [
+            ("LD_PRELOAD", &self.shim),
+            ("LOSSY_DIR", &self.data),
+            ("LOSSY_JOURNAL", &self.journal),
+        ]
     }
 
     /// Like `attach`, but the process is killed at its call number `calls` that changes or syncs

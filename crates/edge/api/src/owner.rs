@@ -69,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    /// Not every machine has IPv6, so `tests/chaos/tests/sockets.rs` tests that.
+    /// Not every machine has IPv6, so `tests/e2e/tests/node/sockets.rs` tests that.
     #[test]
     fn the_system_knows_whose_socket_it_is() {
         let own = Some(rustix::process::geteuid().as_raw());

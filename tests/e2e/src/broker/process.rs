@@ -149,7 +149,8 @@ impl Broker {
         env.push((name.to_owned(), value.to_owned()));
     }
 
-    fn process(&mut self, node: usize) -> &mut Self {
+    /// Like [`Self::node`], for the methods that start and end a process.
+    pub fn process(&mut self, node: usize) -> &mut Self {
         match node.checked_sub(1) {
             Some(other) => &mut self.others[other],
             None => self,

@@ -15,6 +15,7 @@ mod diagnosis;
 mod disasters;
 mod drain;
 mod drops;
+mod failed_disks;
 mod fitness;
 mod growth;
 mod identity;

@@ -21,5 +21,6 @@ mod listeners;
 mod reference;
 mod service_manager;
 mod sinks;
+mod sockets;
 mod tls;
 mod tls_files;
