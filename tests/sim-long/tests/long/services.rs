@@ -88,27 +88,3 @@ fn seeds_in_which_an_operator_changes_stored_sessions_find_nothing() {
     });
     assert!(has_all, "{changes:?}");
 }
-
-/// A QoS 0 message passes through the range of a session that is connecting, and the next one goes directly.
-#[test]
-fn a_seed_in_which_qos_0_messages_take_two_ways_finds_nothing() {
-    passed(1_798_562_203);
-}
-
-/// A transient member waits 6 s for SUBACK, and its node loses power 141 ms after the member's queue has begun to move.
-#[test]
-fn a_seed_in_which_messages_of_a_group_end_with_the_node_of_a_stalled_member_finds_nothing() {
-    passed(649);
-}
-
-/// A reconciliation overtakes the SUBSCRIBE of a connected client.
-#[test]
-fn a_seed_in_which_a_reconciliation_meets_a_subscribe_finds_nothing() {
-    passed(26_154);
-}
-
-/// A node whose lease has run out gets a QoS 0 message for a persistent session that has just unsubscribed.
-#[test]
-fn a_seed_in_which_qos_0_meets_an_outdated_route_finds_nothing() {
-    passed(700_024);
-}

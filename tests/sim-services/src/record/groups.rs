@@ -288,3 +288,6 @@ impl Record {
         Ok(pairs)
     }
 }
+
+#[cfg(test)]
+mod tests;

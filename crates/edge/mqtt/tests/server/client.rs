@@ -126,15 +126,7 @@ impl<S: Read + Write> Client<S> {
         options: SubscriptionOptions,
         subscription_id: Option<u32>,
     ) -> ReasonCode {
-        self.send(&Packet::Subscribe(Subscribe {
-            packet_id: packet_id(77),
-            subscriptions: vec![Subscription {
-                filter: filter.to_owned().into(),
-                options,
-            }],
-            subscription_id,
-            user_properties: Default::default(),
-        }));
+        self.send(&subscribe(filter, options, subscription_id));
         match self.read() {
             Packet::Suback(suback) => suback.reasons[0],
             other => panic!("{other:?} instead of SUBACK"),
@@ -247,6 +239,22 @@ pub(crate) fn numbered(topic: &str, qos: Qos, numbers: RangeInclusive<u16>) -> V
 /// A normal DISCONNECT.
 pub(crate) fn goodbye() -> Packet {
     Packet::Disconnect(Disconnect::with_reason(ReasonCode::NORMAL_DISCONNECTION))
+}
+
+pub(crate) fn subscribe(
+    filter: &str,
+    options: SubscriptionOptions,
+    subscription_id: Option<u32>,
+) -> Packet {
+    Packet::Subscribe(Subscribe {
+        packet_id: packet_id(77),
+        subscriptions: vec![Subscription {
+            filter: filter.to_owned().into(),
+            options,
+        }],
+        subscription_id,
+        user_properties: Default::default(),
+    })
 }
 
 pub(crate) fn unsubscribe(filter: &str) -> Packet {

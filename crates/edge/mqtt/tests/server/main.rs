@@ -13,6 +13,7 @@ mod groups;
 mod hostile;
 mod keep_alive;
 mod late_connects;
+mod late_requests;
 mod leaving;
 mod limits;
 mod neighbours;

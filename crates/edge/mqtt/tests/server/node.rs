@@ -53,7 +53,7 @@ pub(crate) struct Node {
     pub(crate) drain: Drain,
     pub(crate) services: Services,
     pub(crate) mailboxes: Arc<Mailboxes>,
-    tenant: Arc<Tenant>,
+    pub(crate) tenant: Arc<Tenant>,
     events: Events,
     is_full: Arc<AtomicBool>,
     held: Held,
@@ -68,6 +68,7 @@ struct Parts {
     cluster: Arc<Cluster>,
     clocks: SetClocks,
     now_ms: u64,
+    loses_lease_messages: bool,
     /// All bytes that clients have read.
     received: Vec<u8>,
     /// The most allocations and steps of searches in one turn of the shards.
@@ -220,6 +221,7 @@ impl Node {
             cluster: cluster.clone(),
             clocks,
             now_ms: 0,
+            loses_lease_messages: false,
             received: Vec::new(),
             most_steps: 0,
         };
@@ -255,6 +257,26 @@ impl Node {
         let ranges = &mut self.parts.borrow_mut().ranges;
         ranges.is_disk_stalled = false;
         while ranges.turn() {}
+    }
+
+    /// Keeps the first command that `action` causes from its range, until [`Self::release_command`].
+    pub(crate) fn hold_command_of(&self, action: impl FnOnce()) {
+        self.pass(TICK_MS);
+        self.parts.borrow_mut().ranges.holds_next_command = true;
+        action();
+        self.pass(10);
+        let is_held = self.parts.borrow().ranges.held_command.is_some();
+        assert!(is_held, "the action has caused no command");
+    }
+
+    pub(crate) fn release_command(&self) {
+        self.parts.borrow_mut().ranges.release_command();
+        self.pass(TICK_MS);
+    }
+
+    /// From now on, the node neither renews its lease on the routes nor learns of their changes.
+    pub(crate) fn lose_lease_messages(&self) {
+        self.parts.borrow_mut().loses_lease_messages = true;
     }
 
     /// Tells the node that several tenants use it, as the metering of a running node does.
@@ -422,6 +444,9 @@ impl Parts {
             let next_ms = turn_ms.min(services_ms.min(until_ms).into()) as u64;
             self.advance(next_ms - self.now_ms);
             self.dist.renew_leases();
+            if self.loses_lease_messages {
+                drop(self.ranges.host.take_requests());
+            }
             self.settle();
         }
     }
@@ -446,8 +471,10 @@ impl Parts {
             }
             let notices = std::mem::take(&mut *self.cluster.notices.lock().unwrap());
             let has_notices = !notices.is_empty();
-            for notice in notices {
-                self.dist.handle_message(THIS, notice);
+            if !self.loses_lease_messages {
+                for notice in notices {
+                    self.dist.handle_message(THIS, notice);
+                }
             }
             if !(self.ranges.turn() || is_due || has_notices) {
                 return;

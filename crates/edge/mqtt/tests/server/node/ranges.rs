@@ -25,6 +25,8 @@ pub(super) struct Ranges {
     pub(super) is_disk_stalled: bool,
     /// While set, all requests fail as on a node that stops.
     pub(super) is_stopped: bool,
+    pub(super) holds_next_command: bool,
+    pub(super) held_command: Option<Request>,
     /// The last turn whose writes are not durable.
     unsynced: Option<u64>,
     /// The number of a command that gets no reply, and whether it is applied.
@@ -63,6 +65,8 @@ impl Ranges {
             commands: 0,
             is_disk_stalled: false,
             is_stopped: false,
+            holds_next_command: false,
+            held_command: None,
             unsynced: None,
             losing: None,
             unanswered: None,
@@ -134,11 +138,20 @@ impl Ranges {
         has_requests || has_work
     }
 
+    pub(super) fn release_command(&mut self) {
+        let request = self.held_command.take().unwrap();
+        self.carry(request);
+    }
+
     fn carry(&mut self, request: Request) {
         let (service, deadline, this) = (request.service, request.deadline, self.this);
         match request.want {
             Want::Execute { done, .. } if self.is_stopped => done(Err(ExecuteError::Stopping)),
             Want::Ask { done, .. } if self.is_stopped => done(Err(QueryError::Stopping)),
+            Want::Execute { .. } if self.holds_next_command => {
+                self.holds_next_command = false;
+                self.held_command = Some(request);
+            }
             Want::Execute { command, mut done } => {
                 self.commands += 1;
                 if let Some((_, is_applied)) = self.losing.take_if(|it| it.0 == self.commands) {
