@@ -140,35 +140,8 @@ fn a_leader_whose_disk_hangs_hands_over_and_no_other_node_may_stop() {
 }
 
 #[test]
-fn a_leader_that_cannot_even_write_loses_its_lead() {
-    sicken_under_traffic(Condition::Frozen, |_, _| {});
-}
-
-#[test]
-fn a_leader_whose_disk_is_slow_hands_over() {
-    sicken_under_traffic(Condition::Slow(1_500), |_, _| {});
-}
-
-#[test]
 fn a_leader_whose_disk_is_nearly_full_hands_over_and_its_clients_can_publish() {
     sicken_under_traffic(Condition::NearlyFull, |_, _| {});
-}
-
-#[test]
-fn a_nearly_full_disk_does_not_keep_a_leader_whose_disk_hangs_from_handing_over() {
-    let (broker, disks) = start();
-    let (leader, _) = leader_of_sessions(&broker);
-    disks[(leader + 1) % 3]
-        .set(Condition::NearlyFull)
-        .expect("a file");
-    disks[leader].set(Condition::Hanging).expect("a file");
-    // The hanging node needs a write to notice.
-    Client::dial(broker.tcp(), Version::V5).greet(&Connect::persistent(Version::V5, "first"));
-    wait_for(&broker, START_WITHIN, "all leads on the fit node", |seen| {
-        nodes(seen).any(|node| node["leads"] == 4 && node["unfit"].is_null())
-    });
-    (0..3).for_each(|round| assert_stores(&broker, &format!("round {round}")));
-    disks[leader].set(Condition::Healthy).expect("a file");
 }
 
 #[test]
@@ -188,31 +161,63 @@ fn a_single_slow_sync_moves_no_client_and_no_lead() {
     }
 }
 
-#[test]
-fn no_node_hands_over_if_all_disks_are_slow() {
-    let (mut broker, disks) = start();
-    let set_all = |condition| (disks.iter()).for_each(|disk| disk.set(condition).expect("a file"));
-    let report = under_traffic(&mut broker, 1, |broker, _| {
-        let terms = || {
-            Vec::from_iter(
-                (Api::of(broker).list("/v1/ranges").iter()).map(|range| range["term"].as_u64()),
-            )
-        };
-        sleep(fault_lasts().map_or(Duration::ZERO, |_| Duration::from_secs(10)));
-        let before = terms();
-        set_all(Condition::Slow(1_500));
-        wait_for(broker, limit(10), "three unfit nodes", |seen| {
-            nodes(seen).all(|node| node["unfit"] == "slow_disk")
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_cannot_even_write_loses_its_lead() {
+        sicken_under_traffic(Condition::Frozen, |_, _| {});
+    }
+
+    #[test]
+    fn a_leader_whose_disk_is_slow_hands_over() {
+        sicken_under_traffic(Condition::Slow(1_500), |_, _| {});
+    }
+
+    #[test]
+    fn a_nearly_full_disk_does_not_keep_a_leader_whose_disk_hangs_from_handing_over() {
+        let (broker, disks) = start();
+        let (leader, _) = leader_of_sessions(&broker);
+        disks[(leader + 1) % 3]
+            .set(Condition::NearlyFull)
+            .expect("a file");
+        disks[leader].set(Condition::Hanging).expect("a file");
+        // The hanging node needs a write to notice.
+        Client::dial(broker.tcp(), Version::V5).greet(&Connect::persistent(Version::V5, "first"));
+        wait_for(&broker, START_WITHIN, "all leads on the fit node", |seen| {
+            nodes(seen).any(|node| node["leads"] == 4 && node["unfit"].is_null())
         });
-        sleep(fault_lasts().unwrap_or_default());
-        if fault_lasts().is_some() {
-            let ranges = Api::of(broker).list("/v1/ranges");
-            let has_leader = |range: &Value| range["leader"].is_string();
-            assert!(ranges.iter().all(has_leader), "{ranges:?}");
-            assert_eq!(terms(), before, "there were elections");
-        }
-        set_all(Condition::Healthy);
-    });
-    report.assert_no_loss();
-    assert!(!broker.log().contains("other nodes take over"));
+        (0..3).for_each(|round| assert_stores(&broker, &format!("round {round}")));
+        disks[leader].set(Condition::Healthy).expect("a file");
+    }
+
+    #[test]
+    fn no_node_hands_over_if_all_disks_are_slow() {
+        let (mut broker, disks) = start();
+        let set_all =
+            |condition| (disks.iter()).for_each(|disk| disk.set(condition).expect("a file"));
+        let report = under_traffic(&mut broker, 1, |broker, _| {
+            let terms = || {
+                Vec::from_iter(
+                    (Api::of(broker).list("/v1/ranges").iter()).map(|range| range["term"].as_u64()),
+                )
+            };
+            sleep(fault_lasts().map_or(Duration::ZERO, |_| Duration::from_secs(10)));
+            let before = terms();
+            set_all(Condition::Slow(1_500));
+            wait_for(broker, limit(10), "three unfit nodes", |seen| {
+                nodes(seen).all(|node| node["unfit"] == "slow_disk")
+            });
+            sleep(fault_lasts().unwrap_or_default());
+            if fault_lasts().is_some() {
+                let ranges = Api::of(broker).list("/v1/ranges");
+                let has_leader = |range: &Value| range["leader"].is_string();
+                assert!(ranges.iter().all(has_leader), "{ranges:?}");
+                assert_eq!(terms(), before, "there were elections");
+            }
+            set_all(Condition::Healthy);
+        });
+        report.assert_no_loss();
+        assert!(!broker.log().contains("other nodes take over"));
+    }
 }

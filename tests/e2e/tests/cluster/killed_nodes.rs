@@ -30,33 +30,8 @@ fn one_killed_node_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn two_killed_nodes_lose_nothing_acknowledged() {
-    fail(2, Loss::Process);
-}
-
-#[test]
 fn three_killed_nodes_lose_nothing_acknowledged() {
     fail(3, Loss::Process);
-}
-
-#[test]
-fn a_paused_node_loses_nothing_acknowledged() {
-    fail(1, Loss::Nothing);
-}
-
-#[test]
-fn a_node_that_is_cut_off_loses_nothing_acknowledged() {
-    fail(1, Loss::Connection);
-}
-
-#[test]
-fn a_stopped_node_loses_nothing_acknowledged() {
-    fail(1, Loss::Stopped);
-}
-
-#[test]
-fn a_restart_after_a_drain_loses_nothing_acknowledged() {
-    fail(1, Loss::Drained);
 }
 
 /// Clients with a will, on the killed node.
@@ -181,5 +156,34 @@ mod timed {
             wrong.len(),
             &wrong[..wrong.len().min(9)]
         );
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn two_killed_nodes_lose_nothing_acknowledged() {
+        fail(2, Loss::Process);
+    }
+
+    #[test]
+    fn a_paused_node_loses_nothing_acknowledged() {
+        fail(1, Loss::Nothing);
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_loses_nothing_acknowledged() {
+        fail(1, Loss::Connection);
+    }
+
+    #[test]
+    fn a_stopped_node_loses_nothing_acknowledged() {
+        fail(1, Loss::Stopped);
+    }
+
+    #[test]
+    fn a_restart_after_a_drain_loses_nothing_acknowledged() {
+        fail(1, Loss::Drained);
     }
 }

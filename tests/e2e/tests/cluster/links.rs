@@ -99,16 +99,6 @@ fn of_two_nodes_without_a_link_one_closes_its_clients() {
     sicken(|network, sick, others| network.split(&[&[sick], &[others[0]]]));
 }
 
-#[test]
-fn of_two_nodes_with_a_link_in_one_direction_one_closes_its_clients() {
-    sicken(|network, sick, others| network.cut_one_way(others[0], sick));
-}
-
-#[test]
-fn a_node_that_loses_30_percent_of_its_packets_closes_its_clients() {
-    sicken(|network, sick, others| network.lose_between(sick, &others, 30));
-}
-
 /// Three nodes on a network; their ids; and their numbers, that of the lowest id first. That node would win a tie.
 fn start_by_id(home: &Path) -> (Network, Broker, [Value; 3], [usize; 3]) {
     let network = Network::new(4);
@@ -123,22 +113,6 @@ fn start_by_id(home: &Path) -> (Network, Broker, [Value; 3], [usize; 3]) {
     let mut numbers = [0, 1, 2];
     numbers.sort_by_key(|number| ids[*number].as_str());
     (network, broker, ids, numbers)
-}
-
-#[test]
-fn a_node_that_loses_10_percent_of_its_packets_steps_down_and_all_clients_stay() {
-    let home = tempfile::tempdir().expect("a folder");
-    let (network, broker, ids, [sick, first, second]) = start_by_id(home.path());
-    let mut clients = [sick, first, second]
-        .map(|number| Client::connect(broker.tcp_of(number), &Connect::v5(format!("c{number}"))));
-    network.lose_between(sick, &[first, second], 10);
-    wait_for(broker.node(first), limit(30), "the hand-over", |seen| {
-        let sick = node(seen, &ids[sick]);
-        sick["unfit"] == "lossy_links" && sick["link"] == "lossy" && sick["leads"] == 0
-    });
-    // A node with broken links would close its clients 4 s after it has stepped down.
-    sleep(fault_lasts().unwrap_or(Duration::from_secs(5)));
-    clients.iter_mut().for_each(Client::ping);
 }
 
 #[test]
@@ -262,4 +236,35 @@ fn messages_of_a_group_wait_for_its_only_member_while_its_node_stands_still() {
     assert_eq!(texts, ["a", "b", "c"]);
     publish("last", 2);
     assert_eq!(member.receive().text(), "last");
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn of_two_nodes_with_a_link_in_one_direction_one_closes_its_clients() {
+        sicken(|network, sick, others| network.cut_one_way(others[0], sick));
+    }
+
+    #[test]
+    fn a_node_that_loses_30_percent_of_its_packets_closes_its_clients() {
+        sicken(|network, sick, others| network.lose_between(sick, &others, 30));
+    }
+
+    #[test]
+    fn a_node_that_loses_10_percent_of_its_packets_steps_down_and_all_clients_stay() {
+        let home = tempfile::tempdir().expect("a folder");
+        let (network, broker, ids, [sick, first, second]) = start_by_id(home.path());
+        let mut clients = [sick, first, second].map(|number| {
+            Client::connect(broker.tcp_of(number), &Connect::v5(format!("c{number}")))
+        });
+        network.lose_between(sick, &[first, second], 10);
+        wait_for(broker.node(first), limit(30), "the hand-over", |seen| {
+            let sick = node(seen, &ids[sick]);
+            sick["unfit"] == "lossy_links" && sick["link"] == "lossy" && sick["leads"] == 0
+        });
+        // A node with broken links would close its clients 4 s after it has stepped down.
+        sleep(fault_lasts().unwrap_or(Duration::from_secs(5)));
+        clients.iter_mut().for_each(Client::ping);
+    }
 }

@@ -130,51 +130,6 @@ fn kill(broker: &mut Broker, node: usize) -> [Duration; 2] {
     })
 }
 
-#[test]
-fn clients_of_other_nodes_wait_briefly_and_nothing_stored_is_lost() {
-    let topics = number("BIFRUST_SESSIONS").map_or(4, |all| all.div_ceil(PER_TOPIC));
-    let kills = number("BIFRUST_NODE_KILLS");
-    let mut broker = Broker::builder().nodes(3).prepare();
-    // Ranges of the real size.
-    (0..3).for_each(|node| broker.set_env(node, "BIFRUST_TEST_SPLIT_BYTES", ""));
-    broker.restart();
-    wait_for_voters(&broker);
-    let began = Instant::now();
-    scope(|scope| {
-        for first in 0..6 {
-            let address = broker.tcp_of(first % 3);
-            scope.spawn(move || (first..topics).step_by(6).for_each(|it| store(address, it)));
-        }
-    });
-    println!("stored in {:.0?}", began.elapsed());
-    for pair in 0..PAIRS {
-        let mut subscriber = broker.connect(&persistent("subscriber", pair));
-        subscriber.subscribe(&format!("pair/{pair}"), 1);
-        subscriber.disconnect();
-    }
-
-    let waits = Vec::from_iter((0..kills.unwrap_or(1)).map(|round| {
-        let waits = kill(&mut broker, round % 3);
-        println!("kill {round}: message and CONNACK after {waits:.2?}");
-        waits
-    }));
-    wait_for_voters(&broker);
-
-    for session in (0..topics * PER_TOPIC).step_by(topics) {
-        let texts = (broker.connect(&persistent("stored", session))).receive_texts(MESSAGES);
-        let stored = (0..MESSAGES).map(|text| format!("{text:064}"));
-        assert_eq!(texts, Vec::from_iter(stored));
-    }
-    for (kind, name) in ["a message", "CONNACK"].iter().enumerate() {
-        let mut waits = Vec::from_iter(waits.iter().map(|waits| waits[kind]));
-        waits.sort_unstable();
-        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
-        println!("{name}: median {median:.2?}, longest {longest:.2?}");
-        let is_brief = median <= Duration::from_secs(2) && longest <= Duration::from_secs(5);
-        assert!(is_brief || kills.is_none());
-    }
-}
-
 /// Connects these clients at once, to the nodes in turn, and repeats that for those that are refused.
 fn connect_all(nodes: &[SocketAddr], mut numbers: Vec<usize>) -> Vec<(usize, Client, bool)> {
     let (deadline, mut connected) = (Instant::now() + Duration::from_secs(120), Vec::new());
@@ -247,4 +202,53 @@ fn the_clients_of_a_killed_node_are_served_by_the_others() {
     println!("all are connected after {connected:.1?}, and have a new message after {served:.1?}");
     assert!(wanted.is_none() || served <= Duration::from_secs(15));
     clients.into_iter().for_each(|(_, client, _)| client.cut());
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn clients_of_other_nodes_wait_briefly_and_nothing_stored_is_lost() {
+        let topics = number("BIFRUST_SESSIONS").map_or(4, |all| all.div_ceil(PER_TOPIC));
+        let kills = number("BIFRUST_NODE_KILLS");
+        let mut broker = Broker::builder().nodes(3).prepare();
+        // Ranges of the real size.
+        (0..3).for_each(|node| broker.set_env(node, "BIFRUST_TEST_SPLIT_BYTES", ""));
+        broker.restart();
+        wait_for_voters(&broker);
+        let began = Instant::now();
+        scope(|scope| {
+            for first in 0..6 {
+                let address = broker.tcp_of(first % 3);
+                scope.spawn(move || (first..topics).step_by(6).for_each(|it| store(address, it)));
+            }
+        });
+        println!("stored in {:.0?}", began.elapsed());
+        for pair in 0..PAIRS {
+            let mut subscriber = broker.connect(&persistent("subscriber", pair));
+            subscriber.subscribe(&format!("pair/{pair}"), 1);
+            subscriber.disconnect();
+        }
+
+        let waits = Vec::from_iter((0..kills.unwrap_or(1)).map(|round| {
+            let waits = kill(&mut broker, round % 3);
+            println!("kill {round}: message and CONNACK after {waits:.2?}");
+            waits
+        }));
+        wait_for_voters(&broker);
+
+        for session in (0..topics * PER_TOPIC).step_by(topics) {
+            let texts = (broker.connect(&persistent("stored", session))).receive_texts(MESSAGES);
+            let stored = (0..MESSAGES).map(|text| format!("{text:064}"));
+            assert_eq!(texts, Vec::from_iter(stored));
+        }
+        for (kind, name) in ["a message", "CONNACK"].iter().enumerate() {
+            let mut waits = Vec::from_iter(waits.iter().map(|waits| waits[kind]));
+            waits.sort_unstable();
+            let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+            println!("{name}: median {median:.2?}, longest {longest:.2?}");
+            let is_brief = median <= Duration::from_secs(2) && longest <= Duration::from_secs(5);
+            assert!(is_brief || kills.is_none());
+        }
+    }
 }

@@ -49,17 +49,6 @@ fn one_node_is_cut_off() {
     fail(1, Loss::Connection, 99, [5, 8]);
 }
 
-/// Here and in the next two tests, waits count from the end of the fault.
-#[test]
-fn the_majority_returns_after_two_nodes_were_killed() {
-    fail(2, Loss::Process, 100, [30, 30]);
-}
-
-#[test]
-fn the_majority_returns_after_all_nodes_were_killed() {
-    fail(3, Loss::Process, 100, [30, 30]);
-}
-
 #[test]
 fn the_majority_returns_after_a_three_way_partition() {
     fail(3, Loss::Connection, 100, [30, 30]);
@@ -73,5 +62,20 @@ fn a_rolling_restart_redirects_clients() {
     if is_timed() {
         assert!(report.deliveries.percentile(100) <= Duration::from_secs(3));
         assert!(report.closed == 0 || var_os("BIFRUST_FIRST_BIN").is_some());
+    }
+}
+
+mod full {
+    use super::*;
+
+    /// Here and in the next two tests, waits count from the end of the fault.
+    #[test]
+    fn the_majority_returns_after_two_nodes_were_killed() {
+        fail(2, Loss::Process, 100, [30, 30]);
+    }
+
+    #[test]
+    fn the_majority_returns_after_all_nodes_were_killed() {
+        fail(3, Loss::Process, 100, [30, 30]);
     }
 }

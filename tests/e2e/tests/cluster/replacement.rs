@@ -51,41 +51,6 @@ fn the_steps_of_the_docs_replace_two_nodes() {
 }
 
 #[test]
-fn all_nodes_are_replaced_in_turn_as_soon_as_the_last_one_is_ready() {
-    let mut all = three_nodes();
-    let reader = Connect::persistent(Version::V5, "reader");
-    let mut client = Client::connect(all[0].tcp(), &reader);
-    client.subscribe("t", 1);
-    client.disconnect();
-    let publish = |node: &Broker, text: &str| {
-        let mut writer = Client::connect(node.tcp(), &Connect::v5("writer"));
-        assert_eq!(writer.publish(&Publish::new("t", text).qos(1)), 0);
-    };
-    publish(&all[0], "before");
-    let mut seed = nodes::address_of(&all[1]);
-    let mut fetches = 0;
-    for node in &mut all {
-        node.kill();
-        *node = add(seed);
-        seed = nodes::address_of(node);
-        fetches += usize::from(wait_until_ready(node));
-    }
-    assert!(fetches > 0, "no node said that it fetches copies");
-
-    // The membership now lists six nodes, of which two answer. A node that counted all of them would close its clients
-    // after 8 s.
-    all[0].kill();
-    wait_for(&all[2], WITHIN, "the failure", |seen| {
-        in_state(seen, "alive").len() == 2
-    });
-    thread::sleep(Duration::from_secs(9));
-    assert!(!all[1].log().contains("closes its clients"));
-    publish(&all[1], "after");
-    let received = Client::connect(all[2].tcp(), &reader).receive_texts(2);
-    assert_eq!(received, ["before", "after"]);
-}
-
-#[test]
 fn a_node_that_joins_a_healthy_cluster_is_ready_at_once_and_an_evicted_one_is_replaced() {
     let mut all = three_nodes();
     let fourth = add(nodes::address_of(&all[0]));
@@ -102,4 +67,43 @@ fn a_node_that_joins_a_healthy_cluster_is_ready_at_once_and_an_evicted_one_is_re
     wait_for(&all[0], WITHIN, "three copies", |seen| {
         seen["may_fail"] == 1
     });
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn all_nodes_are_replaced_in_turn_as_soon_as_the_last_one_is_ready() {
+        let mut all = three_nodes();
+        let reader = Connect::persistent(Version::V5, "reader");
+        let mut client = Client::connect(all[0].tcp(), &reader);
+        client.subscribe("t", 1);
+        client.disconnect();
+        let publish = |node: &Broker, text: &str| {
+            let mut writer = Client::connect(node.tcp(), &Connect::v5("writer"));
+            assert_eq!(writer.publish(&Publish::new("t", text).qos(1)), 0);
+        };
+        publish(&all[0], "before");
+        let mut seed = nodes::address_of(&all[1]);
+        let mut fetches = 0;
+        for node in &mut all {
+            node.kill();
+            *node = add(seed);
+            seed = nodes::address_of(node);
+            fetches += usize::from(wait_until_ready(node));
+        }
+        assert!(fetches > 0, "no node said that it fetches copies");
+
+        // The membership now lists six nodes, of which two answer. A node that counted all of them would close its clients
+        // after 8 s.
+        all[0].kill();
+        wait_for(&all[2], WITHIN, "the failure", |seen| {
+            in_state(seen, "alive").len() == 2
+        });
+        thread::sleep(Duration::from_secs(9));
+        assert!(!all[1].log().contains("closes its clients"));
+        publish(&all[1], "after");
+        let received = Client::connect(all[2].tcp(), &reader).receive_texts(2);
+        assert_eq!(received, ["before", "after"]);
+    }
 }

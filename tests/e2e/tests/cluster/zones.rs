@@ -57,43 +57,47 @@ fn six_nodes_in_three_zones_lose_any_zone() {
     kill_in_turn(&mut broker, &[[2, 3], [0, 1], [4, 5]], may_fail);
 }
 
-#[test]
-fn five_nodes_with_five_copies_lose_any_two_and_return_to_three_copies() {
-    let mut broker = start(&[""; 5]);
-    let set_copies = |broker: &Broker, copies| {
-        // It is refused until all nodes are known, and have agreed on the cluster version.
-        wait_for(broker, WITHIN, "the command", |_| {
-            Api::of(broker).cli(&["cluster", "copies", copies], "").code == 0
-        });
-    };
-    set_copies(&broker, "5");
-    let pairs = (0..5)
-        .rev()
-        .flat_map(|last| (0..last).rev().map(move |first| [first, last]));
-    kill_in_turn(&mut broker, &Vec::from_iter(pairs), |seen| {
-        seen["may_fail"] == 2
-    });
-    let restarted = Api::at(broker.api_of(4));
-    wait_for(&broker, WITHIN, "the stored number", |_| {
-        restarted.get("/v1/cluster").ok()["copies"] == 5
-    });
+mod full {
+    use super::*;
 
-    set_copies(&broker, "3");
-    wait_for(&broker, WITHIN, "three copies", |seen| {
-        let sum = |name| -> u64 {
-            let nodes = seen["nodes"].as_array().expect("a list").iter();
-            nodes.filter_map(|node| node[name].as_u64()).sum()
+    #[test]
+    fn five_nodes_with_five_copies_lose_any_two_and_return_to_three_copies() {
+        let mut broker = start(&[""; 5]);
+        let set_copies = |broker: &Broker, copies| {
+            // It is refused until all nodes are known, and have agreed on the cluster version.
+            wait_for(broker, WITHIN, "the command", |_| {
+                Api::of(broker).cli(&["cluster", "copies", copies], "").code == 0
+            });
         };
-        seen["may_fail"] == 1 && sum("ranges") == 3 * sum("leads")
-    });
-    assert_stores(&broker, "with three copies");
+        set_copies(&broker, "5");
+        let pairs = (0..5)
+            .rev()
+            .flat_map(|last| (0..last).rev().map(move |first| [first, last]));
+        kill_in_turn(&mut broker, &Vec::from_iter(pairs), |seen| {
+            seen["may_fail"] == 2
+        });
+        let restarted = Api::at(broker.api_of(4));
+        wait_for(&broker, WITHIN, "the stored number", |_| {
+            restarted.get("/v1/cluster").ok()["copies"] == 5
+        });
 
-    broker.stop_nodes(&[4], false);
-    wait_for(&broker, WITHIN, "four nodes", |seen| {
-        bifrust_e2e::nodes::in_state(seen, "left").len() == 1
-    });
-    let put =
-        |copies: u16| Api::of(&broker).put("/v1/cluster/copies", &json!({ "copies": copies }));
-    assert!(put(5).problem(409).contains("only 4 can"));
-    assert!(put(4).problem(400).contains("3 or 5"));
+        set_copies(&broker, "3");
+        wait_for(&broker, WITHIN, "three copies", |seen| {
+            let sum = |name| -> u64 {
+                let nodes = seen["nodes"].as_array().expect("a list").iter();
+                nodes.filter_map(|node| node[name].as_u64()).sum()
+            };
+            seen["may_fail"] == 1 && sum("ranges") == 3 * sum("leads")
+        });
+        assert_stores(&broker, "with three copies");
+
+        broker.stop_nodes(&[4], false);
+        wait_for(&broker, WITHIN, "four nodes", |seen| {
+            bifrust_e2e::nodes::in_state(seen, "left").len() == 1
+        });
+        let put =
+            |copies: u16| Api::of(&broker).put("/v1/cluster/copies", &json!({ "copies": copies }));
+        assert!(put(5).problem(409).contains("only 4 can"));
+        assert!(put(4).problem(400).contains("3 or 5"));
+    }
 }

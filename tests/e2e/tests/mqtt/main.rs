@@ -1,4 +1,4 @@
-//! What MQTT clients see. Each test passes with one node, and with `BIFRUST_E2E_NODES=3` on three; `./verify` runs both.
+//! What MQTT clients see. Each test passes with one node, and with `BIFRUST_E2E_NODES=3` on three; `./verify full` runs both.
 
 mod alias;
 mod auth;

@@ -26,15 +26,8 @@ fn a_seed_happens_the_same_way_each_time() {
 }
 
 #[test]
-fn the_even_fixed_seeds_find_nothing() {
-    for seed in (0..100).step_by(2).chain(FOUND) {
-        holds(bifrust_sim::run(seed).map(drop));
-    }
-}
-
-#[test]
-fn the_odd_fixed_seeds_find_nothing() {
-    for seed in (1..100).step_by(2) {
+fn the_first_20_seeds_find_nothing() {
+    for seed in 0..20 {
         holds(bifrust_sim::run(seed).map(drop));
     }
 }
@@ -77,11 +70,6 @@ fn many(nodes: usize, seed: u64, bound: Duration) {
 #[test]
 fn changes_reach_fifty_nodes_within_two_seconds() {
     many(50, 1, Duration::from_secs(2));
-}
-
-#[test]
-fn changes_reach_two_hundred_nodes_within_five_seconds() {
-    many(200, 2, Duration::from_secs(5));
 }
 
 fn told_down(world: &World) -> Vec<String> {
@@ -221,5 +209,21 @@ fn a_node_that_receives_nothing_makes_no_other_node_fail() {
             *node != 2 && matches!(event, Event::HostDown { host, .. } if host.node.id != deaf)
         });
         assert_eq!(flaps.count(), 0);
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn the_other_fixed_seeds_find_nothing() {
+        for seed in (20..100).chain(FOUND) {
+            holds(bifrust_sim::run(seed).map(drop));
+        }
+    }
+
+    #[test]
+    fn changes_reach_two_hundred_nodes_within_five_seconds() {
+        many(200, 2, Duration::from_secs(5));
     }
 }

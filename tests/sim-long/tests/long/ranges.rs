@@ -26,18 +26,13 @@ fn a_seed_happens_the_same_way_each_time() {
 }
 
 #[test]
-fn the_even_fixed_seeds_find_nothing() {
-    hold((0..100).step_by(2).chain(FOUND), run);
-}
-
-#[test]
-fn the_odd_fixed_seeds_find_nothing() {
-    hold((1..100).step_by(2), run);
+fn the_first_20_seeds_find_nothing() {
+    hold(0..20, run);
 }
 
 #[test]
 fn a_publisher_with_many_commands_under_way_keeps_their_order() {
-    hold(0..60, run_publisher);
+    hold(0..10, run_publisher);
 }
 
 #[test]
@@ -47,5 +42,19 @@ fn a_calm_cluster_keeps_its_leaders() {
         let report = World::new(plan, nodes as u64).run().unwrap();
         assert_eq!((report.leader_changes, report.snapshots), (0, 0));
         assert!(report.writes > 500, "{report:?}");
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn the_other_fixed_seeds_find_nothing() {
+        hold((20..100).chain(FOUND), run);
+    }
+
+    #[test]
+    fn a_publisher_keeps_the_order_with_50_more_seeds() {
+        hold(10..60, run_publisher);
     }
 }

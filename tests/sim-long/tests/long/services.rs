@@ -27,11 +27,6 @@ fn find_nothing(seeds: Range<u64>) {
     assert!(seen.is_telling(), "{seen}");
 }
 
-#[test]
-fn a_seed_gives_the_same_bytes_each_time() {
-    assert_eq!(passed(1), passed(1));
-}
-
 /// The test runs itself a second time, and that process only prints its summary.
 #[test]
 fn a_seed_gives_the_same_bytes_in_another_process() {
@@ -53,16 +48,6 @@ fn the_first_16_seeds_find_nothing() {
     find_nothing(0..16);
 }
 
-#[test]
-fn the_next_16_seeds_find_nothing() {
-    find_nothing(16..32);
-}
-
-#[test]
-fn the_other_fixed_seeds_find_nothing() {
-    find_nothing(32..FIXED_SEEDS);
-}
-
 /// In the first three, the nodes for sessions are cut off. In the last one, most nodes are switched off.
 #[test]
 fn seeds_with_roles_find_nothing() {
@@ -71,20 +56,39 @@ fn seeds_with_roles_find_nothing() {
     assert!(seen.iter().any(|it| it.has_serving_minority), "{seen:?}");
 }
 
-/// Not each such seed has all kinds of changes, and any change of the product can alter which ones do.
-#[test]
-fn seeds_in_which_an_operator_changes_stored_sessions_find_nothing() {
-    let mut changes = [0; 4];
-    let mut seeds = (FIXED_SEEDS..)
-        .filter(|seed| has_stored_changes(*seed))
-        .take(12);
-    let has_all = seeds.any(|seed| {
-        let seen = passed(seed);
-        changes[0] += seen.added_subscriptions;
-        changes[1] += seen.removed_subscriptions;
-        changes[2] += seen.ended_sessions;
-        changes[3] += seen.late_changes;
-        !changes.contains(&0)
-    });
-    assert!(has_all, "{changes:?}");
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_seed_gives_the_same_bytes_each_time() {
+        assert_eq!(passed(1), passed(1));
+    }
+
+    #[test]
+    fn the_next_16_seeds_find_nothing() {
+        find_nothing(16..32);
+    }
+
+    #[test]
+    fn the_other_fixed_seeds_find_nothing() {
+        find_nothing(32..FIXED_SEEDS);
+    }
+
+    /// Not each such seed has all kinds of changes, and any change of the product can alter which ones do.
+    #[test]
+    fn seeds_in_which_an_operator_changes_stored_sessions_find_nothing() {
+        let mut changes = [0; 4];
+        let mut seeds = (FIXED_SEEDS..)
+            .filter(|seed| has_stored_changes(*seed))
+            .take(12);
+        let has_all = seeds.any(|seed| {
+            let seen = passed(seed);
+            changes[0] += seen.added_subscriptions;
+            changes[1] += seen.removed_subscriptions;
+            changes[2] += seen.ended_sessions;
+            changes[3] += seen.late_changes;
+            !changes.contains(&0)
+        });
+        assert!(has_all, "{changes:?}");
+    }
 }
