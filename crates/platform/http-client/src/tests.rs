@@ -93,6 +93,23 @@ fn an_empty_post_has_a_length_and_an_incomplete_or_oversized_head_or_body_fails(
 }
 
 #[test]
+fn a_response_arrives_although_the_server_closes_without_reading_the_body() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = config(&format!("http://{}/", listener.local_addr().unwrap()));
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.read_exact(&mut [0; 1000]).unwrap();
+        stream
+            .write_all(b"HTTP/1.1 413 Large\r\ncontent-length: 2\r\n\r\nno")
+            .unwrap();
+    });
+    let client = Client::for_any_address(&config).unwrap();
+    // The body must not fit into the buffers of the sockets.
+    let response = client.post(&[], &vec![0; 16 << 20]).unwrap();
+    assert_eq!((response.status, &response.body[..]), (413, &b"no"[..]));
+}
+
+#[test]
 fn a_body_that_never_ends_times_out() {
     let mut config = config(&serve(&["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nfo"]));
     config.timeout = Duration::from_millis(200);

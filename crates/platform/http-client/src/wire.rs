@@ -1,5 +1,6 @@
 //! A blocking connection with a time limit, with or without TLS.
 
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -57,7 +58,12 @@ impl<S: AsFd + Read> Read for Limited<S> {
 
 impl<S: AsFd + Write> Write for Limited<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.call(Timeout::Send, |socket| socket.write(bytes))
+        match self.call(Timeout::Send, |socket| socket.write(bytes)) {
+            // A server may answer, for example with 413, and close before it has read the body (RFC 9112, 9.5). The next
+            // read returns that response, or the end of the connection. TLS would not read while it has unsent bytes.
+            Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => Ok(bytes.len()),
+            result => result,
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
