@@ -82,6 +82,7 @@ impl<S: Source> Flow<S> {
             let (flow, window) = (&running.flow, &running.window);
             let has_room = window.len() < 2 * flow.batch_messages.max(REHEARSE_FROM)
                 && window.bytes() < WINDOW_BYTES;
+            let is_failing = window.failing_retries().is_some();
             let retry =
                 tokio::time::sleep_until(retry_at.unwrap_or_else(tokio::time::Instant::now));
             let batch = tokio::select! {
@@ -89,7 +90,8 @@ impl<S: Source> Flow<S> {
                 _ = stopping.wait_for(|is| *is) => return,
                 batch = flow.from.receive(flow.batch_messages, T::BATCH_BYTES), if has_room => Some(batch),
                 () = retry, if retry_at.is_some() => None,
-                never = running.target.stay_ready() => match never {},
+                // A connection alone would make the route ready.
+                never = running.target.stay_ready(), if !is_failing => match never {},
             };
             match batch {
                 Some(batch) => running.admit(batch).await,
@@ -102,6 +104,9 @@ impl<S: Source> Flow<S> {
             if running.window.len() == 0 {
                 (backoff, retry_at) = (Backoff::default(), None);
             } else {
+                if running.window.failing_retries() == Some(0) {
+                    backoff = Backoff::default();
+                }
                 retry_at.get_or_insert_with(|| tokio::time::Instant::now() + backoff.next());
             }
         }
@@ -157,6 +162,12 @@ impl<S: Source, T: Target> Running<S, T> {
 
     /// Looks for a sign that the target works, after a pause in which no new message has given one.
     async fn retry(&mut self) {
+        if self.window.needs_rehearsal()
+            && let Some(accepted) = &self.accepted
+            && self.target.rehearse(accepted.mapped()).await
+        {
+            self.window.note_acceptance();
+        }
         self.window.retry();
         self.deliver_open().await;
         if self.window.held().is_none() {
@@ -255,6 +266,7 @@ impl<S: Source, T: Target> Running<S, T> {
                 }
                 Verdict::Expired => counts[1].1 += 1,
                 Verdict::Dropped => counts[2].1 += 1,
+                Verdict::Failed(_) => {}
                 Verdict::Refused(_) | Verdict::RefusedWithOthers => {
                     self.held_since.get_or_insert_with(Instant::now);
                 }

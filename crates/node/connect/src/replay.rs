@@ -17,7 +17,9 @@ use tokio::task::{JoinSet, LocalSet};
 
 use self::letters::{Restored, Restorer};
 use self::queue_end::QueueEnd;
+use crate::backoff::Backoff;
 use crate::config::{Broker, Config, Route, TargetConfig};
+use crate::dead_letter::letter::has_reason;
 use crate::flow::{Admission, Intake, Pending, Source as _};
 use crate::link::{Link, Role};
 use crate::message::Message;
@@ -323,17 +325,26 @@ impl Replay<'_> {
         finished: &mut Vec<Message>,
     ) {
         // The last part has the oldest messages.
-        let mut parts = vec![jobs];
+        let (mut parts, mut backoff) = (vec![jobs], Backoff::default());
         while let Some(part) = parts.pop() {
             if part.is_empty() {
                 continue;
             }
             let batch: Vec<_> = part.iter().map(|it| it.pending.mapped()).collect();
             let (verdicts, mut again) = (target.deliver(&batch).await, Vec::new());
+            let is_alone = part.len() == 1;
             for (job, verdict) in part.into_iter().zip(verdicts) {
                 match verdict {
                     Verdict::RefusedWithOthers => again.push(job),
-                    Verdict::Refused(why) => self.leave(&why, job.packets, finished),
+                    Verdict::Failed(_) if !is_alone => again.push(job),
+                    // Any other failure than the one that made it a dead letter counts as an outage, and deletes nothing.
+                    Verdict::Failed(why) if !job.packets.iter().any(|it| has_reason(it, &why)) => {
+                        again.push(job);
+                        backoff.wait().await;
+                    }
+                    Verdict::Refused(why) | Verdict::Failed(why) => {
+                        self.leave(&why, job.packets, finished)
+                    }
                     Verdict::Accepted | Verdict::Sent => {
                         self.delivered += 1;
                         finished.extend(job.packets);

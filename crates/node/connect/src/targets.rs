@@ -40,6 +40,8 @@ pub(crate) enum Verdict {
     Refused(Rc<str>),
     /// The target has refused several messages together, and does not say which one is at fault.
     RefusedWithOthers,
+    /// The attempt has failed as in an outage, but one of its messages may be the cause.
+    Failed(Rc<str>),
 }
 
 pub(crate) trait Target {

@@ -24,6 +24,7 @@ mod server;
 mod wire;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -224,6 +225,11 @@ impl Client {
     /// Sends a DELETE request.
     pub fn delete(&self) -> Result<Response, RequestError> {
         self.send(Method::DELETE, &[], &[])
+    }
+
+    /// The number of requests of this client and its clones that got a connection, and so may have reached the service.
+    pub fn requests_sent(&self) -> u64 {
+        self.pool.exchanges.load(Ordering::Relaxed)
     }
 
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {

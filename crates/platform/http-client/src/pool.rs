@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::io::ErrorKind::{ConnectionAborted, ConnectionReset, TimedOut, UnexpectedEof};
 use std::io::{self, Read as _, Write as _};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
@@ -44,6 +44,7 @@ pub struct Pool {
     pub(crate) limits: Limits,
     /// Each with the time of its last response, the oldest first.
     idle: Mutex<Vec<(Link, Instant)>>,
+    pub(crate) exchanges: AtomicU64,
 }
 
 impl Pool {
@@ -56,6 +57,7 @@ impl Pool {
             dial: Box::new(dial),
             limits,
             idle: Mutex::default(),
+            exchanges: AtomicU64::new(0),
         }
     }
 
@@ -65,7 +67,9 @@ impl Pool {
         mut request: Request<Bytes>,
         on_head: impl FnOnce(u16, &HeaderMap),
     ) -> Result<Response, ExchangeError> {
-        let Self { dial, limits, idle } = self;
+        let Self {
+            dial, limits, idle, ..
+        } = self;
         // A command accepts time limits that `Instant` cannot hold.
         let deadline = Instant::now() + limits.timeout.min(Duration::from_secs(u32::MAX.into()));
         let any_type = HeaderValue::from_static("*/*");
@@ -78,6 +82,7 @@ impl Pool {
             Some((link, _)) => link,
             None => Link::new(dial(deadline)?, limits.head_bytes_max)?,
         };
+        self.exchanges.fetch_add(1, Ordering::Relaxed);
         link.wire.limit(deadline);
         let result = at_once(async { link.exchange(request, limits.body_bytes_max, on_head) })?;
         match &result {

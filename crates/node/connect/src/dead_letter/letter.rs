@@ -210,6 +210,11 @@ pub(super) fn plain(text: &str, chars_max: usize) -> String {
     plain
 }
 
+/// Whether the packet is a dead letter with this reason.
+pub(crate) fn has_reason(packet: &Message, why: &str) -> bool {
+    packet.user_property(REASON) == Some(&plain(why, TEXT_CHARS_MAX))
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Instant;

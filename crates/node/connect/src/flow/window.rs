@@ -3,6 +3,9 @@
 //! A refusal does not say who is at fault: a wrong rule or schema refuses every message with the same error as one bad
 //! message causes. So a refused message is condemned only if the target has accepted another message since its first
 //! refusal, and then refuses it again. Until then it is held, and the messages behind it are tried.
+//!
+//! A failure, unlike a refusal, usually means an outage, which must neither reorder nor condemn messages. So the window
+//! pauses after a message has failed alone, and tries later messages only directly after that message has failed again.
 
 #[cfg(test)]
 mod tests;
@@ -12,12 +15,24 @@ use std::rc::Rc;
 
 use crate::targets::Verdict;
 
+/// A message is condemned when it has failed alone this often after the target had accepted another message.
+const STRIKES_MAX: u8 = 3;
+
+/// From this retry on, which takes about 1.5 s, up to [`PROBES`] later messages are tried after a failing message.
+const PROBE_FROM: usize = 4;
+const PROBES: usize = 3;
+
+/// From this retry on, which takes about 35 s, every fourth retry of a failing message begins with a rehearsal.
+const REHEARSAL_FROM: usize = 12;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
     /// It has to be tried.
     Open,
     /// The target has refused it for this reason, and has accepted nothing since.
     Held(Rc<str>),
+    /// It has failed alone, and the target has accepted nothing since.
+    Failing,
     /// It has to become a dead letter, with this reason.
     Condemned(Rc<str>),
     /// It may be acknowledged.
@@ -30,6 +45,10 @@ struct Entry<T> {
     state: State,
     /// The value of [`Window::acceptances`] when the target first refused it, alone or with others.
     suspected_at: Option<u64>,
+    /// The value of [`Window::acceptances`] when it last failed alone.
+    failed_at: Option<u64>,
+    /// See [`STRIKES_MAX`].
+    strikes: u8,
 }
 
 pub(super) struct Window<T> {
@@ -43,6 +62,10 @@ pub(super) struct Window<T> {
     turn: usize,
     /// Whether the target has accepted a message since [`Self::condemn_lone`] last condemned one.
     has_credit: bool,
+    /// The number of messages that may still fail before the window pauses until the next retry.
+    failures_left: usize,
+    /// The number of retries of failing messages since the target last accepted a message.
+    retries: usize,
 }
 
 impl<T> Default for Window<T> {
@@ -54,6 +77,8 @@ impl<T> Default for Window<T> {
             width: usize::MAX,
             turn: 0,
             has_credit: true,
+            failures_left: 1,
+            retries: 0,
         }
     }
 }
@@ -74,7 +99,10 @@ impl<T> Window<T> {
     /// Adds the newest message, and returns its index.
     pub(super) fn push(&mut self, item: T, weight: usize) -> usize {
         if self.entries.is_empty() {
-            self.width = usize::MAX;
+            (self.width, self.failures_left, self.retries) = (usize::MAX, 1, 0);
+        } else if self.retries > 0 {
+            // The outage may have ended, so the failing message has to go first.
+            self.failures_left = 0;
         }
         self.bytes += weight;
         self.entries.push_back(Entry {
@@ -82,6 +110,8 @@ impl<T> Window<T> {
             weight,
             state: State::Open,
             suspected_at: None,
+            failed_at: None,
+            strikes: 0,
         });
         self.entries.len() - 1
     }
@@ -89,6 +119,9 @@ impl<T> Window<T> {
     /// The message needs nothing but its acknowledgement.
     pub(super) fn finish(&mut self, at: usize) {
         self.entries[at].state = State::Done;
+        if self.entries[at].failed_at.is_some() {
+            self.reopen_failing();
+        }
     }
 
     /// The message becomes a dead letter without a further attempt.
@@ -96,9 +129,12 @@ impl<T> Window<T> {
         self.entries[at].state = State::Condemned(why);
     }
 
-    /// The indexes of the messages to try now, oldest first; none if all are held, condemned or done.
+    /// The indexes of the messages to try now, oldest first; none if no message is open, or during a pause.
     pub(super) fn next(&self, messages_max: usize, bytes_max: usize) -> Vec<usize> {
         let (mut part, mut bytes) = (Vec::new(), 0);
+        if self.failures_left == 0 {
+            return part;
+        }
         let open = (self.entries.iter().enumerate()).filter(|(_, it)| it.state == State::Open);
         for (at, entry) in open.take(messages_max.min(self.width)) {
             bytes += entry.weight;
@@ -113,11 +149,15 @@ impl<T> Window<T> {
     /// Takes the verdicts for the messages that [`Self::next`] has chosen.
     pub(super) fn record(&mut self, part: &[usize], verdicts: &[Verdict]) {
         let before = self.acceptances;
+        let mut recovered = None;
         for (at, verdict) in part.iter().zip(verdicts) {
             let entry = &mut self.entries[*at];
             entry.state = match verdict {
                 Verdict::Accepted => {
                     self.acceptances += 1;
+                    if entry.failed_at.is_some() {
+                        recovered.get_or_insert(*at);
+                    }
                     State::Done
                 }
                 Verdict::Sent | Verdict::Expired | Verdict::Dropped => State::Done,
@@ -132,9 +172,35 @@ impl<T> Window<T> {
                     State::Condemned(why.clone())
                 }
                 Verdict::Refused(why) => State::Held(why.clone()),
+                Verdict::Failed(_) if part.len() > 1 => State::Open,
+                Verdict::Failed(why) => {
+                    if entry
+                        .failed_at
+                        .replace(before)
+                        .is_some_and(|it| it < before)
+                    {
+                        entry.strikes = entry.strikes.saturating_add(1);
+                        // The target works, so further bad messages need no pause.
+                        self.failures_left += 1;
+                    } else {
+                        self.failures_left -= 1;
+                    }
+                    if entry.strikes < STRIKES_MAX {
+                        State::Failing
+                    } else {
+                        State::Condemned(why.clone())
+                    }
+                }
             };
         }
-        if verdicts.contains(&Verdict::RefusedWithOthers) {
+        if let Some(at) = recovered {
+            // The target has failed for a good message, so the failures behind that message prove nothing either.
+            for entry in self.entries.range_mut(at..) {
+                (entry.failed_at, entry.strikes) = (None, 0);
+            }
+        }
+        let narrows = |it: &Verdict| matches!(it, Verdict::RefusedWithOthers | Verdict::Failed(_));
+        if verdicts.iter().any(narrows) {
             self.width = (part.len() / 2).max(1);
         } else if self.acceptances > before {
             self.width = self.width.saturating_mul(2);
@@ -150,7 +216,55 @@ impl<T> Window<T> {
         self.reopen_held();
     }
 
+    /// The number of retries since the last acceptance; `None` unless a message is failing.
+    pub(super) fn failing_retries(&self) -> Option<usize> {
+        let is_failing = self.entries.iter().any(|it| it.state == State::Failing);
+        is_failing.then_some(self.retries)
+    }
+
+    /// Whether the next retry should begin with a message that the target has accepted before. Later messages cannot
+    /// get through if there are none, or if the failing message takes the target down each time.
+    pub(super) fn needs_rehearsal(&self) -> bool {
+        self.failing_retries()
+            .is_some_and(|it| it >= REHEARSAL_FROM && it.is_multiple_of(4))
+    }
+
+    fn reopen_failing(&mut self) {
+        for entry in &mut self.entries {
+            if entry.state == State::Failing {
+                entry.state = State::Open;
+            }
+        }
+    }
+
+    /// Reopens the oldest failing message. The probes are the untried messages, and then the failing ones in turn.
+    fn retry_failing(&mut self) {
+        let is_failing = |at: &usize| self.entries[*at].state == State::Failing;
+        let failing: Vec<_> = (0..self.len()).filter(is_failing).collect();
+        self.retries = if failing.is_empty() {
+            0
+        } else {
+            self.retries + 1
+        };
+        self.failures_left = if self.retries < PROBE_FROM {
+            1
+        } else {
+            1 + PROBES
+        };
+        let Some((oldest, others)) = failing.split_first() else {
+            return;
+        };
+        if self.entries.iter().all(|it| it.state != State::Open)
+            && let Some(turn) = self.turn.checked_rem(others.len())
+        {
+            self.entries[others[turn]].state = State::Open;
+        }
+        self.entries[*oldest].state = State::Open;
+    }
+
     fn reopen_held(&mut self) {
+        (self.failures_left, self.retries) = (1, 0);
+        self.reopen_failing();
         self.has_credit = true;
         for entry in &mut self.entries {
             if matches!(entry.state, State::Held(_)) && entry.suspected_at < Some(self.acceptances)
@@ -179,12 +293,12 @@ impl<T> Window<T> {
     pub(super) fn retry(&mut self) {
         let held: Vec<_> = self.held_indexes().collect();
         self.turn += 1;
+        self.retry_failing();
         // A prime step reaches all messages, and gets past a long run of bad ones soon.
         let other = (self.turn.wrapping_mul(40_009)).checked_rem(held.len());
-        let condemned = self
-            .entries
-            .iter()
-            .position(|it| matches!(it.state, State::Condemned(_)) && it.suspected_at.is_some());
+        let condemned = self.entries.iter().position(|it| {
+            matches!(it.state, State::Condemned(_)) && it.suspected_at.or(it.failed_at).is_some()
+        });
         for at in [held.first().copied(), other.map(|at| held[at]), condemned]
             .into_iter()
             .flatten()

@@ -1,6 +1,6 @@
 //! Posts each batch as a JSON array.
 
-use bifrust_http_client::Client;
+use bifrust_http_client::{Client, RequestError};
 
 use super::Mapped;
 use super::retrying::{Failure, Writer};
@@ -30,9 +30,12 @@ impl Writer for Http {
             .map(|at| Document::of(batch[*at].message, &batch[*at].topic));
         let body = serde_json::to_vec(&documents.collect::<Vec<_>>())
             .expect("they have only texts and numbers");
-        let client = self.0.clone();
+        let (client, sent_before) = (self.0.clone(), self.0.requests_sent());
         let post = move || client.post(&[], &body);
         let response = match tokio::task::spawn_blocking(post).await {
+            Ok(Err(RequestError::Failed(why))) if self.0.requests_sent() > sent_before => {
+                return Err(Failure::Ambiguous(why));
+            }
             Ok(response) => response.map_err(|error| Failure::Later(error.to_string()))?,
             Err(error) => return Err(Failure::Later(error.to_string())),
         };
@@ -48,7 +51,10 @@ impl Writer for Http {
 fn failure_of(status: u16, why: String) -> Failure {
     match status {
         // These concern the login, the URL or the moment, and no message.
-        401 | 404 | 405 | 407 | 408 | 425 | 429 => Failure::Later(why),
+        401 | 405 | 407 | 408 | 425 | 429 => Failure::Later(why),
+        // Usually the URL is wrong or the service is down. But a message can name an unknown device, or crash a worker.
+        // The reason leaves out the body, which may vary, because a replay compares reasons.
+        404 | 502 => Failure::Ambiguous(format!("the service answered {status}")),
         400..500 => Failure::Refused(why),
         // A service answers so both when its database is down and when a message makes it crash.
         500 => Failure::Unexplained(why),
@@ -66,8 +72,11 @@ mod tests {
         for status in [400, 403, 409, 410, 413, 415, 422, 451] {
             assert!(matches!(of(status), Failure::Refused(_)), "{status}");
         }
-        for status in [301, 401, 404, 405, 407, 408, 425, 429, 501, 502, 503, 504] {
+        for status in [301, 401, 405, 407, 408, 425, 429, 501, 503, 504] {
             assert!(matches!(of(status), Failure::Later(_)), "{status}");
+        }
+        for status in [404, 502] {
+            assert!(matches!(of(status), Failure::Ambiguous(_)), "{status}");
         }
         assert!(matches!(of(500), Failure::Unexplained(_)));
     }

@@ -22,6 +22,8 @@ pub(crate) enum Failure {
     Refused(String),
     /// The target does not say whether it or a message is at fault. Counts as a refusal if it happens repeatedly.
     Unexplained(String),
+    /// Usually an outage, but a message can cause it too. See [`Verdict::Failed`].
+    Ambiguous(String),
 }
 
 pub(crate) trait Writer {
@@ -79,6 +81,7 @@ impl<W: Writer> Target for Retrying<W> {
         let mut unwritten: Vec<_> = (0..batch.len()).collect();
         let mut verdicts = vec![Verdict::Accepted; batch.len()];
         let (mut backoff, mut unexplained) = (Backoff::default(), 0);
+        let mut is_repeated = false;
         let why = loop {
             let written = match self.writer.connect().await {
                 Ok(()) => self.writer.write(batch, &mut unwritten).await,
@@ -93,6 +96,19 @@ impl<W: Writer> Target for Retrying<W> {
                 Err(Failure::Refused(why)) => {
                     self.health.recover();
                     break why;
+                }
+                // The target may have closed an idle connection just now, or one of its servers may be down.
+                Err(Failure::Ambiguous(_)) if !is_repeated => {
+                    is_repeated = true;
+                    continue;
+                }
+                Err(Failure::Ambiguous(why)) => {
+                    let failed = Verdict::Failed(why.as_str().into());
+                    for at in unwritten {
+                        verdicts[at] = failed.clone();
+                    }
+                    self.health.fail(why);
+                    return verdicts;
                 }
                 Err(Failure::Unexplained(why)) if unexplained == UNEXPLAINED_MAX => break why,
                 Err(Failure::Later(why) | Failure::Unexplained(why)) => self.health.fail(why),

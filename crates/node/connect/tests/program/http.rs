@@ -1,5 +1,6 @@
 //! Routes to HTTP services.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -157,4 +158,52 @@ fn a_message_that_was_under_way_at_a_kill_comes_again_with_its_id() {
     connector.wait_for("delivered", 1);
     let ids = ids.lock().unwrap();
     assert!(ids[0].is_string() && ids[0] == ids[1], "{ids:?}");
+}
+
+#[test]
+fn a_message_that_gets_404_or_502_or_no_response_is_set_aside_while_others_get_through() {
+    let payloads = "404 502 close a b c d e".split(' ');
+    let broker = source_with(&Vec::from_iter(
+        payloads.map(|it| Publish::new("t/a", it).qos(1)),
+    ));
+    manage(
+        &broker,
+        "client create connect-web.letters --subscribe $connect/web/dead-letters",
+    );
+    let is_repaired = Arc::new(AtomicBool::new(false));
+    let of_server = is_repaired.clone();
+    let server = WebServer::start(move |request| {
+        let failure = |message: &Value| match message["payload"].as_str()? {
+            "404" => Some(Reply::empty(404)),
+            "502" if !of_server.load(Ordering::Relaxed) => Some(Reply::empty(502)),
+            "close" => Some(Reply::Raw(Vec::new())),
+            _ => None,
+        };
+        messages_of(request)
+            .iter()
+            .find_map(failure)
+            .unwrap_or_else(|| Reply::empty(204))
+    });
+    let connector = Connector::start(
+        &format!(
+            "[source]\nurl = \"mqtt://{}\"\n{}",
+            broker.tcp(),
+            route(&server)
+        ),
+        "1",
+    );
+    connector.wait_for("delivered", 5);
+    connector.wait_for("dead_letter", 3);
+    connector.wait_ready();
+
+    is_repaired.store(true, Ordering::Relaxed);
+    let output = connector.run("replay web --discard-refused");
+    assert!(
+        output.code == 0
+            && output.stdout.starts_with("1 delivered")
+            && output
+                .stdout
+                .contains("1 discarded: the service answered 404"),
+        "{output:?}"
+    );
 }

@@ -10,6 +10,8 @@ struct Test {
     /// Whether the target refuses a whole batch for one message.
     is_atomic: bool,
     has_mistake: bool,
+    /// Whether the target fails where it would otherwise refuse.
+    fails: bool,
     attempts: usize,
     delivered: Vec<usize>,
     dead: Vec<usize>,
@@ -36,6 +38,7 @@ impl Test {
             let is_refused = |item: &(usize, bool)| item.1 || self.has_mistake;
             let fails_together = self.is_atomic && items.len() > 1 && items.iter().any(is_refused);
             let verdict = |item| match is_refused(item) {
+                _ if self.fails && items.iter().any(is_refused) => Verdict::Failed("502".into()),
                 _ if fails_together => Verdict::RefusedWithOthers,
                 true => Verdict::Refused("no".into()),
                 false => Verdict::Accepted,
@@ -134,7 +137,51 @@ fn a_batch_is_limited_by_bytes_and_one_bad_message_costs_few_attempts() {
     assert!(test.dead == [70] && test.attempts < 30, "{}", test.attempts);
 }
 
+#[test]
+fn a_failing_message_is_condemned_only_after_three_others_got_through() {
+    let mut test = Test {
+        fails: true,
+        ..Test::default()
+    };
+    test.send([true]);
+    for good in 1..=3 {
+        (0..REHEARSAL_FROM).for_each(|_| test.retry());
+        test.window.condemn_lone();
+        assert!(test.dead.is_empty() && test.window.needs_rehearsal());
+        test.send([false]);
+        test.retry();
+        assert_eq!(test.delivered.len(), good);
+    }
+    assert_eq!((test.dead, test.window.len()), (vec![0], 0));
+}
+
 proptest! {
+    #[test]
+    fn outages_keep_the_order_and_condemn_nothing(
+        rounds in proptest::collection::vec((any::<bool>(), 0..20_usize, 0..20_usize), 1..12),
+    ) {
+        let mut test = Test { fails: true, ..Test::default() };
+        for (is_down, messages, retries) in rounds.into_iter().chain([(false, 0, 1)]) {
+            test.has_mistake = is_down;
+            test.send(vec![false; messages]);
+            let before = test.attempts;
+            (0..retries).for_each(|_| test.retry());
+            test.window.condemn_held();
+            prop_assert!(!is_down || test.attempts - before <= retries * (1 + PROBES));
+        }
+        prop_assert_eq!(test.delivered, Vec::from_iter(0..test.sent));
+    }
+
+    #[test]
+    fn exactly_the_failing_messages_become_dead_letters(mut is_bad in proptest::collection::vec(any::<bool>(), 1..60)) {
+        let mut test = Test { fails: true, ..Test::default() };
+        is_bad.extend([false; 3]);
+        test.send(is_bad.iter().copied());
+        (0..300).for_each(|_| test.retry());
+        let (bad, good): (Vec<_>, Vec<_>) = (0..is_bad.len()).partition(|at| is_bad[*at]);
+        prop_assert_eq!((test.dead, test.delivered), (bad, good));
+    }
+
     /// In each round the mistake may come or go, and then messages arrive.
     #[test]
     fn exactly_the_bad_messages_become_dead_letters(
