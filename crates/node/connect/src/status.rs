@@ -103,6 +103,8 @@ pub(crate) struct Route {
     directions: [bool; 2],
     /// Whether its target needs ids to recognise repeated messages.
     needs_ids: bool,
+    /// Whether it limits the age of messages that may have waited in a session.
+    needs_times: bool,
     /// The parts that do not work, and why.
     troubles: Mutex<BTreeMap<Part, String>>,
     failures: [AtomicU64; Part::ALL.len()],
@@ -144,6 +146,7 @@ impl Route {
             inward: Arc::default(),
             directions,
             needs_ids: matches!(route.target, config::TargetConfig::Postgres(_)),
+            needs_times: route.age_max.is_some() && !route.has_clean_session,
             troubles: Mutex::new(
                 needed
                     .map(|(part, _)| (part, "connecting".to_owned()))

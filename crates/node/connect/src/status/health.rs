@@ -186,6 +186,14 @@ impl Health {
             }
             None => {}
         }
+        if !has_origin && self.route.needs_times && expiry_seconds != Some(0) {
+            tracing::warn!(
+                %route, %part,
+                "max_age_seconds cannot drop messages that have waited at this broker, because the broker does not say \
+                 when they were published; set clean_session = true, or publish with a Message Expiry Interval, or with \
+                 BifRust turn on the tenant's setting MessageOrigin and restart this program"
+            );
+        }
         if !has_origin && self.route.needs_ids {
             tracing::warn!(
                 %route,

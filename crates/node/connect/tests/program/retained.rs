@@ -163,3 +163,20 @@ fn a_message_that_is_older_than_the_route_allows_expires() {
     );
     Connector::ready(edge.tcp(), &route).wait_for("expired", 1);
 }
+
+#[test]
+fn a_route_says_at_its_start_at_which_broker_it_cannot_know_the_age_of_messages() {
+    let (edge, mosquitto) = (source(), Mosquitto::start());
+    let keys = "topics = [{ filter = \"a/#\", direction = \"both\" }]\nmax_age_seconds = 60";
+    let connector = Connector::ready(
+        edge.tcp(),
+        &route(keys, mosquitto.address, "resend_retained = false"),
+    );
+    let warns_of = |part: &str| {
+        let log = connector.process.log();
+        log.lines()
+            .any(|it| it.contains("max_age_seconds cannot drop") && it.contains(part))
+    };
+    until("the log names Mosquitto", || warns_of("part=target"));
+    assert!(!warns_of("part=source"));
+}
