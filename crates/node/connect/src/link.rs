@@ -4,6 +4,7 @@ mod echoes;
 mod failure;
 mod inbound;
 mod outbound;
+mod renewal;
 mod salvage;
 mod session;
 mod socket;
@@ -17,6 +18,7 @@ use tokio::sync::{Mutex, Notify, watch};
 
 use self::failure::Failure;
 pub(crate) use self::outbound::{Outcome, Outgoing};
+pub(crate) use self::renewal::{Renewal, renew_session};
 pub(crate) use self::session::Role;
 use self::session::Session;
 use self::socket::Socket;

@@ -177,21 +177,28 @@ fn start(config: Config) -> anyhow::Result<()> {
     let listener = listener.transpose()?;
     let (stop, stopping) = watch::channel(false);
     let (mut threads, mut statuses) = (Vec::new(), Vec::new());
-    for route in config.routes {
-        let status = Arc::new(status::Route::of(&route));
+    for route in &config.routes {
+        let status = Arc::new(status::Route::of(route));
         statuses.push(status.clone());
         threads.push(route::spawn(
             config.source.clone(),
-            route,
+            route.clone(),
             status,
             stopping.clone(),
         )?);
     }
+    let upkeep = sessions::start_upkeep(&config.source, &config.routes, &statuses);
     if let Some(listener) = listener {
         tracing::info!(address = %listener.local_addr()?, "serving /metrics, /readyz and /healthz");
         status::serve(listener, statuses)?;
     }
-    signals.forever().next();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let signal = runtime.spawn_blocking(move || signals.forever().next());
+    upkeep.block_on(&runtime, signal)?;
+    drop(upkeep);
+    runtime.shutdown_background(); // A request or a name's look-up may still block a thread.
     tracing::info!("stopping");
     stop.send_replace(true);
     for thread in threads {

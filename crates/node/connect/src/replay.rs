@@ -249,8 +249,8 @@ impl Replay<'_> {
             let batch = tokio::select! {
                 biased;
                 _ = connection.changed() => anyhow::bail!(
-                    "the source has ended the connection; is another replay running, or does a topic rule forbid the session's \
-                     subscription? {}",
+                    "the source has ended the connection; replay again, because a running connector may have renewed the \
+                     session. Otherwise, is another replay running, or does a topic rule forbid the session's subscription? {}",
                     status::troubles(std::slice::from_ref(&self.status)).trim_end()
                 ),
                 batch = end.receive(&from, self.route.batch_messages) => batch,

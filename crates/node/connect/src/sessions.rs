@@ -1,6 +1,7 @@
 //! `bifrust-connect sessions`: creates the sessions that a config needs, and reports those that it no longer uses.
 
 mod api;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -12,6 +13,7 @@ use bifrust_text::escape::printable;
 use serde_json::{Value, json};
 
 use self::api::Api;
+pub(crate) use self::upkeep::start_upkeep;
 use crate::config::{Config, Route};
 use crate::route::subscriptions;
 
@@ -183,39 +185,15 @@ impl<W: Write> Command<'_, W> {
         })
     }
 
-    /// Finds the sessions with subscriptions that look like the connector's, and that no route of the config needs.
     fn report_left_over(
         &mut self,
         file: &Path,
         routes: &[Route],
         wanted: &Wanted,
     ) -> anyhow::Result<()> {
-        let own = routes
-            .iter()
-            .map(|it| &*it.common_id)
-            .filter(|it| !it.starts_with("connect-"));
-        let mut found = BTreeMap::new();
-        for prefix in own.chain(["connect-"]) {
-            for client in self.api.clients(prefix)? {
-                let id = client["client_id"]
-                    .as_str()
-                    .context("the API has listed a client without an id")?;
-                if client["persistent"] == true
-                    && client["user"].as_str() == self.user
-                    && !wanted.contains_key(id)
-                    && !id.ends_with(".dead")
-                {
-                    found.insert(id.to_owned(), client["connected"] == true);
-                }
-            }
-        }
-        for (id, is_connected) in found {
-            let Some(client) = self.api.client(&id)? else {
-                continue;
-            };
-            let queued = ["queued_messages", "in_flight_messages"]
-                .map(|key| client[key].as_u64().unwrap_or_default());
-            let queued: u64 = queued.iter().sum();
+        let is_own = |user: Option<&str>| user == self.user;
+        for (id, client) in unwanted(&self.api, is_own, routes, wanted)? {
+            let (is_connected, queued) = (client["connected"] == true, queued(&client));
             let has_filters = filters(&client).next().is_some();
             // Turning `share` on or off gives a route new sessions. Those that it had before would fill up.
             let is_replaced_by = |route: &&Route| match route.share {
@@ -257,6 +235,43 @@ impl<W: Write> Command<'_, W> {
         }
         Ok(())
     }
+}
+
+/// The details of the sessions that look like the connector's and that no route needs, by client id.
+fn unwanted(
+    api: &Api,
+    is_own_user: impl Fn(Option<&str>) -> bool,
+    routes: &[Route],
+    wanted: &Wanted,
+) -> anyhow::Result<BTreeMap<String, Value>> {
+    let own = routes
+        .iter()
+        .map(|it| &*it.common_id)
+        .filter(|it| !it.starts_with("connect-"));
+    let mut found = BTreeMap::new();
+    for prefix in own.chain(["connect-"]) {
+        for client in api.clients(prefix)? {
+            let id = client["client_id"]
+                .as_str()
+                .context("the API has listed a client without an id")?;
+            if client["persistent"] == true
+                && is_own_user(client["user"].as_str())
+                && !wanted.contains_key(id)
+                && !id.ends_with(".dead")
+                && let Some(details) = api.client(id)?
+            {
+                found.insert(id.to_owned(), details);
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn queued(client: &Value) -> u64 {
+    ["queued_messages", "in_flight_messages"]
+        .iter()
+        .filter_map(|key| client[key].as_u64())
+        .sum()
 }
 
 /// The filters of a client's first 100 subscriptions.

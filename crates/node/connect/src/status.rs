@@ -35,10 +35,12 @@ pub(crate) enum Part {
     Retained,
     /// The member of a consumer group of Kafka.
     Consumer,
+    /// The session that keeps the dead letters, until the first attempt to renew it has ended.
+    LettersSession,
 }
 
 impl Part {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Source,
         Self::Target,
         Self::Inward,
@@ -50,6 +52,7 @@ impl Part {
         Self::InwardDeadLetters,
         Self::Retained,
         Self::Consumer,
+        Self::LettersSession,
     ];
 
     fn name(self) -> &'static str {
@@ -65,6 +68,7 @@ impl Part {
             "inward_dead_letters",
             "retained",
             "consumer",
+            "letters_session",
         ][self as usize]
     }
 }

@@ -64,6 +64,8 @@ struct Accepted {
     allowed: Allowed,
     has_origin: bool,
     is_session_present: bool,
+    /// `None` if the broker has not lowered the session expiry.
+    expiry_seconds: Option<u32>,
     /// Whether its first SUBSCRIBE has made the broker send all retained messages.
     has_copies: bool,
     /// Whether the first subscriptions of this connection have yet to be granted.
@@ -195,6 +197,10 @@ impl Session {
         self.accepted
             .as_ref()
             .is_some_and(|it| it.is_session_present)
+    }
+
+    pub(super) fn expiry_seconds(&self) -> Option<u32> {
+        self.accepted.as_ref()?.expiry_seconds
     }
 
     /// Why the broker takes no messages at present.

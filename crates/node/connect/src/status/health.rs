@@ -27,6 +27,8 @@ pub(crate) enum Notice {
     },
     /// The first connection of this process has found no session.
     SessionMissing,
+    /// The session with this client id, which kept dead letters, has ended while the process ran.
+    LettersLost(String),
     /// This many received messages were skipped, and the broker will not send them again.
     MessagesLost(usize),
     /// The broker does not allow what the config asks for, and the link does with less.
@@ -94,6 +96,11 @@ impl Health {
         lock(&self.route.troubles).insert(self.part, doing.to_owned());
     }
 
+    /// Ends [`Self::prepare`] without claiming in the log that the part works.
+    pub(crate) fn end_preparation(&self) {
+        lock(&self.route.troubles).remove(&self.part);
+    }
+
     pub(crate) fn recover(&self) {
         if !self.is_well.replace(true)
             && lock(&self.route.troubles).remove(&self.part).is_some()
@@ -133,6 +140,10 @@ impl Health {
             Notice::SessionLost => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%route, %part, "the broker no longer has the route's session, so messages may be lost: it has expired, was ended, or was not on disk");
+            }
+            Notice::LettersLost(session) => {
+                self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(%route, %session, "the session for dead letters has ended, and its letters are deleted; run `bifrust-connect sessions`");
             }
             Notice::SessionMissing => {
                 self.route.sessions_missing.fetch_add(1, Ordering::Relaxed);

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Connect, Publish};
+use bifrust_e2e::{Api, Connect, Publish};
 use serde_json::Value;
 
 use crate::connector::Connector;
-use crate::{api_keys, http, manage, source};
+use crate::{api_keys, http, manage, source, until};
 
 /// A service that refuses the payload `bad` while the flag is set, and the messages that it has accepted.
 fn service() -> (WebServer, Arc<AtomicBool>, Arc<Mutex<Vec<Value>>>) {
@@ -116,7 +116,7 @@ fn the_queue_of_a_route_that_becomes_shared_is_reported_and_can_be_delivered() {
             .contains("connect-web: left over, with 1 messages"),
         "{output:?}"
     );
-    crate::until("the old session refuses no publisher", || {
+    until("the old session refuses no publisher", || {
         device.publish(&Publish::new("t/a", "new").qos(1)) == 0
     });
     connector.wait_for("delivered", 1);
@@ -146,11 +146,63 @@ fn the_queues_of_a_route_that_is_no_longer_shared_stop_growing() {
             .contains("replay web --session connect-web-a --config /"),
         "{output:?}"
     );
-    crate::until("the old session refuses no publisher", || {
+    until("the old session refuses no publisher", || {
         device.publish(&Publish::new("t/a", "new").qos(1)) == 0
     });
     assert_eq!(
         connector.run("replay web --session connect-web-a").stdout,
         "1 delivered\n"
     );
+}
+
+#[test]
+fn dead_letters_outlive_the_session_expiry_while_the_connector_runs() {
+    let (broker, (server, is_strict, _)) = (source(), service());
+    manage(
+        &broker,
+        "tenant set dev --setting MaxSessionExpirySeconds=12",
+    );
+    manage(
+        &broker,
+        "client create connect-web.letters --subscribe $connect/web/dead-letters",
+    );
+    let connector = Connector::ready(broker.tcp(), &http::route(&server));
+    manage(&broker, "client create younger --subscribe other");
+    let mut device = broker.connect(&Connect::v5("device"));
+    for payload in ["bad", "bad", "good"] {
+        device.publish(&Publish::new("t/a", payload).qos(1));
+    }
+    connector.wait_for("dead_letter", 2);
+    let client = |id: &str| Api::of(&broker).get(&format!("/v1/tenants/dev/clients/{id}"));
+    until("a younger session has expired", || {
+        client("younger").status == 404
+    });
+    // The next renewal learns the long expiry, so none interrupts the replay.
+    manage(
+        &broker,
+        "tenant set dev --setting MaxSessionExpirySeconds=86400",
+    );
+    until("the session is renewed", || {
+        client("connect-web.letters").ok()["session_expiry_seconds"] == 86400
+    });
+    is_strict.store(false, Ordering::Relaxed);
+    assert_eq!(connector.run("replay web").stdout, "2 delivered\n");
+}
+
+#[test]
+fn the_start_names_sessions_that_are_missing_or_left_over() {
+    let (broker, (server, ..)) = (source(), service());
+    let (api, key) = api_keys(&broker, "dev");
+    std::fs::write(&key, Api::of(&broker).create_key("viewer", Some("dev"))).unwrap();
+    manage(&broker, "client create connect-old --subscribe t/#");
+    let connector = Connector::ready(broker.tcp(), &(api + &http::route(&server)));
+    for (what, id) in [
+        ("is missing", "connect-web.letters"),
+        ("is left over", "connect-old"),
+    ] {
+        until(what, || {
+            let log = connector.process.log();
+            log.lines().any(|it| it.contains(what) && it.contains(id))
+        });
+    }
 }

@@ -84,6 +84,7 @@ impl Session {
             allowed,
             has_origin,
             is_session_present: connack.session_present,
+            expiry_seconds: told.session_expiry,
             has_copies: subscribes && version != Version::V5,
             awaits_suback: self.subscriptions.is_busy(),
             awaits_pingresp: true,
