@@ -1,5 +1,6 @@
 //! Turns a record into the message that a broker would have delivered.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -11,6 +12,7 @@ use bifrust_mqtt_codec::{ForwardProperty, Publish, PublishProperties, Qos};
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 use krafka::ConsumerRecord;
+use percent_encoding::percent_encode_byte;
 
 use super::header;
 use crate::config::KafkaInward;
@@ -27,6 +29,37 @@ const SINGLES: [&str; 5] = [
     header::RESPONSE_TOPIC,
     header::CORRELATION_DATA,
 ];
+
+/// Whether a receiver may treat a text with this character as a malformed packet (MQTT 5, 1.5.4): a control character
+/// or a noncharacter. libmosquitto disconnects, and gets the same message again on each connection.
+fn is_disallowed(character: char) -> bool {
+    let code = u32::from(character);
+    character.is_control() || (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe
+}
+
+fn allowed_text(bytes: &[u8]) -> Result<&str, &'static str> {
+    let text = str::from_utf8(bytes).map_err(|_| "is not UTF-8")?;
+    if text.contains(is_disallowed) {
+        return Err("has a control character or a noncharacter, which MQTT clients may refuse");
+    }
+    Ok(text)
+}
+
+/// Percent-encodes the disallowed characters.
+fn allowed_name(name: &str) -> Cow<'_, str> {
+    if !name.contains(is_disallowed) {
+        return name.into();
+    }
+    let mut encoded = String::new();
+    for character in name.chars() {
+        if is_disallowed(character) {
+            encoded.extend(character.to_string().bytes().map(percent_encode_byte));
+        } else {
+            encoded.push(character);
+        }
+    }
+    encoded.into()
+}
 
 pub(super) struct Converter {
     inward: KafkaInward,
@@ -51,7 +84,8 @@ impl Converter {
         let (mut flaw, mut seen) = (None, [false; SINGLES.len()]);
         self.properties.reserve(512);
         for (name, value) in &record.headers {
-            if let Err(why) = self.add_header(name, value.as_ref(), &record, &mut seen) {
+            let name = allowed_name(name);
+            if let Err(why) = self.add_header(&name, value.as_ref(), &record, &mut seen) {
                 flaw.get_or_insert_with(|| format!("the header {name:.60} {why}"));
             }
         }
@@ -89,6 +123,7 @@ impl Converter {
         let key =
             key.ok_or("it has no key, which would be its topic; give it one, or set ignore_keys")?;
         let topic = ByteString::try_from(key.clone()).map_err(|_| "its key is not UTF-8")?;
+        allowed_text(key).map_err(|why| format!("its key {why}"))?;
         if topic.len() > usize::from(u16::MAX) {
             return Err("its key is longer than a topic may be".to_owned());
         }
@@ -119,7 +154,7 @@ impl Converter {
         let is_flag = [header::RETAIN, header::IS_UTF8].contains(&name);
         let single = single.filter(|at| !seen[*at] && (!is_flag || value == b"true"));
         single.inspect(|at| seen[*at] = true);
-        let text = || str::from_utf8(value).map_err(|_| "is not UTF-8");
+        let text = || allowed_text(value);
         let escaped;
         let property = match single.map(|at| SINGLES[at]) {
             Some(header::RETAIN) => return Ok(()),
@@ -135,7 +170,7 @@ impl Converter {
             }
             Some(_) => ForwardProperty::CorrelationData(value),
             None => match text() {
-                Ok(text) if !text.contains('\0') => ForwardProperty::UserProperty(name, text),
+                Ok(text) => ForwardProperty::UserProperty(name, text),
                 // Libraries for tracing and for schemas add binary headers to every record.
                 _ => {
                     escaped = (format!("{name}-base64"), STANDARD.encode(value));
@@ -248,6 +283,12 @@ mod tests {
             (of_key(Some(b"")), "no topic"),
             (of_key(Some(b"c/+")), "no topic"),
             (of_key(Some(b"c/\xff")), "not UTF-8"),
+            (of_key(Some(b"c/\x01")), "control character"),
+            (of_header(header::CONTENT_TYPE, b"a\n"), "control character"),
+            (
+                of_header(header::RESPONSE_TOPIC, b"a\n"),
+                "control character",
+            ),
             (of_key(Some(&long)), "longer"),
             (of_key(Some(b"d/1")), "no filter"),
             (of_header("a", &long), "does not fit"),
@@ -262,6 +303,24 @@ mod tests {
             assert_eq!(message.payload, &b"\xff"[..]);
         }
         assert_eq!(converted(Some(b"d/1"), &[(VIA, b"own")], 0).flaw, None);
+    }
+
+    #[test]
+    fn characters_that_a_client_may_refuse_are_encoded() {
+        for (name, value, expected) in [
+            ("h", "\x01", ("h-base64", "AQ==")),
+            ("h", "a\nb", ("h-base64", "YQpi")),
+            ("h", "\u{85}", ("h-base64", "woU=")),
+            ("h", "\u{ffff}", ("h-base64", "77+/")),
+            ("é\t", "温度", ("é%09", "温度")),
+        ] {
+            let message = converted(Some(b"c/1"), &[(name, value.as_bytes())], 0);
+            assert_eq!(message.user_property(expected.0), Some(expected.1));
+            assert_eq!(
+                (message.own_properties().count(), &message.flaw),
+                (1, &None)
+            );
+        }
     }
 
     proptest! {
