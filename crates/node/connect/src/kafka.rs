@@ -1,5 +1,6 @@
 //! The direction from Kafka, and what it shares with `targets::Kafka`: the connection and the names of headers.
 
+mod append_time;
 mod consumer;
 mod queue;
 mod record;

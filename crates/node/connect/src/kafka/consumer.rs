@@ -3,9 +3,10 @@
 //! It polls only when the flow asks for messages, and commits before that. A poll is also where the member gives up its
 //! partitions, so a rebalance between running processes normally repeats nothing.
 
+mod corrections;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,8 @@ use krafka::{ConsumerRecord, KrafkaError};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use self::corrections::{TopicId, topic_id};
+use super::append_time::AppendTimes;
 use super::queue::{Next, Queue};
 use super::record::Converter;
 use super::watch::{Sight, Verdict, Watch};
@@ -66,14 +69,29 @@ pub(crate) struct Consumer {
     failure: Cell<Option<String>>,
     /// Whether the group is known to have a place to start from.
     has_start: Cell<bool>,
+    age_max: Option<Duration>,
+    /// The id of the topic, and of the deleted topic that had its name before.
+    topic_id: Cell<Option<TopicId>>,
+    deleted_id: Cell<Option<TopicId>>,
 }
 
 /// One client's time in the group.
 struct Member {
     client: Client,
+    kafka: krafka::Kafka,
     /// Those of the topic when it began.
     partitions: usize,
     is_joined: watch::Receiver<bool>,
+}
+
+/// What a member remembers between its polls.
+struct Progress {
+    /// By partition: the latest offset that was given to the queue or found committed.
+    offsets: HashMap<i32, i64>,
+    /// Has changed if partitions were assigned since the last poll.
+    assignment: watch::Receiver<bool>,
+    /// Only a route that limits the age pays for the search.
+    append_times: Option<AppendTimes>,
 }
 
 struct Listener(watch::Sender<bool>);
@@ -116,6 +134,9 @@ impl Consumer {
             was_idle: Cell::new(false),
             failure: Cell::new(None),
             has_start: Cell::new(!inward.skips_old),
+            age_max: route.age_max,
+            topic_id: Cell::new(None),
+            deleted_id: Cell::new(None),
         }
     }
 
@@ -137,7 +158,7 @@ impl Consumer {
                 () = self.queue.is_closed.notified() => return,
             };
             let is_stopping = tokio::select! {
-                never = Box::pin(self.consume(&member)) => match never {},
+                () = Box::pin(self.consume(&member)) => false,
                 () = Box::pin(self.supervise(&member)) => false,
                 () = self.queue.is_closed.notified() => true,
             };
@@ -187,6 +208,7 @@ impl Consumer {
             .await?;
         let ends = client.offsets_for_times_for_topic(topic, END).await?;
         let partitions = ends.len();
+        self.note_topic_id(topic_id(&client, topic).await?);
         if !self.has_start.get() {
             self.start_at(ends, &kafka, &client).await?;
             self.has_start.set(true);
@@ -194,6 +216,7 @@ impl Consumer {
         client.subscribe([topic]).await?;
         Ok(Member {
             client,
+            kafka,
             partitions,
             is_joined,
         })
@@ -216,6 +239,9 @@ impl Consumer {
             .into_iter()
             .map(|(partition, end)| Ok((TopicPartition::new(topic, partition), end?)));
         let ends: Vec<_> = ends.collect::<krafka::Result<_>>()?;
+        if ends.iter().any(|(_, end)| *end > 0) {
+            self.health.notice(Notice::RecordsSkipped);
+        }
         let options = AlterConsumerGroupOffsetsOptions::default();
         let results = kafka
             .admin()
@@ -229,7 +255,13 @@ impl Consumer {
         })
     }
 
-    async fn consume(&self, member: &Member) -> Infallible {
+    /// Returns when the member has to be replaced.
+    async fn consume(&self, member: &Member) {
+        let mut progress = Progress {
+            offsets: HashMap::new(),
+            assignment: member.is_joined.clone(),
+            append_times: self.age_max.map(AppendTimes::new),
+        };
         let (mut backoff, mut wait) = (Backoff::default(), POLL_FOR);
         let mut failing_since = None;
         loop {
@@ -243,11 +275,22 @@ impl Consumer {
                     sleep(FETCH_WAIT).await;
                 }
             }
+            if failing_since.is_none() && self.skip_markers(member, &mut progress).await {
+                continue;
+            }
             if !self.queue.is_wanted() {
                 let _ = timeout(POLL_FOR, self.queue.has_work.notified()).await; // A commit may have to be repeated.
                 continue;
             }
-            match self.poll(&member.client, wait).await {
+            let mut polled = member.client.poll(wait).await;
+            if self.is_topic_recreated(member).await {
+                return;
+            }
+            let rewound = Box::pin(self.rewind_stale_offsets(member, &mut progress)).await;
+            if let Ok(records) = &mut polled {
+                records.retain(|it| !rewound.contains(&it.partition));
+            }
+            match self.enqueue(&member.client, polled, &mut progress).await {
                 Ok(has_records) => {
                     // Otherwise a node without records would hold up each fetch from a node that has many.
                     wait = if has_records {
@@ -267,8 +310,13 @@ impl Consumer {
     }
 
     /// Returns whether there were records.
-    async fn poll(&self, client: &Client, wait: Duration) -> krafka::Result<bool> {
-        let mut records = match client.poll(wait).await {
+    async fn enqueue(
+        &self,
+        client: &Client,
+        polled: krafka::Result<Vec<ConsumerRecord>>,
+        progress: &mut Progress,
+    ) -> krafka::Result<bool> {
+        let mut records = match polled {
             Err(KrafkaError::NoOffset { partitions, .. }) => {
                 let positions = positions(client).await;
                 for (topic, partition) in partitions {
@@ -296,15 +344,22 @@ impl Consumer {
                     .await?;
             }
         }
+        let runs = records.chunk_by(|a, b| a.partition == b.partition);
+        progress.offsets.extend(
+            runs.filter_map(<[_]>::last)
+                .map(|it| (it.partition, it.offset + 1)),
+        );
+        let times = Box::pin(self.times(client, &records, progress)).await;
         let (mut converter, now) = (self.converter.borrow_mut(), Instant::now());
-        self.queue.extend(records.into_iter().map(|record| {
-            let next = Next {
-                partition: record.partition,
-                offset: record.offset + 1,
-                leader_epoch: record.leader_epoch,
-            };
-            (converter.message(record, now), next)
-        }));
+        self.queue
+            .extend(records.into_iter().zip(times).map(|(record, millis)| {
+                let next = Next {
+                    partition: record.partition,
+                    offset: record.offset + 1,
+                    leader_epoch: record.leader_epoch,
+                };
+                (converter.message(record, millis, now), next)
+            }));
         Ok(has_records)
     }
 
@@ -336,8 +391,9 @@ impl Consumer {
             });
         }
         let offset = |next: &Next| {
-            let offset =
+            let mut offset =
                 OffsetAndMetadata::with_epoch(next.offset, next.leader_epoch.unwrap_or(-1));
+            offset.metadata = self.topic_id.get().map(TopicId::tag);
             (TopicPartition::new(topic, next.partition), offset)
         };
         member

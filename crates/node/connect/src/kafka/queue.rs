@@ -53,6 +53,26 @@ impl Queue {
         self.acknowledged.borrow().values().copied().collect()
     }
 
+    /// Lets the group go on at this offset, unless a record of the partition is uncommitted. Returns whether it does.
+    pub(super) fn skip_to(&self, partition: i32, offset: i64) -> bool {
+        let mut acknowledged = self.acknowledged.borrow_mut();
+        let is_meant = |next: &Next| next.partition == partition;
+        let is_busy = acknowledged.contains_key(&partition)
+            || self.taken.borrow().iter().flatten().any(is_meant)
+            || self.waiting.borrow().iter().any(|(_, next)| is_meant(next));
+        if !is_busy {
+            acknowledged.insert(
+                partition,
+                Next {
+                    partition,
+                    offset,
+                    leader_epoch: None,
+                },
+            );
+        }
+        !is_busy
+    }
+
     /// These offsets need no commit any more. Later ones of their partitions still do.
     pub(super) fn settle(&self, settled: &[Next]) {
         let mut acknowledged = self.acknowledged.borrow_mut();
@@ -150,6 +170,18 @@ mod tests {
         assert_eq!(committing, [(0, 1), (1, 8)].map(next));
         queue.acknowledge(&second);
         queue.settle(&committing);
+        assert_eq!(queue.uncommitted(), [next((0, 2))]);
+    }
+
+    #[test]
+    fn a_transaction_marker_is_skipped_only_after_the_records_before_it() {
+        let queue = queue_with(&[(0, 1)]);
+        assert!(!queue.skip_to(0, 2));
+        let taken = queue.take(1, usize::MAX);
+        assert!(!queue.skip_to(0, 2));
+        queue.acknowledge(&taken);
+        queue.settle(&queue.uncommitted());
+        assert!(queue.skip_to(0, 2));
         assert_eq!(queue.uncommitted(), [next((0, 2))]);
     }
 

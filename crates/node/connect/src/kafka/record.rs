@@ -79,8 +79,8 @@ impl Converter {
         }
     }
 
-    /// A record that cannot be published becomes a message with a flaw.
-    pub(super) fn message(&mut self, record: ConsumerRecord, now: Instant) -> Message {
+    /// A record that cannot be published becomes a message with a flaw. `millis` is the time of the record.
+    pub(super) fn message(&mut self, record: ConsumerRecord, millis: i64, now: Instant) -> Message {
         let (mut flaw, mut seen) = (None, [false; SINGLES.len()]);
         self.properties.reserve(512);
         for (name, value) in &record.headers {
@@ -89,7 +89,7 @@ impl Converter {
                 flaw.get_or_insert_with(|| format!("the header {name:.60} {why}"));
             }
         }
-        self.add_origin(&record);
+        self.add_origin(&record, millis);
         let topic = self.topic(record.key.as_ref()).unwrap_or_else(|why| {
             flaw = Some(why);
             let key = record.key.as_deref().unwrap_or_default();
@@ -185,7 +185,7 @@ impl Converter {
 
     /// Gives an id and a time to a record that has not come from a broker. The id lets a receiver recognise a repeated
     /// message; its timestamp tells the record from one of an earlier topic with that name.
-    fn add_origin(&mut self, record: &ConsumerRecord) {
+    fn add_origin(&mut self, record: &ConsumerRecord, millis: i64) {
         let ConsumerRecord {
             topic,
             partition,
@@ -199,7 +199,7 @@ impl Converter {
             add_user_property(&mut self.properties, ID, &self.text);
         }
         if record.header(TIME).is_none()
-            && let Ok(millis @ ..MILLIS_END) = u64::try_from(*timestamp)
+            && let Ok(millis @ ..MILLIS_END) = u64::try_from(millis)
         {
             let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(millis));
             self.text.clear();
@@ -240,7 +240,7 @@ mod tests {
                 .headers
                 .push(((*name).to_owned(), Some(Bytes::copy_from_slice(value))));
         }
-        Converter::new(&inward, "own").message(record, Instant::now())
+        Converter::new(&inward, "own").message(record, timestamp, Instant::now())
     }
 
     #[test]

@@ -25,6 +25,10 @@ pub(crate) enum Notice {
         partition: i32,
         offset: i64,
     },
+    /// The Kafka topic was deleted and created again.
+    TopicRecreated,
+    /// A consumer group without offsets starts behind existing records.
+    RecordsSkipped,
     /// The first connection of this process has found no session.
     SessionMissing,
     /// The session with this client id, which kept dead letters, has ended while the process ran.
@@ -136,6 +140,13 @@ impl Health {
             Notice::RecordsLost { partition, offset } => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%route, partition, offset, "Kafka no longer has this offset, so records may be lost; going on at the oldest one");
+            }
+            Notice::TopicRecreated => {
+                self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(%route, "the Kafka topic was deleted and created again, so unread records of the old topic are lost; going on at the first record of the new topic");
+            }
+            Notice::RecordsSkipped => {
+                tracing::warn!(%route, "the group has no offsets, so the route skips the records that the topic has now, as start_from says: the group is new, its offsets have expired, or the topic was created again");
             }
             Notice::SessionLost => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);

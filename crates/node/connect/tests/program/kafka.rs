@@ -86,6 +86,9 @@ fn messages_pass_to_kafka_and_back() {
     inward::records_become_messages_or_dead_letters(&system);
     inward::an_offset_is_committed_only_after_puback(&system);
     inward::a_message_survives_the_way_through_kafka_and_does_not_circle(&system);
+    inward::a_topic_that_is_created_again_is_read_from_its_beginning(&system);
+    inward::a_group_has_no_lag_after_transactions(&system);
+    inward::the_age_counts_from_the_log_append_time(&system);
     if std::env::var_os("BIFRUST_MISTAKES").is_some() {
         mistakes_lose_nothing(&system);
     }

@@ -21,6 +21,9 @@ log.dirs=$folder/data
 num.partitions=3
 offsets.topic.replication.factor=1
 offsets.topic.num.partitions=1
+transaction.state.log.replication.factor=1
+transaction.state.log.min.isr=1
+transaction.state.log.num.partitions=1
 group.initial.rebalance.delay.ms=0
 log.cleaner.enable=false
 $(cat "$folder/more.properties" 2>/dev/null)

@@ -57,7 +57,7 @@ impl Client {
         });
     }
 
-    fn create_as(&self, topic: &str, new: impl Fn() -> NewTopic) {
+    pub(super) fn create_as(&self, topic: &str, new: impl Fn() -> NewTopic) {
         self.manage(async |admin| {
             let new = new();
             let _ = admin.create_topics([new], Default::default()).await; // An earlier attempt may have made it.
@@ -94,6 +94,47 @@ impl Client {
                 .remove(topic)?;
             Some(found.ok()?.partitions)
         })
+    }
+
+    pub(super) fn delete(&self, topic: &str) {
+        self.manage(async |admin| admin.delete_topics([topic], Default::default()).await.ok());
+    }
+
+    /// The offset of a group that reads one partition.
+    pub(super) fn committed(&self, group: &str) -> Option<i64> {
+        let all = self.manage(async |admin| {
+            admin
+                .list_consumer_group_offsets(group, Default::default())
+                .await
+                .ok()
+        });
+        all.into_values().next()?.ok()?.offset
+    }
+
+    /// Produces each record in a transaction of its own, which is committed if the flag is set, and otherwise aborted.
+    pub(super) fn transact(&self, records: &[(Record, bool)]) {
+        let producer = self.ask(async |kafka| {
+            Box::pin(
+                kafka
+                    .producer()
+                    .metrics_push(false)
+                    .build_transactional("test"),
+            )
+            .await
+            .ok()
+        });
+        for (record, commits) in records {
+            let transaction = async {
+                producer.begin()?;
+                let _ = Box::pin(producer.send(record.clone())).await?;
+                if *commits {
+                    Box::pin(producer.commit()).await
+                } else {
+                    Box::pin(producer.abort()).await
+                }
+            };
+            self.runtime.block_on(transaction).expect("produced");
+        }
     }
 
     /// Deletes all records of partition 0.

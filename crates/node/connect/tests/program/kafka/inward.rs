@@ -1,7 +1,10 @@
 //! The cases of the direction from Kafka.
 
+use std::time::{Duration, SystemTime};
+
 use bifrust_e2e::{Client, Connect, Property, Publish};
 use krafka::Record;
+use krafka::admin::NewTopic;
 
 use super::System;
 use crate::connector::Connector;
@@ -179,4 +182,73 @@ pub(super) fn a_message_survives_the_way_through_kafka_and_does_not_circle(syste
         let own = format!("route=\"{route}\",direction=\"{direction}\",result=\"own\"");
         until(&own, || connector.metric(&own) >= 1.0);
     }
+}
+
+/// A route whose name is also its MQTT topic, its Kafka topic and its group.
+fn plain_route(system: &System, name: &str) -> String {
+    let topics = format!("{{ filter = \"{name}\", direction = \"in\" }}");
+    system.route(
+        name,
+        &topics,
+        name,
+        &format!("group = \"{name}\"\nignore_keys = true"),
+    )
+}
+
+pub(super) fn a_topic_that_is_created_again_is_read_from_its_beginning(system: &System) {
+    let (mut device, mut seen) = (subscriber(system, "again"), Vec::new());
+    let gate = Gate::to(system.broker.tcp());
+    system.client.create("again", 1, 1);
+    let connector = Connector::ready(gate.address, &plain_route(system, "again"));
+    // The route acknowledges this record late, and so commits its offset for the new topic.
+    gate.cut();
+    system.client.produce(&[Record::new("again", "old")]);
+    until("the connector has the record", || {
+        connector.metric("backlog_seconds") > 0.0
+    });
+    system.client.delete("again");
+    until("the offsets are deleted", || {
+        system.client.committed("again").is_none()
+    });
+    system.client.create("again", 1, 1);
+    system
+        .client
+        .produce(&["first", "second"].map(|it| Record::new("again", it)));
+    gate.mend();
+    for payload in ["old", "first", "second"] {
+        expect(&mut device, &mut seen, payload);
+    }
+    assert!(connector.metric("sessions_lost_total") >= 1.0);
+}
+
+pub(super) fn a_group_has_no_lag_after_transactions(system: &System) {
+    system.client.create("atomic", 1, 1);
+    let connector = Connector::ready(system.broker.tcp(), &plain_route(system, "atomic"));
+    system
+        .client
+        .transact(&[true, false].map(|commits| (Record::new("atomic", "a"), commits)));
+    until("the group is behind both records and their markers", || {
+        system.client.committed("atomic") >= Some(4)
+    });
+    assert!(connector.metric("result=\"delivered\"") >= 1.0);
+}
+
+pub(super) fn the_age_counts_from_the_log_append_time(system: &System) {
+    system.client.create_as("stamped", || {
+        let topic = NewTopic::new("stamped", 1, 1).expect("a valid topic");
+        topic.with_config("message.timestamp.type", "LogAppendTime")
+    });
+    let route =
+        plain_route(system, "stamped").replacen("topics", "max_age_seconds = 600\ntopics", 1);
+    let _connector = Connector::ready(system.broker.tcp(), &route);
+    let (mut device, before) = (subscriber(system, "stamped"), SystemTime::now());
+    system
+        .client
+        .produce(&[Record::new("stamped", "a").timestamp(1_000_000)]);
+    let produced = before - Duration::from_secs(1)..=SystemTime::now();
+    let time = user_property(&device.receive(), "bifrust-first-time").expect("the property");
+    assert!(
+        produced.contains(&humantime::parse_rfc3339(&time).expect("a time")),
+        "{time}"
+    );
 }
