@@ -34,7 +34,10 @@ pub const TARGETS: [Target; 34] = [
     target("codec_v311", codec::v311),
     target("codec_v5", codec::v5),
     target("config", text::config),
-    target("declared_state", bifrust_api::fuzz::check_declared_state),
+    target(
+        "declared_state",
+        bifrust_formats::fuzz::check_declared_state,
+    ),
     target("differential_v3", differential::v3),
     target("differential_v5", differential::v5),
     target("journal", bifrust_storage::fuzz::check_journal),
@@ -55,7 +58,7 @@ pub const TARGETS: [Target; 34] = [
     target("scram", bifrust_providers::fuzz::check_scram),
     target("topic_filters", topics::filters),
     target("topic_names", topics::names),
-    target("user_table", bifrust_api::fuzz::check_user_table),
+    target("user_table", bifrust_formats::fuzz::check_user_table),
     target("users", text::users),
     target(
         "websocket_frames",

@@ -9,7 +9,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
 /// All allowed dependencies within a floor. A new one needs a reason in `docs/internals/design/`.
-const ARROWS: [(&str, &[&str]); 17] = [
+const ARROWS: [(&str, &[&str]); 19] = [
     ("bifrust-fair-queue", &["bifrust-model"]),
     ("bifrust-plugin-api", &["bifrust-model"]),
     ("bifrust-rpc", &["bifrust-cluster"]),
@@ -41,13 +41,29 @@ const ARROWS: [(&str, &[&str]); 17] = [
         "bifrust-objects",
         &["bifrust-mqtt", "bifrust-providers", "bifrust-transport"],
     ),
+    ("bifrust-formats", &["bifrust-objects", "bifrust-providers"]),
+    (
+        "bifrust-management",
+        &[
+            "bifrust-formats",
+            "bifrust-mqtt",
+            "bifrust-objects",
+            "bifrust-providers",
+        ],
+    ),
     (
         "bifrust-api",
-        &["bifrust-mqtt", "bifrust-objects", "bifrust-providers"],
+        &[
+            "bifrust-formats",
+            "bifrust-management",
+            "bifrust-mqtt",
+            "bifrust-objects",
+            "bifrust-providers",
+        ],
     ),
     (
         "bifrust-sinks",
-        &["bifrust-api", "bifrust-mqtt", "bifrust-objects"],
+        &["bifrust-management", "bifrust-mqtt", "bifrust-objects"],
     ),
     ("bifrust-node", &["bifrust-config"]),
     ("bifrust", &["bifrust-node"]),

@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use bifrust_management::access::holder::Holder;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use self::ledger::Ledger;
 pub(crate) use self::sizes::{RETAINED_MESSAGE_PATH, Sizes};
 pub(crate) use self::turns::Turns;
-use crate::holder::Holder;
 use crate::listener::Place;
 use crate::problem::Problem;
 

@@ -4,15 +4,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bifrust_management::backup::BackupSlot;
+use bifrust_management::backup::intake::IntakeSlot;
+use bifrust_management::broker::BrokerSlot;
+use bifrust_management::cluster::readiness::Health;
+use bifrust_management::cluster::slot::ClusterSlot;
+use bifrust_management::metrics::meters::MeterRegistry;
 use bifrust_mqtt::Tls;
 use bifrust_plugin_api::Events;
-
-use crate::backup::BackupSlot;
-use crate::broker::BrokerSlot;
-use crate::cluster::ClusterSlot;
-use crate::health::Health;
-use crate::intake::IntakeSlot;
-use crate::registry::MeterRegistry;
 
 /// The address and contents of the HTTP port.
 pub struct Config {

@@ -8,15 +8,15 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::cluster::readiness::Readiness;
 use bifrust_model::TenantName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::body::{Body, reserve_for_body, with_json};
-use crate::broker::Broker;
-use crate::caller::Caller;
 use crate::handler::ApiState;
-use crate::health::Readiness;
 use crate::problem::Problem;
 
 /// The services of the node; 503 while it starts or stops.

@@ -9,6 +9,7 @@ mod audit;
 mod catch_up;
 mod denials;
 mod identity;
+mod outage;
 mod outbound;
 mod pace;
 pub(crate) mod proxy;
@@ -28,6 +29,12 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::{Caller, UNKNOWN_KEY};
+use bifrust_management::access::holder::{Account, Holder};
+use bifrust_management::audit::notes::{self, Notes};
+use bifrust_management::audit::records::LogOwner;
+use bifrust_management::broker::Broker;
 use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use tokio::task::JoinHandle;
@@ -43,18 +50,10 @@ use self::rate::Rates;
 pub(crate) use self::rule::{Rule, Rules};
 use self::subject::Head;
 use self::under_way::UnderWay;
-use crate::audit_notes::{self, Notes};
-use crate::audit_records::LogOwner;
-use crate::broker::Broker;
 use crate::budget::{Budget, RETAINED_MESSAGE_PATH, Sizes};
-use crate::caller::{Caller, UNKNOWN_KEY};
-use crate::declared::fields::Time;
 use crate::extract::{OfTenant, Running};
 use crate::handler::ApiState;
-
-use crate::holder::{Account, Holder};
 use crate::listener::{Peer, Place};
-use crate::outage;
 use crate::problem::Problem;
 use crate::types::{CREATED_TENANT_HEADER, UNKNOWN_TENANT_HEADER};
 
@@ -309,7 +308,7 @@ impl Guard {
                 let (method, head) = (parts.method.clone(), Head::of(&mut parts).await);
                 is_recorded = !method.is_safe() || head.route == HASH_EXPORT_PATH;
                 let run = self.run(own.clone(), Request::from_parts(parts, body), next);
-                let run = Box::pin(audit_notes::collect(run));
+                let run = Box::pin(notes::collect(run));
                 let (mut response, mut notes) = match &own {
                     Some(tenant) => self.paces.run(tenant.number, run).await,
                     None => run.await,
@@ -334,7 +333,7 @@ impl Guard {
         };
         // Operations find a tenant by its name, which a later tenant may have by now.
         if own.is_some_and(|own| self.number_of(&own.name) != Some(own.number)) {
-            response = UNKNOWN_KEY.into_response();
+            response = Problem::from(UNKNOWN_KEY).into_response();
         }
         if is_recorded || is_denial(response.status()) {
             record.set_response(&response);

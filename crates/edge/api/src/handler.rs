@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::extract::{FromRef, Request};
 use axum::handler::Handler;
 use axum::response::Response;
+use bifrust_management::backup::BackupSlot;
+use bifrust_management::backup::intake::IntakeSlot;
+use bifrust_management::cluster::slot::ClusterSlot;
 use futures_util::future::BoxFuture;
 use utoipa_axum::router::OpenApiRouter;
 
-use crate::backup::BackupSlot;
-use crate::cluster::ClusterSlot;
 use crate::config::Config;
-use crate::intake::IntakeSlot;
 
 /// Handlers with their part of the OpenAPI document.
 pub(crate) type Routes = OpenApiRouter<ApiState>;

@@ -10,9 +10,9 @@ use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
+use bifrust_management::access::caller::Caller;
 use serde_json::json;
 
-use crate::caller::Caller;
 use crate::extract::Json;
 use crate::guard::proxy::{forwarding_header, trace_of_proxy};
 use crate::guard::{self, Guard, is_from_web_page};

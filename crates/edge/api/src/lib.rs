@@ -9,82 +9,60 @@
 //! It runs on its own thread, so that requests do not delay clients. The number of connections, their duration and the
 //! memory of requests and responses are limited. It holds no rule of MQTT and no data: handlers turn requests into calls of services.
 //!
-//! Imports run one way: `server` -> `legacy`, `openapi` -> `v1`, `guard` -> `compat`, `recovery` -> `extract` -> `handler`
-//! -> `config` -> the slots, which the node fills as it starts (`broker`, `cluster`, `backup`, `intake`).
+//! A new operation has its request and response in `bifrust_formats::types`, its work on the cluster in `bifrust_management`,
+//! and its route, role and status codes in a handler below `v1`.
+//!
+//! Imports run one way: `server` -> `legacy`, `openapi` -> `guard` -> `v1` -> `compat` -> `extract` -> `handler` -> `config`.
 
-mod audit_notes;
-mod audit_records;
-mod backup;
-mod broker;
 mod budget;
-mod caller;
-mod clients;
-mod cluster;
-mod cluster_health;
 mod compat;
 mod config;
 mod console;
-mod dashboard;
-mod declared;
+mod cookie;
 mod docs;
 mod extract;
-#[doc(hidden)]
-pub mod fuzz;
 mod guard;
 mod handler;
-mod health;
-mod holder;
 mod hsts;
-mod intake;
 mod legacy;
 mod listener;
-mod login;
-mod maintenance;
-mod metric;
-pub mod node_names;
-mod nodes;
 mod openapi;
 mod operations;
-mod outage;
 mod owner;
-mod page;
-mod parse;
 mod problem;
-mod process;
-mod recovery;
-mod registry;
-mod replicas;
-mod scrape;
 mod server;
-mod service_shares;
 mod socket;
-mod survey;
-mod text;
-pub mod types;
-mod usage;
-mod user_imports;
-mod user_table;
+#[cfg(test)]
+mod testing;
 mod v1;
 
-pub use backup::BackupSlot;
-pub use broker::{Broker, BrokerSlot, TestAuth};
-pub use clients::serve_client_requests;
-pub use cluster::{ClusterSlot, Drains};
-pub use cluster_health::watch::HealthWatch;
-pub use config::{Access, Config};
-pub use dashboard::FigureSources;
-pub use health::{Health, Readiness};
-pub use intake::{IntakeError, IntakeSlot, Restored, TenantIntake};
-pub use login::Logins;
-pub use metric::{Distribution, Metric, Samples};
-pub use nodes::{Answers, NODE_MESSAGE_BYTES_MAX, NoAnswer, NodeLinks, NodeRequest, Nodes};
-pub use recovery::serve_recovery;
-pub use registry::{Labels, MeterRegistry};
-pub use replicas::{Lacking, Replicas};
-pub use scrape::scrape;
-pub use server::{Server, StartError};
-pub use service_shares::{publish_service_shares, service_word};
-pub use socket::connect_locally;
-pub use survey::serve_survey;
-pub use usage::UsageChanges;
-pub use v1::{serve_checks, serve_diagnosis, serve_drains, serve_splits, serve_views};
+pub use bifrust_formats::types;
+pub use bifrust_management::access::login::Logins;
+pub use bifrust_management::backup::BackupSlot;
+pub use bifrust_management::backup::intake::{IntakeError, IntakeSlot, TenantIntake};
+pub use bifrust_management::broker::{Broker, BrokerSlot, TestAuth};
+pub use bifrust_management::clients::serve_client_requests;
+pub use bifrust_management::cluster::checks::serve_checks;
+pub use bifrust_management::cluster::health_watch::HealthWatch;
+pub use bifrust_management::cluster::readiness::{Health, Readiness};
+pub use bifrust_management::cluster::recovery::serve_recovery;
+pub use bifrust_management::cluster::replicas::{Lacking, Replicas};
+pub use bifrust_management::cluster::service_shares::{publish_service_shares, service_word};
+pub use bifrust_management::cluster::slot::{ClusterSlot, Drains};
+pub use bifrust_management::cluster::split::serve_splits;
+pub use bifrust_management::cluster::survey::serve_survey;
+pub use bifrust_management::dashboard::FigureSources;
+pub use bifrust_management::metrics::meters::{Labels, MeterRegistry};
+pub use bifrust_management::metrics::scrape::scrape;
+pub use bifrust_management::metrics::usage::UsageChanges;
+pub use bifrust_management::metrics::values::{Distribution, Metric, Samples};
+pub use bifrust_management::node_names;
+pub use bifrust_management::nodes::{
+    Answers, NODE_MESSAGE_BYTES_MAX, NoAnswer, NodeLinks, NodeRequest, Nodes,
+};
+
+pub use self::config::{Access, Config};
+pub use self::server::{Server, StartError};
+pub use self::socket::connect_locally;
+pub use self::types::Restored;
+pub use self::v1::{serve_diagnosis, serve_drains, serve_views};

@@ -21,6 +21,7 @@ use axum::http::{HeaderValue, header};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::serve::{IncomingStream, Listener};
+use bifrust_management::access::holder::Holder;
 use bifrust_mqtt::Tls;
 use bifrust_plugin_api::{Meter, Meters};
 use rustix::process::{Resource, getrlimit};
@@ -32,7 +33,6 @@ use tokio_rustls::{Accept, TlsAcceptor};
 
 pub(crate) use self::places::Place;
 use self::places::Places;
-use crate::holder::Holder;
 use crate::owner;
 
 /// Maximum number of simultaneous connections of each listener. For each further one, another gives way.

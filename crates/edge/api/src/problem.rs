@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bifrust_formats::paging::PagingError;
+use bifrust_management::error::{Error, ErrorKind};
+use bifrust_registry::ChangeError;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -18,12 +21,6 @@ pub(crate) struct Problem {
     /// What is wrong, and how to fix it.
     pub(crate) detail: Cow<'static, str>,
 }
-
-/// The answer of a node whose membership has ended.
-pub(crate) const LEFT_CLUSTER: Problem = Problem::fixed(
-    StatusCode::GONE,
-    "this node takes no part in its cluster any more, and stops",
-);
 
 impl Problem {
     pub(crate) fn new(status: StatusCode, detail: impl Into<Cow<'static, str>>) -> Self {
@@ -60,6 +57,35 @@ impl Problem {
     /// 503: the same request may succeed later.
     pub(crate) fn unavailable(detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let status = match error.kind {
+            ErrorKind::Invalid => StatusCode::BAD_REQUEST,
+            ErrorKind::Unauthenticated => StatusCode::UNAUTHORIZED,
+            ErrorKind::Forbidden => StatusCode::FORBIDDEN,
+            ErrorKind::NotFound => StatusCode::NOT_FOUND,
+            ErrorKind::Conflict => StatusCode::CONFLICT,
+            ErrorKind::Gone => StatusCode::GONE,
+            ErrorKind::TooMany => StatusCode::TOO_MANY_REQUESTS,
+            ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.detail)
+    }
+}
+
+impl From<ChangeError> for Problem {
+    fn from(error: ChangeError) -> Self {
+        Error::from(error).into()
+    }
+}
+
+impl From<PagingError> for Problem {
+    fn from(error: PagingError) -> Self {
+        Error::from(error).into()
     }
 }
 

@@ -14,6 +14,9 @@ use axum::response::{Html, IntoResponse, Redirect};
 use axum::routing::get;
 use axum::{Extension, Router, middleware};
 use bifrust_kv::fitness::{Fitness, Symptom};
+use bifrust_management::cluster::readiness::Readiness;
+use bifrust_management::metrics::scrape::scrape;
+use bifrust_management::metrics::text;
 use bytes::Bytes;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -21,11 +24,9 @@ use tokio::sync::oneshot;
 use crate::config::Config;
 use crate::guard::{self, Audit, Guard, Rules, TenantsOnly};
 use crate::handler::ApiState;
-use crate::health::Readiness;
 use crate::listener::{self, Bounded, Source};
 use crate::problem::Problem;
-use crate::scrape::scrape;
-use crate::{compat, console, docs, hsts, legacy, openapi, socket, text, v1};
+use crate::{compat, console, docs, hsts, legacy, openapi, socket, v1};
 
 /// Maximum time for running requests when the server stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
@@ -181,7 +182,9 @@ async fn serve(
     let (for_all, for_tenants) = routers(api.clone(), audit.clone());
     let of_tenants = of_tenants.map(port).transpose()?;
     tokio::spawn(audit.clone().keep_periods());
-    tokio::spawn((api.broker.audit_records.clone()).store_all(api.broker.clone()));
+    let broker = api.broker.clone();
+    let registry = move || Some(broker.get()?.services.registry.clone());
+    tokio::spawn(api.broker.audit_records.clone().store_all(registry));
     let sources = [
         Some((port(listener)?, for_all.clone())),
         socket.map(|socket| (Source::Socket(socket), for_all)),

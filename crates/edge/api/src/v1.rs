@@ -20,6 +20,7 @@ mod auth_test;
 pub(crate) mod backup;
 mod caller;
 mod checks;
+mod client_summary;
 mod clients;
 pub(crate) mod cluster;
 mod copies;
@@ -37,6 +38,7 @@ mod other_node;
 mod placement;
 mod plans;
 mod queue;
+mod recovery;
 pub(crate) mod restore;
 mod restore_items;
 mod retained;
@@ -47,7 +49,7 @@ mod selection;
 mod sessions;
 mod settings;
 mod split;
-pub(crate) mod state;
+mod state;
 mod subscriptions;
 mod tenants;
 mod topology;
@@ -57,15 +59,13 @@ mod users;
 
 use std::sync::Arc;
 
+use bifrust_management::broker::{Broker, BrokerSlot};
+use bifrust_management::nodes::Nodes;
 use bifrust_mqtt::{Mailboxes, Services};
 
-pub use self::checks::serve_checks;
 pub use self::other_node::serve_drains;
-pub use self::split::serve_splits;
-use crate::broker::{Broker, BrokerSlot};
+use crate::compat;
 use crate::handler::Routes;
-use crate::nodes::Nodes;
-use crate::{compat, recovery};
 
 /// All operations that need authentication.
 pub(crate) fn routes() -> Routes {

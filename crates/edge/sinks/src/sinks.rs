@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, SystemTime};
 
-use bifrust_api::Metric;
 use bifrust_fair_queue::Weights;
 use bifrust_http_client::Client;
+use bifrust_management::metrics::values::Metric;
 use bifrust_mqtt::{ActivitySink, DeliveryTenants, Exports, Mailboxes, Services, SpanSink};
 use bifrust_objects::Objects;
 use bifrust_plugin_api::{EventSink, Meters};

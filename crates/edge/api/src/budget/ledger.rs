@@ -6,9 +6,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use bifrust_management::access::holder::{Account, Holder};
 use tokio::time::Instant;
-
-use crate::holder::{Account, Holder};
 
 /// A tenant gets this much memory even if the pool is full, so that its small requests never wait for other tenants.
 const CERTAIN_BYTES: usize = 128 << 10;

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use bifrust_management::access::holder::Holder;
 use tokio::sync::{Mutex as Queue, MutexGuard, OwnedMutexGuard};
 
-use crate::holder::Holder;
 use crate::problem::Problem;
 
 /// Maximum time that a job waits for its turn.

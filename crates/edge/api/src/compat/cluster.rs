@@ -10,16 +10,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bifrust_cluster::MemberState;
 use bifrust_kv::Hosted;
+use bifrust_management::broker::Broker;
+use bifrust_management::cluster::survey::{AskRanges, AskState};
+use bifrust_management::nodes::NoAnswer;
 use bifrust_model::NodeId;
 use serde_json::{Value, json};
 
 use super::headers::required;
-use crate::broker::Broker;
 use crate::extract::{Json, Running};
 use crate::handler::{ApiState, Routes, routes};
-use crate::nodes::NoAnswer;
 use crate::problem::Problem;
-use crate::survey::{AskRanges, AskState};
 use crate::types::Range;
 
 const SERVICES: [&str; 5] = [

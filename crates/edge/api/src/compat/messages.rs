@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
+use bifrust_management::parse::qos_of;
 use bifrust_mqtt::{Draft, Unpublished};
 use bytes::Bytes;
 use utoipa::IntoParams;
@@ -11,7 +12,6 @@ use utoipa::IntoParams;
 use super::headers::{optional, required};
 use crate::extract::{Body, OfTenant, Running};
 use crate::handler::{Routes, routes};
-use crate::parse::qos_of;
 use crate::problem::Problem;
 
 pub(super) fn routes() -> Routes {

@@ -3,16 +3,18 @@
 //! default value are left out.
 
 use axum::http::{HeaderMap, StatusCode};
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::{
+    self, Change, Filters, Found, Kick, Outcome, Target, wall_ms, wall_ms_of,
+};
+use bifrust_management::parse::topic_filter;
 use bifrust_model::{Qos, RetainHandling, Subscription, SubscriptionOptions, TenantName};
 use serde_json::{Map, Value, json};
 use utoipa::IntoParams;
 
 use super::headers::{optional, required};
-use crate::broker::Broker;
-use crate::clients::{self, Change, Filters, Found, Kick, Outcome, Target, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
-use crate::parse::topic_filter;
 use crate::problem::Problem;
 
 /// Subscriptions read at once, and at most for one answer.
@@ -79,7 +81,7 @@ async fn bifromq_get_session(
     headers: HeaderMap,
 ) -> Result<Json<Value>, Problem> {
     let session = Session::of(&tenant, &headers)?;
-    let found = async { session.target(&broker, &tenant).await?.find().await };
+    let found = async { Ok(session.target(&broker, &tenant).await?.find().await?) };
     let found = found.await.map_err(absent_as(""))?;
     let connection = found.connection.ok_or_else(|| Problem::not_found(""))?;
     Ok(Json(json!({
@@ -112,7 +114,8 @@ async fn bifromq_expire_sessions(
 ) -> Result<(), Problem> {
     let seconds = required(&headers, "expiry_seconds")?.parse();
     let wrong = |_| Problem::invalid("the header expiry_seconds must be a whole number from 0");
-    match clients::end_idle_sessions(&broker, &tenant, seconds.map_err(wrong)?).await {
+    let ended = clients::end_idle_sessions(&broker, &tenant, seconds.map_err(wrong)?).await;
+    match ended.map_err(Problem::from) {
         Err(problem) if problem.status.is_server_error() => {
             Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, problem.detail))
         }
@@ -330,7 +333,13 @@ async fn change(
     change: Change,
 ) -> Result<&'static str, Problem> {
     let session = Session::of(tenant, headers)?;
-    let changed = async { (session.target(broker, tenant).await?.change(change, true)).await };
+    let changed = async {
+        Ok(session
+            .target(broker, tenant)
+            .await?
+            .change(change, true)
+            .await?)
+    };
     match changed.await.map_err(absent_as("NO_SESSION"))? {
         None => Err(Problem::not_found("NO_SESSION")),
         Some(Outcome::Replaced) => Ok("EXISTS"),

@@ -6,17 +6,17 @@ use std::time::Duration;
 use axum::body::{BodyDataStream, HttpBody as _};
 use axum::extract::{FromRequest, Request};
 use axum::http::{StatusCode, header};
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::audit::notes::{self, Fields};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
 use super::Json;
-use crate::audit_notes::{self, Fields};
 use crate::budget::{Charge, Sizes, Turns};
-use crate::caller::Caller;
-use crate::declared::fields::Time;
 use crate::handler::ApiState;
-use crate::holder::Holder;
 use crate::problem::Problem;
 
 /// A body counts this many times: for itself, for the texts that are parsed from it, and for the command or message that
@@ -131,7 +131,7 @@ impl Admitted {
         let value = serde_path_to_error::deserialize(&mut parser);
         let value = value.map_err(|error| refuse(error.to_string()))?;
         parser.end().map_err(|error| refuse(error.to_string()))?;
-        let fields = audit_notes::fields_of_json(text, structure < LARGE_BYTES);
+        let fields = notes::fields_of_json(text, structure < LARGE_BYTES);
         Ok((value, fields))
     }
 }
@@ -191,7 +191,7 @@ impl FromRequest<ApiState> for Body {
     async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
         let admitted = Admitted::of(&request)?;
         let bytes = admitted.read(request, api).await?;
-        audit_notes::note_body([("body_bytes".to_owned(), bytes.len().into())].into());
+        notes::note_body([("body_bytes".to_owned(), bytes.len().into())].into());
         Ok(Self(bytes))
     }
 }
@@ -204,7 +204,7 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<ApiState> for Json<T> {
         let bytes = admitted.read(request, api).await?;
         let (holder, length) = (Holder::of(&admitted.caller), bytes.len());
         let (value, fields) = with_json(holder, length, move || admitted.parse(&bytes)).await??;
-        audit_notes::note_body(fields);
+        notes::note_body(fields);
         Ok(Self(value))
     }
 }

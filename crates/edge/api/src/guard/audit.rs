@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use bifrust_management::audit::records::AuditRecords;
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -18,7 +19,6 @@ pub(super) use self::record::Record;
 use self::record::now;
 use super::denials::Denials;
 use super::identity::LOGIN_PATH;
-use crate::audit_records::AuditRecords;
 use crate::problem::Problem;
 
 /// Maximum number of records that wait for the file. While the queue is full, changes are refused.
@@ -168,12 +168,12 @@ pub(super) fn is_denial(status: StatusCode) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use bifrust_management::access::holder::{Account, Holder};
     use futures_util::FutureExt as _;
     use serde_json::Value;
 
     use super::*;
     use crate::guard::denials::OF_HOLDER_MAX;
-    use crate::holder::{Account, Holder};
 
     #[tokio::test]
     async fn denials_are_limited_for_each_holder_and_changes_are_not() {

@@ -4,11 +4,9 @@
 use std::time::Duration;
 
 use bifrust_kv::Then;
+use bifrust_management::outage::{self, answer};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
-
-use crate::broker::answer;
-use crate::outage;
 
 /// Minimum time between the beginnings of two reads.
 const PAUSE: Duration = Duration::from_millis(20);

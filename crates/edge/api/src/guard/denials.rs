@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::holder::Holder;
+use bifrust_management::access::holder::Holder;
 
 /// Maximum number of lines of one holder in a period.
 pub(super) const OF_HOLDER_MAX: u64 = 50;
@@ -61,8 +61,9 @@ impl Denials {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use bifrust_management::access::holder::Account;
+
     use super::*;
-    use crate::holder::Account;
 
     fn key(name: impl ToString) -> Holder {
         Holder::Account(Account::Key(name.to_string()))

@@ -2,15 +2,16 @@
 
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::{self, Caller, UNKNOWN_KEY};
+use bifrust_management::access::login::{self, Login, Spending};
+use bifrust_management::broker::Broker;
+use bifrust_management::cluster::readiness::Readiness;
 
 use super::{Guard, is_from_web_page, proxy};
-use crate::broker::Broker;
-use crate::caller::{self, Caller, UNKNOWN_KEY};
-use crate::declared::fields::Time;
+use crate::cookie;
 use crate::extract::Running;
-use crate::health::Readiness;
 use crate::listener::Peer;
-use crate::login::{self, Login, Spending, cookie};
 use crate::problem::Problem;
 
 /// The only path that accepts the secret of a link.
@@ -124,7 +125,7 @@ impl Guard {
             ));
         };
         let (Running(broker), secret) = (Running::of(&self.api)?, secret.trim());
-        if let Some(caller) = caller::find(&broker, secret) {
+        if let Some(caller) = caller::find(&broker.services.registry, secret) {
             return Ok(caller);
         }
         if request.uri.path() == LOGIN_PATH
@@ -133,7 +134,7 @@ impl Guard {
             return self.of_login(&broker, login?).await;
         }
         self.catch_up(&broker).await;
-        caller::find(&broker, secret).ok_or(UNKNOWN_KEY)
+        caller::find(&broker.services.registry, secret).ok_or_else(|| UNKNOWN_KEY.into())
     }
 
     async fn of_cookie(&self, value: &str, lacks_prefix: bool) -> Result<Caller, Problem> {
@@ -150,7 +151,7 @@ impl Guard {
             return Ok(caller);
         }
         self.catch_up(broker).await;
-        find().ok_or(login::ENDED)
+        find().ok_or_else(|| login::ENDED.into())
     }
 
     async fn of_machine(&self, peer: Peer, request: &Parts) -> Option<Caller> {

@@ -7,13 +7,13 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, HttpBody};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bifrust_management::broker::Broker;
 use bifrust_model::{Event, EventKind, Tenant};
 use bifrust_registry::{Metered, Quota};
 use bifrust_usage::Account;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
-use crate::broker::Broker;
 use crate::budget::{Charge, RETAINED_MESSAGE_PATH};
 use crate::problem::Problem;
 

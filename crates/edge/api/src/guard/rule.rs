@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use axum::extract::Query;
 use axum::http::{Method, StatusCode, Uri};
+use bifrust_management::access::caller::Caller;
 use bifrust_model::TenantName;
 use serde_json::Value;
 
-use crate::caller::Caller;
 use crate::operations::operations;
 use crate::problem::Problem;
 use crate::types::Role;

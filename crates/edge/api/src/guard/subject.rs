@@ -3,9 +3,9 @@
 
 use axum::extract::{FromRequestParts as _, MatchedPath, Query, RawPathParams};
 use axum::http::request::Parts;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::audit::notes::{Fields, is_shown, shown_parameter};
 
-use crate::audit_notes::{Fields, is_shown, shown_parameter};
-use crate::caller::Caller;
 use crate::compat;
 
 /// Parameters in paths that name no subject.
@@ -120,10 +120,10 @@ fn singular(plural: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bifrust_management::audit::notes::fields_of_json;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::audit_notes::fields_of_json;
     use crate::operations::operations;
 
     /// Each parameter in the path has its own name in capitals as its value.

@@ -5,11 +5,11 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use bifrust_management::access::holder::Holder;
 use bifrust_plugin_api::Counter;
 use tokio::time::Instant;
 
 use super::shares::{self, Share};
-use crate::holder::Holder;
 
 struct Entry {
     share: Share,

@@ -6,9 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
+use bifrust_management::access::holder::Holder;
 use tokio::time::Instant;
-
-use crate::holder::Holder;
 
 /// Maximum size of the requests and responses of all strangers.
 const STRANGERS_BYTES_MAX: usize = 32 << 20;
@@ -81,8 +80,9 @@ fn of_largest_holder<'a>(
 
 #[cfg(test)]
 mod tests {
+    use bifrust_management::access::holder::Account;
+
     use super::*;
-    use crate::holder::Account;
 
     const PLACES: usize = 16;
 

@@ -4,11 +4,11 @@ use std::net::TcpStream;
 use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
+use bifrust_management::access::holder::Account;
 use bytes::Bytes;
 
 use super::*;
 use crate::MeterRegistry;
-use crate::holder::Account;
 
 const PLACES: usize = 16;
 /// A guard against hanging.

@@ -3,17 +3,17 @@
 use std::cmp::Reverse;
 use std::future::ready;
 
+use bifrust_formats::fields::Time;
+use bifrust_formats::paging::Longest;
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::TenantNumber;
 use bifrust_registry::TenantStatus;
 use bifrust_usage::{Activity, Ledger, Level, STEP, STEPS};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::declared::fields::Time;
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::nodes::{NodeRequest, Nodes};
-use crate::page::Longest;
 use crate::problem::Problem;
 use crate::types::{CurrentUse, MissingNode, Rates, TenantUse, TenantUseList};
 

@@ -3,16 +3,16 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use bifrust_formats::paging::Longest;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::audit::records::{ReadAudit, ReadTenantAudit};
+use bifrust_management::broker::Broker;
+use bifrust_management::outage::{self, answer};
 use bifrust_model::TenantNumber;
 
-use crate::audit_records::{ReadAudit, ReadTenantAudit};
-use crate::broker::{Broker, answer};
-use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Query, Running, with_json};
 use crate::handler::{Routes, routes};
-use crate::holder::Holder;
-use crate::outage;
-use crate::page::Longest;
 use crate::problem::Problem;
 use crate::types::{AuditRecord, ClusterPage, MissingNode};
 

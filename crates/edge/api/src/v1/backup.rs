@@ -3,11 +3,11 @@
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bifrust_management::backup::{BackupSlot, Wish};
 use bytes::Bytes;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use crate::backup::{BackupSlot, Wish};
 use crate::extract::{Path, Query};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
@@ -25,7 +25,7 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(post, path = "/v1/backup", tag = "backup", security(("key" = ["admin"])),
     responses((status = 200, description = "The header", content(("application/octet-stream")))))]
 pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
-    slot.begin().await.map(octets)
+    Ok(slot.begin().await.map(octets)?)
 }
 
 /// Read a piece of a backup
@@ -39,7 +39,7 @@ pub(crate) async fn get_backup_piece(
     State(slot): State<BackupSlot>,
     Path((id, number)): Path<(String, u64)>,
 ) -> Result<Response, Problem> {
-    slot.ask(id, Wish::Piece(number)).await.map(octets)
+    Ok(slot.ask(id, Wish::Piece(number)).await.map(octets)?)
 }
 
 #[derive(Deserialize, IntoParams)]

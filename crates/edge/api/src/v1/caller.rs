@@ -1,8 +1,8 @@
 //! Tells callers who they are.
 
 use axum::extract::State;
+use bifrust_management::access::caller::Caller;
 
-use crate::caller::Caller;
 use crate::extract::Json;
 use crate::handler::{ApiState, Routes, routes};
 use crate::types::CallerInfo;

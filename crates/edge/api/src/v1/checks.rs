@@ -1,24 +1,21 @@
 //! Compares the replicas of all ranges, and repairs those that differ.
 
-mod node;
-
 use std::collections::BTreeMap;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use bifrust_cluster::PROTOCOL_0_2;
+use bifrust_management::broker::Broker;
+use bifrust_management::cluster::checks::{AskChecks, BeginCheck, BeginRepair};
+use bifrust_management::cluster::replicas::{Replicas, SERVICES};
+use bifrust_management::cluster::slot::ClusterSlot;
+use bifrust_management::node_names::{resolve, with_names};
+use bifrust_management::nodes::NoAnswer;
 use bifrust_model::NodeId;
 
-pub use self::node::serve_checks;
-use self::node::{AskChecks, BeginCheck, BeginRepair};
-use crate::broker::Broker;
-use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
-use crate::node_names::{resolve, with_names};
-use crate::nodes::NoAnswer;
 use crate::problem::Problem;
-use crate::replicas::{Replicas, SERVICES};
 use crate::types::{CheckReport, CheckStart, CheckedRange, MissingNode, Outcome, RepairOrder};
 
 pub(super) fn routes() -> Routes {

@@ -1,24 +1,23 @@
 //! Connected clients and persistent sessions.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use axum::http::StatusCode;
+use bifrust_formats::paging::{Longest, Paging};
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::{self, Found, Kick, Listed, Target};
+use bifrust_management::node_names::{has_name, with_names};
+use bifrust_management::parse::client_id;
 use bifrust_model::{NodeId, SessionKey, TenantNumber};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::client_summary::client_of;
 use super::explain::stored_disconnect;
 use super::search;
 use super::selection::{Named, Wanted, Whose};
 use super::subscriptions::subscription_of;
-use crate::broker::Broker;
-use crate::caller::Caller;
-use crate::clients::{self, Found, Kick, Listed, Target, wall_ms, wall_ms_of};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::node_names::{has_name, with_names};
-use crate::page::{Longest, Paging};
-use crate::parse::client_id;
 use crate::problem::Problem;
 use crate::types::{Client, ClientDetails, ClientWill, ClusterPage, Disconnect};
 
@@ -33,58 +32,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(disconnect_client))
         .routes(routes!(list_all_slow_subscribers))
         .routes(routes!(list_slow_subscribers))
-}
-
-/// `None` if the session's tenant has been deleted.
-pub(super) fn client_of(broker: &Broker, found: Found) -> Option<Client> {
-    if let Some(connection) = found.connection {
-        return Some(Client {
-            connected: true,
-            persistent: connection.is_persistent,
-            node: Some(connection.node().to_string()),
-            address: connection.address.map(|address| address.to_string()),
-            protocol: Some(
-                match connection.level {
-                    3 => "3.1",
-                    4 => "3.1.1",
-                    _ => "5.0",
-                }
-                .to_owned(),
-            ),
-            keep_alive_seconds: Some(connection.keep_alive),
-            connected_at: time(connection.connected_ms),
-            session_expiry_seconds: connection.expiry_seconds,
-            queued_messages: connection.queued_messages,
-            in_flight_messages: connection.in_flight,
-            tenant: connection.tenant,
-            client_id: connection.client,
-            user: connection.user,
-            listener: Some(connection.listener),
-            ..Client::default()
-        });
-    }
-    let (stored, clock) = (found.stored?, &broker.services.clock);
-    let registry = &broker.services.registry;
-    let tenant = registry.known(&registry.by_number(stored.key.tenant)?.name);
-    let tenant = tenant.filter(|tenant| tenant.number == stored.key.tenant)?;
-    Some(Client {
-        tenant: tenant.name.to_string(),
-        client_id: stored.key.client.to_string(),
-        user: stored.user.as_deref().map(str::to_owned),
-        connected: stored.owner.is_some(),
-        persistent: true,
-        node: stored.owner.map(|owner| owner.node.id.to_string()),
-        connected_at: time(wall_ms_of(clock, stored.connected_at.0)),
-        disconnected_at: stored.disconnected_ms().map(|at| time(wall_ms(clock, at))),
-        session_expiry_seconds: stored.expiry_seconds,
-        expires_at: stored.expires_ms.map(|at| time(wall_ms(clock, at))),
-        queued_messages: stored.queued,
-        ..Client::default()
-    })
-}
-
-fn time(ms: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
 /// Selects clients by their connection.

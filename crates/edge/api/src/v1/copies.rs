@@ -8,13 +8,13 @@ use axum::http::StatusCode;
 use bifrust_cluster::{Cluster, PROTOCOL_0_2, Snapshot};
 use bifrust_kv::balance::Rules;
 use bifrust_kv::{Hosted, Stores};
+use bifrust_management::broker::Broker;
+use bifrust_management::cluster::replicas::SERVICES;
+use bifrust_management::cluster::slot::ClusterSlot;
 
-use crate::broker::Broker;
-use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
-use crate::replicas::SERVICES;
 use crate::types::Copies;
 
 /// Maximum time until most nodes have stored the number, and the pause between two checks.

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::State;
+use bifrust_formats::fields::Time;
+use bifrust_management::broker::Broker;
+use bifrust_management::cluster::membership::current_health;
+use bifrust_management::cluster::slot::ClusterSlot;
+use bifrust_management::dashboard::certificates::{self, NOTICE_SECONDS, ObjectCertificate};
+use bifrust_management::dashboard::{AskFigures, NodeFigures};
+use bifrust_management::node_names::profile_of;
 use bifrust_model::NodeId;
 use bifrust_registry::{ALL_TENANTS, Metered, RECORDS_MAX, RecordsWanted};
 use bifrust_usage::{STEP, STEPS};
 
 use super::usage::{HOUR_SECONDS, read};
-use crate::broker::Broker;
-use crate::cluster::ClusterSlot;
-use crate::cluster_health::watch::current_health;
-use crate::dashboard::certificates::{self, NOTICE_SECONDS, ObjectCertificate};
-use crate::dashboard::{AskFigures, NodeFigures};
-use crate::declared::fields::Time;
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
-use crate::node_names::profile_of;
 use crate::problem::Problem;
 use crate::types::{
     ClusterHealth, CurrentTraffic, Dashboard, DashboardNode, ExpiringCertificate, MeteredTraffic,

@@ -13,11 +13,11 @@ mod near;
 mod queue;
 mod roles;
 
+use bifrust_management::nodes::Nodes;
 use bifrust_mqtt::Services;
 
 pub(super) use self::last_connection::stored_disconnect;
 use crate::handler::Routes;
-use crate::nodes::Nodes;
 
 pub(super) fn routes() -> Routes {
     (client::routes().merge(message::routes())).merge(causes::routes())

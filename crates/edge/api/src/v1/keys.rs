@@ -3,18 +3,18 @@
 
 use axum::http::StatusCode;
 use base64::Engine as _;
+use bifrust_formats::fields::{KeyName, Tenant, Time};
+use bifrust_formats::paging::Paging;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::registry::{self, update_as};
 use bifrust_model::TenantName;
 use bifrust_registry::{ApiKey, Change, Item, Kind, Target};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use utoipa::IntoParams;
 
-use crate::caller::Caller;
-use crate::declared::fields::{KeyName, Tenant, Time};
-use crate::declared::{self, update_as};
 use crate::extract::{Json, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{CreatedKey, Key, NewKey, Page};
 
@@ -69,7 +69,7 @@ async fn list_keys(
         Item::Key(key) => Some(key_of(target, &key)),
         _ => None,
     };
-    declared::page(registry, Kind::Key, only.as_ref(), &paging, show).map(Json)
+    Ok(registry::page(registry, Kind::Key, only.as_ref(), &paging, show).map(Json)?)
 }
 
 /// Create an API key
@@ -102,7 +102,7 @@ async fn create_key(
         role: new.role.into(),
         expires_at: new.expires_in_seconds.map(end),
     };
-    let plan = || {
+    let plan = || -> Result<_, Problem> {
         caller.confirm(registry, Time::now())?;
         if registry.get(&target).is_some() {
             let why = format!("the {target} exists; delete it, or choose another name");
@@ -114,7 +114,7 @@ async fn create_key(
             after: Some(Item::Key(key.clone())),
         };
         caller.check_grant(&change, Time::now())?;
-        declared::with_tenant(registry, change)
+        Ok(registry::with_tenant(registry, change)?)
     };
     update_as(caller.author(), registry, plan).await?;
     let key = key_of(target, &key);
@@ -135,6 +135,6 @@ async fn delete_key(
     Query(named): Query<Scope>,
 ) -> Result<StatusCode, Problem> {
     let target = Target::key(scope(&caller, named.tenant)?.as_ref(), &name.0);
-    declared::remove(&broker.services.registry, &caller, target).await?;
+    registry::remove(&broker.services.registry, &caller, target).await?;
     Ok(StatusCode::NO_CONTENT)
 }

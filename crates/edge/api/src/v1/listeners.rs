@@ -1,9 +1,9 @@
 //! Tells tenants where their clients can connect.
 
+use bifrust_management::clients::scheme;
 use bifrust_plugin_api::AuthMethod;
 use bifrust_registry::Kind;
 
-use crate::clients::scheme;
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::types::{Listener, ListenerList};

@@ -3,16 +3,17 @@
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::access::login::{LIFETIME_SECONDS, Login};
+use bifrust_management::broker::Broker;
 use bifrust_registry::PROTOCOL_0_3;
 
 use super::keys::scope;
-use crate::broker::Broker;
-use crate::caller::Caller;
-use crate::declared::fields::Time;
+use crate::cookie;
 use crate::extract::{Json, Running};
 use crate::handler::{ApiState, Routes, routes};
-use crate::holder::Holder;
-use crate::login::{LIFETIME_SECONDS, Login, cookie};
 use crate::problem::Problem;
 use crate::types::{CallerInfo, Link, NewLink};
 

@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use bifrust_management::parse::qos_of;
 use bifrust_mqtt::{Draft, Unpublished};
 use bifrust_mqtt_codec::{ForwardBuilder, ForwardProperties, ForwardProperty};
 use bytes::Bytes;
@@ -11,7 +12,6 @@ use utoipa::ToSchema;
 
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
-use crate::parse::qos_of;
 use crate::problem::Problem;
 use crate::types::{MessageProperties, NewMessage, PayloadEncoding, UserProperty};
 

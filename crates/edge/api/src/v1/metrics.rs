@@ -4,6 +4,11 @@ use std::future::ready;
 
 use axum::http::header;
 use axum::response::IntoResponse;
+use bifrust_formats::fields::Time;
+use bifrust_management::broker::Broker;
+use bifrust_management::metrics::values::{Metric, Samples};
+use bifrust_management::metrics::{text, usage};
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_objects::Report;
 use bifrust_registry::{Metered, RECORDS_MAX, RecordsWanted, Registry};
@@ -13,14 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use super::objects::showing::reports;
 use super::usage::{HOUR_SECONDS, number_of, read};
-use crate::broker::Broker;
-use crate::declared::fields::Time;
 use crate::extract::{OfTenant, Running};
 use crate::handler::{Routes, routes};
-use crate::metric::{Metric, Samples};
-use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
-use crate::{text, usage};
 
 const DAY_HOURS: u32 = 24;
 

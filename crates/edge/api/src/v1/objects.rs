@@ -7,6 +7,8 @@ pub(super) mod showing;
 
 use axum::Extension;
 use axum::http::{HeaderMap, StatusCode};
+use bifrust_formats::paging::Paging;
+use bifrust_management::access::caller::Caller;
 use bifrust_objects::fields::{
     AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields, TopicRoleFields,
 };
@@ -15,10 +17,8 @@ use bifrust_registry::{Kind, Target};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Page, ProofName, Reencrypted, TenantObject};
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use bifrust_management::broker::Broker;
+use bifrust_management::cluster::slot::ClusterSlot;
+use bifrust_management::node_names::{has_name, resolve, with_names};
+use bifrust_management::nodes::{NoAnswer, NodeRequest, Nodes};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{Forced, drain_node, get_cluster, resume_node};
-use crate::broker::Broker;
-use crate::cluster::ClusterSlot;
 use crate::extract::{Json, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::node_names::{has_name, resolve, with_names};
-use crate::nodes::{NoAnswer, NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::types::Cluster;
 

@@ -2,41 +2,23 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use bifrust_formats::declared_state::PlacementRoles;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::cluster::slot::ClusterSlot;
+use bifrust_management::node_names::{parse_id, resolve};
+use bifrust_management::registry::{self, update};
 use bifrust_registry::{Change, Item, Kind, Placement, Registry, Target};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::caller::Caller;
-use crate::cluster::ClusterSlot;
-use crate::declared::fields::NodeRole;
-use crate::declared::{self, update};
 use crate::extract::{Json, Path, Running};
 use crate::handler::{Routes, routes};
-use crate::node_names::{parse_id, resolve};
 use crate::problem::Problem;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_placement_rules))
         .routes(routes!(put_placement_rule, delete_placement_rule))
-}
-
-/// The data that a node should store. This replaces the roles for data in the node's `cluster.roles`.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct PlacementRoles {
-    /// `store` for all data, or some of `sessions`, `retained` and `routes`. Empty: the node stores nothing.
-    #[schema(value_type = Vec<String>, example = json!(["store"]))]
-    pub(super) roles: Vec<NodeRole>,
-}
-
-impl PlacementRoles {
-    pub(super) fn item(&self) -> Item {
-        let is_named = |role: &&str| self.roles.iter().any(|named| named.0 == *role);
-        let roles = Placement::ROLES.into_iter().filter(is_named);
-        let roles = roles.map(str::to_owned).collect();
-        Item::Placement(Placement { roles })
-    }
 }
 
 /// The placement rule of a node.
@@ -105,7 +87,7 @@ async fn put_placement_rule(
 ) -> Result<StatusCode, Problem> {
     let registry = &broker.services.registry;
     let target = named.target(&slot, registry).await?;
-    let plan = || {
+    let plan = || -> Result<_, Problem> {
         Ok(vec![Change {
             target: target.clone(),
             before: registry.get(&target),
@@ -129,6 +111,6 @@ async fn delete_placement_rule(
 ) -> Result<StatusCode, Problem> {
     let registry = &broker.services.registry;
     let target = named.target(&slot, registry).await?;
-    declared::remove(registry, &caller, target).await?;
+    registry::remove(registry, &caller, target).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,17 +1,17 @@
 //! Plans: named sets of settings and quotas.
 
 use axum::http::StatusCode;
+use bifrust_formats::fields::PlanName;
+use bifrust_formats::paging::Paging;
+use bifrust_formats::plans::{changed_plan, stored};
+use bifrust_management::access::caller::Caller;
+use bifrust_management::registry::{self, update};
 use bifrust_registry::{Change, Item, Target};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use crate::caller::Caller;
-use crate::declared::fields::PlanName;
-use crate::declared::plans::changed_plan;
-use crate::declared::{self, update};
 use crate::extract::{Json, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Page, Plan, PlanFields};
 
@@ -27,14 +27,6 @@ struct Named {
     /// The name of the plan.
     #[param(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", example = "basic")]
     name: PlanName,
-}
-
-/// An empty plan for anything else than a plan.
-pub(super) fn stored(item: Option<&Item>) -> bifrust_registry::Plan {
-    match item {
-        Some(Item::Plan(plan)) => plan.clone(),
-        _ => bifrust_registry::Plan::default(),
-    }
 }
 
 fn plan_of((name, item): (String, Item)) -> Plan {
@@ -88,7 +80,7 @@ async fn get_plan(
     Running(broker): Running,
     Path(Named { name }): Path<Named>,
 ) -> Result<Json<Plan>, Problem> {
-    let item = declared::find(&broker.services.registry, &Target::plan(&name.0)).await?;
+    let item = registry::find(&broker.services.registry, &Target::plan(&name.0)).await?;
     Ok(Json(plan_of((name.0, item))))
 }
 
@@ -106,7 +98,7 @@ async fn put_plan(
 ) -> Result<(StatusCode, Json<Plan>), Problem> {
     let (registry, target) = (&broker.services.registry, Target::plan(&name.0));
     let (mut status, mut plan) = (StatusCode::OK, stored(None));
-    let changes = || {
+    let changes = || -> Result<_, Problem> {
         let before = registry.get(&target);
         status = before
             .as_ref()
@@ -132,7 +124,7 @@ async fn delete_plan(
     Path(Named { name }): Path<Named>,
 ) -> Result<StatusCode, Problem> {
     let (registry, name) = (&broker.services.registry, name.0);
-    declared::catch_up(registry).await?;
+    registry::catch_up(registry).await?;
     let mut tenants = registry.tenants(None, usize::MAX).into_iter();
     if let Some(tenant) = tenants.find(|it| registry.state(it.number).plan.as_ref() == Some(&name))
     {
@@ -141,6 +133,6 @@ async fn delete_plan(
             tenant.name
         )));
     }
-    declared::remove(registry, &caller, Target::plan(&name)).await?;
+    registry::remove(registry, &caller, Target::plan(&name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use bifrust_inbox::PageLimit;
 use bifrust_kv::Clock;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::clients::{Place, Stopping, Target, ask, read, wall_ms};
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::{Message, Qos};
 use bifrust_mqtt::{Admin, Mailboxes};
 use serde::{Deserialize, Serialize};
 
 use super::entry::{time, whole};
 use super::selection::Named;
-use crate::caller::Caller;
-use crate::clients::{Place, Stopping, Target, ask, read, wall_ms};
 use crate::extract::{Json, OfTenant, Path, Running};
 use crate::handler::{Routes, routes};
-use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
 use crate::types::{PayloadEncoding, QueuedMessage, QueuedMessageList, Role};
 

@@ -1,12 +1,13 @@
 //! The operations of `bifrust restore --tenant`.
 
 use axum::extract::{Request, State};
+use bifrust_management::backup::intake::{IntakeSlot, PIECE_BYTES_MAX};
+use bifrust_management::error::Error;
 
 use crate::extract::{Json, Path, reserve_for_body};
 use crate::handler::{Routes, routes};
-use crate::intake::{IntakeSlot, Restored};
 use crate::problem::Problem;
-use crate::types::Began;
+use crate::types::{Began, Restored};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -41,5 +42,11 @@ pub(crate) async fn put_restore_piece(
     request: Request,
 ) -> Result<Json<Restored>, Problem> {
     reserve_for_body(&request).await?;
-    slot.store(&id, number, request.into_body()).await.map(Json)
+    let piece = async {
+        let piece = axum::body::to_bytes(request.into_body(), PIECE_BYTES_MAX).await;
+        piece.map_err(|error| {
+            Error::invalid(format!("a piece of the backup has not come whole: {error}"))
+        })
+    };
+    Ok(Json(slot.store(&id, number, piece).await?))
 }

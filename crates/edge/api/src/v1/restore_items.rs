@@ -2,6 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::registry;
 use bifrust_model::TenantName;
 use bifrust_objects::field_of_0_3;
 use bifrust_registry::{
@@ -12,9 +15,6 @@ use bifrust_registry::{
 use super::objects::changing::check_host;
 use super::users::files;
 use crate::Broker;
-use crate::caller::Caller;
-use crate::declared;
-use crate::declared::fields::Time;
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
@@ -40,7 +40,7 @@ async fn restore_items(
     let items: Vec<_> = items
         .collect::<Option<_>>()
         .ok_or_else(|| Problem::invalid("a row is not an item of this tenant"))?;
-    declared::catch_up(registry).await?;
+    registry::catch_up(registry).await?;
     let (mut changes, mut done) = (Vec::new(), RestoredItems::default());
     for (target, mut item) in items.iter().cloned() {
         // A repeated restore must not suspend a tenant that was resumed.
@@ -110,6 +110,7 @@ fn objection(broker: &Broker, caller: &Caller, change: &Change) -> Option<String
         }
         (None, _) => caller
             .check_grant(change, Time::now())
+            .map_err(Problem::from)
             .and_then(|()| check_host(broker, &change.target))
             .err()
             .map(|it| it.detail.into_owned()),
@@ -122,7 +123,7 @@ async fn store(
     mut changes: Vec<Change>,
     done: &mut RestoredItems,
 ) -> Result<(), Problem> {
-    while let Err(error) = declared::commit(Author::Operator, registry, changes.clone()).await {
+    while let Err(error) = registry::commit(Author::Operator, registry, changes.clone()).await {
         let (first, why) = match &error {
             ChangeError::Taken(target) => (target, "another tenant has this name".to_owned()),
             ChangeError::Quota(target, quota) => {

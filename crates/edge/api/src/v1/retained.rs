@@ -6,6 +6,11 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bifrust_formats::paging::Paging;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::wall_ms;
 use bifrust_model::{Expiry, Message, Topic, TopicFilter};
 use bifrust_retain::Cursor;
 use serde::Deserialize;
@@ -15,13 +20,8 @@ use super::entry::time;
 use super::messages::decode_properties;
 use super::messages::draft_of;
 use super::search;
-use crate::broker::Broker;
-use crate::caller::Caller;
-use crate::clients::wall_ms;
 use crate::extract::{Json, OfTenant, Query, Running, with_json};
 use crate::handler::{Routes, routes};
-use crate::holder::Holder;
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{
     CountedRetained, DeletedRetained, NewMessage, Page, PayloadEncoding, RetainedMessage,
@@ -317,6 +317,6 @@ async fn delete_retained(
     let age = Duration::from_secs(aged.older_than_seconds.unwrap_or(0).into());
     let tenant = broker.existing_tenant(&name).await?.number;
     let deleted = broker.remove_retained(tenant, filter, age).await?;
-    crate::audit_notes::note_result("deleted", deleted.into());
+    bifrust_management::audit::notes::note_result("deleted", deleted.into());
     Ok(Json(DeletedRetained { deleted }))
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bifrust_formats::paging::Paging;
 use bifrust_model::Message;
 use bifrust_retain::Cursor;
 use serde::Deserialize;
@@ -12,7 +13,6 @@ use utoipa::IntoParams;
 use super::retained::filter_of;
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Page, RetainedLevel};
 

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bifrust_management::broker::Broker;
 use bifrust_model::TenantName;
 use bifrust_objects::{Fields, Objects, is_default_role, stored_fields};
 use bifrust_providers::placeholder_warning;
 use bifrust_registry::{Change, Item, Kind, Registry, Target};
 use serde_json::{Value, json};
 
-use crate::broker::Broker;
 use crate::problem::Problem;
 use crate::types::User;
 

@@ -1,11 +1,11 @@
 //! What the operations share that may read all clients, users or retained messages of a tenant.
 
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
 use bifrust_text::search::Search;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::budget::Turns;
-use crate::caller::Caller;
-use crate::holder::Holder;
 use crate::problem::Problem;
 
 /// Maximum length of the text of a search in bytes. No client id and no user name is longer.

@@ -1,12 +1,12 @@
 //! The parameters by which a request selects clients.
 
+use bifrust_management::clients::Filters;
 use bifrust_model::TenantNumber;
 use bifrust_mqtt::Addresses;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::search;
-use crate::clients::Filters;
 use crate::problem::Problem;
 
 /// Selects clients by their user and id.

@@ -1,13 +1,13 @@
 //! Persistent sessions that are prepared for their clients, and their limits.
 
 use axum::http::StatusCode;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::clients::{Change, Outcome, Target};
 use bifrust_model::Settings;
 use bifrust_registry::NAME_BYTES_MAX;
 
 use super::selection::Named;
 use super::subscriptions::{check_origin, checked, refusal};
-use crate::caller::Caller;
-use crate::clients::{Change, Outcome, Target};
 use crate::extract::{Json, OfTenant, Path, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;

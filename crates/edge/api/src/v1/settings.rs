@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bifrust_formats::fields::Time;
+use bifrust_formats::plans::check_settings;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::registry::update;
 use bifrust_model::TenantName;
 use bifrust_registry::{Adjustable, Change, Item, Overrides, Plan, Registry, Target, TenantState};
 use serde_json::{Value, json};
 
 use super::tenants::state_of;
-use crate::caller::Caller;
-use crate::declared::fields::Time;
-use crate::declared::plans::check_settings;
-use crate::declared::update;
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
@@ -42,7 +42,7 @@ async fn choose_settings(
     Json(chosen): Json<ChosenSettings>,
 ) -> Result<Json<SettingList>, Problem> {
     let registry = &broker.services.registry;
-    let changes = || {
+    let changes = || -> Result<_, Problem> {
         caller.confirm(registry, Time::now())?;
         let before = state_of(registry, &name)?;
         let (plan, mut state) = (registry.plan_of(&before), before.clone());

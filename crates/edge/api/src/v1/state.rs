@@ -1,13 +1,17 @@
 //! The registry as one document: read it, compare it with a file, make it equal to the file.
 
 mod comparison;
-pub(crate) mod difference;
-pub(crate) mod document;
 pub(super) mod rights;
 
 use axum::extract::{FromRequest as _, Request, State};
 use axum::http::header;
 use axum::response::IntoResponse;
+use bifrust_formats::declared_state::{DeclaredState, Source};
+use bifrust_formats::difference::difference_of;
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::registry;
 use bifrust_registry::{Change, Kind, steps};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -15,13 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
 
-use self::difference::difference_of;
-use self::document::{DeclaredState, Source};
 use self::rights::Namesakes;
-use crate::broker::Broker;
-use crate::caller::Caller;
-use crate::declared;
-use crate::declared::fields::Time;
 use crate::extract::{Body, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
@@ -58,7 +56,7 @@ struct Options {
     responses((status = 200, description = "The declared state", body = DeclaredState)))]
 async fn get_state(Running(broker): Running) -> Result<impl IntoResponse, Problem> {
     let (_permit, registry) = (permit().await?, broker.services.registry.clone());
-    declared::catch_up(&registry).await?;
+    registry::catch_up(&registry).await?;
     json(move || DeclaredState::of(&registry)).await
 }
 
@@ -112,7 +110,7 @@ async fn apply_state(
     let (mut made, all) = (0, changes.len());
     for some in steps(&changes) {
         if let Err(error) =
-            declared::commit(bifrust_registry::Author::Operator, registry, some.to_vec()).await
+            registry::commit(bifrust_registry::Author::Operator, registry, some.to_vec()).await
         {
             let Problem { status, detail } = error.into();
 
@@ -131,7 +129,7 @@ async fn changes(
     options: Options,
 ) -> Result<(Vec<Change>, Namesakes), Problem> {
     let (registry, objects) = (broker.services.registry.clone(), broker.objects.clone());
-    declared::catch_up(&registry).await?;
+    registry::catch_up(&registry).await?;
     let prunes = options.prune;
     let planned = aside(move || {
         let source = Source::decode(body.into())?;

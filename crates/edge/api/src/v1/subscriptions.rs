@@ -3,21 +3,21 @@
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifrust_formats::paging::Paging;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::clients::{self, Change, Outcome, Position, Target};
+use bifrust_management::parse::{client_id, topic_filter};
 use bifrust_model::{ClientId, Qos, RetainHandling, SubscriptionOptions};
 use bifrust_mqtt::origin;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::clients::client_of;
+use super::client_summary::client_of;
 use super::retained::topic_of;
 use super::search;
 use super::selection::{Named, Whose};
-use crate::caller::Caller;
-use crate::clients::{self, Change, Outcome, Position, Target};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::page::Paging;
-use crate::parse::{client_id, topic_filter};
 use crate::problem::Problem;
 use crate::types::{ClusterPage, NewSubscription, Page, SharedGroup, Subscription};
 

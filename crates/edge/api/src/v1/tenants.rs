@@ -1,17 +1,17 @@
 //! Tenants with their settings and quotas.
 
 use axum::http::StatusCode;
+use bifrust_formats::paging::Paging;
+use bifrust_formats::plans::check_settings;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::registry::{self, update};
 use bifrust_model::TenantName;
 use bifrust_registry::{Change, DEFAULT_PLAN, Item, Quota, Registry, Target, TenantState};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use crate::caller::Caller;
-use crate::declared::plans::check_settings;
-use crate::declared::{self, update};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{NewTenant, Page, QuotaLimit, QuotaLimitList, Tenant, TenantChanges};
 
@@ -55,7 +55,7 @@ async fn make(
     before: impl Fn() -> Result<Option<TenantState>, Problem>,
 ) -> Result<Json<Tenant>, Problem> {
     let mut state = TenantState::default();
-    let plan = || {
+    let plan = || -> Result<_, Problem> {
         let before = before()?;
         state = before.clone().unwrap_or_default();
         state.is_suspended = changes.suspended.unwrap_or(state.is_suspended);
@@ -63,7 +63,7 @@ async fn make(
         if let Some(plan) = &changes.plan {
             state.plan = plan.stored();
             (state.plan.iter())
-                .try_for_each(|it| declared::existing(registry, &Target::plan(it)).map(drop))?;
+                .try_for_each(|it| registry::existing(registry, &Target::plan(it)).map(drop))?;
         }
         changes.quotas.apply(&mut state.quotas);
         changes.labels.apply(&mut state).map_err(Problem::invalid)?;
@@ -96,7 +96,7 @@ async fn apply(
 
 pub(super) fn state_of(registry: &Registry, name: &TenantName) -> Result<TenantState, Problem> {
     let state = registry.known(name).map(|it| registry.state(it.number));
-    state.ok_or_else(|| declared::missing(&Target::tenant(name)))
+    Ok(state.ok_or_else(|| registry::missing(&Target::tenant(name)))?)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -228,7 +228,7 @@ async fn delete_tenant(
     caller: Caller,
     OfTenant(name): OfTenant,
 ) -> Result<StatusCode, Problem> {
-    declared::remove(&broker.services.registry, &caller, Target::tenant(&name)).await?;
+    registry::remove(&broker.services.registry, &caller, Target::tenant(&name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -242,7 +242,7 @@ async fn get_quotas(
     let registry = &broker.services.registry;
     let tenant = registry
         .known(&name)
-        .ok_or_else(|| declared::missing(&Target::tenant(&name)))?;
+        .ok_or_else(|| registry::missing(&Target::tenant(&name)))?;
     let limits = registry.limits(tenant.number);
     let items = Quota::ALL.iter().map(|quota| QuotaLimit {
         name: quota.name().to_owned(),

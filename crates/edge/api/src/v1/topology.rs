@@ -1,11 +1,12 @@
 //! The nodes and ranges of the cluster.
 
-use crate::caller::Caller;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::cluster::replicas::Replicas;
+use bifrust_management::cluster::survey::{AskRanges, AskState};
+use bifrust_management::node_names;
+
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
-use crate::node_names;
-use crate::replicas::Replicas;
-use crate::survey::{AskRanges, AskState};
 use crate::types::{MissingNode, NodeList, NodeNames, NodeReport, RangeList};
 
 pub(super) fn routes() -> Routes {

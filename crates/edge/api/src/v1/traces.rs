@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, VecDeque};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bifrust_formats::paging::Paging;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::parse::client_id;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub(super) use self::node::serve;
 use self::node::{Delete, List, Part, Read, Start, text_of};
 use super::retained::filter_of;
-use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::page::Paging;
-use crate::parse::client_id;
 use crate::problem::Problem;
 use crate::types::{MissingNode, NewTrace, StartedTrace, TraceEntries, TraceInfo};
 

@@ -5,6 +5,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use bifrust_formats::paging::Paging;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::outage;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::{Kind, Quota, RECORDS_MAX, Record, RecordsWanted, Registry};
 use bifrust_usage::Level;
@@ -13,12 +17,8 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::broker::Broker;
-use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::outage;
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{CurrentUse, MeteredUse, Page, QuotaUse, Usage, UsageRecord};
 
@@ -149,7 +149,7 @@ async fn list_usage_records(
     }
     let next = next.map(|next| next.first);
     Ok(Json(Page {
-        items: page.into_iter().map(UsageRecord::from).collect(),
+        items: page.into_iter().map(record_of).collect(),
         next: next.map(|(hour, tenant)| format!("{hour}-{}", tenant.0)),
     }))
 }
@@ -201,7 +201,7 @@ fn lines(page: Vec<Record>, format: Format) -> String {
         Format::Jsonl => serde_json::to_string(&record).unwrap_or_default() + "\n",
         Format::Csv => csv_line(&record),
     };
-    page.into_iter().map(UsageRecord::from).map(line).collect()
+    page.into_iter().map(record_of).map(line).collect()
 }
 
 /// No field needs quotes, and a spreadsheet takes none for a formula: the only text is the name of a tenant, which begins
@@ -361,18 +361,16 @@ fn time_of(hour: u32) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
 }
 
-impl From<Record> for UsageRecord {
-    fn from((hour, used): Record) -> Self {
-        let mut metered = MeteredUse {
-            from: time_of(hour),
-            to: time_of(hour.saturating_add(1)),
-            ..MeteredUse::default()
-        };
-        metered.add(&used.metered);
-        Self {
-            tenant: used.name.to_string(),
-            tenant_number: used.number.0,
-            metered,
-        }
+fn record_of((hour, used): Record) -> UsageRecord {
+    let mut metered = MeteredUse {
+        from: time_of(hour),
+        to: time_of(hour.saturating_add(1)),
+        ..MeteredUse::default()
+    };
+    metered.add(&used.metered);
+    UsageRecord {
+        tenant: used.name.to_string(),
+        tenant_number: used.number.0,
+        metered,
     }
 }

@@ -7,6 +7,13 @@ mod showing;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use base64::Engine as _;
+use bifrust_formats::fields::{Rule, Time, UserName, texts};
+use bifrust_formats::paging::Paging;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::broker::Broker;
+use bifrust_management::error::ErrorKind;
+use bifrust_management::registry::{self, update_as};
 use bifrust_providers::{ScramVerifier, hash_password, is_password};
 use bifrust_registry::{Change, ChangeError, ITEM_BYTES_MAX, Item, Registry, Target};
 use serde::Deserialize;
@@ -15,15 +22,9 @@ use utoipa::IntoParams;
 use self::files::FileUser;
 use super::roles;
 use super::search;
-use crate::broker::Broker;
 use crate::budget::Turns;
-use crate::caller::Caller;
-use crate::declared::fields::{Rule, Time, UserName, texts};
-use crate::declared::{self, update_as};
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::holder::Holder;
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{ClusterPage, User, UserChanges};
 
@@ -222,7 +223,7 @@ async fn list_users(
     let page = showing::page(&broker, Some(&tenant), &search, &paging).await?;
     // A tenant with users only in files is created by its first client.
     if page.items.is_empty() && search.is_empty() {
-        declared::existing(&broker.services.registry, &Target::tenant(&tenant))?;
+        registry::existing(&broker.services.registry, &Target::tenant(&tenant))?;
     }
     Ok(Json(page))
 }
@@ -240,13 +241,13 @@ async fn get_user(
         Target::user(&tenant, &named.user.0),
     );
     if registry.get(&target).is_none() {
-        declared::catch_up(registry).await?;
+        registry::catch_up(registry).await?;
     }
     let in_files = in_files(&broker, &target).await?;
     let mut user = match (stored(registry, &target), in_files) {
         (Some(user), hidden) => showing::of_registry(registry, &target, user, hidden.is_some()),
         (None, Some(user)) => showing::of_file(registry, user),
-        (None, None) => return Err(declared::missing(&target)),
+        (None, None) => return Err(registry::missing(&target).into()),
     };
     roles::add_defaults(&broker.objects, &mut user);
     Ok(Json(user))
@@ -280,13 +281,13 @@ async fn put_user(
     let hidden = in_files(&broker, &target).await?;
     let (hidden, mut hashes) = (hidden.as_ref(), None);
     if let Some(password) = password {
-        declared::catch_up(registry).await?;
+        registry::catch_up(registry).await?;
         let old = stored(registry, &target);
         let wants_scram = has_scram_after(&changes, old.as_ref(), hidden);
         hashes = Some(hash(&caller, password, old, wants_scram).await?);
     }
     let (mut status, mut shown) = (StatusCode::OK, None);
-    let plan = || {
+    let plan = || -> Result<_, Problem> {
         caller.confirm(registry, Time::now())?;
         let old = stored(registry, &target);
         status = old.as_ref().map_or(StatusCode::CREATED, |_| StatusCode::OK);
@@ -303,7 +304,7 @@ async fn put_user(
             after: Some(Item::User(new)),
         };
         roles::check_one(registry, &change)?;
-        declared::with_tenant(registry, change)
+        Ok(registry::with_tenant(registry, change)?)
     };
     update_as(caller.author(), registry, plan).await?;
     (shown.iter_mut()).for_each(|user| roles::add_defaults(&broker.objects, user));
@@ -324,10 +325,10 @@ async fn delete_user(
     Path(named): Path<Named>,
 ) -> Result<(StatusCode, HeaderMap), Problem> {
     let target = Target::user(&tenant, &named.user.0);
-    let removed = declared::remove(&broker.services.registry, &caller, target.clone()).await;
+    let removed = registry::remove(&broker.services.registry, &caller, target.clone()).await;
     if removed
         .as_ref()
-        .is_err_and(|it| it.status == StatusCode::NOT_FOUND)
+        .is_err_and(|it| it.kind == ErrorKind::NotFound)
         && in_files(&broker, &target).await?.is_some()
     {
         return Err(Problem::not_found(format!(

@@ -5,8 +5,9 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
-use bifrust_api::{Labels, Samples};
 use bifrust_http_client::Client;
+use bifrust_management::metrics::meters::Labels;
+use bifrust_management::metrics::values::{self, Samples};
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsServiceRequest, ExportMetricsServiceResponse,
 };
@@ -26,7 +27,7 @@ use crate::pump::Pump;
 pub(crate) const NAME: &str = "otlp.metrics";
 
 /// Reads all metrics of the node.
-pub(crate) type Scrape = Box<dyn Fn() -> Vec<bifrust_api::Metric> + Send>;
+pub(crate) type Scrape = Box<dyn Fn() -> Vec<values::Metric> + Send>;
 
 pub(crate) struct MetricExport {
     pub(crate) client: Client,
@@ -62,7 +63,7 @@ impl MetricExport {
         )
     }
 
-    fn send(&self, resource: &Resource, metrics: Vec<bifrust_api::Metric>) {
+    fn send(&self, resource: &Resource, metrics: Vec<values::Metric>) {
         let times = (unix_nanos(self.since), unix_nanos(SystemTime::now()));
         let points = metrics.iter().map(points).sum();
         let metrics = metrics
@@ -91,17 +92,14 @@ impl MetricExport {
     }
 }
 
-fn points(metric: &bifrust_api::Metric) -> usize {
+fn points(metric: &values::Metric) -> usize {
     match &metric.samples {
         Samples::Counter(samples) | Samples::Gauge(samples) => samples.len(),
         Samples::Histogram(samples) => samples.len(),
     }
 }
 
-fn convert(
-    metric: bifrust_api::Metric,
-    (start_time_unix_nano, time_unix_nano): (u64, u64),
-) -> Metric {
+fn convert(metric: values::Metric, (start_time_unix_nano, time_unix_nano): (u64, u64)) -> Metric {
     let number = |(labels, value)| NumberDataPoint {
         attributes: attributes(labels),
         start_time_unix_nano,
@@ -109,7 +107,7 @@ fn convert(
         value: Some(Value::AsDouble(value)),
         ..NumberDataPoint::default()
     };
-    let distribution = |(labels, value): (_, bifrust_api::Distribution)| HistogramDataPoint {
+    let distribution = |(labels, value): (_, values::Distribution)| HistogramDataPoint {
         attributes: attributes(labels),
         start_time_unix_nano,
         time_unix_nano,

@@ -6,18 +6,18 @@ use std::time::SystemTime;
 
 use axum::http::request::Parts;
 use axum::response::Response;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::{Account, Holder};
+use bifrust_management::audit::notes::{ChangeList, Notes};
+use bifrust_management::audit::records::LogOwner;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::AuditSection;
 use serde::Serialize;
 use serde_json::json;
 
 use super::is_denial;
-use crate::audit_notes::{ChangeList, Notes};
-use crate::audit_records::LogOwner;
 use crate::budget::RETAINED_MESSAGE_PATH;
-use crate::caller::Caller;
 use crate::guard::subject::Head;
-use crate::holder::{Account, Holder};
 use crate::problem::Problem;
 use crate::types::{AuditDetails, AuditRecord, Role};
 

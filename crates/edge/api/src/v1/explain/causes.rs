@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 
+use bifrust_management::access::caller::Caller;
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::TenantName;
 use bifrust_mqtt::Diagnosis;
 use futures_util::future::join;
@@ -11,10 +13,8 @@ use utoipa::ToSchema;
 
 use super::advice;
 use super::last_connection::Recalled;
-use crate::caller::Caller;
 use crate::extract::{Json, OfTenant, Running};
 use crate::handler::{Routes, routes};
-use crate::nodes::{NodeRequest, Nodes};
 use crate::types::{Cause, MissingNode, Trouble};
 use crate::v1::entry::{audience, cause_of, trouble_of};
 

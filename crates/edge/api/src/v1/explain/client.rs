@@ -2,6 +2,9 @@
 
 use bifrust_inbox::{EndReason, StoredSession};
 use bifrust_kv::Clock;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::clients::{Found, wall_ms_of};
+use bifrust_management::parse::client_id;
 use futures_util::future::join;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -9,13 +12,12 @@ use utoipa::IntoParams;
 use super::advice;
 use super::findings::{Findings, find};
 use super::history::Whose;
-use super::last_connection::{Recalled, last_disconnect};
+use super::last_connection::{
+    Recalled, advice_after, end_reason, is_same_end, last_disconnect, sentence, with_time_from,
+};
 use super::queue::Queue;
-use crate::caller::Caller;
-use crate::clients::{Found, wall_ms_of};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::parse::client_id;
 use crate::problem::Problem;
 use crate::types::{Explanation, Happening, LastDisconnect, Level, Trouble};
 use crate::v1::entry::time;
@@ -64,13 +66,13 @@ async fn explain_client(
         Some(stored) => stored.last_end.map(|ended| last_disconnect(clock, &ended)),
         None => recalled.last.take(),
     };
-    let last = last.map(|it| it.with_time_from(&history));
+    let last = last.map(|it| with_time_from(it, &history));
     // A persistent session forgets no connection.
     let horizon = recalled.horizon().filter(|_| stored.is_none());
     let mut cause = None;
     if connection.is_some() {
         if let Some(last) = &last {
-            all.ok("last_disconnect", last.sentence("The previous connection"));
+            all.ok("last_disconnect", sentence(last, "The previous connection"));
         }
     } else if let Some(stored) = stored.as_ref().filter(|it| it.owner.is_some()) {
         add_unreported(&mut all, clock, stored);
@@ -156,7 +158,7 @@ fn is_cause(trouble: &Happening, last: Option<&LastDisconnect>) -> bool {
     match (&*trouble.step, last) {
         ("refused" | "disconnected", None) => true,
         ("refused", Some(last)) => trouble.at >= last.at,
-        ("disconnected", Some(last)) => last.is_same_end(trouble) || trouble.at > last.at,
+        ("disconnected", Some(last)) => is_same_end(last, trouble) || trouble.at > last.at,
         _ => false,
     }
 }
@@ -169,7 +171,7 @@ fn add_last(
     horizon: Option<(&str, &str)>,
 ) {
     let is_normal = matches!(
-        last.end_reason(),
+        end_reason(last),
         EndReason::Disconnect | EndReason::Created | EndReason::Restored
     );
     let level = if is_normal || is_explained {
@@ -177,11 +179,11 @@ fn add_last(
     } else {
         Level::Problem
     };
-    let advice = if is_explained { "" } else { last.advice() };
+    let advice = if is_explained { "" } else { advice_after(last) };
     all.add(
         level,
         "last_disconnect",
-        last.sentence("The last connection"),
+        sentence(last, "The last connection"),
         advice,
     );
     if let Some((horizon, why)) = horizon.filter(|(at, _)| **at > *last.at) {

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::{Found, Target};
 use bifrust_model::{Tenant, TenantName};
 use bifrust_registry::TenantStatus;
 
 use super::advice;
 use super::history::{HISTORY_MAX, History, Whose};
-use crate::broker::Broker;
-use crate::caller::Caller;
-use crate::clients::{Found, Target};
 use crate::problem::Problem;
 use crate::types::{Explanation, Finding, LastDisconnect, Level, MissingNode, Trouble};
 use crate::v1::entry::cause_of;

@@ -2,11 +2,11 @@
 
 use std::future::ready;
 
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::TenantName;
 use bifrust_mqtt::Diagnosis;
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::{NodeRequest, Nodes};
 use crate::types::Trouble;
 use crate::v1::entry::audience;
 use crate::v1::entry::trouble_of;

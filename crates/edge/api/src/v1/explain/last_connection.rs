@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use bifrust_inbox::{EndReason, EndedConnection};
 use bifrust_kv::Clock;
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::wall_ms;
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::{EventKind, TenantName};
 use bifrust_mqtt::Diagnosis;
 use bifrust_mqtt_codec::ReasonCode;
@@ -15,9 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use super::advice;
 use super::history::{History, Whose};
-use crate::broker::Broker;
-use crate::clients::wall_ms;
-use crate::nodes::{NodeRequest, Nodes};
 use crate::types::{Happening, LastDisconnect, Trouble};
 use crate::v1::entry::time;
 
@@ -113,77 +113,73 @@ pub(crate) async fn stored_disconnect(
     let history =
         tokio::time::timeout(HISTORY_WITHIN, broker.nodes.ask(ended.node, &request)).await;
     let history = history.ok().and_then(Result::ok).unwrap_or_default();
-    last_disconnect(&broker.services.clock, ended).with_time_from(&history)
+    with_time_from(last_disconnect(&broker.services.clock, ended), &history)
 }
 
-impl LastDisconnect {
-    /// Whether an entry of the history is the end of this connection.
-    pub(super) fn is_same_end(&self, entry: &Happening) -> bool {
-        let has_same_reason = match self.end_reason() {
-            // The history has no normal disconnects.
-            EndReason::Disconnect | EndReason::DisconnectWithWill => false,
-            // The node could not store its reason. A takeover is the end of the connection before this one.
-            EndReason::NodeFailed => entry.reason_code != Some(ReasonCode::SESSION_TAKEN_OVER.0),
-            _ => entry.reason_code == self.reason_code,
-        };
-        has_same_reason
-            && entry.step == "disconnected"
-            && entry.node == self.node
-            && entry.at >= self.connected_at
-    }
+/// Whether an entry of the history is the end of this connection.
+pub(super) fn is_same_end(last: &LastDisconnect, entry: &Happening) -> bool {
+    let has_same_reason = match end_reason(last) {
+        // The history has no normal disconnects.
+        EndReason::Disconnect | EndReason::DisconnectWithWill => false,
+        // The node could not store its reason. A takeover is the end of the connection before this one.
+        EndReason::NodeFailed => entry.reason_code != Some(ReasonCode::SESSION_TAKEN_OVER.0),
+        _ => entry.reason_code == last.reason_code,
+    };
+    has_same_reason
+        && entry.step == "disconnected"
+        && entry.node == last.node
+        && entry.at >= last.connected_at
+}
 
-    /// If the node could not report the end, as in an outage, the session has a later time than the history.
-    pub(super) fn with_time_from(mut self, history: &[Trouble]) -> Self {
-        let mut entries = history.iter().map(|it| &it.last);
-        if let Some(end) = entries.find(|it| self.is_same_end(it) && it.at < self.at) {
-            self.at.clone_from(&end.at);
+/// If the node could not report the end, as in an outage, the session has a later time than the history.
+pub(super) fn with_time_from(mut last: LastDisconnect, history: &[Trouble]) -> LastDisconnect {
+    let mut entries = history.iter().map(|it| &it.last);
+    if let Some(end) = entries.find(|it| is_same_end(&last, it) && it.at < last.at) {
+        last.at.clone_from(&end.at);
+    }
+    last
+}
+
+/// A reason that only a newer node knows counts as `closed`.
+pub(super) fn end_reason(last: &LastDisconnect) -> EndReason {
+    let known = (EndReason::ALL.into_iter()).find(|it| words(*it).0 == last.reason);
+    known.unwrap_or(EndReason::Closed)
+}
+
+/// `which` is the subject, such as "The last connection".
+pub(super) fn sentence(last: &LastDisconnect, which: &str) -> String {
+    let LastDisconnect {
+        at,
+        connected_at,
+        text,
+        node,
+        ..
+    } = last;
+    let from = last.address.as_ref().map(|it| format!(" from {it}"));
+    let from = from.unwrap_or_default();
+    let began = format!("{which}{from} to node {node} began at {connected_at}");
+    match end_reason(last) {
+        EndReason::Created | EndReason::Restored => {
+            format!("No connection has ended since {at}, when {text}.")
         }
-        self
+        EndReason::NodeFailed => format!("{began} and was given up at {at}: {text}."),
+        _ => format!("{began} and ended at {at}: {text}."),
     }
+}
 
-    /// A reason that only a newer node knows counts as `closed`.
-    pub(super) fn end_reason(&self) -> EndReason {
-        let known = (EndReason::ALL.into_iter()).find(|it| words(*it).0 == self.reason);
-        known.unwrap_or(EndReason::Closed)
-    }
-
-    /// `which` is the subject, such as "The last connection".
-    pub(super) fn sentence(&self, which: &str) -> String {
-        let Self {
-            at,
-            connected_at,
-            text,
-            node,
-            ..
-        } = self;
-        let from = self.address.as_ref().map(|it| format!(" from {it}"));
-        let from = from.unwrap_or_default();
-        let began = format!("{which}{from} to node {node} began at {connected_at}");
-        match self.end_reason() {
-            EndReason::Created | EndReason::Restored => {
-                format!("No connection has ended since {at}, when {text}.")
-            }
-            EndReason::NodeFailed => format!("{began} and was given up at {at}: {text}."),
-            _ => format!("{began} and ended at {at}: {text}."),
+pub(super) fn advice_after(last: &LastDisconnect) -> &'static str {
+    let reason = end_reason(last);
+    match (reason, words(reason).2) {
+        (EndReason::Disconnect | EndReason::DisconnectWithWill, _) => {
+            "The client ended the connection itself, so its own log has the cause."
         }
-    }
-
-    pub(super) fn advice(&self) -> &'static str {
-        let reason = self.end_reason();
-        match (reason, words(reason).2) {
-            (EndReason::Disconnect | EndReason::DisconnectWithWill, _) => {
-                "The client ended the connection itself, so its own log has the cause."
-            }
-            (EndReason::NodeStopped | EndReason::NodeFailed, _) => {
-                "The client has to connect again. Check that it retries, and that it can reach the other nodes."
-            }
-            (EndReason::Created | EndReason::Restored, _) => advice::NO_HISTORY,
-            // Without a fitting event, only the reason code can lead to advice.
-            (_, kind) => {
-                advice::of_event(kind.unwrap_or(EventKind::ByServer), self.reason_code, None)
-                    .unwrap_or_default()
-            }
+        (EndReason::NodeStopped | EndReason::NodeFailed, _) => {
+            "The client has to connect again. Check that it retries, and that it can reach the other nodes."
         }
+        (EndReason::Created | EndReason::Restored, _) => advice::NO_HISTORY,
+        // Without a fitting event, only the reason code can lead to advice.
+        (_, kind) => advice::of_event(kind.unwrap_or(EventKind::ByServer), last.reason_code, None)
+            .unwrap_or_default(),
     }
 }
 
@@ -295,7 +291,7 @@ mod tests {
                 json!({"at": at, "first_at": at, "count": 1, "node": node, "step": "disconnected"});
             let stored: LastDisconnect = from_value(stored).unwrap();
             assert_eq!(
-                stored.with_time_from(&[from_value(entry).unwrap()]).at,
+                with_time_from(stored, &[from_value(entry).unwrap()]).at,
                 expected,
                 "{reason} {node} {at}"
             );

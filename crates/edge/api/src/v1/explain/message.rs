@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::{Found, Target, wall_ms_of};
+use bifrust_management::parse::{client_id, qos_of};
 use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Subscription, Tenant, Topic};
 use bifrust_mqtt::{Draft, Unpublished, foreign_filter, foreign_topic};
 use bifrust_plugin_api::{Action, Answer};
@@ -15,12 +19,8 @@ use super::history::Whose;
 use super::last_connection::Recalled;
 use super::queue::Queue;
 use super::{advice, near, roles};
-use crate::broker::Broker;
-use crate::caller::Caller;
-use crate::clients::{Found, Target, wall_ms_of};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
-use crate::parse::{client_id, qos_of};
 use crate::problem::Problem;
 use crate::types::{Direction, Explanation, Level};
 use crate::v1::entry::time;

@@ -1,7 +1,8 @@
 //! Compares the queue of a client with the limits that apply to it.
 
+use bifrust_management::clients::{Found, Target};
+
 use super::advice;
-use crate::clients::{Found, Target};
 use crate::problem::Problem;
 
 pub(super) struct Queue {

@@ -1,12 +1,12 @@
 //! Names the topic role that lets a client use a topic, or keeps it from doing so.
 
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::Found;
 use bifrust_model::{ClientInfo, Qos};
 use bifrust_mqtt::RoleVerdict;
 use bifrust_plugin_api::Action;
 
 use super::findings::Findings;
-use crate::broker::Broker;
-use crate::clients::Found;
 use crate::types::{Direction, Level};
 
 /// What the client's roles say about publishing to the topic, and about subscribing to it. Only the connection of a device

@@ -3,6 +3,11 @@
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::{Account, Holder};
+use bifrust_management::broker::Broker;
+use bifrust_management::registry::{self, TRIES};
 use bifrust_model::{DEFAULT_TENANT, Tenant};
 use bifrust_objects::{
     BUILT_IN, Entered, Fields, drops_revocations, needs_self_service, stored_fields,
@@ -13,13 +18,8 @@ use bifrust_registry::{
 use serde_json::Value;
 
 use super::{key_files, revoking, showing};
-use crate::broker::Broker;
 use crate::budget::Turns;
-use crate::caller::Caller;
-use crate::declared::fields::Time;
-use crate::declared::{self, TRIES};
 use crate::extract::Json;
-use crate::holder::{Account, Holder};
 use crate::problem::Problem;
 use crate::types::{Reencrypted, TenantObject};
 use crate::v1::roles;
@@ -54,9 +54,9 @@ pub(super) async fn put(
         return Err(Problem::invalid("expires_at: this time has passed"));
     }
     for _ in 0..TRIES {
-        declared::catch_up(registry).await?;
+        registry::catch_up(registry).await?;
         (target.tenant.iter())
-            .try_for_each(|it| declared::existing(registry, &Target::tenant(it)).map(drop))?;
+            .try_for_each(|it| registry::existing(registry, &Target::tenant(it)).map(drop))?;
         let before = registry.get(&target);
         check_granted(caller, &target, before.as_ref())?;
         let status = before
@@ -80,7 +80,7 @@ pub(super) async fn put(
         let stored = changes.last().map_or(before, |it| it.after.clone());
         key_files::check(broker, &changes).await?;
         caller.confirm(registry, Time::now())?;
-        match declared::commit(caller.author(), registry, changes).await {
+        match registry::commit(caller.author(), registry, changes).await {
             Ok(()) => {
                 let owned = target.tenant.as_ref().map(|it| broker.objects.of(it));
                 if let Some(entry) =
@@ -107,7 +107,7 @@ async fn answer(
     ends_sessions: bool,
 ) -> Result<Json<TenantObject>, Problem> {
     let object = stored.as_ref().and_then(Item::object);
-    let object = object.ok_or_else(|| declared::missing(&target))?;
+    let object = object.ok_or_else(|| registry::missing(&target))?;
     let mut shown = showing::with_reports(broker, target.clone(), object).await;
     // Other nodes may still report the version before this one.
     shown.problem = broker.objects.problem(&target);
@@ -189,7 +189,7 @@ pub(super) async fn reencrypt(
     let mut changed = 0;
     for mut step in steps(&changes).map(<[_]>::to_vec) {
         // The other change has used the first key too.
-        while let Err(error) = declared::commit(Author::Operator, registry, step.clone()).await {
+        while let Err(error) = registry::commit(Author::Operator, registry, step.clone()).await {
             let ChangeError::Conflict(target) = error else {
                 return Err(error.into());
             };
@@ -312,7 +312,7 @@ pub(super) async fn delete(
     check_author(caller, &target)?;
     let registry = &broker.services.registry;
     if let (Kind::Method, Some(tenant)) = (target.kind, &target.tenant) {
-        declared::catch_up(registry).await?;
+        registry::catch_up(registry).await?;
         if broker
             .objects
             .of(tenant)
@@ -325,16 +325,16 @@ pub(super) async fn delete(
         }
     }
     if target.kind == Kind::Role {
-        declared::catch_up(registry).await?;
+        registry::catch_up(registry).await?;
         let removal = Change {
-            before: Some(declared::existing(registry, &target)?),
+            before: Some(registry::existing(registry, &target)?),
             target: target.clone(),
             after: None,
         };
         roles::check_one(registry, &removal)?;
         caller.confirm(registry, Time::now())?;
         // Not repeated after a conflict, because the other change may have made it a default role.
-        declared::commit(Author::Operator, registry, vec![removal]).await?;
+        registry::commit(Author::Operator, registry, vec![removal]).await?;
         return Ok((StatusCode::NO_CONTENT, HeaderMap::new()));
     }
     let mut headers = HeaderMap::new();
@@ -342,7 +342,7 @@ pub(super) async fn delete(
         let dropped = revoking::delete_authority(registry, caller, target).await?;
         headers.insert("bifrust-dropped-revocations", HeaderValue::from(dropped));
     } else {
-        declared::remove(registry, caller, target).await?;
+        registry::remove(registry, caller, target).await?;
     }
     Ok((StatusCode::NO_CONTENT, headers))
 }

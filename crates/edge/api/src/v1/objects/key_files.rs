@@ -4,12 +4,12 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_management::broker::Broker;
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_objects::{Objects, SECRET_FIELDS, stored_fields};
 use bifrust_registry::{Change, Item};
 use serde::{Deserialize, Serialize};
 
-use crate::broker::Broker;
-use crate::nodes::{NodeRequest, Nodes};
 use crate::problem::Problem;
 
 #[derive(Serialize, Deserialize)]

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bifrust_formats::fields::Time;
 use bifrust_inbox::{Sessions, StoredSession};
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::{Account, Holder};
+use bifrust_management::broker::Broker;
+use bifrust_management::clients::end_refused_sessions;
+use bifrust_management::registry::{self, TRIES};
 use bifrust_objects::{Fields, StoredAuthorities, revocation_count};
 use bifrust_registry::{Change, ChangeError, Item, Kind, PROTOCOL_0_3, Registry, Target};
 use serde_json::Value;
 
 use super::changing::CHECKING;
-use crate::broker::Broker;
-use crate::caller::Caller;
-use crate::clients::end_refused_sessions;
-use crate::declared::fields::Time;
-use crate::declared::{self, TRIES};
-use crate::holder::{Account, Holder};
 use crate::problem::Problem;
 
 pub(crate) fn stored_authorities(
@@ -98,9 +98,9 @@ pub(super) async fn delete_authority(
     target: Target,
 ) -> Result<usize, Problem> {
     for _ in 0..TRIES {
-        declared::catch_up(registry).await?;
+        registry::catch_up(registry).await?;
         let removal = Change {
-            before: Some(declared::existing(registry, &target)?),
+            before: Some(registry::existing(registry, &target)?),
             target: target.clone(),
             after: None,
         };
@@ -110,7 +110,7 @@ pub(super) async fn delete_authority(
             changes.iter().map(|it| dropped_count(it, &last)).sum()
         };
         caller.confirm(registry, Time::now())?;
-        match declared::commit(bifrust_registry::Author::Operator, registry, changes).await {
+        match registry::commit(bifrust_registry::Author::Operator, registry, changes).await {
             Ok(()) => return Ok(dropped),
             Err(ChangeError::Conflict(_)) => {}
             Err(error) => return Err(error.into()),
@@ -159,7 +159,7 @@ pub(super) async fn end_sessions(
     if let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) {
         let owned = broker.objects.of(tenant);
         let is_revoked = move |it: &StoredSession| owned.has_withdrawn(&it.certificates);
-        return end_refused_sessions(broker, which, Arc::new(is_revoked)).await;
+        return Ok(end_refused_sessions(broker, which, Arc::new(is_revoked)).await?);
     }
     let text = |name: &str| fields.get(name).and_then(Value::as_str).map(str::to_owned);
     let (client_id, user) = (text("client_id"), text("user"));
@@ -167,5 +167,5 @@ pub(super) async fn end_sessions(
         client_id.as_deref() == Some(it.key.client.as_str())
             || (user.is_some() && user.as_deref() == it.user.as_deref())
     };
-    end_refused_sessions(broker, which, Arc::new(is_banned)).await
+    Ok(end_refused_sessions(broker, which, Arc::new(is_banned)).await?)
 }

@@ -4,17 +4,17 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_formats::fields::Tenant;
+use bifrust_formats::paging::Paging;
+use bifrust_management::broker::Broker;
+use bifrust_management::nodes::{NodeRequest, Nodes};
+use bifrust_management::registry;
 use bifrust_model::{NodeId, TenantName};
 use bifrust_objects::{Objects, Report, needs_self_service, shown_fields};
 use bifrust_registry::{Item, Kind, Object, Target};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::broker::Broker;
-use crate::declared;
-use crate::declared::fields::Tenant;
-use crate::nodes::{NodeRequest, Nodes};
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{Direction, Page, TenantObject, UnnamedDirection};
 use crate::v1::roles::{Uses, placeholder_warning_in};
@@ -85,7 +85,7 @@ pub(super) async fn page(
 ) -> Result<Page<TenantObject>, Problem> {
     let registry = &broker.services.registry;
     (owner.iter())
-        .try_for_each(|it| declared::existing(registry, &Target::tenant(it)).map(drop))?;
+        .try_for_each(|it| registry::existing(registry, &Target::tenant(it)).map(drop))?;
     let reports = reports_of(broker, owner.as_ref(), kind).await;
     let uses = uses_of(broker, owner.as_ref(), kind);
     let show = |target, item: Item| {
@@ -97,12 +97,18 @@ pub(super) async fn page(
             uses.as_ref(),
         ))
     };
-    declared::page(registry, kind, owner.as_ref(), paging, show)
+    Ok(registry::page(
+        registry,
+        kind,
+        owner.as_ref(),
+        paging,
+        show,
+    )?)
 }
 
 pub(super) async fn one(broker: &Broker, target: Target) -> Result<TenantObject, Problem> {
-    let item = declared::find(&broker.services.registry, &target).await?;
-    let object = item.object().ok_or_else(|| declared::missing(&target))?;
+    let item = registry::find(&broker.services.registry, &target).await?;
+    let object = item.object().ok_or_else(|| registry::missing(&target))?;
     Ok(with_reports(broker, target, object).await)
 }
 

@@ -4,16 +4,18 @@ mod objects;
 
 use std::collections::{HashMap, HashSet};
 
+use bifrust_formats::declared_state::{
+    DeclaredKey, DeclaredState, DeclaredTenant, DeclaredUser, Mistake,
+};
+use bifrust_formats::fields::{KeyName, NodeName, PlanName, Table, Tenant, UserName, texts};
+use bifrust_formats::plans::{self, changed_plan, check_settings};
 use bifrust_model::TenantName;
 use bifrust_objects::Objects;
 use bifrust_registry::{
     ApiKey, Change, DEFAULT_PLAN, Item, Kind, Plan, Quota, Registry, Target, TenantState, User,
 };
 
-use super::document::{DeclaredKey, DeclaredState, DeclaredTenant, DeclaredUser, Mistake};
-use crate::declared::fields::{KeyName, NodeName, PlanName, Table, Tenant, UserName, texts};
-use crate::declared::plans::{changed_plan, check_settings};
-use crate::v1::{placement, plans, roles};
+use crate::v1::{placement, roles};
 
 /// The URLs of changed objects. Their addresses have yet to be checked.
 pub(super) type Urls = Vec<(Target, String)>;
@@ -146,7 +148,7 @@ impl Comparison<'_> {
         let first = self.changes.len();
         for (user, declared) in &tenant.users.0 {
             let target = Target::user(name, &user.0);
-            self.set(target, |before| declared.item(before, prunes))?;
+            self.set(target, |before| user_of(declared, before, prunes))?;
         }
         let is_named = |user: &str| tenant.users.0.contains_key(&UserName(user.to_owned()));
         self.prune(&Target::user(name, ""), is_named);
@@ -176,7 +178,7 @@ impl Comparison<'_> {
                     return Err(mistake(&target, message.to_owned()));
                 }
             }
-            self.set(target, |before| declared.item(before, prunes))?;
+            self.set(target, |before| key_of(declared, before, prunes))?;
         }
         let is_named = |name: &str| keys.0.contains_key(&KeyName(name.to_owned()));
         self.prune(&Target::key(tenant, ""), is_named);
@@ -227,50 +229,46 @@ impl Comparison<'_> {
     }
 }
 
-impl DeclaredUser {
-    fn item(&self, before: Option<&Item>, prunes: bool) -> Result<Item, String> {
-        let old = match before {
-            Some(Item::User(old)) => Some(old),
-            _ => None,
-        };
-        let given = self.password_hash.as_ref().map(|hash| &hash.0);
-        let password_hash = given.or_else(|| Some(&old?.password_hash)).ok_or(
-            "a new user needs a password_hash; or create it with `bifrust user add` first",
-        )?;
-        let kept = old.filter(|_| !prunes);
-        // The verifier of an earlier password must never stay. A document without hashes removes none.
-        let same_password = given.map_or(old, |hash| kept.filter(|old| old.password_hash == *hash));
-        let scram = self.scram.as_ref().map(|scram| scram.0.clone());
-        let acl = (self.acl.as_ref()).map(|rules| rules.iter().map(|it| it.0.clone()).collect());
-        let has_both = self.publish.is_some() && self.subscribe.is_some();
-        Ok(Item::User(User {
-            acl: acl.or_else(|| kept.filter(|_| !has_both)?.acl.clone()),
-            roles: self.roles.clone().or_else(|| kept?.roles.clone()),
-            password_hash: password_hash.clone(),
-            scram: scram.or_else(|| same_password?.scram.clone()),
-            publish: (self.publish.as_deref().map(texts)).or_else(|| kept?.publish.clone()),
-            subscribe: (self.subscribe.as_deref().map(texts)).or_else(|| kept?.subscribe.clone()),
-        }))
-    }
+fn user_of(declared: &DeclaredUser, before: Option<&Item>, prunes: bool) -> Result<Item, String> {
+    let old = match before {
+        Some(Item::User(old)) => Some(old),
+        _ => None,
+    };
+    let given = declared.password_hash.as_ref().map(|hash| &hash.0);
+    let password_hash = given
+        .or_else(|| Some(&old?.password_hash))
+        .ok_or("a new user needs a password_hash; or create it with `bifrust user add` first")?;
+    let kept = old.filter(|_| !prunes);
+    // The verifier of an earlier password must never stay. A document without hashes removes none.
+    let same_password = given.map_or(old, |hash| kept.filter(|old| old.password_hash == *hash));
+    let scram = declared.scram.as_ref().map(|scram| scram.0.clone());
+    let acl = (declared.acl.as_ref()).map(|rules| rules.iter().map(|it| it.0.clone()).collect());
+    let has_both = declared.publish.is_some() && declared.subscribe.is_some();
+    Ok(Item::User(User {
+        acl: acl.or_else(|| kept.filter(|_| !has_both)?.acl.clone()),
+        roles: declared.roles.clone().or_else(|| kept?.roles.clone()),
+        password_hash: password_hash.clone(),
+        scram: scram.or_else(|| same_password?.scram.clone()),
+        publish: (declared.publish.as_deref().map(texts)).or_else(|| kept?.publish.clone()),
+        subscribe: (declared.subscribe.as_deref().map(texts)).or_else(|| kept?.subscribe.clone()),
+    }))
 }
 
-impl DeclaredKey {
-    fn item(&self, before: Option<&Item>, prunes: bool) -> Result<Item, String> {
-        let old = match before {
-            Some(Item::Key(old)) => Some(old),
-            _ => None,
-        };
-        let given = self.secret_sha256.as_ref().map(|hash| hash.bytes());
-        let hash = given.or_else(|| Some(old?.hash)).ok_or(
-            "a new key needs a secret_sha256; or create it with `bifrust key create` first",
-        )?;
-        let kept = old.filter(|_| !prunes);
-        Ok(Item::Key(ApiKey {
-            hash,
-            role: self.role.into(),
-            expires_at: (self.expires_at.map(|time| time.0)).or_else(|| kept?.expires_at),
-        }))
-    }
+fn key_of(declared: &DeclaredKey, before: Option<&Item>, prunes: bool) -> Result<Item, String> {
+    let old = match before {
+        Some(Item::Key(old)) => Some(old),
+        _ => None,
+    };
+    let given = declared.secret_sha256.as_ref().map(|hash| hash.bytes());
+    let hash = given
+        .or_else(|| Some(old?.hash))
+        .ok_or("a new key needs a secret_sha256; or create it with `bifrust key create` first")?;
+    let kept = old.filter(|_| !prunes);
+    Ok(Item::Key(ApiKey {
+        hash,
+        role: declared.role.into(),
+        expires_at: (declared.expires_at.map(|time| time.0)).or_else(|| kept?.expires_at),
+    }))
 }
 
 pub(super) fn mistake(target: &Target, message: String) -> Mistake {

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use bifrust_formats::declared_state::Mistake;
+use bifrust_formats::plans;
+use bifrust_management::nodes::Nodes;
 use bifrust_model::TenantName;
 use bifrust_objects::{is_default_role, lost_revocation_count, stored_fields, takeover_warnings};
 use bifrust_registry::{
@@ -9,12 +12,9 @@ use bifrust_registry::{
 };
 
 use super::comparison::mistake;
-use super::document::Mistake;
-use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::types::{Direction, UnnamedDirection};
 use crate::v1::objects::revoking::{dropped_count, last_deletions};
-use crate::v1::plans;
 use crate::v1::roles::{ends_default, has_default, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
 

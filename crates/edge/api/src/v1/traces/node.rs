@@ -4,11 +4,11 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::{ClientId, NodeId, TenantName, TopicFilter};
 use bifrust_mqtt::{Audience, Diagnosis, Mailboxes, Trace, Watch};
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::{NodeRequest, Nodes};
 use crate::types::{Happening, TraceInfo};
 use crate::v1::entry::audience;
 use crate::v1::entry::happening_of;

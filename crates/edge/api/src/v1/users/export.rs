@@ -3,18 +3,18 @@
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use bifrust_formats::user_table::{Format, Writer};
+use bifrust_management::broker::Broker;
+use bifrust_management::registry;
 use bifrust_model::TenantName;
 use bifrust_registry::{Item, Target};
 use futures_util::stream::{self, StreamExt as _};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use crate::broker::Broker;
-use crate::declared;
 use crate::extract::{OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
-use crate::user_table::{Format, Writer};
 
 /// Number of users in one piece of the response. One user can have 32 KiB of rules.
 const PIECE_USERS: usize = 32;
@@ -70,9 +70,9 @@ async fn export(
     with_hashes: bool,
 ) -> Result<Response, Problem> {
     let registry = broker.services.registry.clone();
-    declared::catch_up(&registry).await?;
+    registry::catch_up(&registry).await?;
     let known = registry.known(&tenant);
-    let number = (known.ok_or_else(|| declared::missing(&Target::tenant(&tenant)))?).number;
+    let number = (known.ok_or_else(|| registry::missing(&Target::tenant(&tenant)))?).number;
     let format = options.format.unwrap_or_default();
     let mut writer = Writer::new(format, with_hashes);
     let (head, end) = (writer.head(), writer.end());

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_management::nodes::{NoAnswer, NodeRequest, Nodes};
 use bifrust_model::NodeId;
 use bifrust_providers::{ListedUser, PasswordAuth};
 use bifrust_registry::Target;
 use bifrust_text::search::Search;
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::{NoAnswer, NodeRequest, Nodes};
 use crate::problem::Problem;
 
 /// Size of a node's answer, as JSON, at which it ends.

@@ -9,6 +9,15 @@ use std::time::SystemTime;
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use bifrust_formats::fields::Time;
+use bifrust_formats::user_table::{self, HashOptions};
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::audit::notes;
+use bifrust_management::broker::Broker;
+use bifrust_management::nodes::{NoAnswer, Nodes};
+use bifrust_management::registry;
+use bifrust_management::registry::user_imports::{self, ALREADY_RUNNING};
 use bifrust_model::{Tenant, TenantName};
 use bifrust_registry::{Change, Target};
 use serde::Deserialize;
@@ -17,19 +26,11 @@ use utoipa::IntoParams;
 use self::job::Job;
 use self::plan::Plan;
 use super::files::{self, FileUser, ReadFile};
-use crate::audit_notes;
-use crate::broker::Broker;
 use crate::budget::Turns;
-use crate::caller::Caller;
-use crate::declared::{self, fields::Time};
 use crate::extract::{Body, Json, OfTenant, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
-use crate::holder::Holder;
-use crate::nodes::{NoAnswer, Nodes};
 use crate::problem::Problem;
 use crate::types::{UserImport, UserImportOutcomes, UserImportState};
-use crate::user_imports::{self, ALREADY_RUNNING};
-use crate::user_table::{self, HashOptions};
 
 /// One file is read at a time, because that takes a core and several times the size of the file.
 static READING: Turns = Turns::new("read a file of users");
@@ -71,9 +72,9 @@ async fn import_users(
 ) -> Result<(StatusCode, Json<UserImport>), Problem> {
     hashes.check().map_err(Problem::invalid)?;
     let registry = &broker.services.registry;
-    declared::catch_up(registry).await?;
+    registry::catch_up(registry).await?;
     if registry.must_exist() {
-        declared::existing(registry, &Target::tenant(&tenant))?;
+        registry::existing(registry, &Target::tenant(&tenant))?;
     }
     let plan = Plan {
         registry: registry.clone(),
@@ -88,7 +89,7 @@ async fn import_users(
     });
     let (plan, rows, mut report) = checked.await?;
     if !report.errors.is_empty() {
-        audit_notes::note_result("result", "file rejected".into());
+        notes::note_result("result", "file rejected".into());
     }
     if options.dry_run {
         return Ok((StatusCode::OK, Json(report)));
@@ -107,7 +108,7 @@ async fn import_users(
     // Two imports that begin on two nodes at once do no harm, so a node that does not answer holds up no import.
     let latest = user_imports::find(&broker.nodes, tenant.number, false).await;
     if matches!(latest, Ok(Some(it)) if it.state == UserImportState::Running) {
-        return Err(ALREADY_RUNNING);
+        return Err(ALREADY_RUNNING.into());
     }
     report.state = UserImportState::Running;
     report.started_at = Some(humantime::format_rfc3339_millis(SystemTime::now()).to_string());
@@ -124,7 +125,7 @@ async fn import_users(
         caller,
         progress,
     };
-    audit_notes::spawn(job.run(rows));
+    notes::spawn(job.run(rows));
     Ok((StatusCode::ACCEPTED, Json(report)))
 }
 
@@ -158,7 +159,7 @@ async fn latest_import(
     cancels: bool,
 ) -> Result<UserImport, Problem> {
     let tenant = broker.find_tenant(name).await?;
-    let tenant = tenant.ok_or_else(|| declared::missing(&Target::tenant(name)))?;
+    let tenant = tenant.ok_or_else(|| registry::missing(&Target::tenant(name)))?;
     let found = user_imports::find(&broker.nodes, tenant.number, cancels).await?;
     found.ok_or_else(|| {
         Problem::not_found(
@@ -174,19 +175,19 @@ async fn created_tenant(
     name: &TenantName,
 ) -> Result<Arc<Tenant>, Problem> {
     let (registry, target) = (&broker.services.registry, Target::tenant(name));
-    let plan = || {
+    let plan = || -> Result<_, Problem> {
         caller.confirm(registry, Time::now())?;
         let nothing = Change {
             target: target.clone(),
             before: None,
             after: None,
         };
-        declared::with_tenant(registry, nothing)
+        Ok(registry::with_tenant(registry, nothing)?)
     };
-    declared::update_as(caller.author(), registry, plan).await?;
-    registry
+    registry::update_as(caller.author(), registry, plan).await?;
+    Ok(registry
         .known(name)
-        .ok_or_else(|| declared::missing(&target))
+        .ok_or_else(|| registry::missing(&target))?)
 }
 
 /// The tenant's users in the users files of all nodes, by name. Reading them all takes fewer requests than asking for each

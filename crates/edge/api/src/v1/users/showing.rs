@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use bifrust_formats::paging::Paging;
+use bifrust_management::broker::Broker;
+use bifrust_management::registry;
 use bifrust_model::TenantName;
 use bifrust_registry::{Item, Kind, Registry, Target};
 use bifrust_text::search::Search;
 
 use super::files::{self, FileUser, Key, ReadFile};
-use crate::broker::Broker;
-use crate::declared;
-use crate::page::Paging;
 use crate::problem::Problem;
 use crate::types::{ClusterPage, UnnamedDirection, User, UserSource};
 use crate::v1::roles;
@@ -88,7 +88,7 @@ pub(super) async fn page(
         Item::User(user) => Some(of_registry(registry, &target, user, false)),
         _ => None,
     };
-    let registered = declared::search(registry, Kind::User, only, search, paging, show).await?;
+    let registered = registry::search(registry, Kind::User, only, search, paging, show).await?;
     let mut all = BTreeMap::new();
     for mut user in registered.items {
         let key = (user.tenant.clone(), user.name.clone());

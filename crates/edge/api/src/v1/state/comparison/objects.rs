@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bifrust_formats::declared_state::{DeclaredTenant, Mistake, Objects};
 use bifrust_model::TenantName;
 use bifrust_objects::{Fields, check_name, drops_revocations};
 use bifrust_registry::{Change, Item, Kind, Target};
@@ -10,7 +11,6 @@ use super::{Comparison, mistake};
 use crate::v1::objects::changing::{check_chain, convert_expiry};
 use crate::v1::objects::revoking::stored_authorities;
 use crate::v1::roles::ends_default;
-use crate::v1::state::document::{DeclaredTenant, Mistake, Objects};
 
 impl Comparison<'_> {
     pub(super) fn objects_of(

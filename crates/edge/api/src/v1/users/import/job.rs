@@ -6,18 +6,19 @@
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
+use bifrust_formats::fields::Time;
+use bifrust_formats::user_table::Row;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::registry;
+use bifrust_management::registry::user_imports::Progress;
 use bifrust_model::TenantNumber;
 use bifrust_providers::{ScramVerifier, hash_password, is_password};
 use bifrust_registry::{CHANGES_MAX, User};
 
 use super::plan::Plan;
-use crate::caller::Caller;
-use crate::declared::{self, fields::Time};
-use crate::holder::Holder;
 use crate::problem::Problem;
 use crate::types::{UserImportOutcomes, UserImportState};
-use crate::user_imports::Progress;
-use crate::user_table::Row;
 use crate::v1::users::{HASHING, Hashes};
 
 /// A step ends after hashing for this long, so that the progress moves and a cancellation takes effect.
@@ -93,7 +94,7 @@ impl Job {
             }
         }
         let (registry, mut after) = (&self.plan.registry, before);
-        let changes = || {
+        let changes = || -> Result<_, Problem> {
             self.caller.confirm(registry, Time::now())?;
             if registry.known(&self.plan.tenant).map(|it| it.number) != Some(self.tenant) {
                 return Err(Problem::conflict("the tenant was deleted"));
@@ -107,7 +108,7 @@ impl Job {
             }
             Ok(changes)
         };
-        declared::update_as(self.caller.author(), registry, changes).await?;
+        registry::update_as(self.caller.author(), registry, changes).await?;
         Ok((step.len(), after))
     }
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use bifrust_formats::user_table::{LISTS, Password, Remarks, Row};
 use bifrust_model::{DEFAULT_TENANT, TenantName};
 use bifrust_registry::{Change, Item, Kind, Quota, Registry, Target, TenantState, User};
 
 use crate::types::{Direction, UserImport, UserImportOutcomes, UserImportState};
-use crate::user_table::{LISTS, Password, Remarks, Row};
 use crate::v1::roles;
 use crate::v1::users::files::FileUser;
 use crate::v1::users::{Hashes, stored};
@@ -245,11 +245,12 @@ fn user_after(
 
 #[cfg(test)]
 mod tests {
+    use bifrust_formats::user_table::{self, HashOptions};
+    use bifrust_management::registry;
     use bifrust_registry::{ChangeError, PROTOCOL_0_3};
 
     use super::*;
-    use crate::declared::{self, testing::Fixture};
-    use crate::user_table::{self, HashOptions};
+    use crate::testing::Fixture;
 
     const BCRYPT: &str = "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu";
 
@@ -286,7 +287,7 @@ mod tests {
             panic!("the user is new");
         };
         let author = bifrust_registry::Author::Operator;
-        let stored = declared::commit(author, &fixture.registry, vec![change]).await;
+        let stored = registry::commit(author, &fixture.registry, vec![change]).await;
         assert_eq!(stored, Err(ChangeError::OlderNode));
         fixture.registry.set_cluster_version(PROTOCOL_0_3);
         assert_eq!(errors(&plan, &file), "");

@@ -1,0 +1,20 @@
+//! The formats in which operators and the broker exchange data. This crate reads, checks and writes them. It performs no
+//! I/O and changes nothing in the broker.
+//!
+//! | Module | Format |
+//! |---|---|
+//! | [`user_table`] | users as CSV or JSON, for imports and exports |
+//! | [`declared_state`], [`difference`] | the document of `bifrust apply`, and the description of a change |
+//! | [`types`], [`paging`] | the JSON of the management API and of `--json` |
+//! | [`fields`], [`plans`] | the checked names and values that these formats share |
+
+mod amounts;
+pub mod declared_state;
+pub mod difference;
+pub mod fields;
+#[doc(hidden)]
+pub mod fuzz;
+pub mod paging;
+pub mod plans;
+pub mod types;
+pub mod user_table;

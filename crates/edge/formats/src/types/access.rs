@@ -1,0 +1,226 @@
+//! Callers, API keys and users.
+
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
+
+use super::{Direction, UnnamedDirection};
+use crate::fields::{self, KeyName, Rule};
+
+/// What a caller may do. Each role includes the ones before it: a `viewer` reads everything except payloads and
+/// secrets; an `operator` also acts on clients, sessions and messages; an `admin` also changes tenants, users and keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Viewer,
+    Operator,
+    Admin,
+}
+
+/// The identity and rights of a caller.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = Caller)]
+pub struct CallerInfo {
+    /// The name of the API key, or `uid:N` for a local command.
+    pub name: String,
+    pub role: Role,
+    /// The only tenant that the caller may manage; null for all of them.
+    pub tenant: Option<String>,
+    /// The tenant that commands use if none is named.
+    pub default_tenant: String,
+}
+
+/// An API key, without its secret.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct Key {
+    /// Unique among the keys of its tenant, or among those for all tenants.
+    pub name: String,
+    pub role: Role,
+    /// The only tenant that the key may manage; null for all of them.
+    pub tenant: Option<String>,
+    /// When the key stops working; null for never.
+    #[schema(format = DateTime)]
+    pub expires_at: Option<String>,
+}
+
+/// An API key to create.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewKey {
+    #[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$", example = "dashboard")]
+    pub name: KeyName,
+    pub role: Role,
+    /// The only tenant that the key may manage. Left out: the same tenants as the caller.
+    #[schema(value_type = Option<String>, pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")]
+    pub tenant: Option<fields::Tenant>,
+    /// Seconds after which the key stops working. Left out: never. A key that expires cannot create one that lasts longer.
+    #[schema(minimum = 1)]
+    pub expires_in_seconds: Option<u64>,
+}
+
+/// A new API key.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct CreatedKey {
+    #[serde(flatten)]
+    pub key: Key,
+    /// The bearer token. It is shown only this once.
+    pub secret: String,
+}
+
+/// Where a user is stored: in the `registry`, which all nodes share, or in the users `file` of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum UserSource {
+    #[default]
+    Registry,
+    File,
+}
+
+/// A user of MQTT clients.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct User {
+    pub tenant: String,
+    pub name: String,
+    /// Whether the user can authenticate with SCRAM-SHA-256.
+    pub scram: bool,
+    /// Topic filters that the user may publish to; null allows all topics, unless `unnamed_direction` denies them.
+    pub publish: Option<Vec<String>>,
+    /// Topic filters that the user may subscribe to; null allows all topics, unless `unnamed_direction` denies them.
+    pub subscribe: Option<Vec<String>>,
+    /// Ordered rules that each message from or to the user must also pass, such as `read sensors/#`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acl: Option<Vec<String>>,
+    /// The names of its topic roles. With this list, even an empty one, null in `publish` or `subscribe` allows no topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Vec<String>>,
+    /// The tenant's default roles, whose denials always apply. The user also gets what they allow, unless `roles` or the
+    /// list for that direction is empty. Null in `publish` or `subscribe` then allows no further topic.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub default_roles: Vec<String>,
+    /// Present if a rule has `${clientid}` or `${username}`, which are no placeholders here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Present if the user has rules for only one direction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unnamed_direction: Option<UnnamedDirection>,
+    #[serde(default)]
+    #[schema(required)]
+    pub source: UserSource,
+    /// Whether a users file has a user of this name, which applies again when this one is removed.
+    #[serde(default)]
+    #[schema(required)]
+    pub hides_file_user: bool,
+    /// Whether the users files of some nodes lack this user, or have other rules for it. Each node follows its own file.
+    #[serde(default)]
+    #[schema(required)]
+    pub differs_between_nodes: bool,
+}
+
+/// A new user, or changes of one. What is left out stays as it is, or as in the users file if the new user hides one there.
+/// Giving both lists of rules removes the user's `acl`. In rules, `%c` stands for the client id and `%u` for the user name.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserChanges {
+    /// The password. A new user needs this or `password_base64`.
+    #[schema(min_length = 1)]
+    pub password: Option<String>,
+    /// The password in Base64, if it is not UTF-8.
+    pub password_base64: Option<String>,
+    /// Whether the user can authenticate with SCRAM-SHA-256. To turn it on, also give the password.
+    pub scram: Option<bool>,
+    /// Topic filters that the user may publish to; null removes the list.
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Option<Vec<String>>, example = json!(["devices/%c/up"]))]
+    pub publish: Option<Option<Vec<Rule>>>,
+    /// Topic filters that the user may subscribe to; null removes the list.
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Option<Vec<String>>, example = json!(["devices/%c/#"]))]
+    pub subscribe: Option<Option<Vec<Rule>>>,
+    /// The names of the user's topic roles. An empty list leaves the user only what its own rules allow. Null removes the
+    /// list, so that a user without rules gets the default roles, or else all topics.
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Option<Vec<String>>, example = json!([]))]
+    pub roles: Option<Option<Vec<String>>>,
+}
+
+/// Tells a member that is null from one that is left out.
+fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
+}
+
+impl From<bifrust_providers::ListedUser> for User {
+    fn from(user: bifrust_providers::ListedUser) -> Self {
+        Self {
+            tenant: user.tenant,
+            name: user.name,
+            scram: user.scram,
+            publish: user.publish,
+            subscribe: user.subscribe,
+            acl: user.acl,
+            roles: None,
+            default_roles: Vec::new(),
+            warning: None,
+            unnamed_direction: None,
+            source: UserSource::File,
+            hides_file_user: false,
+            differs_between_nodes: false,
+        }
+    }
+}
+
+impl User {
+    /// The direction without rules, if only the other one has some. An `acl` and roles have rules for both.
+    pub fn direction_without_rules(&self) -> Option<Direction> {
+        Direction::unnamed(self.publish.is_some(), self.subscribe.is_some())
+            .filter(|_| self.acl.is_none() && self.roles.is_none())
+    }
+
+    /// The value of [`Self::warning`] for the user's rules.
+    pub fn placeholder_warning(&self) -> Option<String> {
+        let lists = [&self.publish, &self.subscribe, &self.acl];
+        bifrust_providers::placeholder_warning(
+            lists.into_iter().flatten().flatten().map(String::as_str),
+        )
+    }
+}
+
+impl Role {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+impl From<bifrust_registry::Role> for Role {
+    fn from(role: bifrust_registry::Role) -> Self {
+        match role {
+            bifrust_registry::Role::Viewer => Self::Viewer,
+            bifrust_registry::Role::Operator => Self::Operator,
+            bifrust_registry::Role::Admin => Self::Admin,
+        }
+    }
+}
+
+impl From<Role> for bifrust_registry::Role {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Viewer => Self::Viewer,
+            Role::Operator => Self::Operator,
+            Role::Admin => Self::Admin,
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Files with a table of users: CSV and JSON as EMQX takes them, as spreadsheets save them, and as an export writes them.
+//!
+//! ```text
+//! bytes -> encoding -> text -> csv or json -> the cells of each line -> row -> Row
+//! users of the registry -> writing -> bytes
+//! ```
+//!
+//! This module performs no I/O and does not know which users exist. Its messages never quote a password or a hash.
+
+mod columns;
+mod csv;
+mod encoding;
+mod hashes;
+mod json;
+mod remarks;
+mod row;
+mod text_cell;
+mod writing;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+
+use self::columns::Cells;
+pub use self::columns::LISTS;
+pub use self::hashes::HashOptions;
+pub use self::remarks::Remarks;
+pub use self::row::{Password, Row};
+pub use self::writing::{Format, Writer};
+
+/// Maximum number of users in a file. That is more than the registry has room for in one tenant.
+const USERS_MAX: usize = 250_000;
+
+/// Maximum size of one user in a file. Its parsed form can take many times as much memory.
+const USER_BYTES_MAX: usize = 256 << 10;
+
+const TOO_LARGE: &str =
+    "this user is larger than 256 KiB; look for a quote or a bracket that is not closed";
+
+/// The valid users of a file, and what is wrong with the rest.
+pub struct Table {
+    /// The valid users, in the order of the file.
+    pub rows: Vec<Row>,
+    /// The errors and warnings.
+    pub remarks: Remarks,
+}
+
+/// Collects the users that the reader of a format finds.
+struct Collector<'a> {
+    table: Table,
+    options: &'a HashOptions,
+    /// The line of each name.
+    lines: HashMap<String, u64>,
+    /// The number of users so far, with the invalid ones.
+    count: usize,
+}
+
+/// Reads a file of either format.
+pub fn read(bytes: Vec<u8>, options: &HashOptions) -> Table {
+    let mut collector = Collector {
+        table: Table {
+            rows: Vec::new(),
+            remarks: Remarks::default(),
+        },
+        options,
+        lines: HashMap::new(),
+        count: 0,
+    };
+    if let Some(text) = encoding::decode(bytes, collector.remarks()) {
+        if json::is_json(&text) {
+            json::read(&text, &mut collector);
+        } else {
+            csv::read(&text, &mut collector);
+        }
+    }
+    let mut table = collector.table;
+    if table.rows.is_empty() && table.remarks.errors.is_empty() {
+        table.remarks.error(None, "the file has no users");
+    }
+    table
+}
+
+impl Collector<'_> {
+    fn remarks(&mut self) -> &mut Remarks {
+        &mut self.table.remarks
+    }
+
+    /// Takes the cells of one user, or the reason why they cannot be read. Breaks if the reader should stop.
+    fn add(&mut self, line: u64, cells: Result<Cells, String>) -> ControlFlow<()> {
+        let remarks = &mut self.table.remarks;
+        self.count += 1;
+        if self.count > USERS_MAX {
+            let why = format!("a file has at most {USERS_MAX} users; split it");
+            remarks.error(Some(line), &why);
+            return ControlFlow::Break(());
+        }
+        match cells.and_then(|cells| Row::new(line, cells, self.options, remarks)) {
+            Ok(row) => match self.lines.get(&row.name) {
+                Some(first) => {
+                    let why = format!("line {first} has a user of the same name; keep only one");
+                    remarks.error(Some(line), &why);
+                }
+                None => {
+                    self.lines.insert(row.name.clone(), line);
+                    self.table.rows.push(row);
+                }
+            },
+            Err(why) => remarks.error(Some(line), &why),
+        }
+        if remarks.is_full() {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Turns positions in a text into line numbers. The positions must not decrease.
+struct Lines<'a> {
+    text: &'a [u8],
+    position: usize,
+    line: u64,
+}
+
+impl<'a> Lines<'a> {
+    fn new(text: &'a str) -> Self {
+        Self {
+            text: text.as_bytes(),
+            position: 0,
+            line: 1,
+        }
+    }
+
+    /// The line of the first character from this position on that is no line break.
+    fn at(&mut self, position: usize) -> u64 {
+        while let Some(&byte) = self.text.get(self.position)
+            && (self.position < position || matches!(byte, b'\r' | b'\n'))
+        {
+            self.position += 1;
+            let is_lone_return = byte == b'\r' && self.text.get(self.position) != Some(&b'\n');
+            self.line += u64::from(byte == b'\n' || is_lone_return);
+        }
+        self.line
+    }
+}

@@ -1,0 +1,25 @@
+//! Finds, lists and steers the clients of the whole cluster, for `/v1` and for BifroMQ's operations.
+//!
+//! ```text
+//! connected clients, subscriptions of transient sessions   <- the shards of each node (`requests`)
+//! persistent sessions with their subscriptions and queues  <- the inbox service
+//! ```
+
+mod act;
+mod ask;
+mod find;
+mod groups;
+mod list;
+mod requests;
+mod session;
+mod subscribers;
+mod time;
+
+pub use self::act::{disconnect_all, end_idle_sessions, end_refused_sessions};
+pub use self::ask::{ask, read};
+pub use self::find::{Found, Target};
+pub use self::groups::list_members;
+pub use self::list::{Listed, Position, list_clients, list_subscriptions, slow_subscribers};
+pub use self::requests::serve_client_requests;
+pub use self::requests::{Change, Filters, Kick, Outcome, Place, Stopping, scheme};
+pub use self::time::{wall_ms, wall_ms_of};

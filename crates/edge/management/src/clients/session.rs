@@ -1,0 +1,73 @@
+//! Creates a persistent session, and sets its limits.
+
+use std::sync::Arc;
+
+use bifrust_inbox::{InboxError, SessionLimits};
+use bifrust_mqtt::Uncreated;
+
+use super::ask::{INBOX_WITHIN, call};
+use super::find::Target;
+use crate::error::Error;
+
+impl Target<'_> {
+    /// Creates the session unless the user has it already. Returns whether it is new.
+    pub async fn create(&self, user: Option<Arc<str>>, expiry_seconds: u32) -> Result<bool, Error> {
+        let client = &self.key.client;
+        let in_use = || {
+            Error::conflict(format!(
+                "the client id {client:?} has a session of another user, or a connection without a persistent session; \
+                 end that session, or choose another id"
+            ))
+        };
+        if let Some(stored) = self.stored().await? {
+            return if stored.user == user {
+                Ok(false)
+            } else {
+                Err(in_use())
+            };
+        }
+        let (services, tenant, whose) = (
+            self.broker.services.clone(),
+            self.tenant.clone(),
+            (client.clone(), user),
+        );
+        // In a task of its own, which goes on if the caller hangs up.
+        let created = tokio::spawn(async move {
+            bifrust_mqtt::create_session(&services, &tenant, whose, expiry_seconds).await
+        });
+        match created.await.unwrap_or(Err(Uncreated::Unavailable)) {
+            Ok(()) => Ok(true),
+            Err(Uncreated::InUse) => Err(in_use()),
+            Err(error @ Uncreated::Quota(_)) => Err(Error::conflict(error.to_string())),
+            Err(error @ Uncreated::Unavailable) => Err(Error::unavailable(error.to_string())),
+        }
+    }
+
+    /// Whether all nodes know limits of sessions.
+    pub(super) fn may_have_limits(&self) -> bool {
+        self.broker.services.registry.cluster_version() >= SessionLimits::PROTOCOL
+    }
+
+    /// Replaces the limits of the client's persistent session.
+    pub async fn set_limits(&self, limits: SessionLimits) -> Result<(), Error> {
+        if !self.may_have_limits() {
+            return Err(Error::conflict(
+                "sessions cannot have limits while a node of the cluster has an older program; upgrade all nodes, and \
+                 evict those that will not come back",
+            ));
+        }
+        let Some(stored) = self.session_of(&self.find().await?).await? else {
+            return Err(Error::conflict(
+                "only a persistent session can have limits, and this client has none",
+            ));
+        };
+        let inbox = &self.broker.services.inbox;
+        let set = call(INBOX_WITHIN, |done| {
+            inbox.set_limits(&self.key, stored.incarnation, limits, done)
+        });
+        set.await.map_err(|error| match error {
+            InboxError::Fenced => Error::not_found("the session has just ended"),
+            error => Error::unavailable(format!("{error}; repeat the request")),
+        })
+    }
+}

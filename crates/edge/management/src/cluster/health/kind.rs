@@ -1,0 +1,56 @@
+//! The kinds of causes, each with its name in the API and its page of the manual.
+
+use bifrust_formats::types::{HealthCause, HealthState};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    NoMajority,
+    NoCopy,
+    NoLeader,
+    CutOff,
+    NoMqttNode,
+    NotRunning,
+    NodeDown,
+    NodeStopped,
+    FewCopies,
+    CatchingUp,
+    StuckReplicas,
+    ReplicasDiffer,
+    FullDisk,
+    SlowDisk,
+    Links,
+    WrongTime,
+    Draining,
+    FilesDiffer,
+}
+
+impl Kind {
+    pub(super) fn cause(self, state: HealthState, message: impl Into<String>) -> HealthCause {
+        let (name, page) = match self {
+            Self::NoMajority => ("no_majority", "lost-majority.md"),
+            Self::NoCopy => ("no_copy", "lost-majority.md"),
+            Self::NoLeader => ("no_leader", "lost-majority.md"),
+            Self::CutOff => ("cut_off", "sub-clusters.md#when-a-node-is-cut-off"),
+            Self::NoMqttNode => ("no_mqtt_node", "sub-clusters.md#give-nodes-roles"),
+            Self::NotRunning => ("not_running", "cluster.md#troubleshooting"),
+            Self::NodeDown => ("node_down", "health.md#a-node-is-down"),
+            Self::NodeStopped => ("node_stopped", "health.md#a-node-is-down"),
+            Self::FewCopies => ("few_copies", "cluster.md#add-and-remove-nodes"),
+            Self::CatchingUp => ("catching_up", "cluster.md#restart-or-upgrade-a-node"),
+            Self::StuckReplicas => ("stuck_replicas", "checking-replicas.md#stuck-replicas"),
+            Self::ReplicasDiffer => ("replicas_differ", "checking-replicas.md#repair"),
+            Self::FullDisk => ("full_disk", "health.md#a-disk-is-full-or-fails"),
+            Self::SlowDisk => ("slow_disk", "health.md#a-disk-is-full-or-fails"),
+            Self::Links => ("faulty_links", "fitness.md#what-to-do"),
+            Self::WrongTime => ("wrong_time", "time.md#in-a-cluster"),
+            Self::Draining => ("draining", "cluster.md#restart-or-upgrade-a-node"),
+            Self::FilesDiffer => ("files_differ", "cluster.md#three-nodes"),
+        };
+        HealthCause {
+            kind: name.to_owned(),
+            state,
+            message: message.into(),
+            page: format!("docs/operating/{page}"),
+        }
+    }
+}

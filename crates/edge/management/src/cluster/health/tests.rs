@@ -1,0 +1,314 @@
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bifrust_formats::types::{HealthState, Range};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::cluster::replicas::SERVICES;
+
+/// A cluster as its first node sees it. The id of a node is its name.
+struct Scene {
+    cluster: Value,
+    survey: RangeSurvey,
+    readiness: Readiness,
+    /// The node that has not finished its start.
+    starting: &'static str,
+}
+
+impl Scene {
+    /// Each node has a name, its roles and its state. Each service has one range, on the nodes with its role.
+    fn of(nodes: &[(&str, &str, &str)]) -> Self {
+        let mut survey = RangeSurvey::default();
+        let roles = ["routes", "routes", "retained", "sessions"];
+        for (service, role) in SERVICES.into_iter().zip(roles) {
+            let stores = |it: &&(&str, &str, &str)| it.1.contains(role) || it.1.contains("store");
+            let voters: Vec<_> = nodes.iter().filter(stores).collect();
+            if voters.iter().any(|it| it.2 == "alive") {
+                let voters: Vec<_> = voters.iter().map(|it| it.0).collect();
+                survey
+                    .ranges
+                    .push((range(service, &voters), Duration::ZERO));
+            } else {
+                survey.uncovered.push((service, Duration::ZERO));
+            }
+        }
+        let node = |(name, roles, state): &(&str, &str, &str)| {
+            let stores_data = *roles != "mqtt";
+            json!({
+                "id": name, "name": name, "roles": Vec::from_iter(roles.split(',')), "state": state, "incarnation": 1,
+                "address": "10.0.0.1:1", "shares_data": true, "stores_data": stores_data, "ranges": u32::from(stores_data),
+            })
+        };
+        let cluster = json!({
+            "cluster": "c", "node": nodes[0].0, "copies": 3, "fewest_copies": 3, "may_fail": 0,
+            "nodes": Vec::from_iter(nodes.iter().map(node)),
+        });
+        Self {
+            cluster,
+            survey,
+            readiness: Readiness::Ready,
+            starting: "",
+        }
+    }
+
+    /// Three standard nodes, of which the last two are in these states.
+    fn standard(second: &str, third: &str) -> Self {
+        let roles = "mqtt,store";
+        Self::of(&[
+            ("a", roles, "alive"),
+            ("b", roles, second),
+            ("c", roles, third),
+        ])
+    }
+
+    /// One node for clients and three for each kind of data, of which these are down.
+    fn sub_clusters(down: &[&str]) -> Self {
+        let groups = [
+            ("mqtt", &["m1", "m2"][..]),
+            ("sessions", &["s1", "s2", "s3"]),
+            ("retained", &["k1", "k2", "k3"]),
+            ("routes", &["r1", "r2", "r3"]),
+        ];
+        let state = |name| {
+            if down.contains(&name) {
+                "down"
+            } else {
+                "alive"
+            }
+        };
+        let mut nodes = Vec::new();
+        for (role, names) in groups {
+            nodes.extend(names.iter().map(|name| (*name, role, state(*name))));
+        }
+        Self::of(&nodes)
+    }
+
+    fn health(&self) -> ClusterHealth {
+        self.observe(assess)
+    }
+
+    fn observe<T>(&self, judge: impl FnOnce(&Observation<'_>) -> T) -> T {
+        let cluster: Cluster = serde_json::from_value(self.cluster.clone()).unwrap();
+        let named = |node: &Node| Some((node.id.clone(), node.name.clone()?));
+        judge(&Observation {
+            readiness: self.readiness,
+            own: OwnNode::default(),
+            cluster: Some(&cluster),
+            survey: Some(&self.survey),
+            starts: &Starts::of(cluster.nodes.iter().filter(|it| it.id != self.starting)),
+            names: &cluster.nodes.iter().filter_map(named).collect(),
+        })
+    }
+
+    #[track_caller]
+    fn assert(&self, state: HealthState, messages: &[&str]) {
+        let health = self.health();
+        let found: Vec<_> = health.causes.iter().map(|it| &*it.message).collect();
+        assert_eq!((health.state, &found[..]), (state, messages));
+    }
+}
+
+fn range(service: &str, voters: &[&str]) -> Range {
+    let range = json!({"id": "1", "service": service, "start": "", "term": 1, "voters": voters, "learners": []});
+    serde_json::from_value(range).unwrap()
+}
+
+#[test]
+fn three_nodes_are_degraded_without_one_and_down_without_two() {
+    Scene::standard("alive", "alive").assert(Healthy, &[]);
+    let effect = "all data is available, but no further node may fail";
+    Scene::standard("alive", "down").assert(Degraded, &[&format!("node c is down; {effect}")]);
+    Scene::standard("left", "alive").assert(Degraded, &[&format!("node b was stopped; {effect}")]);
+    let mut scene = Scene::standard("suspect", "suspect");
+    let outage = "most copies of sessions, retained, routes and registry cannot be reached, so clients cannot connect, \
+                  subscribe or publish reliably";
+    scene.assert(Down, &[outage, "nodes b and c do not answer"]);
+    scene.readiness = Readiness::CutOff;
+    let kinds: Vec<_> = (scene.health().causes.into_iter().map(|it| it.kind)).collect();
+    assert_eq!(kinds, ["no_majority", "cut_off", "node_down"]);
+}
+
+#[test]
+fn a_voter_that_the_membership_has_forgotten_is_still_missed() {
+    let mut scene = Scene::standard("alive", "down");
+    scene.cluster["nodes"].as_array_mut().unwrap().pop();
+    assert_eq!(scene.health().state, Degraded);
+    assert!(
+        scene.health().causes[0]
+            .message
+            .starts_with("node c is down")
+    );
+}
+
+#[test]
+fn a_dead_node_without_copies_is_only_a_remark() {
+    let remark = "node m2 is down, but has no copy of the data";
+    Scene::sub_clusters(&["m2"]).assert(Healthy, &[remark]);
+    // The cluster has replaced the copies of this node.
+    let mut scene = Scene::standard("alive", "alive");
+    let mut replaced = scene.cluster["nodes"][1].clone();
+    (replaced["id"], replaced["state"]) = (json!("0123456789"), json!("down"));
+    scene.cluster["nodes"]
+        .as_array_mut()
+        .unwrap()
+        .push(replaced);
+    let remark = "node b (01234567) is down, but has no copy of the data";
+    scene.assert(Healthy, &[remark]);
+}
+
+#[test]
+fn only_the_sub_cluster_of_retained_messages_may_be_lost_without_an_outage() {
+    let outage = "most copies of sessions cannot be reached, so clients cannot connect, and messages cannot be queued";
+    Scene::sub_clusters(&["s1", "s3"]).assert(Down, &[outage, "nodes s1 and s3 are down"]);
+    let outage =
+        "no running node has a copy of retained, so clients are served without retained messages";
+    let absent = "nodes k1, k2 and k3 are down";
+    Scene::sub_clusters(&["k1", "k2", "k3"]).assert(Degraded, &[outage, absent]);
+    assert_eq!(Scene::sub_clusters(&["r1", "r2"]).health().state, Down);
+    let one_of_each = Scene::sub_clusters(&["s1", "k1", "r1"]);
+    assert_eq!(one_of_each.health().state, Degraded);
+}
+
+#[test]
+fn ranges_that_a_running_node_has_not_reported_count_as_lost_only_after_a_while() {
+    let mut scene = Scene::sub_clusters(&["k1"]);
+    scene.survey.ranges.retain(|it| it.0.service != "inbox");
+    scene.survey.uncovered.push(("inbox", Duration::ZERO));
+    scene.survey.silent = BTreeSet::from(["s1", "s2", "s3"].map(str::to_owned));
+    assert_eq!(scene.health().state, Degraded);
+    scene.survey.uncovered[0].1 = Duration::from_secs(10);
+    assert_eq!(scene.health().causes[0].kind, "no_copy");
+}
+
+#[test]
+fn an_election_is_an_outage_only_if_it_lasts() {
+    let mut scene = Scene::standard("alive", "alive");
+    let electing = range("inbox", &["a", "b", "c"]);
+    scene.survey.ranges.push((electing, Duration::from_secs(9)));
+    scene.assert(Healthy, &[]);
+    scene.survey.ranges[4].1 = Duration::from_secs(10);
+    let outage = "the nodes cannot elect a leader for 1 of 2 ranges of sessions, so clients cannot connect, and \
+                  messages cannot be queued";
+    scene.assert(Down, &[outage]);
+}
+
+#[test]
+fn a_change_of_replicas_needs_a_majority_of_the_old_voters_too() {
+    let mut scene = Scene::sub_clusters(&["s1", "s2"]);
+    let (sessions, _) = scene.survey.ranges.last_mut().unwrap();
+    sessions.joining = vec!["r1".to_owned(), "r2".to_owned()];
+    sessions.leaving = vec!["s1".to_owned(), "s2".to_owned()];
+    sessions.voters.extend(sessions.joining.clone());
+    assert_eq!(scene.health().causes[0].kind, "no_majority");
+}
+
+#[test]
+fn a_cluster_is_down_if_no_node_accepts_clients() {
+    let stores = ["a", "b", "c"].map(|name| (name, "store", "alive"));
+    let outage = "no node has the role mqtt, so clients cannot connect";
+    Scene::of(&stores).assert(Down, &[outage]);
+    let mut scene = Scene::sub_clusters(&["m2"]);
+    scene.cluster["nodes"][0]["draining"] = json!(true);
+    let outage =
+        "clients cannot connect, because no node with the role mqtt accepts them: m1 and m2";
+    assert_eq!(scene.health().causes[0].message, outage);
+}
+
+#[test]
+fn unfit_nodes_and_missing_copies_degrade_a_cluster() {
+    let mut scene = Scene::standard("alive", "alive");
+    scene.survey.ranges[0].0.behind = vec!["b".to_owned()];
+    let behind = "node b is catching up with the others; stop no node meanwhile";
+    scene.assert(Degraded, &[behind]);
+    scene.cluster["nodes"][1]["unfit"] = json!("full_disk");
+    scene.assert(Degraded, &["node b has a nearly full disk"]);
+    for node in [0, 2] {
+        scene.cluster["nodes"][node]["unfit"] = json!("full_disk");
+    }
+    let full = "nodes a, b and c have a nearly full disk, so the cluster refuses messages that it would have to store";
+    scene.assert(Degraded, &[full]);
+
+    let node = |name| (name, "mqtt,store", "alive");
+    for (nodes, state) in [
+        (&[node("a")][..], Healthy),
+        (&[node("a"), node("b")], Degraded),
+    ] {
+        let mut scene = Scene::of(nodes);
+        scene.cluster["fewest_copies"] = json!(1);
+        let few = "some data has only 1 of 3 copies; add nodes that store data";
+        scene.assert(state, &[few]);
+    }
+}
+
+#[test]
+fn a_single_node_depends_on_its_readiness_and_its_disk() {
+    let health = |readiness, is_disk_full, is_disk_hanging| {
+        let health = assess(&Observation {
+            starts: &Starts::default(),
+            readiness,
+            own: OwnNode {
+                has_listeners: true,
+                is_disk_full,
+                is_disk_hanging,
+            },
+            cluster: None,
+            survey: None,
+            names: &BTreeMap::new(),
+        });
+        let kinds: Vec<_> = health.causes.into_iter().map(|it| it.kind).collect();
+        format!("{} {}", health.state.name(), kinds.join(" "))
+    };
+    assert_eq!(health(Readiness::Ready, false, false), "healthy ");
+    assert_eq!(health(Readiness::Ready, true, false), "degraded full_disk");
+    assert_eq!(health(Readiness::Ready, false, true), "degraded slow_disk");
+    assert_eq!(
+        health(Readiness::Starting, false, false),
+        "down not_running"
+    );
+}
+
+#[test]
+fn the_manual_lists_each_kind_and_has_its_page() {
+    let read = |page: &str| {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/operating");
+        std::fs::read_to_string(format!("{folder}/{page}")).unwrap()
+    };
+    let arms = include_str!("kind.rs").split("=> (").skip(1);
+    let arms: Vec<Vec<_>> = arms.map(|arm| arm.split('"').collect()).collect();
+    assert!(arms.len() > 15);
+    for arm in arms {
+        let (name, link) = (arm[1], arm[3]);
+        assert!(read("health.md").contains(&format!("`{name}`")), "{name}");
+        let (page, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let heading = format!("# {}", anchor.replace('-', " "));
+        assert!(read(page).to_lowercase().contains(&heading), "{link}");
+    }
+}
+
+#[test]
+fn the_cluster_is_degraded_until_a_node_with_data_has_started() {
+    let mut scene = Scene::sub_clusters(&[]);
+    scene.starting = "s2";
+    scene.assert(Degraded, &["node s2 is starting"]);
+    scene.starting = "m2";
+    scene.assert(Healthy, &["node m2 is starting"]);
+}
+
+#[test]
+fn requests_give_up_only_on_a_service_that_cannot_elect_a_leader() {
+    let outage = |mut scene: Scene, service, seconds| {
+        let time = Duration::from_secs(seconds);
+        scene.survey.ranges.iter_mut().for_each(|it| it.1 = time);
+        scene.survey.uncovered.iter_mut().for_each(|it| it.1 = time);
+        scene.observe(|seen| outage_of(seen, &[service]))
+    };
+    let cause = outage(Scene::standard("down", "suspect"), "inbox", 2).unwrap();
+    assert!(cause.starts_with("nodes b and c are down"), "{cause}");
+    assert_eq!(outage(Scene::standard("down", "suspect"), "inbox", 1), None);
+    assert_eq!(outage(Scene::standard("down", "alive"), "inbox", 60), None);
+    for down in [&["k1", "k2"][..], &["k1", "k2", "k3"]] {
+        assert!(outage(Scene::sub_clusters(down), "retain", 2).is_some());
+        assert_eq!(outage(Scene::sub_clusters(down), "registry", 60), None);
+    }
+}

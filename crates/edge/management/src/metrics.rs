@@ -1,0 +1,8 @@
+//! The metrics of a node and of its tenants.
+
+pub mod meters;
+pub mod process;
+pub mod scrape;
+pub mod text;
+pub mod usage;
+pub mod values;
