@@ -40,6 +40,7 @@ mod retired;
 mod salvage;
 mod scan;
 mod sealing;
+mod snapshots;
 mod tail;
 mod tombstones;
 mod trickle;
@@ -56,6 +57,7 @@ use memtables::Memtables;
 use reclaim::{Fingerprint, Policy, Schedule};
 use retired::RetiredMemtables;
 pub(crate) use salvage::salvage;
+use snapshots::Snapshots;
 #[cfg(feature = "testing")]
 pub(crate) use tail::whole_batches;
 use tombstones::Tombstones;
@@ -105,6 +107,7 @@ struct Disk {
     trickle: Trickle,
     /// Each open read holds a clone, so that the reference count shows whether there are any.
     tables: Arc<Tables>,
+    snapshots: Snapshots,
     db: Database,
     path: PathBuf,
     journal: JournalSync,
@@ -217,6 +220,7 @@ impl Disk {
                 all: tables,
                 suspicion: Suspicion::new(path),
             }),
+            snapshots: Snapshots::new(db.clone()),
             db,
             path: path.to_owned(),
             journal,
@@ -364,7 +368,7 @@ impl Read for Disk {
             // A snapshot is needed, because `range` of a keyspace also returns rows that are
             // written meanwhile.
             Some(bounds) => rows(
-                self.db.snapshot().range::<&[u8], _>(table, bounds),
+                self.snapshots.open().range::<&[u8], _>(table, bounds),
                 direction,
                 tables,
             ),
@@ -423,8 +427,8 @@ impl Engine for Disk {
             // The engine does not tell the number of a batch. It is this one, or a higher one if
             // another thread takes a number first.
             let seqno = self.db.seqno();
-            changes
-                .commit()
+            self.snapshots
+                .commit(changes)
                 .map_err(|error| self.tables.suspicion.note(error))?;
             self.next_seqno.fetch_max(seqno + 1, Ordering::Release);
         }
@@ -450,7 +454,7 @@ impl Engine for Disk {
     fn snapshot(&self) -> Box<dyn Read> {
         let tables = self.tables.clone(); // first, so that `reclaim` misses no open read
         Box::new(DiskSnapshot {
-            snapshot: self.db.snapshot(),
+            snapshot: self.snapshots.open(),
             tables,
         })
     }

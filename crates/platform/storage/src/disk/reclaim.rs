@@ -48,7 +48,8 @@ fn has_work(disk: &Disk, policy: Policy) -> bool {
 /// Runs one pass, with at most `room` bytes of temporary files.
 pub(super) fn reclaim(disk: &Disk, room: u64, policy: Policy) -> Result<(), StorageError> {
     // Reads that start later see all tombstones that exist now.
-    let (visible, is_read) = (disk.db.visible_seqno(), has_reads(disk));
+    let visible = disk.snapshots.open().seqno();
+    let is_read = has_reads(disk);
     check_snapshots(disk);
     drop_old_tables(disk)?;
     let mut pass = Pass {
@@ -71,7 +72,7 @@ pub(super) fn reclaim(disk: &Disk, room: u64, policy: Policy) -> Result<(), Stor
 /// memtable or completes a flush or compaction.
 pub(super) fn drop_old_tables(disk: &Disk) -> Result<(), StorageError> {
     // All reads that start from here on see at least this sequence number.
-    let visible = disk.db.visible_seqno();
+    let visible = disk.snapshots.open().seqno();
     let oldest_read = if has_reads(disk) {
         watermark(disk)
     } else {

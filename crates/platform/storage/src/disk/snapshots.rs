@@ -1,0 +1,90 @@
+//! Opens snapshots that see each batch as a whole or not at all.
+//!
+//! A flush or compaction of `fjall` takes a sequence number and makes it visible, even while a batch with a lower number
+//! is only partly in the memtables. So no snapshot is opened during a write. Readers get a copy of the snapshot from
+//! before the write instead, and never wait for the write, which may itself wait for the disk.
+
+use std::sync::{Mutex, PoisonError, RwLock};
+
+use fjall::{Database, OwnedWriteBatch, Snapshot};
+
+pub(super) struct Snapshots {
+    db: Database,
+    /// Held during a write. With overlapping writes, there might never be a moment to open a newer snapshot.
+    writing: Mutex<()>,
+    /// The rows before the running write.
+    before_write: RwLock<Option<Snapshot>>,
+}
+
+impl Snapshots {
+    pub(super) fn new(db: Database) -> Self {
+        Self {
+            db,
+            writing: Mutex::default(),
+            before_write: RwLock::default(),
+        }
+    }
+
+    /// A snapshot with all completed writes. No later snapshot has a lower sequence number.
+    pub(super) fn open(&self) -> Snapshot {
+        // The lock keeps a write from starting until the snapshot is open.
+        let before_write = (self.before_write.read()).unwrap_or_else(PoisonError::into_inner);
+        before_write.clone().unwrap_or_else(|| self.db.snapshot())
+    }
+
+    /// Writes a batch. After an error or a panic the engine refuses all writes, and readers keep the earlier rows.
+    pub(super) fn commit(&self, batch: OwnedWriteBatch) -> fjall::Result<()> {
+        let before_write = || (self.before_write.write()).unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        before_write().get_or_insert_with(|| self.db.snapshot());
+        batch.commit()?;
+        *before_write() = None;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Bound::Unbounded;
+    use std::thread;
+    use std::time::Duration;
+
+    use fjall::AbstractTree as _;
+
+    use super::super::Disk;
+    use crate::{Engine as _, FjallConfig, Keyspace, Read, WriteBatch};
+
+    const FIRST: Keyspace = Keyspace("test.first");
+    const SECOND: Keyspace = Keyspace("test.second");
+    const OTHER: Keyspace = Keyspace("test.other");
+
+    fn has_row(rows: &dyn Read, keyspace: Keyspace) -> bool {
+        rows.seek(keyspace, b"key", Unbounded).unwrap().is_some()
+    }
+
+    #[test]
+    fn a_flush_during_a_write_shows_no_part_of_the_batch_and_readers_do_not_wait() {
+        let (folder, all) = (tempfile::tempdir().unwrap(), [FIRST, SECOND, OTHER]);
+        let disk = Disk::open(folder.path(), &all, &FjallConfig::default()).unwrap();
+        let tree = |keyspace| &disk.tables.rows(keyspace).unwrap().tree;
+        let write = |keyspaces: &[Keyspace]| {
+            let mut batch = WriteBatch::new();
+            keyspaces.iter().for_each(|it| batch.put(*it, "key", "x"));
+            disk.write(batch).unwrap();
+        };
+        write(&[OTHER]);
+        let during = thread::scope(|scope| {
+            // Halts the write between its two rows.
+            let _halt = tree(SECOND).get_version_history_lock();
+            scope.spawn(|| write(&[FIRST, SECOND]));
+            while disk.get(FIRST, b"key").unwrap().is_none() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            tree(OTHER).flush_active_memtable(0).unwrap();
+            assert!(!has_row(&disk, FIRST), "a scan sees half a batch");
+            disk.snapshot()
+        });
+        assert_eq!(all.map(|it| has_row(&*during, it)), [false, false, true]);
+        assert_eq!(all.map(|it| has_row(&*disk.snapshot(), it)), [true; 3]);
+    }
+}
