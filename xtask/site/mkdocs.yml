@@ -121,6 +121,7 @@ nav:
       - Design:
           - docs/internals/design/storage.md
           - docs/internals/design/fjall.md
+          - docs/internals/design/threads.md
           - docs/internals/design/delivery.md
           - docs/internals/design/groups.md
           - docs/internals/design/connections.md

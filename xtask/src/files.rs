@@ -1,4 +1,4 @@
-//! Checks source files: length, no `unwrap` outside of tests, no `mod.rs`.
+//! Checks source files: length, no `unwrap` or unsupervised thread outside of tests, no `mod.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,12 @@ pub(crate) const FOLDERS: [&str; 6] = ["benches", "crates", "examples", "fuzz", 
 const ENDINGS: [&str; 5] = ["c", "h", "js", "py", "rs"];
 /// The folder with product code.
 pub(crate) const PRODUCT: &str = "crates";
+/// Crates that may start threads directly: the one that supervises them, and the programs around or beside a node.
+const WITH_OWN_THREADS: [&str; 3] = [
+    "crates/foundation/threads",
+    "crates/node/bifrust",
+    "crates/node/connect",
+];
 
 /// All violations in the source files.
 pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
@@ -74,6 +80,12 @@ fn file_problems(name: &Path, text: &str) -> Vec<String> {
             format!("{shown}:{number}: unwrap on a product path; answer the error, or expect(\"why it cannot fail\")")
         }));
     }
+    if is_product(name) && !WITH_OWN_THREADS.iter().any(|it| name.starts_with(it)) {
+        let spawns = product_lines(text).filter(|(_, line)| starts_thread(line));
+        problems.extend(spawns.map(|(number, _)| {
+            format!("{shown}:{number}: unsupervised thread; start it with bifrust_threads::Thread")
+        }));
+    }
     problems
 }
 
@@ -98,6 +110,11 @@ fn product_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
                 .is_some_and(|(_, next)| next.trim_end().ends_with('{') && next.contains("mod "));
         (!opens_tests).then_some((number, line))
     })
+}
+
+fn starts_thread(line: &str) -> bool {
+    let code = line.split("//").next().unwrap_or_default();
+    code.contains("thread::spawn") || code.contains("thread::Builder")
 }
 
 fn has_unwrap(line: &str) -> bool {
@@ -135,6 +152,15 @@ mod tests {
         let call = concat!("let x = y.unwrap", "();\n");
         let text = format!("#[cfg(test)]\nmod tests;\n{call}");
         assert_eq!(problems("crates/a/b/src/c.rs", &text), 1);
+    }
+
+    #[test]
+    fn only_tests_and_programs_start_unsupervised_threads() {
+        for text in ["std::thread::spawn(run);", "thread::Builder::new()"] {
+            assert_eq!(problems("crates/node/node/src/c.rs", text), 1);
+            assert_eq!(problems("crates/node/node/tests/c.rs", text), 0);
+            assert_eq!(problems("crates/node/bifrust/src/c.rs", text), 0);
+        }
     }
 
     #[test]

@@ -9,9 +9,10 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const FLOORS: [&str; 5] = ["foundation", "platform", "service", "edge", "node"];
 
 /// All allowed dependencies within a floor. A new one needs a reason in `docs/internals/design/`.
-const ARROWS: [(&str, &[&str]); 19] = [
+const ARROWS: [(&str, &[&str]); 20] = [
     ("bifrust-fair-queue", &["bifrust-model"]),
     ("bifrust-plugin-api", &["bifrust-model"]),
+    ("bifrust-threads", &["bifrust-planted"]),
     ("bifrust-rpc", &["bifrust-cluster"]),
     ("bifrust-http-client", &["bifrust-tls-files"]),
     ("bifrust-client-transport", &["bifrust-tls-files"]),

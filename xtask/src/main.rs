@@ -20,7 +20,7 @@ use cargo_metadata::MetadataCommand;
 const HELP: &str = "\
 Checks of the workspace itself:
   cargo xtask layers   crates depend only on lower floors, or on the same floor as stated
-  cargo xtask files    no file over 800 lines, no unwrap on a product path, no mod.rs,
+  cargo xtask files    no file over 800 lines, no unwrap or unsupervised thread on a product path, no mod.rs,
                        one test program for each crate, and no file of tests outside of it
   cargo xtask structure
                        in the MQTT layer, imports in order, and rules without clocks, threads and sockets

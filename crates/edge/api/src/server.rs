@@ -5,7 +5,6 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -17,6 +16,7 @@ use bifrust_kv::fitness::{Fitness, Symptom};
 use bifrust_management::cluster::readiness::Readiness;
 use bifrust_management::metrics::scrape::scrape;
 use bifrust_management::metrics::text;
+use bifrust_threads::{Thread, supervised};
 use bytes::Bytes;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -87,8 +87,7 @@ fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    thread: Thread,
 }
 
 impl Server {
@@ -120,27 +119,24 @@ impl Server {
             .build()
             .map_err(io)?;
         let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new()
-            .name("api".to_owned())
-            .spawn(move || {
-                let api = ApiState(Arc::new(config));
-                let served = runtime.block_on(serve(
-                    (listener, of_tenants),
-                    socket.ok(),
-                    api,
-                    audit,
-                    stopped,
-                ));
-                if let Err(error) = served {
-                    tracing::error!(%error, "the API port cannot be set up, so it does not answer");
-                }
-                runtime.shutdown_timeout(STOP_WITHIN);
-            })
-            .map_err(io)?;
+        let thread = Thread::service("api", move |_| {
+            let api = ApiState(Arc::new(config));
+            let served = runtime.block_on(serve(
+                (listener, of_tenants),
+                socket.ok(),
+                api,
+                audit,
+                stopped,
+            ));
+            if let Err(error) = served {
+                tracing::error!(%error, "the API port cannot be set up, so it does not answer");
+            }
+            runtime.shutdown_timeout(STOP_WITHIN);
+        })
+        .map_err(io)?;
         Ok(Self {
             address,
-            stop: Some(stop),
-            thread: Some(thread),
+            thread: thread.on_stop(|| drop(stop)),
         })
     }
 
@@ -150,21 +146,8 @@ impl Server {
     }
 
     /// Stops the server.
-    pub fn stop(mut self) {
-        self.close();
-    }
-
-    fn close(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // a panic was printed where it happened
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.close();
+    pub fn stop(self) {
+        self.thread.stop();
     }
 }
 
@@ -181,10 +164,13 @@ async fn serve(
     let socket = socket.map(tokio::net::UnixListener::from_std).transpose()?;
     let (for_all, for_tenants) = routers(api.clone(), audit.clone());
     let of_tenants = of_tenants.map(port).transpose()?;
-    tokio::spawn(audit.clone().keep_periods());
+    tokio::spawn(supervised("audit-periods", audit.clone().keep_periods()));
     let broker = api.broker.clone();
     let registry = move || Some(broker.get()?.services.registry.clone());
-    tokio::spawn(api.broker.audit_records.clone().store_all(registry));
+    tokio::spawn(supervised(
+        "audit-records",
+        api.broker.audit_records.clone().store_all(registry),
+    ));
     let sources = [
         Some((port(listener)?, for_all.clone())),
         socket.map(|socket| (Source::Socket(socket), for_all)),
@@ -192,7 +178,7 @@ async fn serve(
     ];
     for (source, router) in sources.into_iter().flatten() {
         let bounded = Bounded::new(source, listener::places(), &*api.meters);
-        tokio::spawn(bounded.serve(router));
+        tokio::spawn(supervised("listener", bounded.serve(router)));
     }
     let _ = stopped.await; // Dropping the sender is the signal.
     audit.end_period();

@@ -14,10 +14,10 @@ pub mod intake;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bifrust_kv::backup::{Source, Totals};
+use bifrust_threads::{Thread, contain};
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
@@ -95,14 +95,14 @@ impl BackupSlot {
             };
             let completed = self.0.completed.clone();
             let serve = move || serve(&*take, tell, &asked, &completed);
-            let thread = thread::Builder::new().name("backup".to_owned());
-            let thread = thread.spawn(serve).map_err(|error| {
+            let thread = Thread::job("backup", |_| contain(serve).unwrap_or_default());
+            let thread = thread.map_err(|error| {
                 tracing::error!(%error, "cannot start the thread for a backup");
                 FAILED
             })?;
             *under_way = Some(UnderWay {
-                ask: Some(ask),
-                thread: Some(thread),
+                ask,
+                thread,
                 was_ended,
             });
         }
@@ -113,7 +113,7 @@ impl BackupSlot {
     pub async fn ask(&self, id: String, wish: Wish) -> Result<Bytes, Error> {
         let (answer, answered) = oneshot::channel();
         let ask = Ask { id, wish, answer };
-        let asking = self.under_way().as_ref().and_then(|one| one.ask.clone());
+        let asking = self.under_way().as_ref().map(|one| one.ask.clone());
         // If the queue is full, this drops the request and its answer.
         let _ = asking.ok_or(GONE)?.try_send(ask);
         answered.await.unwrap_or(Err(GONE))
@@ -127,8 +127,9 @@ impl BackupSlot {
 
 /// The thread of a running backup.
 struct UnderWay {
-    ask: Option<SyncSender<Ask>>,
-    thread: Option<JoinHandle<()>>,
+    ask: SyncSender<Ask>,
+    /// After `ask`, whose drop ends the thread.
+    thread: Thread,
     /// Set before the last answer is sent, so that the client can start another backup right after
     /// it.
     was_ended: Arc<AtomicBool>,
@@ -136,17 +137,7 @@ struct UnderWay {
 
 impl UnderWay {
     fn is_over(&self) -> bool {
-        let has_stopped = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
-        has_stopped || self.was_ended.load(Ordering::Acquire)
-    }
-}
-
-impl Drop for UnderWay {
-    fn drop(&mut self) {
-        self.ask = None; // Tells the thread to end.
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // a panic was printed where it happened
-        }
+        self.thread.is_finished() || self.was_ended.load(Ordering::Acquire)
     }
 }
 

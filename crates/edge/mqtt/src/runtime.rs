@@ -6,9 +6,9 @@ mod workers;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use bifrust_threads::Thread;
 use bifrust_transport::ListenerKind;
 
 use crate::config::Config;
@@ -31,13 +31,13 @@ pub struct Bound {
     pub address: SocketAddr,
 }
 
-/// The running listeners and shards. End them with [`Server::stop`]; after a drop they run on, without the late
-/// answers of providers.
+/// The running listeners and shards. End them with [`Server::stop`]; a drop or a failure of the node
+/// closes all connections without detaching their sessions.
 pub struct Server {
     addresses: Vec<Bound>,
     mailboxes: Arc<Mailboxes>,
     workers: Arc<Workers>,
-    threads: Vec<JoinHandle<()>>,
+    threads: Vec<Thread>,
     waiter: Waiter,
 }
 
@@ -99,15 +99,8 @@ impl Server {
         let deadline = Instant::now() + within;
         self.workers.acceptor.stop();
         self.mailboxes.stop(deadline);
-        self.threads.into_iter().for_each(join);
-        join(self.waiter.stop());
+        self.threads.iter().for_each(Thread::join);
+        drop(self.waiter);
         self.mailboxes.connections()
-    }
-}
-
-fn join(thread: JoinHandle<()>) {
-    let name = thread.thread().name().unwrap_or_default().to_owned();
-    if thread.join().is_err() {
-        tracing::error!(thread = name, "a thread of the broker panicked");
     }
 }

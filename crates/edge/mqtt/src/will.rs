@@ -9,6 +9,7 @@ use bifrust_model::{Event, EventKind, Message, Tenant};
 use bifrust_plugin_api::{Access, Action, Answer};
 use bifrust_registry::{Quota, TenantStatus};
 use bifrust_retain::RetainError;
+use bifrust_threads::{Stop, Thread};
 use tokio::sync::mpsc;
 
 use crate::diagnosis::Entry;
@@ -138,7 +139,7 @@ fn either(done: Then<bool>) -> (Then<bool>, impl FnOnce()) {
 
 fn start_waiting() -> mpsc::Sender<Job> {
     let (sender, mut jobs) = mpsc::channel::<Job>(WAITING_MAX);
-    let run = move || {
+    let run = move |_: &Stop| {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
@@ -153,8 +154,7 @@ fn start_waiting() -> mpsc::Sender<Job> {
             Err(error) => tracing::error!(%error, "cannot create the event loop for wills"),
         }
     };
-    let thread = std::thread::Builder::new().name("mqtt-wills".to_owned());
-    if let Err(error) = thread.spawn(run) {
+    if let Err(error) = Thread::job("mqtt-wills", run).map(Thread::detach) {
         tracing::error!(%error, "cannot start the thread for wills");
     }
     sender

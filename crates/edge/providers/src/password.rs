@@ -36,6 +36,7 @@ use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthError, AuthMethod, AuthRequest, ExchangeAnswer,
     ExchangeRequest, Granted, Refusal, Review,
 };
+use bifrust_threads::Thread;
 
 use self::accounts::Accounts;
 pub use self::accounts::UserChange;
@@ -44,7 +45,6 @@ use self::job::{Job, Owner, Subject};
 pub use self::listing::ListedUser;
 use self::pool::Pool;
 use self::table::Account;
-use self::watch::Watch;
 pub use self::weak::{WeakPassword, WeakPasswords};
 use crate::roles::RoleChange;
 use crate::tenant_of;
@@ -72,7 +72,7 @@ pub struct PasswordConfig {
 pub struct PasswordAuth {
     inner: Arc<Inner>,
     pool: Pool,
-    watch: Watch,
+    watch: Thread,
     /// Its owner holds the registry, which holds this. A strong reference would keep both alive for ever.
     weak_passwords: OnceLock<Weak<WeakPasswords>>,
 }
@@ -117,7 +117,7 @@ impl PasswordAuth {
             config.weights.clone(),
         )
         .map_err(io)?;
-        let watch = Watch::start(inner.clone(), stamp).map_err(io)?;
+        let watch = watch::start(inner.clone(), stamp).map_err(io)?;
         Ok(Self {
             inner,
             pool,

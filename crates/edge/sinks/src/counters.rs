@@ -1,11 +1,11 @@
 //! Counts what each sink has sent and dropped, and writes its trouble to the log.
 
 use std::io;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
+use bifrust_threads::Thread;
 
 use crate::lock;
 use crate::pump::Failure;
@@ -140,15 +140,13 @@ pub(crate) fn dropped(sink: &str, reason: &str, meters: &dyn Meters) -> Counter 
 
 /// Starts the thread that logs trouble; it ends when the result is dropped. A sink's own thread cannot do this, because
 /// it may be blocked, and the thread that reports an event must not wait for the log.
-pub(crate) fn watch(sinks: Vec<Arc<Counters>>) -> io::Result<Sender<()>> {
-    let (running, stopped) = channel();
-    let thread = std::thread::Builder::new().name("sinks-watch".to_owned());
-    thread.spawn(move || {
-        while stopped.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+pub(crate) fn watch(sinks: Vec<Arc<Counters>>) -> io::Result<Thread> {
+    let thread = Thread::service("sinks-watch", move |stop| {
+        while stop.sleep(CHECK_EVERY) {
             sinks
                 .iter()
                 .for_each(|counters| counters.log_trouble(LOG_EVERY));
         }
     })?;
-    Ok(running)
+    Ok(thread.without_join_on_drop())
 }

@@ -1,11 +1,11 @@
 //! The thread of a sink: takes batches from its queue, and sends each one until it is accepted or given up.
 
 use std::io;
-use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_registry::Registry;
+use bifrust_threads::Thread;
 
 use crate::counters::Counters;
 use crate::queue::{Queue, Queued};
@@ -36,8 +36,7 @@ pub(crate) struct Pump {
     close: Box<dyn Fn(Instant) + Send + Sync>,
     /// Drops the handles of the node's services, which a blocked thread would otherwise keep.
     release: Box<dyn Fn() + Send + Sync>,
-    /// Disconnects when the thread has ended. The lock only lets threads share a node.
-    ended: Mutex<Receiver<()>>,
+    thread: Thread,
 }
 
 impl Pump {
@@ -71,17 +70,12 @@ impl Pump {
         release: impl Fn() + Send + Sync + 'static,
         run: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
-        let (running, ended) = channel();
-        let thread = std::thread::Builder::new().name(format!("sink-{}", counters.name));
-        thread.spawn(move || {
-            run();
-            drop(running);
-        })?;
+        let thread = Thread::job(&format!("sink-{}", counters.name), |_| run())?;
         Ok(Self {
             counters,
             close: Box::new(close),
             release: Box::new(release),
-            ended: ended.into(),
+            thread: thread.without_join_on_drop(),
         })
     }
 }
@@ -93,7 +87,7 @@ pub(crate) fn finish(pumps: &[Pump], within: Duration) {
     pumps.iter().for_each(|pump| (pump.close)(deadline));
     for pump in pumps {
         let left = deadline.saturating_duration_since(Instant::now());
-        let _ = crate::lock(&pump.ended).recv_timeout(left); // The counters say what is unsent.
+        pump.thread.finishes_within(left); // The counters say what is unsent.
         (pump.release)();
         pump.counters.log_at_stop();
     }

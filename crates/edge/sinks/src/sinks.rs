@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, SystemTime};
 
 use bifrust_fair_queue::Weights;
@@ -11,6 +10,7 @@ use bifrust_management::metrics::values::Metric;
 use bifrust_mqtt::{ActivitySink, DeliveryTenants, Exports, Mailboxes, Services, SpanSink};
 use bifrust_objects::Objects;
 use bifrust_plugin_api::{EventSink, Meters};
+use bifrust_threads::Thread;
 
 use crate::counters::{self, Counters};
 use crate::events::{Inlet, Inlets};
@@ -35,7 +35,7 @@ pub struct Sinks {
     /// The threads that need the node's services.
     publishers: Vec<Pump>,
     pumps: Vec<Pump>,
-    watch: Option<Sender<()>>,
+    watch: Option<Thread>,
 }
 
 /// A destination that has been checked.

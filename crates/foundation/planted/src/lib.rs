@@ -14,6 +14,7 @@
 //! lease        leases on what a node has read
 //! channel      ordered messages between two nodes
 //! charges      memory and time that a tenant uses without being charged
+//! panics       a panic in a named thread of one node
 //! switch       which fault is planted; only with the feature
 //! ```
 
@@ -21,6 +22,7 @@ pub mod channel;
 pub mod charges;
 pub mod lease;
 pub mod membership;
+pub mod panics;
 pub mod protocol;
 pub mod ranges;
 #[cfg(feature = "planted-faults")]

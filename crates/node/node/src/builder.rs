@@ -10,7 +10,7 @@ use bifrust_plugin_api::{
 
 use crate::config::Options;
 use crate::guarded::Guarded;
-use crate::{Config, Ended, RunningNode, StartError};
+use crate::{Config, Ended, Failure, RunningNode, StartError};
 
 /// A node that is not started yet. Without further calls it starts like [`start`](crate::start).
 ///
@@ -20,8 +20,14 @@ use crate::{Config, Ended, RunningNode, StartError};
 pub struct Builder {
     config: Config,
     providers: Providers,
-    when_ended: Box<dyn FnOnce(Ended) + Send>,
-    before_restart: Box<dyn FnOnce() + Send>,
+    callbacks: Callbacks,
+}
+
+/// How the embedding program learns of the node's end.
+pub(crate) struct Callbacks {
+    pub(crate) when_ended: Box<dyn FnOnce(Ended) + Send>,
+    pub(crate) when_failed: Box<dyn FnOnce(&Failure) + Send>,
+    pub(crate) before_restart: Box<dyn FnOnce() + Send>,
 }
 
 /// What the embedding program supplies.
@@ -50,8 +56,11 @@ impl Builder {
         Self {
             config,
             providers,
-            when_ended: Box::new(|_| {}),
-            before_restart: Box::new(|| {}),
+            callbacks: Callbacks {
+                when_ended: Box::new(|_| {}),
+                when_failed: Box::new(|_| {}),
+                before_restart: Box::new(|| {}),
+            },
         }
     }
 
@@ -110,10 +119,17 @@ impl Builder {
         self
     }
 
-    /// Calls `told` when the node's membership of the cluster has ended, which can happen while it still waits for
-    /// other nodes. The caller must then stop the node, or end the process.
+    /// Calls `told` when the node has failed, or its membership of the cluster has ended, which can happen while it
+    /// still waits for other nodes. The caller must then stop the node, or end the process.
     pub fn when_ended(mut self, told: impl FnOnce(Ended) + Send + 'static) -> Self {
-        self.when_ended = Box::new(told);
+        self.callbacks.when_ended = Box::new(told);
+        self
+    }
+
+    /// Calls `told` before the callback of [`Self::when_ended`], if the node has a [failure](RunningNode::failure). Both
+    /// run on the failed thread, so they must not block, and another thread has to stop the node.
+    pub fn when_failed(mut self, told: impl FnOnce(&Failure) + Send + 'static) -> Self {
+        self.callbacks.when_failed = Box::new(told);
         self
     }
 
@@ -121,7 +137,7 @@ impl Builder {
     /// a lost majority. The caller should start it again. Unlike [`RunningNode::must_restart`], this also works while
     /// the node still waits for other nodes.
     pub fn before_restart(mut self, told: impl FnOnce() + Send + 'static) -> Self {
-        self.before_restart = Box::new(told);
+        self.callbacks.before_restart = Box::new(told);
         self
     }
 
@@ -133,11 +149,6 @@ impl Builder {
                  their defaults; to keep them, pass Config::options of the loaded config to Builder::options"
             );
         }
-        crate::start::launch(
-            self.config,
-            self.providers,
-            self.when_ended,
-            self.before_restart,
-        )
+        crate::start::launch(self.config, self.providers, self.callbacks)
     }
 }

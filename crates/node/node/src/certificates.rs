@@ -7,12 +7,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bifrust_mqtt::{ListenerKind, Tls, TlsError, TlsMaterial};
 use bifrust_plugin_api::{Counter, Meter, Meters};
+use bifrust_threads::Thread;
 use bifrust_tls_files::{FileError, RevocationList, Revoked, Validity, client_check, identity};
 
 use self::warnings::{Reporter, fixed_validities, shared_authorities, validities};
@@ -137,7 +137,7 @@ impl Certificates {
         self,
         config: &Config,
         meters: Arc<dyn Meters>,
-    ) -> io::Result<Option<Watch>> {
+    ) -> io::Result<Option<Thread>> {
         shared_authorities(config).for_each(|warning| tracing::warn!("{warning}"));
         let fixed = fixed_validities(config);
         if self.watched.is_empty() && fixed.is_empty() {
@@ -158,50 +158,17 @@ impl Certificates {
             reporter.look(lists, validities, SystemTime::now());
         };
         report(&self.watched);
-        let stop = Arc::new((Mutex::new(false), Condvar::new()));
-        let stopping = stop.clone();
         let mut watched = self.watched;
-        let thread = std::thread::Builder::new()
-            .name("certificates".to_owned())
-            .spawn(move || {
-                while !pause(&stopping) {
-                    for listener in &mut watched {
-                        listener.look(&taken, &failed);
-                    }
-                    report(&watched);
+        let thread = Thread::service("certificates", move |stop| {
+            while stop.sleep(INTERVAL) {
+                for listener in &mut watched {
+                    listener.look(&taken, &failed);
                 }
-            })?;
-        Ok(Some(Watch {
-            stop,
-            thread: Some(thread),
-        }))
+                report(&watched);
+            }
+        })?;
+        Ok(Some(thread))
     }
-}
-
-/// The thread that checks the files; dropping this value stops it.
-pub(crate) struct Watch {
-    stop: Arc<(Mutex<bool>, Condvar)>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        *self.stop.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.stop.1.notify_all();
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // the panic hook has already printed a panic
-        }
-    }
-}
-
-/// Waits for the next check; returns true if the thread must stop.
-fn pause(stop: &(Mutex<bool>, Condvar)) -> bool {
-    let is_stopped = stop.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let (is_stopped, _) = stop
-        .1
-        .wait_timeout_while(is_stopped, INTERVAL, |is_stopped| !*is_stopped)
-        .unwrap_or_else(PoisonError::into_inner);
-    *is_stopped
 }
 
 impl Watched {

@@ -20,8 +20,7 @@ pub(crate) mod version;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bifrust_api::ClusterSlot;
@@ -32,6 +31,7 @@ use bifrust_plugin_api::Meters;
 use bifrust_rpc::hello::{Identity, Versions};
 use bifrust_rpc::{Certificates, Limits, Rpc, Setup, SetupError};
 use bifrust_storage::Store;
+use bifrust_threads::{Supervisor, Thread};
 use bifrust_tls_files::{FileError, Purpose, authorities, node_identity};
 use tokio::net::UdpSocket;
 use tokio::sync::oneshot;
@@ -49,7 +49,7 @@ pub(crate) use self::surroundings::WhenEnded;
 use self::surroundings::{Links, Messages, Surroundings};
 use crate::config::{self, ClusterFiles};
 use crate::error::StartError;
-use crate::sharing::Runtime;
+use crate::runtime::Runtime;
 
 /// Time between two updates of the cluster metrics and checks whether this node is alone.
 const LOOK: Duration = Duration::from_secs(1);
@@ -95,8 +95,9 @@ pub(crate) struct Part {
     cluster: Cluster,
     rpc: Rpc,
     address: SocketAddr,
-    stop: Option<oneshot::Sender<Duration>>,
-    thread: Option<JoinHandle<()>>,
+    /// The time that the thread has to leave the cluster; zero if it is not set.
+    stop_within: Arc<OnceLock<Duration>>,
+    thread: Thread,
     /// Empty if that thread serves the links too.
     _link_threads: Vec<Runtime>,
 }
@@ -164,16 +165,20 @@ impl Part {
         let (cluster, address) = (opened.cluster.clone(), opened.address);
         let rpc = opened.rpc.clone();
         let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new()
-            .name("cluster".to_owned())
-            .spawn(move || runtime.block_on(opened.run(stopped)))
-            .map_err(io)?;
+        let stop_within = Arc::new(OnceLock::new());
+        let within = stop_within.clone();
+        let thread = Thread::service("cluster", move |_| runtime.block_on(opened.run(stopped)))
+            .map_err(io)?
+            .on_stop(move || {
+                let _ = stop.send(within.get().copied().unwrap_or_default()); // Fails if the thread has ended.
+            })
+            .stop_on_failure();
         Ok(Self {
             cluster,
             rpc,
             address,
-            stop: Some(stop),
-            thread: Some(thread),
+            stop_within,
+            thread,
             _link_threads: link_threads,
         })
     }
@@ -194,23 +199,9 @@ impl Part {
     }
 
     /// Tells the other nodes that this one leaves, and closes all links.
-    pub(crate) fn stop(mut self, within: Duration) {
-        self.end(within);
-    }
-
-    fn end(&mut self, within: Duration) {
-        if let Some(stop) = self.stop.take() {
-            let _ = stop.send(within); // fails only if the thread has ended
-        }
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // the panic hook has already printed a panic
-        }
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        self.end(Duration::ZERO);
+    pub(crate) fn stop(self, within: Duration) {
+        let _ = self.stop_within.set(within); // Set only here.
+        self.thread.stop();
     }
 }
 
@@ -229,8 +220,11 @@ impl Opened {
                 _ = looks.tick() => self.look().await,
             }
         };
-        // If this node has already left or was evicted, the others know, and this does nothing.
-        let _ = tokio::time::timeout(within, self.cluster.leave()).await;
+        // A failed node has not stopped in order, so the others have to treat it like a crashed one.
+        if Supervisor::current().failure().is_none() {
+            // If this node has already left or was evicted, the others know, and this does nothing.
+            let _ = tokio::time::timeout(within, self.cluster.leave()).await;
+        }
         self.rpc.stop(within).await;
     }
 

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bifrust_cluster::Cluster;
 use bifrust_kv::Hosted;
 use bifrust_model::NodeId;
-use bifrust_storage::{OnDamage, SetAside, Store};
+use bifrust_storage::{FatalHandler, OnDamage, SetAside, Store};
+use bifrust_threads::Supervisor;
 
 use crate::cluster::knows_others;
 use crate::config::Config;
@@ -31,6 +32,9 @@ pub(crate) fn open_store(
 ) -> Result<(Store, Option<SetAside>), StartError> {
     let find = || SetAside::find(&config.data).map_err(StartError::service("storage"));
     let mut storage = storage_config(config);
+    let supervisor = Supervisor::current();
+    storage.on_fatal =
+        FatalHandler::new(move |why| supervisor.fail(format!("fatal storage failure: {why}")));
     // Errors of the folder are reported when it is opened.
     let has_peers = knows_others(&config.data) || find().is_ok_and(|found| found.is_some());
     if accepts_loss {

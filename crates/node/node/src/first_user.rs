@@ -4,7 +4,6 @@
 //! node, and are read-only in many containers.
 
 use std::error::Error;
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use bifrust_config::internal::credentials;
@@ -50,12 +49,9 @@ pub(crate) fn add(
             before: None,
             after: Some(Item::Tenant(TenantState::default())),
         });
-        let (tell, told) = mpsc::channel();
-        registry.change(
-            new_tenant.into_iter().chain([user.clone()]).collect(),
-            Box::new(move |result| tell.send(result).unwrap_or_default()),
-        );
-        match told.recv().unwrap_or(Err(ChangeError::Unknown)) {
+        let changes = new_tenant.into_iter().chain([user.clone()]).collect();
+        let changed = crate::waiting::answer(|done| registry.change(changes, done));
+        match changed.unwrap_or(Err(ChangeError::Unknown)) {
             Ok(()) => {
                 tracing::info!("added the first {target}");
                 break;
@@ -66,7 +62,7 @@ pub(crate) fn add(
                 | ChangeError::Refused(_)
                 | ChangeError::Unknown
                 | ChangeError::OlderNode,
-            ) if Instant::now() < deadline => std::thread::sleep(PAUSE),
+            ) if Instant::now() < deadline => crate::waiting::sleep(PAUSE)?,
             Err(error) => return Err(error.into()),
         }
     }

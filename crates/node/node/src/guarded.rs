@@ -1,7 +1,6 @@
 //! Keeps the panics of an embedding program's providers away from the node. A panic counts as an error, and errors deny.
 
 use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -10,23 +9,19 @@ use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthError, AuthRequest, Balancer, EventSet,
     EventSink, ExchangeAnswer, ExchangeRequest, Granted, Quotas, Redirect, Resource, Review,
 };
+use bifrust_threads::contain;
 
 /// A provider whose panics are caught.
 pub(crate) struct Guarded<P>(pub(crate) P);
-
-/// `None` after a panic, which the panic hook has printed.
-pub(crate) fn caught<T>(call: impl FnOnce() -> T) -> Option<T> {
-    catch_unwind(AssertUnwindSafe(call)).ok()
-}
 
 fn answer<T: 'static>(
     ask: impl FnOnce() -> Answer<Result<T, AuthError>>,
 ) -> Answer<Result<T, AuthError>> {
     let failed = || Err(AuthError::Failed("the provider panicked".to_owned()));
-    match caught(ask) {
+    match contain(ask) {
         None => Answer::Now(failed()),
         Some(Answer::Later(mut later)) => Answer::Later(Box::pin(poll_fn(move |context| {
-            caught(|| later.as_mut().poll(context)).unwrap_or_else(|| Poll::Ready(failed()))
+            contain(|| later.as_mut().poll(context)).unwrap_or_else(|| Poll::Ready(failed()))
         }))),
         Some(now) => now,
     }
@@ -46,15 +41,15 @@ impl Auth for Guarded<Arc<dyn Auth>> {
     }
 
     fn version(&self) -> u64 {
-        caught(|| self.0.version()).unwrap_or_default()
+        contain(|| self.0.version()).unwrap_or_default()
     }
 
     fn review(&self, client: &Arc<ClientInfo>, version: u64) -> Review {
-        caught(|| self.0.review(client, version)).unwrap_or(Review::Revoked)
+        contain(|| self.0.review(client, version)).unwrap_or(Review::Revoked)
     }
 
     fn accepts_client_id(&self, granted: &Granted, client: &ClientId) -> bool {
-        caught(|| self.0.accepts_client_id(granted, client)).unwrap_or(false)
+        contain(|| self.0.accepts_client_id(granted, client)).unwrap_or(false)
     }
 }
 
@@ -64,18 +59,18 @@ impl<S: EventSink> EventSink for Guarded<S> {
     }
 
     fn accept(&self, event: &Event) {
-        caught(|| self.0.accept(event));
+        contain(|| self.0.accept(event));
     }
 }
 
 impl Quotas for Guarded<Arc<dyn Quotas>> {
     fn has(&self, tenant: &Tenant, resource: Resource) -> bool {
-        caught(|| self.0.has(tenant, resource)).unwrap_or(false)
+        contain(|| self.0.has(tenant, resource)).unwrap_or(false)
     }
 }
 
 impl Balancer for Guarded<Arc<dyn Balancer>> {
     fn redirect(&self, client: &ClientInfo) -> Option<Redirect> {
-        caught(|| self.0.redirect(client))?
+        contain(|| self.0.redirect(client))?
     }
 }

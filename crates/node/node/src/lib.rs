@@ -32,6 +32,7 @@ mod probe;
 mod registry;
 mod restore;
 mod running;
+mod runtime;
 mod self_service;
 mod settings;
 mod sharing;
@@ -39,11 +40,14 @@ mod start;
 mod tenant;
 mod test_variables;
 mod timing;
+mod waiting;
 
 pub use auth::{anonymous_warnings, auth_warnings, check_auth};
 pub use backup::{FolderBackup, FolderBackupError, back_up_folder};
 #[doc(inline)]
 pub use bifrust_config::memory;
+#[doc(inline)]
+pub use bifrust_threads::Failure;
 pub use builder::Builder;
 pub use certificates::{CertificateError, certificate_warnings, check_certificates};
 pub use cluster::{ClusterError, Ended};

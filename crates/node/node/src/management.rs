@@ -4,7 +4,7 @@ use bifrust_api::{NodeLinks, Nodes};
 use bifrust_model::NodeId;
 
 use crate::cluster::Part;
-use crate::sharing::Runtime;
+use crate::runtime::Runtime;
 
 /// Dropping it ends the handlers.
 pub(crate) struct Management {

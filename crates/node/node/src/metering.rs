@@ -19,7 +19,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use self::backlog::Backlog;
 use crate::StartError;
-use crate::sharing::Runtime;
+use crate::runtime::Runtime;
 
 /// Time between two reports. With a round of the ledger and a tick of the shards, a crash loses about 5 s of use.
 const REPORT_EVERY: Duration = Duration::from_secs(4);
@@ -56,10 +56,10 @@ impl Metering {
         nodes.serve(move |UsageChanges(wanted)| {
             std::future::ready(asked.changes(&wanted, Instant::now()))
         });
-        runtime.handle.spawn(collect(ledger.clone()));
+        runtime.spawn("ledger", collect(ledger.clone()));
         if services.others.is_some() {
             let peers = Peers::new(services.usage.clone(), &ledger);
-            runtime.handle.spawn(exchange(peers, nodes.clone()));
+            runtime.spawn("peers", exchange(peers, nodes.clone()));
         }
         let reporter = Reporter {
             ledger: ledger.clone(),
@@ -72,7 +72,7 @@ impl Metering {
             progress: None,
         };
         let (stop, stopped) = oneshot::channel();
-        runtime.handle.spawn(reporter.run(stopped));
+        runtime.spawn("metering", reporter.run(stopped));
         let (registry, usage) = (services.registry.clone(), services.usage.clone());
         Ok(Self {
             _objects: (objects.opener().ok()).map(|it| it.traffic().start(registry, usage)),

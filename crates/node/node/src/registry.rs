@@ -6,7 +6,7 @@ mod removed_users;
 mod rollbacks;
 mod weak_hashes;
 
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_config::internal::placement_of;
@@ -14,8 +14,10 @@ use bifrust_model::NodeId;
 use bifrust_providers::{PasswordAuth, UserChange};
 use bifrust_registry::{Item, Kind, Registry, Target};
 
+use crate::{StartError, waiting};
+
 pub(crate) use deletions::Deletions;
-use removed_users::RemovedUsers;
+pub(crate) use removed_users::RemovedUsers;
 pub(crate) use rollbacks::Rollbacks;
 pub(crate) use weak_hashes::replace_weak_hashes;
 
@@ -100,18 +102,12 @@ pub(crate) async fn accept_replicas_when_read(registry: Registry, ranges: bifrus
 
 /// Waits until this node of a cluster has read the registry. Before that, it would accept the clients of suspended
 /// tenants, and passwords that the registry has replaced.
-pub(crate) fn wait_until_read(registry: &Registry) {
-    loop {
-        let (tell, told) = mpsc::channel();
-        registry.catch_up(Box::new(move |is_read| {
-            tell.send(is_read).unwrap_or_default()
-        }));
-        if told.recv() == Ok(true) {
-            return;
-        }
+pub(crate) fn wait_until_read(registry: &Registry) -> Result<(), StartError> {
+    while waiting::answer(|done| registry.catch_up(done)) != Some(true) {
         tracing::warn!(
             "this node serves no clients yet, because it cannot read the tenant registry"
         );
-        std::thread::sleep(INTERVAL);
+        waiting::sleep(INTERVAL)?;
     }
+    Ok(())
 }

@@ -20,15 +20,16 @@ use bifrust_providers::{ConfigSettings, PasswordAuth};
 use bifrust_registry::Registry;
 use bifrust_sinks::Sinks;
 use bifrust_storage::Store;
+use bifrust_threads::{Failure, Supervisor, Thread};
 
 use crate::bridge::Bridge;
-use crate::certificates::Watch;
 use crate::cluster::{Around, Ended, Part, WhenEnded};
 use crate::config::{Config, Transport};
 use crate::management::Management;
 use crate::metering::Metering;
 use crate::probe::Probe;
-use crate::sharing::{self, Runtime};
+use crate::runtime::Runtime;
+use crate::sharing;
 
 /// Part of the stop's time limit that is reserved for the steps after all clients are disconnected.
 const AFTER_CLIENTS: Duration = Duration::from_secs(1);
@@ -41,7 +42,7 @@ pub struct RunningNode {
     pub(crate) health: Health,
     pub(crate) api: Option<bifrust_api::Server>,
     pub(crate) server: Option<Server>,
-    pub(crate) certificates: Option<Watch>,
+    pub(crate) certificates: Option<Thread>,
     pub(crate) sys: Option<SysTopics>,
     pub(crate) sinks: Option<Sinks>,
     pub(crate) timekeeper: Option<Timekeeper>,
@@ -63,6 +64,8 @@ pub struct RunningNode {
     settings: Arc<ConfigSettings>,
     parts: Arc<Parts>,
     stop_within: Duration,
+    pub(crate) supervisor: Supervisor,
+    is_stopped: bool,
 }
 
 /// The services that the gauges read and the stop needs; set while the node starts.
@@ -110,6 +113,8 @@ impl RunningNode {
             settings,
             parts: Arc::default(),
             stop_within: Duration::from_secs(stop_seconds),
+            supervisor: Supervisor::for_node(),
+            is_stopped: false,
         }
     }
 
@@ -201,10 +206,16 @@ impl RunningNode {
         self.cluster.as_ref().map(Part::address)
     }
 
-    /// Calls `told` when this node's membership of the cluster has ended; the caller must then stop
-    /// the node.
+    /// Calls `told` when this node has failed, or its membership of the cluster has ended; the caller
+    /// must then stop the node.
     pub fn when_ended(&self, told: impl FnOnce(Ended) + Send + 'static) {
         self.when_ended.call(Box::new(told));
+    }
+
+    /// The panic or fatal error that has ended this node. A failed node closes its connections to clients and other
+    /// nodes, and ends with [`Ended::Failed`].
+    pub fn failure(&self) -> Option<&Failure> {
+        self.supervisor.failure()
     }
 
     /// Whether the node has ended with [`Ended::Failed`] only because its cluster could not reach it for ten minutes,
@@ -329,6 +340,7 @@ impl RunningNode {
 
     fn end(&mut self, within: Duration) {
         let started = Instant::now();
+        self.is_stopped = true;
         self.health.set(Readiness::Stopping);
         self.certificates = None;
         self.registry_tasks = None;
@@ -388,7 +400,7 @@ impl RunningNode {
 
 impl Drop for RunningNode {
     fn drop(&mut self) {
-        if self.health.readiness() != Readiness::Stopping {
+        if !self.is_stopped {
             self.end(self.stop_within);
         }
     }

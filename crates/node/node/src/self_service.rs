@@ -10,7 +10,7 @@ use bifrust_providers::{Surroundings, TenantShare};
 use rustix::process::{Resource, getrlimit};
 
 use crate::auth::mistake;
-use crate::sharing::Runtime;
+use crate::runtime::Runtime;
 use crate::{Config, RunningNode, StartError};
 
 /// The name of all methods of tenants in metrics and threads.

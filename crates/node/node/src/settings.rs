@@ -7,8 +7,7 @@ use bifrust_model::{Settings, TenantName};
 use bifrust_plugin_api::SettingsSource;
 use bifrust_providers::ConfigSettings;
 use bifrust_registry::Registry;
-
-use crate::guarded::caught;
+use bifrust_threads::contain;
 
 /// Time between two checks of the provider's version.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -34,7 +33,7 @@ impl ProvidedSettings {
     }
 
     fn provided_version(&self) -> u64 {
-        caught(|| self.provider.version()).unwrap_or(self.first_version)
+        contain(|| self.provider.version()).unwrap_or(self.first_version)
     }
 
     /// Gives all tenants their new settings whenever the provider's version changes.
@@ -52,7 +51,7 @@ impl ProvidedSettings {
 
 impl SettingsSource for ProvidedSettings {
     fn settings(&self, tenant: &TenantName) -> Arc<Settings> {
-        let Some(settings) = caught(|| self.provider.settings(tenant)) else {
+        let Some(settings) = contain(|| self.provider.settings(tenant)) else {
             return self.config.settings(tenant);
         };
         let Err(error) = settings.check() else {

@@ -28,7 +28,6 @@ mod stamps;
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bifrust_api::Health;
@@ -46,8 +45,9 @@ use bifrust_plugin_api::{Events, Meters};
 use bifrust_registry::Registry;
 use bifrust_rpc::Rpc;
 use bifrust_session_dict::{Claims, ConnectionRef, Dict};
+use bifrust_threads::supervised;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use crate::cluster::{Ended, WhenEnded};
@@ -125,40 +125,6 @@ pub(crate) struct Services {
     pub(crate) when_ended: Arc<WhenEnded>,
 }
 
-/// A thread that runs what waits for other nodes.
-pub(crate) struct Runtime {
-    pub(crate) handle: Handle,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Runtime {
-    pub(crate) fn start(name: &str) -> std::io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let handle = runtime.handle().clone();
-        let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || drop(runtime.block_on(stopped)))?;
-        Ok(Self {
-            handle,
-            stop: Some(stop),
-            thread: Some(thread),
-        })
-    }
-}
-
-impl Drop for Runtime {
-    fn drop(&mut self) {
-        self.stop = None;
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // the panic hook has already printed a panic
-        }
-    }
-}
-
 impl Sharing {
     pub(crate) fn new(
         node: NodeRef,
@@ -203,22 +169,21 @@ impl Sharing {
         let _entered = runtime.enter();
         let _ = self.runtime.set(runtime.clone());
         services.dist.share(self.clone());
-        runtime.spawn(renew_leases(
-            services.dist.clone(),
-            services.when_ended.clone(),
+        runtime.spawn(supervised(
+            "leases",
+            renew_leases(services.dist.clone(), services.when_ended.clone()),
         ));
         let (cluster, clock) = (self.cluster.clone(), services.clock.clone());
-        runtime.spawn(
+        runtime.spawn(supervised(
+            "reach",
             self.reach
                 .clone()
                 .follow(cluster, clock.clone(), self.observed.clone()),
-        );
+        ));
         let (events, when_ended) = (services.events.clone(), services.when_ended.clone());
-        runtime.spawn(stamps::watch(
-            self.observed.clone(),
-            clock,
-            events,
-            when_ended,
+        runtime.spawn(supervised(
+            "stamps",
+            stamps::watch(self.observed.clone(), clock, events, when_ended),
         ));
         services.inbox.share(self.node, self.clone());
         services
@@ -241,8 +206,8 @@ impl Sharing {
         if let Some(sessions) = self.led_sessions() {
             self.lead_sessions(&sessions);
         }
-        runtime.spawn(follow(Arc::downgrade(self)));
-        runtime.spawn(debts::follow(Arc::downgrade(self)));
+        runtime.spawn(supervised("topology", follow(Arc::downgrade(self))));
+        runtime.spawn(supervised("debts", debts::follow(Arc::downgrade(self))));
     }
 
     /// The address of a node, if the cluster can reach this incarnation of it.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bifrust_model::NodeRef;
 use bifrust_plugin_api::Meters;
 use bifrust_rpc::Rpc;
+use bifrust_threads::supervised;
 use hashbrown::HashMap;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
@@ -102,7 +103,9 @@ impl Channels {
             opened: AtomicU64::new(0),
             timer: Arc::default(),
         });
-        setup.runtime.spawn(keep_time(Arc::downgrade(&inner)));
+        setup
+            .runtime
+            .spawn(supervised("channels", keep_time(Arc::downgrade(&inner))));
         Self(inner)
     }
 

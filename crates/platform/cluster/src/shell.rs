@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bifrust_model::{NodeId, NodeRef};
+use bifrust_threads::supervised;
 use bytes::Bytes;
 use tokio::{
     net::UdpSocket,
@@ -105,9 +106,9 @@ impl Cluster {
             unsent: 0,
         };
         if !seeds.is_empty() {
-            tokio::spawn(resolve(seeds, mailbox.downgrade()));
+            tokio::spawn(supervised("seeds", resolve(seeds, mailbox.downgrade())));
         }
-        let task = tokio::spawn(shell.run(mails));
+        let task = tokio::spawn(supervised("membership", shell.run(mails)));
         (Self { mailbox, landscape }, task)
     }
 

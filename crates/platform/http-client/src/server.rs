@@ -119,8 +119,7 @@ impl Server {
         });
         if is_due && state.looking_up_since.is_none() {
             let inner = self.0.clone();
-            let thread = std::thread::Builder::new().name("name-lookup".to_owned());
-            thread.spawn(move || inner.look_up())?;
+            bifrust_threads::Thread::job("name-lookup", move |_| inner.look_up())?.detach();
             state.looking_up_since = Some(Instant::now());
         }
         let mut left = deadline.saturating_duration_since(Instant::now());

@@ -18,6 +18,7 @@ use bifrust_cluster::{Cluster, Snapshot};
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_rpc::Rpc;
 use bifrust_storage::Store;
+use bifrust_threads::supervised;
 use tokio::runtime::Handle;
 
 use crate::balance::Rules;
@@ -177,14 +178,16 @@ impl Node {
             .in_zone(others.zone.clone())
             .opening(others.has_stored_replicas)
             .storing(placement.subscribe());
-        let balancer = others
-            .runtime
-            .spawn(balance(balancer, book.clone(), monitor));
+        let balancer = others.runtime.spawn(supervised(
+            "balancer",
+            balance(balancer, book.clone(), monitor),
+        ));
         if let Some(every) = others.leads_for {
             let cluster = others.cluster.clone();
-            others
-                .runtime
-                .spawn(keep_handing_over(driver.clone(), id, cluster, every));
+            others.runtime.spawn(supervised(
+                "handovers",
+                keep_handing_over(driver.clone(), id, cluster, every),
+            ));
         }
         Ok(Self {
             owner: Arc::new(Owner {
@@ -234,7 +237,9 @@ impl Node {
         (others.rpc).register(C::LINK, 0, Arc::new(server.clone()));
         let peers = Arc::new(others.cluster.landscape().clone());
         let router = Router::new(C::LINK, others.rpc.clone(), peers);
-        others.runtime.spawn(server.clone().expire_exports());
+        others
+            .runtime
+            .spawn(supervised("exports", server.clone().expire_exports()));
         let stopped = server.clone();
         owner.services().push(Hosting {
             stop: Box::new(move || stopped.stop()),

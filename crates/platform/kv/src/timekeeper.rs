@@ -7,12 +7,11 @@
 //! Data folders of release 325b7c5 have no such row. Their times are those of the wall clock, so the first start takes
 //! the wall clock's time, unless that is earlier than everything in the folder.
 
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bifrust_model::{Hlc, record};
 use bifrust_storage::{Read, StorageError, Store, WriteBatch};
+use bifrust_threads::Thread;
 
 use crate::backup::Header;
 use crate::clock::Uncounted;
@@ -60,8 +59,7 @@ struct LastRun {
 
 /// Keeps the row up to date. To be stopped before the store is.
 pub struct Timekeeper {
-    end: Sender<()>,
-    thread: JoinHandle<()>,
+    thread: Thread,
 }
 
 impl Timekeeper {
@@ -79,31 +77,27 @@ impl Timekeeper {
         };
         let mut keeper = Keeper::resume(clock.clone(), last);
         write(store, keeper.now())?;
-        let (end, ended) = mpsc::channel();
         let store = store.clone();
-        let thread = thread::Builder::new()
-            .name("timekeeper".to_owned())
-            .spawn(move || {
-                while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
-                    if let Some(run) = keeper.look()
-                        && write(&store, run).is_err()
-                    {
-                        return; // The store has failed and has said so.
-                    }
+        let thread = Thread::service("timekeeper", move |stop| {
+            while stop.sleep(LOOK_EVERY) {
+                if let Some(run) = keeper.look()
+                    && write(&store, run).is_err()
+                {
+                    return; // The store has failed and has said so.
                 }
-                let last = LastRun {
-                    is_last_moment: true,
-                    ..keeper.now()
-                };
-                let _ = write(&store, last); // As above.
-            })?;
-        Ok(Self { end, thread })
+            }
+            let last = LastRun {
+                is_last_moment: true,
+                ..keeper.now()
+            };
+            let _ = write(&store, last); // As above.
+        })?;
+        Ok(Self { thread })
     }
 
     /// Writes the row a last time and ends the thread.
     pub fn stop(self) {
-        drop(self.end);
-        let _ = self.thread.join(); // A panic there has been reported.
+        self.thread.stop();
     }
 }
 

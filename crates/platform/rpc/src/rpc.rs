@@ -15,6 +15,7 @@ use arc_swap::ArcSwap;
 use bifrust_cluster::{ClusterId, NodeRef};
 use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::Meters;
+use bifrust_threads::supervised;
 use hashbrown::HashMap;
 use slab::Slab;
 use tokio::net::TcpListener;
@@ -175,8 +176,10 @@ impl Rpc {
         let _guard = runtime.enter();
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
-        self.inner
-            .spawn(shell::accept(self.inner.clone(), listener));
+        self.inner.spawn(supervised(
+            "accept",
+            shell::accept(self.inner.clone(), listener),
+        ));
         Ok(address)
     }
 
@@ -323,7 +326,10 @@ impl Inner {
         peers.insert(node, peer.clone());
         drop(peers);
         for link in &peer.links {
-            self.spawn_link(shell::dial(self.clone(), peer.clone(), link.clone()));
+            self.spawn_link(supervised(
+                "link",
+                shell::dial(self.clone(), peer.clone(), link.clone()),
+            ));
         }
         Ok(peer)
     }

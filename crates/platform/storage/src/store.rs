@@ -11,7 +11,6 @@ use std::{
         Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
-    thread::{self, JoinHandle, ThreadId},
     time::{Duration, Instant},
 };
 
@@ -29,6 +28,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+use bifrust_threads::Thread;
 use writer::{FloorWatch, Writer};
 
 /// Called once on the writer thread, after the sync that covers the write. It must return quickly,
@@ -49,8 +49,7 @@ struct Owner {
     manifest: Manifest,
     /// The data folder; `None` for a store in memory.
     folder: Option<PathBuf>,
-    writer: Mutex<Option<JoinHandle<()>>>,
-    writer_id: ThreadId,
+    writer: Thread,
 }
 
 /// Unsynced bytes above which a sync starts although no caller waits for one. Otherwise the next
@@ -171,18 +170,15 @@ impl Store {
         let inner = Arc::new(inner);
         let mut writer = Writer::new(inner.clone(), sync_gap, floor);
         writer.maintain();
-        let thread = thread::Builder::new()
-            .name("storage-writer".to_owned())
-            .spawn(move || writer.run())?;
-        let writer_id = thread.thread().id();
-        let writer = Mutex::new(Some(thread));
+        let closing = inner.clone();
+        let writer = Thread::service("storage-writer", move |_| writer.run())?
+            .on_stop(move || closing.close());
         Ok(Self {
             owner: Arc::new(Owner {
                 inner,
                 manifest,
                 folder,
                 writer,
-                writer_id,
             }),
         })
     }
@@ -212,7 +208,7 @@ impl Store {
     fn write_batch(&self, batch: WriteBatch, done: Option<Done>) -> Result<(), StorageError> {
         let inner = &*self.owner.inner;
         let bytes = batch.bytes();
-        inner.reserve(bytes, self.owner.writer_id)?;
+        inner.reserve(bytes, &self.owner.writer)?;
         match inner.engine.write(batch) {
             Ok(()) => inner.enqueue(bytes, done),
             Err(error) => {
@@ -299,36 +295,7 @@ impl Store {
     /// Syncs all writes, calls their callbacks and ends the writer thread. Later writes are
     /// refused; reads still work.
     pub fn shutdown(&self) {
-        self.owner.shutdown();
-    }
-}
-
-impl Owner {
-    fn shutdown(&self) {
-        {
-            let _queue = self.inner.lock();
-            self.inner.closed.store(true, Ordering::Release);
-        }
-        self.inner.work.notify_one();
-        self.inner.space_freed.notify_all();
-        // The last handle may be dropped by a callback, on the writer thread. That thread cannot
-        // join itself; it ends after the callback.
-        if thread::current().id() != self.writer_id {
-            let writer = self
-                .writer
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take();
-            if let Some(writer) = writer {
-                let _ = writer.join(); // a panic was already reported as fatal
-            }
-        }
-    }
-}
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.shutdown();
+        self.owner.writer.stop();
     }
 }
 
@@ -358,14 +325,23 @@ impl Inner {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Refuses further writes, and makes the next round of the writer its last one.
+    fn close(&self) {
+        let queue = self.lock();
+        self.closed.store(true, Ordering::Release);
+        drop(queue);
+        self.work.notify_one();
+        self.space_freed.notify_all();
+    }
+
     /// Reserves bytes for a write, and waits until they fit. A batch above the limit fits if
     /// nothing else is unsynced. The writer thread never waits, because only it can free bytes.
-    fn reserve(&self, bytes: usize, writer: ThreadId) -> Result<(), StorageError> {
+    fn reserve(&self, bytes: usize, writer: &Thread) -> Result<(), StorageError> {
         self.check_open()?;
         if self.try_reserve(bytes) {
             return Ok(());
         }
-        if thread::current().id() == writer {
+        if writer.is_current() {
             self.unsynced.fetch_add(bytes, Ordering::AcqRel);
             return Ok(());
         }

@@ -4,11 +4,11 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
-use std::thread;
 use std::time::Duration;
 
 use bifrust_kv::{Client, QueryError, Then};
 use bifrust_model::TenantNumber;
+use bifrust_threads::{Stop, Thread};
 
 use crate::items::Items;
 use crate::schema::item::{CLUSTER, Id};
@@ -46,19 +46,7 @@ pub(crate) struct Follower {
 pub(crate) struct Following {
     /// The first field, so that the thread sees its end before it is joined.
     pub(crate) waiters: SyncSender<Waiter>,
-    _thread: Joined,
-}
-
-struct Joined(Option<thread::JoinHandle<()>>);
-
-impl Drop for Joined {
-    fn drop(&mut self) {
-        let thread = self.0.take();
-        // A waiter on the thread itself may hold the last clone of the registry.
-        if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
-            let _ = thread.join(); // the panic hook has already printed a panic
-        }
-    }
+    _thread: Thread,
 }
 
 impl Follower {
@@ -82,7 +70,7 @@ impl Follower {
         } else {
             Duration::MAX
         };
-        let follow = move || {
+        let follow = move |_: &Stop| {
             loop {
                 let first = waiters.recv_timeout(pause);
                 if matches!(first, Err(RecvTimeoutError::Disconnected)) {
@@ -94,10 +82,9 @@ impl Follower {
                 waiting.into_iter().for_each(|done| done(is_current));
             }
         };
-        let thread = (thread::Builder::new().name("tenants".to_owned())).spawn(follow)?;
         Ok(Following {
             waiters: sender,
-            _thread: Joined(Some(thread)),
+            _thread: Thread::job("tenants", follow)?,
         })
     }
 

@@ -18,7 +18,7 @@ use crate::schema::meta::INLINE_BYTES_MAX;
 use crate::schema::reply::Reply;
 use crate::schema::{self, body};
 use crate::store::{Effect, Found, Last, Query, Scan, prefix};
-use crate::sweeper::{self, Sweeper};
+use crate::sweeper::Sweeper;
 use crate::{Cursor, OpenError, Page, PageLimit, RetainError, Then};
 
 mod owners;
@@ -66,7 +66,7 @@ impl Retain {
     }
 
     /// Opens the retained messages, and starts a thread that removes expired ones. The thread ends
-    /// soon after the last clone is dropped.
+    /// when the last clone is dropped.
     pub fn open(
         node: &Node,
         registry: Registry,
@@ -76,7 +76,8 @@ impl Retain {
     ) -> Result<Self, OpenError> {
         let gate = quotas::Gate::new(usage, provider);
         let retain = Self::open_unswept(node, registry, Some(gate), meters)?;
-        sweeper::spawn(Arc::downgrade(&retain.0), node.clock().clone())
+        (retain.0.sweeper)
+            .start(Arc::downgrade(&retain.0), node.clock().clone())
             .map_err(bifrust_kv::OpenError::from)?;
         Ok(retain)
     }

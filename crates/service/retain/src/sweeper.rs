@@ -1,11 +1,11 @@
 //! Removes expired messages of topics that no scan reads, page by page at a bounded rate.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bifrust_kv::Clock;
+use bifrust_threads::Thread;
 use bytes::Bytes;
 
 use crate::client::{Inner, Retain};
@@ -18,6 +18,7 @@ pub(crate) struct Sweeper {
     /// Number of stored messages that have an expiry.
     expiring: Arc<AtomicI64>,
     place: Mutex<Place>,
+    thread: OnceLock<Thread>,
 }
 
 #[derive(Default)]
@@ -30,6 +31,7 @@ impl Sweeper {
     pub(crate) fn new(expiring: Arc<AtomicI64>) -> Self {
         Self {
             expiring,
+            thread: OnceLock::new(),
             place: Mutex::default(),
         }
     }
@@ -53,26 +55,21 @@ impl Sweeper {
         };
     }
 
-    fn lock(&self) -> MutexGuard<'_, Place> {
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Starts the thread that regularly sweeps a page. It ends after the service was dropped.
-pub(crate) fn spawn(service: Weak<Inner>, clock: Clock) -> std::io::Result<()> {
-    thread::Builder::new()
-        .name("retain-sweeper".to_owned())
-        .spawn(move || {
-            loop {
-                thread::sleep(SWEEP_EVERY);
-                let Some(service) = service.upgrade() else {
-                    return;
-                };
-                if clock.is_settled() {
+    /// Starts the thread that regularly sweeps a page. The thread ends when the service is dropped.
+    pub(crate) fn start(&self, service: Weak<Inner>, clock: Clock) -> std::io::Result<()> {
+        let thread = Thread::service("retain-sweeper", move |stop| {
+            while stop.sleep(SWEEP_EVERY) {
+                if let Some(service) = service.upgrade().filter(|_| clock.is_settled()) {
                     Retain::from(service).sweep(clock.now_ms(), Box::new(|()| {}));
                 }
             }
         })?;
-    Ok(())
+        self.thread.set(thread).expect("the sweeper has one thread");
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Place> {
+        // No code that holds the lock can panic, so a poisoned lock is safe to use.
+        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }

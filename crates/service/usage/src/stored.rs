@@ -13,6 +13,7 @@ use ahash::RandomState;
 use bifrust_kv::RangeId;
 use bifrust_model::TenantNumber;
 use bifrust_storage::{Direction, Keyspace, Read, StorageError, Store};
+use bifrust_threads::Thread;
 use bytes::Bytes;
 
 use crate::{Levels, Usage};
@@ -86,7 +87,7 @@ impl Eq for RangeRows {}
 /// The counts of one service. Dropping it ends a count that is under way.
 pub struct Stored {
     inner: Arc<Inner>,
-    thread: Mutex<Option<std::thread::JoinHandle<()>>>,
+    thread: Mutex<Option<Thread>>,
 }
 
 struct Inner {
@@ -130,8 +131,8 @@ impl Stored {
             return;
         }
         let inner = self.inner.clone();
-        let thread = std::thread::Builder::new().name("usage-census".to_owned());
-        match thread.spawn(move || inner.count_all()) {
+        // Replacing the handle joins the previous thread, which has found no range left and needs the lock no more.
+        match Thread::job("usage-census", move |_| inner.count_all()) {
             Ok(thread) => {
                 *self.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
             }
@@ -159,16 +160,9 @@ impl Stored {
 }
 
 impl Drop for Stored {
-    /// Waits for the thread, because its snapshot keeps the storage engine open.
+    /// Leaves the thread no further range. The thread is joined, because its snapshot keeps the storage engine open.
     fn drop(&mut self) {
         self.inner.lock().clear();
-        let thread = self
-            .thread
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(thread) = thread.take() {
-            let _ = thread.join(); // the panic hook has already printed a panic
-        }
     }
 }
 

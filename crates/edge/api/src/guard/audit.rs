@@ -54,8 +54,7 @@ impl Audit {
         };
         open(&path)?;
         let (send, records) = mpsc::channel(QUEUE);
-        let thread = std::thread::Builder::new().name("audit".to_owned());
-        thread.spawn(move || append_all(&path, records))?;
+        bifrust_threads::Thread::job("audit", move |_| append_all(&path, records))?.detach();
         Ok(Self {
             file: Some(send),
             ..without_file

@@ -6,14 +6,14 @@
 //! an expiry, so they disappear after the feature is switched off.
 
 use std::io;
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bifrust_dist::{Publication, PublishError};
 use bifrust_model::{ClientId, Message, Qos, Tenant, TenantName, Topic};
 use bifrust_plugin_api::Counter;
+use bifrust_threads::Thread;
 use bytes::Bytes;
 
 use crate::metrics;
@@ -39,34 +39,25 @@ pub struct SysConfig {
 
 /// The thread that publishes the `$SYS` topics.
 pub struct SysTopics {
-    stop: SyncSender<()>,
-    thread: JoinHandle<()>,
+    thread: Thread,
 }
 
 impl SysTopics {
     /// Starts the thread, which publishes at once and then once per interval.
     pub fn start(services: Services, config: SysConfig) -> io::Result<Self> {
-        let (stop, stopped) = sync_channel(1);
         let teller = Teller::new(services, &config);
-        let thread = std::thread::Builder::new().name("mqtt-sys".to_owned());
-        let thread = thread.spawn(move || {
-            loop {
+        let thread = Thread::service("mqtt-sys", move |stop| {
+            teller.tell();
+            while stop.sleep(config.interval) {
                 teller.tell();
-                match stopped.recv_timeout(config.interval) {
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
-                }
             }
         })?;
-        Ok(Self { stop, thread })
+        Ok(Self { thread })
     }
 
     /// Stops the thread.
     pub fn stop(self) {
-        drop(self.stop);
-        if self.thread.join().is_err() {
-            tracing::error!("the thread for $SYS topics panicked");
-        }
+        self.thread.stop();
     }
 }
 

@@ -14,9 +14,9 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Wake;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use bifrust_threads::{Stop, Thread};
 use bifrust_transport::epoll::{Epoll, Ready, Source};
 use rustix::event::epoll::EventFlags;
 use rustix::event::{EventfdFlags, eventfd};
@@ -82,12 +82,12 @@ impl Bell {
 }
 
 impl Workers {
-    /// Creates the shards, and starts the threads. These end after the last shard.
+    /// Creates the shards, and starts the threads. These end after the last shard, or at once if the node fails.
     pub(crate) fn start(
         edge: &Arc<Edge>,
         acceptor: Acceptor,
         runtime: &Handle,
-    ) -> io::Result<(Arc<Self>, Vec<JoinHandle<()>>)> {
+    ) -> io::Result<(Arc<Self>, Vec<Thread>)> {
         let count = edge.mailboxes.shards();
         let epolls = Epoll::for_workers(count)?;
         for (index, socket) in (0..).zip(&acceptor.sockets) {
@@ -124,10 +124,13 @@ impl Workers {
             running: AtomicUsize::new(count),
             acceptor,
         });
-        let spawn = |(id, epoll)| {
+        let spawn = |(id, epoll): (usize, Epoll)| {
             let (workers, runtime) = (workers.clone(), runtime.clone());
-            let thread = std::thread::Builder::new().name(format!("mqtt-worker-{id}"));
-            thread.spawn(move || Worker::new(id, epoll, workers).run(&runtime))
+            let bell = workers.bells[id].clone();
+            let thread = Thread::job(&format!("mqtt-worker-{id}"), move |stop| {
+                Worker::new(id, epoll, workers).run(&runtime, stop)
+            })?;
+            Ok(thread.on_stop(move || bell.announce()).stop_on_failure())
         };
         let threads = epolls.into_iter().enumerate().map(spawn);
         let threads = threads.collect::<io::Result<_>>()?;
@@ -155,6 +158,15 @@ struct Worker {
     gap: Option<Duration>,
 }
 
+impl Drop for Worker {
+    /// The end of one worker is the end of the server. After a failure, new clients and mail would wait for ever.
+    fn drop(&mut self) {
+        self.workers.acceptor.stop();
+        let mailboxes = &self.workers.edge.mailboxes;
+        (0..mailboxes.shards()).for_each(|shard| mailboxes.close(shard));
+    }
+}
+
 impl Worker {
     fn new(id: usize, epoll: Epoll, workers: Arc<Workers>) -> Self {
         let (bell, now) = (workers.bells[id].clone(), Instant::now());
@@ -172,14 +184,15 @@ impl Worker {
         }
     }
 
-    fn run(mut self, runtime: &Handle) {
+    fn run(mut self, runtime: &Handle, stop: &Stop) {
         // Providers may create timers and tasks when a shard calls them.
         let _context = runtime.enter();
         let mut ready = Ready::new();
         loop {
             self.let_packets_gather();
             let now = self.wait(&mut ready);
-            if self.bell.has_news.load(Ordering::SeqCst) && !self.take_news(now) {
+            let has_ended = self.bell.has_news.load(Ordering::SeqCst) && !self.take_news(now);
+            if has_ended || stop.is_requested() {
                 return;
             }
             for (source, flags) in ready.pop_all() {

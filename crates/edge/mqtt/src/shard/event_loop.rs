@@ -89,21 +89,17 @@ impl Shard {
 
     /// Runs a part of a turn. A panic that a client's packet causes ends that client's connection.
     fn guarded(&mut self, part: impl FnOnce(&mut Self)) {
-        let Err(_panic) = catch_unwind(AssertUnwindSafe(|| part(self))) else {
+        let Err(panic) = catch_unwind(AssertUnwindSafe(|| part(self))) else {
             return;
         };
         #[cfg(feature = "testing")]
         if let crate::edge::Host::Memory(_) = self.cx.edge.host {
-            std::panic::resume_unwind(_panic); // The test has to fail.
+            std::panic::resume_unwind(panic); // The test has to fail.
         }
         // The panic hook has printed the cause.
         let Some(id) = self.cx.reads.recover_from_panic() else {
-            // Mail or timers of other clients may be lost. What was acknowledged is on disk.
-            eprintln!(
-                "bifrust: fatal failure of connection shard {}",
-                self.cx.shard
-            );
-            std::process::exit(1);
+            // Mail or timers of other clients may be lost, so the node has to fail. What was acknowledged is on disk.
+            std::panic::resume_unwind(panic);
         };
         tracing::error!(
             "a client is disconnected, because the broker panicked on one of its packets"

@@ -10,6 +10,7 @@ use std::time::Instant;
 use bifrust_fair_queue::{FairQueue, Key, Room, Usage, Weight, Weights};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{AuthError, Counter, Gauge};
+use bifrust_threads::{Supervisor, Thread};
 
 use super::breaker::Breaker;
 use super::{ServerLimits, Surroundings};
@@ -75,6 +76,7 @@ pub(super) struct Pool<C, A>(Arc<Inner<C, A>>);
 
 struct Inner<C, A> {
     name: String,
+    supervisor: Supervisor,
     size: Size,
     new_worker: Box<dyn Fn() -> Worker<C, A> + Send + Sync>,
     state: Mutex<State<C, A>>,
@@ -116,6 +118,7 @@ impl<C: Send + 'static, A: Send + 'static> Pool<C, A> {
         let (items, bytes) = (size.queue, QUEUE_BYTES_MAX);
         Self(Arc::new(Inner {
             name: around.name.to_owned(),
+            supervisor: Supervisor::current(),
             size,
             new_worker: Box::new(new_worker),
             state: Mutex::new(State {
@@ -193,10 +196,11 @@ impl<C: Send + 'static, A: Send + 'static> Pool<C, A> {
             (server.breaker.check(Instant::now())).map_err(AuthError::Failed)?;
         }
         if state.jobs.len() >= state.idle_threads && state.threads < inner.size.threads {
-            let thread = std::thread::Builder::new().name(format!("auth-{}", inner.name));
             let own = inner.clone();
-            match thread.spawn(move || own.work()) {
-                Ok(_) => state.threads += 1,
+            let start = || Thread::job(&format!("auth-{}", inner.name), move |_| own.work());
+            // Not joined, because a request to a server cannot be interrupted.
+            match inner.supervisor.run(start).map(Thread::detach) {
+                Ok(()) => state.threads += 1,
                 Err(_) if state.threads > 0 => {}
                 Err(error) => return Err(AuthError::Failed(format!("no thread starts: {error}"))),
             }

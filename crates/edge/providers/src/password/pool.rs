@@ -5,10 +5,10 @@ mod tests;
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 
 use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::{AuthAnswer, AuthError};
+use bifrust_threads::{Thread, contain};
 
 use super::REFUSED;
 use super::job::Job;
@@ -75,7 +75,7 @@ impl Inner {
 /// The hashing threads.
 pub(super) struct Pool {
     inner: Arc<Inner>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Vec<Thread>,
 }
 
 impl std::fmt::Debug for Pool {
@@ -88,7 +88,7 @@ impl std::fmt::Debug for Pool {
 
 impl Pool {
     pub(super) fn start(threads: usize, queue_max: usize, weights: Weights) -> io::Result<Self> {
-        let pool = Self {
+        let mut pool = Self {
             inner: Arc::new(Inner {
                 state: Mutex::new(State {
                     queue: Queue::new(queue_max, weights),
@@ -96,17 +96,12 @@ impl Pool {
                 }),
                 ready: Condvar::new(),
             }),
-            threads: Mutex::default(),
+            threads: Vec::new(),
         };
         for index in 0..threads {
             let inner = pool.inner.clone();
-            let thread = std::thread::Builder::new()
-                .name(format!("password-{index}"))
-                .spawn(move || work(&inner))?;
-            pool.threads
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(thread);
+            let thread = Thread::job(&format!("password-{index}"), move |_| work(&inner))?;
+            pool.threads.push(thread);
         }
         Ok(pool)
     }
@@ -141,11 +136,13 @@ impl Pool {
         for turn in left {
             turn.due.answering.answer(Err(AuthError::Busy));
         }
-        let threads =
-            std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
-        for thread in threads {
-            let _ = thread.join(); // a panic was printed where it happened
-        }
+        self.threads.iter().for_each(Thread::join);
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        self.stop();
     }
 }
 
@@ -153,6 +150,7 @@ fn work(inner: &Inner) {
     // Linux has a niceness per thread. If this fails, hashing competes with connections.
     let _ = rustix::process::setpriority_process(None, NICENESS);
     while let Some(turn) = inner.next() {
-        inner.run(turn);
+        // Tenants supply hashes and clients passwords, so a panic fails only this check, which then times out.
+        contain(|| inner.run(turn));
     }
 }

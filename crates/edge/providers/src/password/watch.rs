@@ -3,10 +3,11 @@
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::Duration;
+
+use bifrust_threads::Thread;
 
 use super::Inner;
 use crate::user_file::UserFileContent;
@@ -71,55 +72,16 @@ impl Changes {
     }
 }
 
-/// The thread that watches the file.
-#[derive(Debug)]
-pub(super) struct Watch {
-    stop: Arc<(Mutex<bool>, Condvar)>,
-    thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl Watch {
-    pub(super) fn start(inner: Arc<Inner>, read: Option<Stamp>) -> io::Result<Self> {
-        let stop = Arc::new((Mutex::new(false), Condvar::new()));
-        let stopping = stop.clone();
-        let thread = std::thread::Builder::new()
-            .name("users-watch".to_owned())
-            .spawn(move || {
-                let mut changes = Changes::since(read);
-                while !pause(&stopping) {
-                    if changes.is_due(stamp(inner.file.path())) {
-                        inner.reload();
-                    }
-                }
-            })?;
-        Ok(Self {
-            stop,
-            thread: Mutex::new(Some(thread)),
-        })
-    }
-
-    pub(super) fn stop(&self) {
-        *self.stop.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.stop.1.notify_all();
-        let thread = self
-            .thread
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
-        if let Some(thread) = thread {
-            let _ = thread.join(); // a panic was printed where it happened
+/// Starts the thread that watches the file.
+pub(super) fn start(inner: Arc<Inner>, read: Option<Stamp>) -> io::Result<Thread> {
+    Thread::service("users-watch", move |stop| {
+        let mut changes = Changes::since(read);
+        while stop.sleep(INTERVAL) {
+            if changes.is_due(stamp(inner.file.path())) {
+                inner.reload();
+            }
         }
-    }
-}
-
-/// Waits for the next check; true if the thread has to stop.
-fn pause(stop: &(Mutex<bool>, Condvar)) -> bool {
-    let is_stopped = stop.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let (is_stopped, _) = stop
-        .1
-        .wait_timeout_while(is_stopped, INTERVAL, |is_stopped| !*is_stopped)
-        .unwrap_or_else(PoisonError::into_inner);
-    *is_stopped
+    })
 }
 
 /// Logs a warning about the content of a valid file.

@@ -12,6 +12,7 @@ use bifrust_kv::fitness::{IdentityError, check_identity};
 use bifrust_rpc::Rpc;
 use bifrust_rpc::hello::Reason;
 use bifrust_storage::Store;
+use bifrust_threads::supervised;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
@@ -84,7 +85,10 @@ pub(super) async fn check(
         Ok(true) => {}
         Ok(false) => {
             gate.is_closed.store(true, Ordering::Relaxed);
-            tokio::spawn(inquiry.repeat(around.when_ended.clone()));
+            tokio::spawn(supervised(
+                "identity",
+                inquiry.repeat(around.when_ended.clone()),
+            ));
         }
         Err(refusal) => {
             rpc.stop(STEP_WITHIN).await;

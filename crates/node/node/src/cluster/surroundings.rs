@@ -12,14 +12,15 @@ use bytes::Bytes;
 
 use crate::sharing;
 
-/// Why this node's membership of the cluster ended.
+/// Why this node, or its membership of the cluster, has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// An operator made this node leave.
     Left,
     /// An operator evicted this node.
     Evicted,
-    /// The node's disk or socket failed, or it [must restart](crate::RunningNode::must_restart).
+    /// A [thread](crate::RunningNode::failure), the disk or a socket of the node failed, or
+    /// it [must restart](crate::RunningNode::must_restart).
     Failed,
 }
 

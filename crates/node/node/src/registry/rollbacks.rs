@@ -2,7 +2,6 @@
 //! node that leads the registry's range does this, and nodes that start wait for it. The registry keeps the record of the
 //! rollback until the work is finished, so the work begins again after a crash.
 
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use bifrust_api::ClusterSlot;
@@ -15,6 +14,7 @@ use bifrust_retain::Retain;
 use bifrust_storage::Store;
 
 use super::deletions::{Failure, ask};
+use crate::{StartError, waiting};
 
 /// Time between two looks of the leader for a rollback, and between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -120,16 +120,18 @@ impl Rollbacks {
 
     /// Records that this node has lost writes to damage. Blocks until the record is durable. The folder keeps its note of
     /// the loss until then, because a node may be stopped while it waits for a majority.
-    pub(crate) fn record_loss(&self, store: &Store) -> std::io::Result<()> {
+    pub(crate) fn record_loss(&self, store: &Store) -> Result<(), StartError> {
         while wait(|done| self.registry.record_rollback(done)).is_none() {
-            std::thread::sleep(INTERVAL);
+            waiting::sleep(INTERVAL)?;
         }
-        store.note_loss_repaired()
+        store
+            .note_loss_repaired()
+            .map_err(StartError::service("storage"))
     }
 
     /// Blocks until no rollback waits for its reconciliation. Until then, messages could be acknowledged that miss a
     /// subscriber.
-    pub(crate) fn wait_until_reconciled(&self, operators: &ClusterSlot) {
+    pub(crate) fn wait_until_reconciled(&self, operators: &ClusterSlot) -> Result<(), StartError> {
         let mut said = Instant::now();
         loop {
             let reason = match wait(|done| self.registry.rollback(done)) {
@@ -142,15 +144,14 @@ impl Rollbacks {
                 said = Instant::now();
                 tracing::warn!("this node serves no clients yet: {reason}");
             }
-            std::thread::sleep(WAITING_INTERVAL);
+            waiting::sleep(WAITING_INTERVAL)?;
         }
         operators.set_waiting(None);
+        Ok(())
     }
 }
 
 /// Blocks until a call has its result; `None` if the call has failed.
 fn wait<T: Send + 'static, E: Send + 'static>(call: impl FnOnce(Then<Result<T, E>>)) -> Option<T> {
-    let (tell, told) = mpsc::channel();
-    call(Box::new(move |result| drop(tell.send(result))));
-    told.recv().ok()?.ok()
+    waiting::answer(call)?.ok()
 }

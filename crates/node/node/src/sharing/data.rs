@@ -15,6 +15,7 @@ use super::choice::chosen;
 use super::leaders::{Led, OPTIONAL};
 use crate::cluster::knows_others;
 use crate::start::service_keyspaces;
+use crate::{StartError, waiting};
 
 /// The services with shared ranges, by their names on disk.
 pub(crate) const SERVICES: [&str; 4] = ["registry", "dist", "retain", "inbox"];
@@ -69,10 +70,11 @@ impl Data {
 }
 
 /// Waits until this node belongs to a cluster.
-pub(crate) fn wait_for_cluster(cluster: &Cluster) {
+pub(crate) fn wait_for_cluster(cluster: &Cluster) -> Result<(), StartError> {
     while cluster.landscape().topology().cluster.is_none() {
-        std::thread::sleep(LOOK_EVERY);
+        waiting::sleep(LOOK_EVERY)?;
     }
+    Ok(())
 }
 
 /// Waits until the services have leaders, and enough voters: until then, one disk may hold everything.
@@ -84,7 +86,7 @@ pub(crate) fn wait_for_ranges(
     is_creator: bool,
     led: watch::Receiver<Led>,
     operators: &ClusterSlot,
-) {
+) -> Result<(), StartError> {
     let mut said = Instant::now();
     let why_wait = |may_lack_optional: bool| {
         let seen = cluster.landscape().load();
@@ -117,9 +119,10 @@ pub(crate) fn wait_for_ranges(
             tracing::warn!("this node serves no clients yet: {reason}");
         }
         operators.set_waiting(Some(reason));
-        std::thread::sleep(LOOK_EVERY);
+        waiting::sleep(LOOK_EVERY)?;
     }
     operators.set_waiting(None);
+    Ok(())
 }
 
 /// `led` tells for each service that the node needs whether it has a leader.

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use bifrust_api::{Health, Lacking, Nodes, Replicas};
 use bifrust_cluster::{Cluster, NodeId, PROTOCOL_0_2};
 use bifrust_kv::Stores;
+use bifrust_threads::supervised;
 use tokio::runtime::Handle;
 
 use super::{Data, SERVICES, replaced};
@@ -71,7 +72,7 @@ impl Newcomer {
     pub(crate) fn start(self, runtime: &Handle) {
         self.health.set_fetching(true);
         let (undecided, decided) = mpsc::channel();
-        runtime.spawn(self.fetch(undecided));
+        runtime.spawn(supervised("fetch", self.fetch(undecided)));
         let _ = decided.recv_timeout(FIRST_LOOK_WITHIN); // Dropping the sender is the signal.
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bifrust_api::Nodes;
 use bifrust_cluster::{Cluster, NodeId};
 use bifrust_registry::Registry;
+use bifrust_threads::supervised;
 
 use crate::cluster::WhenEnded;
 
@@ -37,7 +38,10 @@ pub(crate) fn serve_recovery(
         registry.clone(),
         cluster.clone(),
         move |lost| {
-            tokio::spawn(restart(when_ended.clone(), file.clone(), lost));
+            tokio::spawn(supervised(
+                "restart",
+                restart(when_ended.clone(), file.clone(), lost),
+            ));
         },
     );
 }

@@ -8,6 +8,7 @@ use bifrust_config::internal;
 use bifrust_fair_queue::Weights;
 use bifrust_mqtt::ListenerKind;
 use bifrust_storage::{FreeSpaceFloor, FreshCluster, SyncMode};
+use bifrust_threads::Supervisor;
 
 use crate::auth::ListenerChain;
 use crate::certificates::Certificates;
@@ -49,7 +50,9 @@ pub(crate) fn storage_config(config: &Config) -> bifrust_storage::Config {
 }
 
 pub(super) fn kv_config(config: &Config, weights: &Weights) -> bifrust_kv::Config {
+    let supervisor = Supervisor::current();
     bifrust_kv::Config {
+        on_fatal: Arc::new(move |why| supervisor.fail(format!("fatal failure of a range: {why}"))),
         drivers: internal::replica_threads(config),
         queue_bytes_max: size(config.memory.commands),
         weights: weights.clone(),

@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::error::StartError;
 use crate::registry;
 use crate::running::RunningNode;
+use crate::runtime::Runtime;
 use crate::sharing::{self, Data, SERVICES};
 use crate::test_variables::TEST_VARIABLES;
 use crate::timing::Timing;
@@ -31,11 +32,11 @@ pub(super) fn open(
     this: NodeRef,
     data: Data,
 ) -> Result<(bifrust_kv::Node, bool), StartError> {
-    let runtime = sharing::Runtime::start("sharing").map_err(StartError::service("kv"))?;
+    let runtime = Runtime::start("sharing").map_err(StartError::service("kv"))?;
     let Some(part) = node.part() else {
         unreachable!("only nodes of a cluster share their ranges");
     };
-    sharing::wait_for_cluster(part.cluster());
+    sharing::wait_for_cluster(part.cluster())?;
     // Asked before the ranges are open: afterwards, other nodes may add replicas.
     let has_ranges = bifrust_kv::has_ranges(store, &SERVICES).map_err(StartError::service("kv"))?;
     let is_creator = data == Data::None && has_ranges;
@@ -66,7 +67,7 @@ pub(super) fn start_checks(
     services: &Services,
     nodes: &Nodes,
     ranges: &bifrust_kv::Node,
-    background: &sharing::Runtime,
+    background: &Runtime,
 ) {
     if let Some((part, driver)) = node.part().zip(ranges.driver()) {
         bifrust_api::serve_checks(nodes, &driver);
@@ -78,7 +79,7 @@ pub(super) fn start_checks(
             ranges.clone(),
             registry,
         );
-        background.handle.spawn(shares);
+        background.spawn("shares", shares);
         let checks = sharing::Checks {
             this: services.node.id,
             driver,
@@ -87,7 +88,7 @@ pub(super) fn start_checks(
             clock: services.clock.clone(),
             api: node.cluster_slot.clone(),
         };
-        background.handle.spawn(checks.run(&*services.meters));
+        background.spawn("checks", checks.run(&*services.meters));
     }
 }
 
@@ -99,7 +100,7 @@ pub(super) fn start_tasks(
     nodes: &Nodes,
     ranges: &bifrust_kv::Node,
     store: &Store,
-    background: &sharing::Runtime,
+    background: &Runtime,
 ) -> watch::Receiver<sharing::Led> {
     let (tell_led, led) = watch::channel(sharing::Led::default());
     let leaders = sharing::watch_leaders(
@@ -111,15 +112,18 @@ pub(super) fn start_tasks(
         tell_led,
         Timing::of_process().leaderless,
     );
-    background.handle.spawn(leaders);
+    background.spawn("leaders", leaders);
     let version = Version::new(cluster, store, ranges, &services.registry);
-    background.handle.spawn(version.run());
-    background.handle.spawn(node.cluster_slot.start_gatekeeper(
-        cluster.clone(),
-        nodes.clone(),
-        services.registry.clone(),
-    ));
+    background.spawn("version", version.run());
+    background.spawn(
+        "gatekeeper",
+        node.cluster_slot.start_gatekeeper(
+            cluster.clone(),
+            nodes.clone(),
+            services.registry.clone(),
+        ),
+    );
     let accept = registry::accept_replicas_when_read(services.registry.clone(), ranges.clone());
-    background.handle.spawn(accept);
+    background.spawn("accept-replicas", accept);
     led
 }

@@ -159,8 +159,7 @@ impl Intake {
         };
         thread::scope(|scope| {
             for _ in 0..threads {
-                let thread = thread::Builder::new().name("restore".to_owned());
-                if let Err(error) = thread.spawn_scoped(scope, work) {
+                if let Err(error) = bifrust_threads::scoped(scope, "restore", work) {
                     fail(IntakeError::unavailable(error));
                 }
             }

@@ -1,4 +1,6 @@
 //! The node as a library.
 
+#[cfg(debug_assertions)] // A release has no planted faults.
+mod failures;
 mod node;
 mod released_types;

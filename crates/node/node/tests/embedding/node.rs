@@ -12,9 +12,9 @@ use bifrust_node::config::{Chains, Config, Flags, Sources, Transport};
 use bifrust_node::{Builder, RunningNode, StartError, start};
 
 /// A guard against hanging.
-const WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 
-fn config(data: &Path) -> Config {
+pub(crate) fn config(data: &Path) -> Config {
     let free = || Some("127.0.0.1:0".to_owned());
     let sources = Sources {
         flags: Flags {
@@ -34,7 +34,7 @@ fn config(data: &Path) -> Config {
 
 /// Repeats the request until it is answered: the server closes connections that are silent for some
 /// seconds, which happens on a busy machine.
-fn ask(address: SocketAddr, path: &str) -> String {
+pub(crate) fn ask(address: SocketAddr, path: &str) -> String {
     loop {
         let mut stream = TcpStream::connect(address).unwrap();
         let mut answer = String::new();
@@ -46,7 +46,7 @@ fn ask(address: SocketAddr, path: &str) -> String {
 }
 
 /// Connects as an MQTT 3.1.1 client and returns the return code of CONNACK.
-fn connect(node: &RunningNode, client_id: &str) -> u8 {
+pub(crate) fn connect(node: &RunningNode, client_id: &str) -> u8 {
     let mut stream = TcpStream::connect(node.address(Transport::Tcp).unwrap()).unwrap();
     let id = client_id.as_bytes();
     let mut packet = vec![0x10, u8::try_from(12 + id.len()).unwrap(), 0, 4];

@@ -3,10 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Wake;
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::shell::join;
+use bifrust_threads::Thread;
 
 /// Deferred rows are stored after this time at the latest. Deleted rows keep their disk space until then.
 const DEFERRED_MAX: Duration = Duration::from_secs(10);
@@ -45,7 +44,7 @@ pub(crate) enum AfterTurn {
 /// A worker thread and its mailbox.
 pub(crate) struct Worker {
     mailbox: Arc<Mailbox>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Thread,
 }
 
 struct Mailbox {
@@ -93,14 +92,11 @@ impl Worker {
             state: Mutex::default(),
             wake: Condvar::new(),
         });
-        let own = mailbox.clone();
-        let thread = thread::Builder::new()
-            .name(format!("kv-worker-{number}"))
-            .spawn(move || run(&own))?;
-        Ok(Self {
-            mailbox,
-            thread: Mutex::new(Some(thread)),
-        })
+        let (own, stopping) = (mailbox.clone(), mailbox.clone());
+        let thread = Thread::service(&format!("kv-worker-{number}"), move |_| run(&own))?
+            .on_stop(move || stopping.stop())
+            .without_join_on_drop();
+        Ok(Self { mailbox, thread })
     }
 
     /// Adds the range that `make` creates from its bell. Returns the bell.
@@ -118,18 +114,22 @@ impl Worker {
 
     /// Asks the thread to apply the waiting commands and to end.
     pub(crate) fn stop(&self) {
-        let mut state = self.mailbox.lock();
-        state.is_stopping = true;
-        self.mailbox.wake_if_asleep(state);
+        self.thread.request_stop();
     }
 
     /// Waits until the thread has ended.
     pub(crate) fn join(&self) {
-        join(&self.thread);
+        self.thread.join();
     }
 }
 
 impl Mailbox {
+    fn stop(&self) {
+        let mut state = self.lock();
+        state.is_stopping = true;
+        self.wake_if_asleep(state);
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

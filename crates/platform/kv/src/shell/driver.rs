@@ -2,18 +2,17 @@
 //! links.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Wake;
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bifrust_model::NodeId;
 use bifrust_rpc::HeldCredit;
 use bifrust_storage::{Done, Read, StorageError, Store};
+use bifrust_threads::Thread;
 
 use crate::shell::event_log::EventLog;
 use crate::shell::hasher::Hasher;
-use crate::shell::join;
 use crate::{Core, Disk, Message, RangeId, Work, gather_wakes, wake};
 
 mod pool;
@@ -36,7 +35,7 @@ pub trait Links: Clone + Send + 'static {
 #[derive(Clone)]
 pub struct Driver {
     mailbox: Arc<Mailbox>,
-    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    thread: Arc<OnceLock<Thread>>,
 }
 
 type Call = Box<dyn FnOnce(&mut Core) + Send>;
@@ -100,13 +99,9 @@ impl Driver {
             hasher,
             log: EventLog::default(),
         };
-        let thread = thread::Builder::new()
-            .name("kv-replicas".to_owned())
-            .spawn(move || {
-                shell.run(core);
-                mailbox.close();
-            })?;
-        *driver.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        let thread = Thread::service("kv-replicas", move |_| shell.run(core))?
+            .on_stop(move || mailbox.put(|mail| mail.is_stopping = true));
+        let _ = driver.thread.set(thread.without_join_on_drop()); // Set only here.
         Ok(driver)
     }
 
@@ -158,8 +153,9 @@ impl Driver {
 
     /// Refuses all waiting requests and ends the thread. Must not be called from a callback.
     pub fn stop(&self) {
-        self.mailbox.put(|mail| mail.is_stopping = true);
-        join(&self.thread);
+        if let Some(thread) = self.thread.get() {
+            thread.stop();
+        }
     }
 }
 
@@ -249,6 +245,13 @@ struct Shell<L> {
     pool: Pool,
     hasher: Hasher,
     log: EventLog,
+}
+
+impl<L> Drop for Shell<L> {
+    /// Also after a panic, so that no caller waits for the thread.
+    fn drop(&mut self) {
+        self.mailbox.close();
+    }
 }
 
 impl<L: Links> Shell<L> {

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bifrust_storage::Store;
+use bifrust_threads::Thread;
 
 use crate::{Digest, Hashing};
 
@@ -19,8 +19,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Dropping it ends the thread, and releases all snapshots.
 pub(super) struct Hasher {
-    arrivals: Option<Sender<Hashing>>,
-    thread: Option<JoinHandle<()>>,
+    arrivals: Sender<Hashing>,
+    /// After `arrivals`, whose drop ends the thread.
+    _thread: Thread,
 }
 
 impl Hasher {
@@ -30,29 +31,16 @@ impl Hasher {
         done: impl Fn(Hashing, Option<Digest>) + Send + 'static,
     ) -> std::io::Result<Self> {
         let (arrivals, arrived) = mpsc::channel();
-        let thread = thread::Builder::new()
-            .name("kv-check".to_owned())
-            .spawn(move || run(&arrived, &store, done))?;
+        let thread = Thread::job("kv-check", move |_| run(&arrived, &store, done))?;
         Ok(Self {
-            arrivals: Some(arrivals),
-            thread: Some(thread),
+            arrivals,
+            _thread: thread,
         })
     }
 
     /// Replaces the earlier check of the same range, so at most one per range waits.
     pub(super) fn add(&self, hashing: Hashing) {
-        if let Some(arrivals) = &self.arrivals {
-            let _ = arrivals.send(hashing); // Fails only after a panic, which was reported.
-        }
-    }
-}
-
-impl Drop for Hasher {
-    fn drop(&mut self) {
-        self.arrivals = None;
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // The panic hook has already printed a panic.
-        }
+        let _ = self.arrivals.send(hashing); // Fails only after a panic, which fails the node.
     }
 }
 

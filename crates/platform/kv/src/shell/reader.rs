@@ -6,15 +6,14 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::{FairQueue, Room, Usage};
 use bifrust_model::TenantNumber;
 use bifrust_storage::{Read, StorageError, Store};
+use bifrust_threads::Thread;
 
 use crate::queue::QUANTUM_BYTES;
-use crate::shell::join;
 use crate::{Config, Coprocessor, QueryError, Then};
 
 mod query_times;
@@ -229,7 +228,7 @@ impl State {
 /// The reader threads.
 pub(crate) struct Readers {
     pub(crate) queries: Arc<Queries>,
-    threads: Vec<Mutex<Option<JoinHandle<()>>>>,
+    threads: Vec<Thread>,
 }
 
 impl Readers {
@@ -240,10 +239,11 @@ impl Readers {
         };
         for number in 0..config.readers.get() {
             let (queries, store) = (readers.queries.clone(), store.clone());
-            let thread = thread::Builder::new()
-                .name(format!("kv-reader-{number}"))
-                .spawn(move || run(&queries, &store))?;
-            readers.threads.push(Mutex::new(Some(thread)));
+            // A job, because all readers end when their common queue is closed.
+            let thread = Thread::job(&format!("kv-reader-{number}"), move |_| {
+                run(&queries, &store)
+            })?;
+            readers.threads.push(thread.without_join_on_drop());
         }
         Ok(readers)
     }
@@ -255,7 +255,7 @@ impl Readers {
 
     /// Waits until the threads have ended.
     pub(crate) fn join(&self) {
-        self.threads.iter().for_each(join);
+        self.threads.iter().for_each(Thread::join);
     }
 }
 

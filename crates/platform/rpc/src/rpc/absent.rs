@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Landscape, NodeRef, Snapshot};
+use bifrust_threads::supervised;
 use hashbrown::HashMap;
 use tokio::sync::watch;
 
@@ -17,7 +18,7 @@ impl Rpc {
     /// Closes links to nodes that are no longer in the cluster, until this node stops.
     pub fn follow(&self, landscape: &Landscape) {
         let following = follow(self.clone(), landscape.watch_topology(), ABSENT_MAX);
-        self.inner.spawn(following);
+        self.inner.spawn(supervised("absent-nodes", following));
     }
 }
 

@@ -16,10 +16,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    thread::{self, JoinHandle},
+    thread,
     time::{Duration, Instant},
 };
 
+use bifrust_threads::{Stop, Thread};
 use fjall::{Database, Keyspace};
 
 use self::{removed::Removable, tables::Tables};
@@ -37,13 +38,12 @@ const MARK_PERIOD: Duration = Duration::from_millis(500);
 /// Handle of the thread. Dropping it ends the thread, which then releases the engine.
 pub(super) struct Trickle {
     signals: Arc<Signals>,
-    thread: Option<JoinHandle<()>>,
+    thread: Thread,
 }
 
 /// Signals to the thread.
 #[derive(Default)]
 struct Signals {
-    is_ended: AtomicBool,
     /// Compactions started by this crate, which the engine does not count as active.
     compactions: AtomicUsize,
     /// The space of removed files is needed at once.
@@ -62,13 +62,10 @@ impl Trickle {
         let signals = Arc::new(Signals::default());
         let files = Files::of(path, db, keyspaces)?;
         let received = signals.clone();
-        let thread = thread::Builder::new()
-            .name("storage-trickle".to_owned())
-            .spawn(move || files.watch(&received, &mark, &retired))?;
-        Ok(Self {
-            signals,
-            thread: Some(thread),
-        })
+        let thread = Thread::service("storage-trickle", move |stop| {
+            files.watch(stop, &received, &mark, &retired)
+        })?;
+        Ok(Self { signals, thread })
     }
 
     /// Runs a function that may compact tables.
@@ -88,21 +85,7 @@ impl Trickle {
 
     /// Makes the thread check the files, because the engine is about to change them.
     pub(super) fn wake(&self) {
-        if let Some(thread) = &self.thread {
-            thread.thread().unpark();
-        }
-    }
-}
-
-impl Drop for Trickle {
-    fn drop(&mut self) {
-        self.signals.is_ended.store(true, Ordering::Release);
-        self.wake();
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the thread that watches the files of the storage engine panicked");
-        }
+        self.thread.unpark();
     }
 }
 
@@ -127,10 +110,16 @@ impl Files {
         })
     }
 
-    fn watch(mut self, signals: &Signals, mark: &MarkFile, retired: &RetiredMemtables) {
+    fn watch(
+        mut self,
+        stop: &Stop,
+        signals: &Signals,
+        mark: &MarkFile,
+        retired: &RetiredMemtables,
+    ) {
         let (mut busy_at, mut marked_at) = (Instant::now(), Instant::now());
         let mut are_tables_due = true;
-        while !signals.is_ended.load(Ordering::Acquire) {
+        while !stop.is_requested() {
             if marked_at.elapsed() >= MARK_PERIOD {
                 marked_at = Instant::now();
                 mark.sync();

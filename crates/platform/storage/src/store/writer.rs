@@ -4,9 +4,10 @@
 use std::{
     mem,
     sync::{Arc, PoisonError, atomic::Ordering},
-    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
+
+use bifrust_threads::Thread;
 
 use super::{Done, FreeSpaceFloor, Inner, SpaceProbe};
 use crate::{Engine, StorageError};
@@ -41,8 +42,9 @@ pub(super) struct Writer {
     synced_at: Option<Instant>,
     floor: Option<FloorWatch>,
     checked_at: Option<Instant>,
-    /// The last maintenance thread. At most one runs at a time.
-    maintenance: Option<JoinHandle<()>>,
+    /// The last maintenance thread. At most one runs at a time. The end of the writer joins it, so that the folder can
+    /// be opened again.
+    maintenance: Option<Thread>,
     reclaimed_at: Option<Instant>,
     /// The empty list of the last round, to reuse its memory.
     reusable: Vec<Done>,
@@ -71,13 +73,7 @@ impl Writer {
     }
 
     pub(super) fn run(mut self) {
-        let _guard = PanicGuard(self.inner.clone());
         while self.round() {}
-        // After this thread has ended, the folder may be opened again, so maintenance must have
-        // ended, too.
-        if let Some(maintenance) = self.maintenance.take() {
-            let _ = maintenance.join(); // a panic only means that the maintenance was not completed
-        }
     }
 
     /// Runs one round. Returns false after the last one.
@@ -218,14 +214,12 @@ impl Writer {
     ) {
         let inner = self.inner.clone();
         // If the thread cannot start, a later check tries again.
-        self.maintenance = thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || {
-                if let Err(error) = maintenance(&*inner.engine) {
-                    tracing::warn!(%error, chore = name, "maintenance of the storage engine failed");
-                }
-            })
-            .ok();
+        self.maintenance = Thread::job(name, move |_| {
+            if let Err(error) = maintenance(&*inner.engine) {
+                tracing::warn!(%error, chore = name, "maintenance of the storage engine failed");
+            }
+        })
+        .ok();
     }
 }
 
@@ -243,14 +237,11 @@ fn report(admits: bool, free: u64) {
     }
 }
 
-/// Reports a panic of a callback as a failure of the store, because later writes would wait for
-/// ever.
-struct PanicGuard(Arc<Inner>);
-
-impl Drop for PanicGuard {
+impl Drop for Writer {
+    /// Fails the store after a panic of a callback, because later writes would wait for ever.
     fn drop(&mut self) {
-        if thread::panicking() {
-            self.0.fail("the writer thread panicked");
+        if std::thread::panicking() {
+            self.inner.fail("the writer thread panicked");
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The thread that starts tasks when they are due.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bifrust_kv::Clock;
+use bifrust_threads::{Stop, Thread};
 
 use super::{Outcome, Schedule, Task};
 use crate::Config;
@@ -16,7 +16,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The schedule with its thread. Tasks only start between [`Timer::start`] and [`Timer::stop`].
 pub(crate) struct Timer {
     inner: Arc<Inner>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: OnceLock<Thread>,
 }
 
 struct Inner {
@@ -28,7 +28,6 @@ struct Inner {
 struct State {
     schedule: Schedule,
     is_started: bool,
-    is_stopped: bool,
 }
 
 impl State {
@@ -50,21 +49,23 @@ impl Timer {
                 state: Mutex::new(State {
                     schedule: Schedule::new(config),
                     is_started: false,
-                    is_stopped: false,
                 }),
                 wake: Condvar::new(),
             }),
-            thread: Mutex::default(),
+            thread: OnceLock::new(),
         }
     }
 
     /// Starts the thread. `begin` starts a task and must not wait for its end.
     pub(crate) fn spawn(&self, begin: impl Fn(Task) + Send + 'static) -> std::io::Result<()> {
-        let inner = self.inner.clone();
-        let thread = std::thread::Builder::new()
-            .name("inbox-timer".to_owned())
-            .spawn(move || inner.run(&begin))?;
-        *lock(&self.thread) = Some(thread);
+        let (inner, waking) = (self.inner.clone(), self.inner.clone());
+        let thread = Thread::service("inbox-timer", move |stop| inner.run(stop, &begin))?;
+        self.thread
+            .set(thread.on_stop(move || {
+                let _state = waking.lock(); // The thread may be between its check and its wait.
+                waking.wake.notify_all();
+            }))
+            .expect("the timer has one thread");
         Ok(())
     }
 
@@ -83,11 +84,8 @@ impl Timer {
 
     /// Ends the thread. The next start finds the remaining tasks in the rows again.
     pub(crate) fn stop(&self) {
-        self.inner.lock().is_stopped = true;
-        self.inner.wake.notify_all();
-        let thread = lock(&self.thread).take();
-        if let Some(thread) = thread {
-            let _ = thread.join(); // The panic handler has reported a panic.
+        if let Some(thread) = self.thread.get() {
+            thread.stop();
         }
     }
 
@@ -121,11 +119,11 @@ impl Timer {
 }
 
 impl Inner {
-    fn run(&self, begin: &dyn Fn(Task)) {
+    fn run(&self, stop: &Stop, begin: &dyn Fn(Task)) {
         loop {
             let mut state = self.lock();
             let task = loop {
-                if state.is_stopped {
+                if stop.is_requested() {
                     return;
                 }
                 let now_ms = self.clock.now_ms();
@@ -151,11 +149,6 @@ impl Inner {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code that holds these locks can panic, so a poisoned lock is safe to use.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 
 use bifrust_plugin_api::Counter;
+use bifrust_threads::Thread;
 use tokio::sync::watch;
 
 use super::fetch::{KeyUrl, fetcher};
@@ -114,8 +115,8 @@ impl Source {
     pub(super) fn start(&self) -> std::io::Result<()> {
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(reader) = reader.take() {
-            let thread = std::thread::Builder::new().name("jwt-keys".to_owned());
-            thread.spawn(move || reader.run())?;
+            // Not joined, because a request for the keys cannot be interrupted.
+            Thread::job("jwt-keys", move |_| reader.run())?.detach();
         }
         Ok(())
     }

@@ -5,10 +5,10 @@
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bifrust_storage::{StorageError, Store};
+use bifrust_threads::Thread;
 
 use super::{Links, perform};
 use crate::ReplicaTurn;
@@ -29,7 +29,8 @@ pub(super) struct Pool {
 struct PoolThread {
     shares: Sender<Vec<ReplicaTurn>>,
     finished: Receiver<Finished>,
-    thread: JoinHandle<()>,
+    /// After `shares`, whose drop ends the thread.
+    _thread: Thread,
 }
 
 /// The turns of a share, and the time that they took.
@@ -41,16 +42,15 @@ impl Pool {
         let start = |number| {
             let ((shares, given), (finish, finished)) = (channel(), channel());
             let (store, mut links) = (store.clone(), links.clone());
-            let run = move || {
+            let thread = Thread::job(&format!("kv-replicas-{number}"), move |_| {
                 for share in given {
                     let _ = finish.send(run_share(share, &store, &mut links)); // The driver waits for it.
                 }
-            };
-            let thread = thread::Builder::new().name(format!("kv-replicas-{number}"));
+            })?;
             Ok(PoolThread {
                 shares,
                 finished,
-                thread: thread.spawn(run)?,
+                _thread: thread,
             })
         };
         Ok(Self {
@@ -114,15 +114,6 @@ impl Pool {
             });
         }
         (all, took)
-    }
-}
-
-impl Drop for Pool {
-    fn drop(&mut self) {
-        for PoolThread { shares, thread, .. } in self.others.drain(..) {
-            drop(shares);
-            let _ = thread.join(); // The panic hook has printed a panic.
-        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_rpc::{Body, CallError, Outgoing, Pending, Priority, Rpc, Status, Target};
+use bifrust_threads::supervised;
 use bytes::Bytes;
 
 use super::attempts::{Attempts, Step};
@@ -212,7 +213,8 @@ impl Requests {
         let number = state.attempts;
         state.waiting.insert(number, waiting);
         if !std::mem::replace(&mut state.is_watched, true) {
-            self.runtime.spawn(watch(Arc::downgrade(self)));
+            self.runtime
+                .spawn(supervised("router", watch(Arc::downgrade(self))));
         }
         number
     }

@@ -120,12 +120,14 @@ impl Job {
         let old = self.plan.stored(row);
         let hashed = HASHING.run(Holder::of(&self.caller), move || {
             // In a thread of its own, because a thread cannot get its priority back.
-            let thread = std::thread::Builder::new().name("import-hash".to_owned());
-            let hashing = thread.spawn(move || {
+            let hash = move || {
                 let _ = rustix::process::setpriority_process(None, NICENESS); // Otherwise it competes with connections.
                 hashes_of(password.as_bytes(), old)
-            });
-            hashing.ok()?.join().ok()?
+            };
+            std::thread::scope(|scope| {
+                let hashing = bifrust_threads::scoped(scope, "import-hash", hash);
+                hashing.ok()?.join().ok()?
+            })
         });
         let failed =
             || Problem::unavailable("the system gave no thread or no random bytes for a hash");

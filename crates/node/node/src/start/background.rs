@@ -1,0 +1,157 @@
+//! The fourth step of a start: starts the background tasks, and waits until the node may serve clients.
+
+use bifrust_api::{FigureSources, HealthWatch};
+use bifrust_cluster::Cluster;
+use bifrust_config::internal;
+use bifrust_mqtt::Services;
+
+use super::front::Front;
+use super::services::Connected;
+use super::storage::Storage;
+use super::{hints, replication};
+use crate::cluster::version;
+use crate::registry::{self, Deletions, RemovedUsers, Rollbacks};
+use crate::runtime::Runtime;
+use crate::timing::Timing;
+use crate::{Config, RunningNode, StartError, damage, sharing};
+
+/// Returns the thread that runs the tasks.
+pub(super) fn start(
+    node: &RunningNode,
+    config: &Config,
+    front: &Front,
+    storage: &mut Storage,
+    connected: &Connected,
+    removed_users: RemovedUsers,
+) -> Result<Runtime, StartError> {
+    let (services, nodes, store) = (&connected.services, &connected.nodes, &storage.store);
+    let background = Runtime::start("registry").map_err(StartError::service("registry"))?;
+    let health_watch = HealthWatch {
+        slot: node.cluster_slot.clone(),
+        health: node.health.clone(),
+        nodes: nodes.clone(),
+        store: store.clone(),
+        has_listeners: !config.listeners.is_empty(),
+    };
+    background.spawn("health", health_watch.start(&*front.meters));
+    let figures = FigureSources {
+        meters: front.meters.clone(),
+        store: store.clone(),
+        folder: config.data.clone(),
+        memory_total_bytes: internal::available_memory(),
+        backups: node.backup_slot.clone(),
+    };
+    background.spawn("figures", figures.serve(nodes));
+    replication::start_checks(node, services, nodes, &storage.ranges, &background);
+    if let Some(part) = node.part().filter(|_| storage.shares) {
+        wait_for_shared_data(
+            node,
+            config,
+            front,
+            storage,
+            connected,
+            part.cluster(),
+            &background,
+        )?;
+    } else {
+        // Marks the sessions of the previous run as disconnected now, before any client connects.
+        services.inbox.start();
+    }
+    reconcile_rollbacks(node, storage, services, &background)?;
+    if let (Some(first), Some(passwords)) = (&config.first_user, node.passwords()) {
+        crate::first_user::add(first, &services.registry, &passwords)
+            .map_err(StartError::service("a node with BIFRUST_FIRST_USER"))?;
+    }
+    hints::log(config, node.passwords().as_deref(), &services.registry);
+    let deletions = Deletions {
+        registry: services.registry.clone(),
+        inbox: services.inbox.clone(),
+        retain: services.retain.clone(),
+        clock: services.clock.clone(),
+        quiet_for: Timing::of_process().quiet_after_deletion,
+    };
+    background.spawn("deletions", deletions.run());
+    if let Some(passwords) = node.passwords() {
+        let registry = services.registry.clone();
+        background.spawn(
+            "weak-hashes",
+            registry::replace_weak_hashes(registry.clone(), &passwords),
+        );
+        background.spawn(
+            "removed-users",
+            removed_users.run(registry, services.inbox.clone(), passwords),
+        );
+    }
+    Ok(background)
+}
+
+fn wait_for_shared_data(
+    node: &RunningNode,
+    config: &Config,
+    front: &Front,
+    storage: &mut Storage,
+    connected: &Connected,
+    cluster: &Cluster,
+    background: &Runtime,
+) -> Result<(), StartError> {
+    let (services, nodes) = (&connected.services, &connected.nodes);
+    let (store, ranges) = (&storage.store, &storage.ranges);
+    if let Some(files) = storage.set_aside.take() {
+        let cluster = cluster.clone();
+        let removal = damage::remove_when_replaced(files, storage.this.id, cluster, ranges.clone());
+        background.spawn("damaged-files", removal);
+    }
+    let lost = sharing::take_lost_nodes(&config.data);
+    sharing::serve_recovery(
+        nodes,
+        ranges,
+        &services.registry,
+        cluster,
+        &node.when_ended,
+        &config.data,
+    );
+    front.broker.set_sharing_nodes(nodes.clone());
+    let led = replication::start_tasks(node, cluster, services, nodes, ranges, store, background);
+    let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
+    sharing::wait_for_ranges(cluster, expect, storage.is_creator, led, &node.cluster_slot)?;
+    // Only now may sessions expire.
+    ranges.settle_time();
+    services.inbox.start();
+    registry::wait_until_read(&services.registry)?;
+    version::wait_until_known(cluster, store, &services.registry);
+    if let Some(mark) = storage.fetching.take() {
+        let newcomer = sharing::Newcomer {
+            mark,
+            cluster: cluster.clone(),
+            nodes: nodes.clone(),
+            ranges: ranges.clone(),
+            health: node.health.clone(),
+        };
+        newcomer.start(&background.handle);
+    } else if !lost.is_empty() {
+        background.spawn(
+            "lost-copies",
+            sharing::replace_copies_of(lost, ranges.clone()),
+        );
+    }
+    Ok(())
+}
+
+fn reconcile_rollbacks(
+    node: &RunningNode,
+    storage: &Storage,
+    services: &Services,
+    background: &Runtime,
+) -> Result<(), StartError> {
+    let rollbacks = Rollbacks {
+        registry: services.registry.clone(),
+        inbox: services.inbox.clone(),
+        dist: services.dist.clone(),
+        retain: services.retain.clone(),
+    };
+    if storage.store.has_accepted_loss() {
+        rollbacks.record_loss(&storage.store)?;
+    }
+    background.spawn("rollbacks", rollbacks.clone().run(storage.shares));
+    rollbacks.wait_until_reconciled(&node.cluster_slot)
+}

@@ -1,0 +1,96 @@
+//! The last step of a start: opens the ports for clients, and gives the services to the management API.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_api::Broker;
+use bifrust_mqtt::{Listener, Services, SysConfig, SysTopics};
+
+use super::configs::{mqtt_config, offers};
+use super::front::Front;
+use super::services::Connected;
+use super::storage::Storage;
+use super::{api, logins};
+use crate::auth::tester;
+use crate::sharing::Drainer;
+use crate::{Config, RunningNode, StartError, tenant};
+
+pub(super) fn start(
+    node: &mut RunningNode,
+    config: Config,
+    front: Front,
+    storage: Storage,
+    connected: Connected,
+) -> Result<(), StartError> {
+    let (services, mailboxes, nodes) = (connected.services, connected.mailboxes, connected.nodes);
+    let (listeners, ranges) = (front.listeners, storage.ranges);
+    node.sys = start_sys_topics(&config, &services)?;
+    let server = bifrust_mqtt::start(
+        mqtt_config(&config, listeners.clone()),
+        services.clone(),
+        mailboxes.clone(),
+    )?;
+    bifrust_api::serve_client_requests(&nodes, &services, &mailboxes);
+    bifrust_api::serve_diagnosis(&nodes, &services, &mailboxes);
+    bifrust_api::serve_drains(&nodes, &node.cluster_slot);
+    let bound = listeners.into_iter().zip(server.addresses());
+    let bound = bound.map(|(listener, bound)| Listener {
+        address: bound.address,
+        ..listener
+    });
+    let listeners: Vec<_> = bound.collect();
+    let running = Broker {
+        test_auth: tester(
+            listeners.iter().cloned().zip(front.chains).collect(),
+            services.clone(),
+        ),
+        listeners,
+        logins: logins::start(&config, &nodes).map_err(StartError::service("console"))?,
+        services: services.clone(),
+        mailboxes: mailboxes.clone(),
+        nodes,
+        ledger: connected.ledger,
+        objects: front.objects,
+        passwords: node.passwords(),
+        rule_book: ranges.rule_book(),
+    };
+    bifrust_api::serve_views(&running, &front.broker);
+    front.broker.set(running);
+    if let Some(others) = &connected.others {
+        others.offer(&offers(&config, &server));
+        node.cluster_slot.set_drains(Drainer {
+            sharing: Arc::downgrade(others),
+            ranges: ranges.clone(),
+            mailboxes,
+            clients: services.drain.clone(),
+            health: node.health.clone(),
+        });
+    }
+    node.server = Some(server);
+
+    api::serve_backups(node, config, ranges);
+    serve_restores(node, services);
+    Ok(())
+}
+
+fn start_sys_topics(config: &Config, services: &Services) -> Result<Option<SysTopics>, StartError> {
+    let sys = config.sys.as_ref().map(|sys| SysConfig {
+        tenant: sys.tenant.clone(),
+        interval: Duration::from_secs(sys.interval_seconds),
+        version: format!("bifrust version {}", env!("CARGO_PKG_VERSION")),
+    });
+    let started = sys.map(|sys| SysTopics::start(services.clone(), sys));
+    started.transpose().map_err(StartError::service("$SYS"))
+}
+
+fn serve_restores(node: &RunningNode, services: Services) {
+    let intake = Arc::new(tenant::Services {
+        registry: services.registry,
+        retain: services.retain,
+        dict: services.dict,
+        inbox: services.inbox,
+        clock: services.clock,
+        node: services.node,
+    });
+    (node.intake_slot).set(move |tenant| Ok(Box::new(tenant::Intake::begin(&intake, tenant)?)));
+}

@@ -1,0 +1,87 @@
+//! The second step of a start: opens the data folder, joins the cluster, and opens the ranges.
+
+use bifrust_kv::{Clock, Timekeeper};
+use bifrust_model::{Incarnation, NodeId, NodeRef};
+use bifrust_mqtt::Durations;
+use bifrust_storage::{SetAside, Store};
+
+use super::configs::kv_config;
+use super::front::Front;
+use super::replication;
+use crate::sharing::{Data, FetchingMark};
+use crate::{Config, RunningNode, StartError, damage};
+
+/// The node's data.
+pub(super) struct Storage {
+    pub(super) store: Store,
+    pub(super) this: NodeRef,
+    pub(super) clock: Clock,
+    pub(super) ranges: bifrust_kv::Node,
+    /// Whether the node shares its data with other nodes.
+    pub(super) shares: bool,
+    /// Whether the node has just created the ranges of its cluster.
+    pub(super) is_creator: bool,
+    /// Damaged files that wait for their replacement.
+    pub(super) set_aside: Option<SetAside>,
+    pub(super) fetching: Option<FetchingMark>,
+}
+
+pub(super) fn open(
+    node: &mut RunningNode,
+    config: &Config,
+    front: &Front,
+    accepts_loss: bool,
+) -> Result<Storage, StartError> {
+    let (store, set_aside) = damage::open_store(config, accepts_loss)?;
+    node.set_store(store.clone());
+    let syncs = Durations::new(
+        &*front.meters,
+        "bifrust_sync_seconds",
+        "Time that the disk takes for a sync.",
+    );
+    let weights = node.weights.clone();
+    store.time_syncs(move |duration| {
+        syncs.record(duration);
+        weights.note_sync(duration);
+    });
+    let this = NodeRef {
+        id: NodeId(store.manifest().node_id.0),
+        incarnation: Incarnation(store.manifest().incarnation),
+    };
+    let data = match config.cluster {
+        Some(_) => Data::prepare(&store, &config.data).map_err(StartError::service("kv"))?,
+        None => Data::Own,
+    };
+    let shares = data != Data::Own;
+    let fetching = FetchingMark::of(&config.data, data);
+    let fetching = fetching.map_err(StartError::service("kv"))?;
+    node.join(config, this, (shares, accepts_loss), &store, &front.meters)?;
+    let clock = Clock::new();
+    if shares {
+        // Before the timekeeper or a link reads it.
+        clock.unsettle();
+    }
+    let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
+    node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
+    let (ranges, is_creator) = if shares {
+        replication::open(node, &store, config, &clock, &front.events, this, data)?
+    } else {
+        let ranges = bifrust_kv::Node::open(
+            store.clone(),
+            kv_config(config, &node.weights),
+            clock.clone(),
+        );
+        (ranges.map_err(StartError::service("kv"))?, false)
+    };
+    node.set_ranges(ranges.clone());
+    Ok(Storage {
+        store,
+        this,
+        clock,
+        ranges,
+        shares,
+        is_creator,
+        set_aside,
+        fetching,
+    })
+}
