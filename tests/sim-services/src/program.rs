@@ -259,7 +259,7 @@ fn open_services(
     let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
     let events = Events::new(vec![Box::new(Reports(running, ends.outbox.clone()))]);
     let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
-    registry.set_cluster_version(bifrust_registry::PROTOCOL_0_3);
+    registry.set_cluster_version(bifrust_versions::CURRENT);
     // Other tenants make the windows to ranges and nodes small.
     registry.weights().set_contended(seed % 7 == 6);
     let config = bifrust_dist::Config {

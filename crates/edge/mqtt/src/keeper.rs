@@ -78,7 +78,9 @@ impl Keeper {
                 let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
                 again.retain.store(&of, &late, Box::new(stored));
             }
-            Ok(Some(wrong)) if again.registry.cluster_version() >= Retain::REPLACES_FROM => {
+            Ok(Some(wrong))
+                if again.registry.cluster_version() >= bifrust_versions::RETAINED_REPLACE =>
+            {
                 let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
                 again.retain.replace(&of, &late, wrong, Box::new(stored));
             }

@@ -5,6 +5,11 @@
 //! version with the feature's constant: `registry.cluster_version() >= bifrust_versions::AUDIT_LOG`.
 //!
 //! Add a new feature to the last group of the table. The groups of released versions never change.
+//! A feature needs no further step to keep older programs from its data: [`FolderFormat`] follows the version.
+
+mod formats;
+
+pub use formats::{FolderFormat, backup_format, of_backup_format};
 
 /// The cluster version that this program announces.
 pub const CURRENT: u16 = 6;
@@ -44,7 +49,10 @@ features! {
         FITNESS: "Nodes probe their links, and an unfit node steps down.",
         PUBLISHED_LEADERS: "Nodes publish which services have leaders.",
         NODE_REPLACEMENT: "Leaders move the replicas of a replaced node at once.",
-        MISSED_MESSAGES: "A node learns that it has missed messages, and groups wait for a node that does not answer.",
+        MISSED_MESSAGES: "A node learns that it has missed messages.",
+        REPEATED_MESSAGES: "A node recognises a live message that another node repeats.",
+        ROUTE_BATCHES: "One command adds several routes.",
+        WILL_ORDER: "A connection settles the wills of its client's earlier connections.",
     }
     // Release 0.3.0
     5 => {
@@ -68,27 +76,5 @@ features! {
     // Release 0.4.0
     6 => {
         VERSIONED_DATA: "Backups and the folders of single nodes have the format of their cluster version.",
-    }
-}
-
-/// The format of a data folder that may contain the features of `version`, which is at least [`STORED_VERSION`].
-pub const fn folder_format(version: u16) -> u64 {
-    version as u64 - 1
-}
-
-/// The cluster version that a folder's format stands for. The first two formats store none.
-pub fn of_folder_format(format: u64) -> Option<u16> {
-    (STORED_VERSION..=CURRENT).find(|version| folder_format(*version) == format)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn folder_formats_keep_their_released_meaning() {
-        let versions = [1, 2, 3, 4, 5].map(of_folder_format);
-        assert_eq!(versions, [None, None, Some(4), Some(5), Some(6)]);
-        assert_eq!(of_folder_format(folder_format(CURRENT) + 1), None);
     }
 }

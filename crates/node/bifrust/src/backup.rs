@@ -96,7 +96,7 @@ fn copy<P: AsRef<[u8]>>(
     let (mut of_tenant, own_head) = arguments
         .tenant
         .as_ref()
-        .map(|it| TenantBackup::begin(reader.header(), it))
+        .map(|it| TenantBackup::begin_at_version(reader.header(), it, reader.cluster_version()))
         .unzip();
     target.write(own_head.as_deref().unwrap_or(head))?;
     let began = Instant::now();

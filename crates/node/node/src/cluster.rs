@@ -284,7 +284,7 @@ async fn open(
         udp: advertised,
         rpc: advertised,
         protocol: if around.shares_data {
-            bifrust_cluster::PROTOCOL_0_3
+            bifrust_versions::CURRENT
         } else {
             PROTOCOL_VERSION
         },
@@ -296,7 +296,7 @@ async fn open(
     })?;
     let core = CoreConfig {
         cluster: named,
-        version: version::stored(around.store),
+        version: (around.store.format().version).filter(|_| around.shares_data),
         expect: config.expect,
         probe_period: config.times.probe,
         suspicion: config.times.suspicion,

@@ -10,17 +10,6 @@ pub const PROTOCOL_VERSION: u16 = 1;
 /// The lowest packet version that this program reads.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;
 
-/// [`Host::protocol`] of a node that shares its data with others. Nodes with data of their own have 1, as all
-/// nodes of release 325b7c5 do.
-pub const SHARING_PROTOCOL: u16 = 2;
-
-/// [`Host::protocol`] of release 0.2.0, and the first cluster version that nodes store.
-pub const PROTOCOL_0_2: u16 = 4;
-
-/// [`Host::protocol`] of release 0.3.0, which this program announces if it shares its data. Its new commands and
-/// requests are sent only once the cluster version has reached it.
-pub const PROTOCOL_0_3: u16 = 5;
-
 /// The id of a cluster: drawn once, when the cluster is formed; never zero.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClusterId(NonZeroU128);
@@ -80,7 +69,7 @@ pub struct Host {
     pub udp: SocketAddr,
     /// Address for links of `rpc`.
     pub rpc: SocketAddr,
-    /// Which protocols the node takes part in: 1 stands for the membership alone, [`SHARING_PROTOCOL`] also for
+    /// Which protocols the node takes part in: 1 stands for the membership alone, [`bifrust_versions::REPLICATION`] also for
     /// those of shared data.
     pub protocol: u16,
 }
@@ -88,7 +77,7 @@ pub struct Host {
 impl Host {
     /// Whether the node shares its data with others.
     pub fn shares_data(&self) -> bool {
-        self.protocol >= SHARING_PROTOCOL
+        self.protocol >= bifrust_versions::REPLICATION
     }
 
     /// Whether this description of a node replaces `other`.

@@ -38,10 +38,7 @@ pub use core::{Core, EvictError, MemberState, MemberStatus, Status};
 pub use departures::Departure;
 pub use effect::{Counters, Effect, Event, TooOld};
 pub use forming::{EXPECT_MAX, Waiting};
-pub use host::{
-    ClusterId, Host, InvalidClusterId, PROTOCOL_0_2, PROTOCOL_0_3, PROTOCOL_VERSION,
-    PROTOCOL_VERSION_MIN, SHARING_PROTOCOL,
-};
+pub use host::{ClusterId, Host, InvalidClusterId, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 pub use key::{ClusterKey, WeakKey};
 pub use landscape::{Agent, HostState, HostView, Landscape, LandscapeWriter, Snapshot};
 pub use link::{LINK_MESSAGE_BYTES_MAX, LinkSender};

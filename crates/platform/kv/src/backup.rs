@@ -31,7 +31,7 @@ pub use contents::{Contents, Rows};
 pub use excerpt::{EXCERPT_KEYSPACE, Excerpt};
 #[cfg(feature = "testing")]
 pub(crate) use format::check_parts;
-pub use format::{FORMAT_VERSION, Header, Next, Piece, RangeHeader, ReadError, Reader, Totals};
+pub use format::{Header, Next, Piece, RangeHeader, ReadError, Reader, Totals};
 pub(crate) use part::{LocalPart, Service};
 pub use restore::{RestoreError, restore};
 pub use source::Source;

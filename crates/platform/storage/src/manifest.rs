@@ -9,24 +9,13 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use bifrust_versions::FolderFormat;
 use serde::{Deserialize, Serialize};
 
 use crate::{OpenError, folder::sync_folder};
 
 /// The highest format version that this program reads.
-pub const FORMAT_VERSION: u64 = FORMAT_0_3;
-
-/// The format of a node whose cluster has the version of release 0.3.0.
-pub const FORMAT_0_3: u64 = 4;
-
-/// The format of a node whose cluster has the version of release 0.2.0. It is how a folder stores that version.
-pub const FORMAT_0_2: u64 = 3;
-
-/// The lowest format of a node whose ranges have replicas on several nodes.
-pub(crate) const REPLICATED_FORMAT: u64 = 2;
-
-/// The format of a node that shares its data with no other.
-const OWN_FORMAT: u64 = 1;
+pub const FORMAT_VERSION: u64 = FolderFormat::LAST.number;
 
 pub(crate) const MANIFEST_FILE: &str = "manifest.json";
 const MANIFEST_TMP_FILE: &str = "manifest.json.tmp";
@@ -146,7 +135,7 @@ impl Manifest {
     #[cfg(feature = "testing")]
     pub(crate) fn ephemeral() -> Self {
         Self {
-            format_version: OWN_FORMAT,
+            format_version: FolderFormat::FIRST.number,
             cluster_id: Id(0),
             node_id: Id(0),
             incarnation: 1,
@@ -155,7 +144,12 @@ impl Manifest {
 
     /// Whether other nodes have replicas of the ranges in the folder, or may have.
     pub fn is_replicated(&self) -> bool {
-        self.format_version > OWN_FORMAT
+        self.format().is_replicated
+    }
+
+    pub(crate) fn format(&self) -> FolderFormat {
+        // `parse` refuses unknown numbers.
+        FolderFormat::of(self.format_version).unwrap_or(FolderFormat::FIRST)
     }
 
     /// Reads the manifest of an open folder and changes it.
@@ -171,7 +165,7 @@ impl Manifest {
 
     fn fresh(cluster: FreshCluster) -> io::Result<Self> {
         Ok(Self {
-            format_version: OWN_FORMAT,
+            format_version: FolderFormat::FIRST.number,
             cluster_id: match cluster {
                 FreshCluster::Own => Id::random()?,
                 FreshCluster::NoneYet => Id(0),

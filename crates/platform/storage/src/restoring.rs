@@ -78,7 +78,10 @@ impl Restoring {
 
     /// Makes all rows durable and the folder valid.
     pub fn finish(mut self) -> Result<Manifest, OpenError> {
-        let manifest = self.store().manifest().clone();
+        let manifest = Manifest {
+            format_version: self.store().format().number,
+            ..self.store().manifest().clone()
+        };
         let (tell, told) = mpsc::channel();
         let done = Box::new(move || {
             let _ = tell.send(()); // received below

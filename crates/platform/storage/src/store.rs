@@ -14,6 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bifrust_versions::FolderFormat;
+
 use crate::{
     Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
     StorageError, WriteBatch, damage,
@@ -47,6 +49,8 @@ struct Owner {
     inner: Arc<Inner>,
     /// The manifest when the store was opened.
     manifest: Manifest,
+    /// The format that is on disk now.
+    format: Mutex<FolderFormat>,
     /// The data folder; `None` for a store in memory.
     folder: Option<PathBuf>,
     writer: Thread,
@@ -176,6 +180,7 @@ impl Store {
         Ok(Self {
             owner: Arc::new(Owner {
                 inner,
+                format: Mutex::new(manifest.format()),
                 manifest,
                 folder,
                 writer,
@@ -262,7 +267,7 @@ impl Store {
     /// Marks the folder as one whose ranges have replicas on several nodes. Older programs, which do not know such
     /// ranges, refuse it from then on. Blocks until it is on disk.
     pub fn share(&self) -> io::Result<()> {
-        self.raise_format(crate::manifest::REPLICATED_FORMAT)
+        self.change_format(FolderFormat::with_replication)
     }
 
     /// Takes back the count of this start, which no other node has accepted. Blocks until that is on disk. The store must
@@ -276,15 +281,27 @@ impl Store {
         }
     }
 
-    /// Raises the format version of the folder, so that programs which read only lower ones refuse it. Never lowers it.
-    /// Blocks until it is on disk.
-    pub fn raise_format(&self, format: u64) -> io::Result<()> {
-        match &self.owner.folder {
-            Some(folder) => Manifest::update(folder, |manifest| {
-                manifest.format_version = manifest.format_version.max(format);
-            }),
-            None => Ok(()),
+    /// The current format of the folder, with the cluster version that it stores. Blocks while the format changes.
+    pub fn format(&self) -> FolderFormat {
+        *(self.owner.format.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives the folder the format for data of a cluster version, so that older programs refuse it. Never lowers the
+    /// version. Blocks until the format is on disk.
+    pub fn raise_version(&self, version: u16) -> io::Result<()> {
+        self.change_format(|format| format.with_version(version))
+    }
+
+    fn change_format(&self, change: impl FnOnce(FolderFormat) -> FolderFormat) -> io::Result<()> {
+        let mut format = (self.owner.format.lock()).unwrap_or_else(PoisonError::into_inner);
+        let changed = change(*format);
+        if let Some(folder) = &self.owner.folder
+            && changed != *format
+        {
+            Manifest::update(folder, |manifest| manifest.format_version = changed.number)?;
         }
+        *format = changed;
+        Ok(())
     }
 
     /// Approximate disk usage in bytes, as the writer thread last measured it. Never waits for the disk.

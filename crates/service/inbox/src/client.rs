@@ -328,7 +328,7 @@ impl Inbox {
     }
 
     /// Replaces the limits of the session with this incarnation; [`InboxError::Fenced`] if it has ended. Messages in its
-    /// queue stay. The cluster must have version [`SessionLimits::PROTOCOL`].
+    /// queue stay. The cluster must have version [`bifrust_versions::SESSION_LIMITS`].
     pub fn set_limits(
         &self,
         session: &SessionKey,

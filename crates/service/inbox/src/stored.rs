@@ -63,11 +63,6 @@ pub struct SessionLimits {
     pub refuses_publishers: bool,
 }
 
-impl SessionLimits {
-    /// The cluster version that limits need.
-    pub const PROTOCOL: u16 = 4;
-}
-
 /// Which sessions to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sessions {

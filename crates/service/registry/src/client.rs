@@ -14,7 +14,7 @@ use crate::schema::command::Command;
 use crate::schema::tenant;
 use crate::store::{Effect, Known, Names, Reply};
 use crate::tenants::Tenants;
-use crate::{Config, OpenError, PROTOCOL, RegistryError, Then};
+use crate::{Config, OpenError, RegistryError, Then};
 
 mod audit;
 pub(crate) mod declare;
@@ -87,7 +87,11 @@ impl Registry {
                 }
             },
         )?;
-        let cluster_version = if node.is_replicated() { 0 } else { PROTOCOL };
+        let cluster_version = if node.is_replicated() {
+            0
+        } else {
+            bifrust_versions::REGISTRY_ITEMS
+        };
         Ok(Self {
             tenants,
             items: Arc::default(),
@@ -164,7 +168,7 @@ impl Registry {
     }
 
     /// The cluster version, which never decreases; 0 until it is set. Commands that older
-    /// programs cannot read need [`PROTOCOL`].
+    /// programs cannot read need [`bifrust_versions::REGISTRY_ITEMS`].
     pub fn cluster_version(&self) -> u16 {
         self.cluster_version.load(Ordering::Relaxed)
     }

@@ -8,10 +8,7 @@ use bifrust_fair_queue::Weight;
 use bifrust_model::{NodeId, TenantName};
 
 use crate::schema::item;
-use crate::{
-    ChangeError, ITEM_BYTES_MAX, Limits, OBJECTS_PROTOCOL, Overrides, PROTOCOL, PROTOCOL_0_3, Plan,
-    Quota, Switch,
-};
+use crate::{ChangeError, ITEM_BYTES_MAX, Limits, Overrides, Plan, Quota, Switch};
 
 /// What an operator has set for a tenant. A tenant that a client created has the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -268,15 +265,19 @@ impl Item {
             Self::Tenant(TenantState { quotas, .. }) | Self::Plan(Plan { quotas, .. })
                 if quotas.needs_0_3() =>
             {
-                crate::PROTOCOL_0_3
+                bifrust_versions::HTTP_USAGE
             }
-            Self::Object(object) if object.kind == Kind::Role => PROTOCOL_0_3,
-            Self::User(user) if user.roles.is_some() => PROTOCOL_0_3,
-            Self::User(user) if is_imported_hash(&user.password_hash) => PROTOCOL_0_3,
-            Self::Object(_) | Self::Plan(_) => OBJECTS_PROTOCOL,
-            Self::Tenant(state) if is_extended(state) => OBJECTS_PROTOCOL,
-            Self::User(user) if user.acl.is_some() => PROTOCOL_0_3,
-            Self::Tenant(_) | Self::User(_) | Self::Key(_) | Self::Placement(_) => PROTOCOL,
+            Self::Object(object) if object.kind == Kind::Role => bifrust_versions::TOPIC_ROLES,
+            Self::User(user) if user.roles.is_some() => bifrust_versions::TOPIC_ROLES,
+            Self::User(user) if is_imported_hash(&user.password_hash) => {
+                bifrust_versions::IMPORTED_USERS
+            }
+            Self::Object(_) | Self::Plan(_) => bifrust_versions::OBJECTS,
+            Self::Tenant(state) if is_extended(state) => bifrust_versions::OBJECTS,
+            Self::User(user) if user.acl.is_some() => bifrust_versions::IMPORTED_USERS,
+            Self::Tenant(_) | Self::User(_) | Self::Key(_) | Self::Placement(_) => {
+                bifrust_versions::REGISTRY_ITEMS
+            }
         }
     }
 }

@@ -71,22 +71,6 @@ use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
 
-/// The cluster version that declared changes and metering need. Programs of version 2 share data, but cannot read
-/// these commands.
-pub const PROTOCOL: u16 = 3;
-
-/// The cluster version that the record of the nodes in maintenance needs.
-pub const MAINTENANCE_PROTOCOL: u16 = 4;
-
-/// The cluster version that the setting `MessageOrigin` needs. Older programs can read neither it nor what it records.
-pub const ORIGIN_PROTOCOL: u16 = 4;
-
-/// The cluster version that objects, plans, labels and the quotas that BifroMQ lacks need.
-pub const OBJECTS_PROTOCOL: u16 = 4;
-
-/// The cluster version that the commands, settings, quotas and fields of objects of release 0.3.0 need.
-pub const PROTOCOL_0_3: u16 = 5;
-
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.
 pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
     store::Names

@@ -5,8 +5,6 @@ use std::sync::LazyLock;
 use bifrust_model::{KnownSetting, SettingTakes, Settings};
 use serde_json::Value;
 
-use crate::{ORIGIN_PROTOCOL, PROTOCOL_0_3};
-
 /// A setting that only the registry has, because [`Settings`] is a released type and cannot get a field. Each is off by
 /// default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +39,9 @@ impl Switch {
     /// The lowest cluster version whose programs all know the setting.
     pub(crate) fn protocol(self) -> u16 {
         match self {
-            Self::MessageOrigin => ORIGIN_PROTOCOL,
-            Self::DenyUnnamedDirection | Self::ReplaceWeakHashes => PROTOCOL_0_3,
+            Self::MessageOrigin => bifrust_versions::MESSAGE_ORIGIN,
+            Self::DenyUnnamedDirection => bifrust_versions::TOPIC_ROLES,
+            Self::ReplaceWeakHashes => bifrust_versions::IMPORTED_USERS,
         }
     }
 

@@ -7,7 +7,7 @@ use bifrust_kv::{Ack, Client, Node, Stamped, Subtotals, Tombstones};
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_plugin_api::{Meter, Meters, Quotas};
-use bifrust_registry::{PROTOCOL_0_3, Registry};
+use bifrust_registry::Registry;
 use bifrust_storage::KEY_BYTES_MAX;
 use bifrust_usage::{Level, Stored, Usage};
 use bytes::Bytes;
@@ -198,10 +198,8 @@ impl Retain {
         self.store_unlimited(tenant, message, None, done);
     }
 
-    /// The cluster version from which [`Self::replace`] may be called.
-    pub const REPLACES_FROM: u16 = 4;
-
     /// Repeats a [`Self::store`] that had no effect because of the stamp `wrong`, which now counts as older.
+    /// Needs [`bifrust_versions::RETAINED_REPLACE`].
     pub fn replace(
         &self,
         tenant: &Arc<Tenant>,
@@ -235,10 +233,10 @@ impl Retain {
                 prefixes.add(&key);
             }
             let body = body::encode(message);
-            // Earlier releases open the folder of a node without a cluster, and their backups would miss the message.
+            // Only the queries of a cluster read inline messages (`reads_inline`).
             let is_inline = body.len() <= INLINE_BYTES_MAX
                 && self.is_replicated()
-                && self.0.registry.cluster_version() >= PROTOCOL_0_3;
+                && self.0.registry.cluster_version() >= bifrust_versions::INLINE_RETAINED;
             Command::Keep {
                 topic,
                 body,

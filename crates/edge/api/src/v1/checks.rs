@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use bifrust_cluster::PROTOCOL_0_2;
 use bifrust_management::broker::Broker;
 use bifrust_management::cluster::checks::{AskChecks, BeginCheck, BeginRepair};
 use bifrust_management::cluster::replicas::{Replicas, SERVICES};
@@ -31,7 +30,7 @@ async fn gather(broker: &Broker) -> Result<(Vec<CheckedRange>, Vec<(NodeId, NoAn
             "this node shares its data with no other, so there are no replicas to compare",
         ));
     }
-    if broker.services.registry.cluster_version() < PROTOCOL_0_2 {
+    if broker.services.registry.cluster_version() < bifrust_versions::REPLICA_CHECKS {
         return Err(Problem::conflict(
             "replicas can be compared once all nodes run version 0.2.0 or later; upgrade or evict the others",
         ));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use bifrust_cluster::{Cluster, PROTOCOL_0_2, Snapshot};
+use bifrust_cluster::{Cluster, Snapshot};
 use bifrust_kv::balance::Rules;
 use bifrust_kv::{Hosted, Stores};
 use bifrust_management::broker::Broker;
@@ -46,7 +46,7 @@ async fn set_copies(
             "this node shares its data with no other, so it has the only copy",
         ));
     };
-    if broker.services.registry.cluster_version() < PROTOCOL_0_2 {
+    if broker.services.registry.cluster_version() < bifrust_versions::ZONES {
         return Err(Problem::conflict(
             "the number of copies can change once all nodes run version 0.2.0 or later; upgrade or evict the others",
         ));

@@ -8,7 +8,6 @@ use bifrust_management::access::caller::Caller;
 use bifrust_management::access::holder::Holder;
 use bifrust_management::access::login::{LIFETIME_SECONDS, Login};
 use bifrust_management::broker::Broker;
-use bifrust_registry::PROTOCOL_0_3;
 
 use super::keys::scope;
 use crate::cookie;
@@ -74,7 +73,8 @@ async fn log_in(
         None => login_of(&broker, caller, now).await?,
     };
     // Nodes of version 0.2.0 can neither read nor delete the cookie with the prefix.
-    login.needs_prefix = broker.services.registry.cluster_version() >= PROTOCOL_0_3;
+    login.needs_prefix =
+        broker.services.registry.cluster_version() >= bifrust_versions::HOST_COOKIE;
     let value = broker.logins.cookie_of(&login.renewed(now))?;
     let cookie = cookie::setting(&headers, api.tls.is_some(), &value, login.needs_prefix);
     Ok((StatusCode::NO_CONTENT, cookie).into_response())

@@ -8,8 +8,7 @@ use bifrust_management::registry;
 use bifrust_model::TenantName;
 use bifrust_objects::field_of_0_3;
 use bifrust_registry::{
-    Author, Change, ChangeError, Item, Kind, PROTOCOL_0_3, Registry, Target, TenantState,
-    item_of_row, steps,
+    Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState, item_of_row, steps,
 };
 
 use super::objects::changing::check_host;
@@ -104,7 +103,8 @@ fn objection(broker: &Broker, caller: &Caller, change: &Change) -> Option<String
             Some("another key has the same secret".to_owned())
         }
         (None, Some(Item::Object(object)))
-            if registry.cluster_version() < PROTOCOL_0_3 && field_of_0_3(object).is_some() =>
+            if registry.cluster_version() < bifrust_versions::STRICT_AUTHORITIES
+                && field_of_0_3(object).is_some() =>
         {
             Some("a node of 0.2.0 cannot read it; upgrade all nodes first".to_owned())
         }

@@ -1,7 +1,6 @@
 //! Splits ranges for an operator, ahead of a load.
 
 use axum::extract::State;
-use bifrust_cluster::PROTOCOL_0_3;
 use bifrust_management::cluster::service_shares::WORDS;
 use bifrust_management::cluster::slot::ClusterSlot;
 use bifrust_management::cluster::split::split_at;
@@ -105,7 +104,7 @@ async fn split_range(
             "this node shares its data with no other, so it has one range per service; only a cluster splits ranges",
         ));
     }
-    if broker.services.registry.cluster_version() < PROTOCOL_0_3 {
+    if broker.services.registry.cluster_version() < bifrust_versions::LOAD_SPREADING {
         return Err(Problem::conflict(
             "ranges can be split once all nodes run version 0.3.0 or later; upgrade or evict the others",
         ));

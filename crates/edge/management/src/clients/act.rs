@@ -30,9 +30,6 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum time to end their sessions. The clients of a failed node count as connected for 15 s.
 const END_REFUSED_WITHIN: Duration = Duration::from_secs(30);
 
-/// The cluster version from which sessions without a connection can be changed.
-const STORED_CHANGES_VERSION: u16 = 3;
-
 impl Kick {
     /// Disconnects a client and keeps its session. With `is_permanent`, it is sent to another server.
     pub fn to(is_permanent: Option<bool>, reference: Option<String>) -> Result<Self, Error> {
@@ -220,7 +217,7 @@ pub async fn end_refused_sessions(
 }
 
 fn check_version(broker: &Broker) -> Result<(), Error> {
-    if broker.services.registry.cluster_version() >= STORED_CHANGES_VERSION {
+    if broker.services.registry.cluster_version() >= bifrust_versions::OFFLINE_SESSION_CHANGES {
         return Ok(());
     }
     Err(Error::conflict(

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bifrust_inbox::{QueueSize, SessionLimits, StoredSession, SubscriptionPage, Will};
 use bifrust_model::{ClientId, NodeId, Qos, SessionKey, Tenant, TenantName, TopicFilter};
 use bifrust_mqtt::RoleVerdict;
-use bifrust_registry::PROTOCOL_0_3;
 
 use super::ask::{ask, ask_all, no_answer, read};
 use super::requests::{
@@ -231,7 +230,7 @@ impl Connection {
         topic: &str,
         qos: Qos,
     ) -> [Option<RoleVerdict>; 2] {
-        if broker.services.registry.cluster_version() < PROTOCOL_0_3 {
+        if broker.services.registry.cluster_version() < bifrust_versions::TOPIC_ROLES {
             return [None, None];
         }
         let request = AskRoles {

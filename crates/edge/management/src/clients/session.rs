@@ -45,7 +45,7 @@ impl Target<'_> {
 
     /// Whether all nodes know limits of sessions.
     pub(super) fn may_have_limits(&self) -> bool {
-        self.broker.services.registry.cluster_version() >= SessionLimits::PROTOCOL
+        self.broker.services.registry.cluster_version() >= bifrust_versions::SESSION_LIMITS
     }
 
     /// Replaces the limits of the client's persistent session.

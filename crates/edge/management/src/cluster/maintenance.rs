@@ -14,9 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_cluster::{Cluster, MemberState, NodeId, Status};
-use bifrust_registry::{
-    MAINTENANCE_PROTOCOL, Maintenance, MaintenanceEntry, MaintenanceError, Registry, Then,
-};
+use bifrust_registry::{Maintenance, MaintenanceEntry, MaintenanceError, Registry, Then};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::cluster::replicas::{Replicas, Shortfall};
@@ -133,7 +131,7 @@ impl Gatekeeper {
         let status = self.status().await?;
         let is_alone =
             (status.members.iter()).all(|member| matches!(member.state, MemberState::Departed(_)));
-        if is_alone || status.version() < Some(MAINTENANCE_PROTOCOL) {
+        if is_alone || status.version() < Some(bifrust_versions::MAINTENANCE) {
             return Ok(false);
         }
         let ranges = self.nodes.ask(node, &AskRanges).await;

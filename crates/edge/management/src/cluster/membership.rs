@@ -1,6 +1,6 @@
 //! The cluster as this node sees it.
 
-use bifrust_cluster::{Departure, Host, MemberState, NodeId, PROTOCOL_0_3, Status};
+use bifrust_cluster::{Departure, Host, MemberState, NodeId, Status};
 use bifrust_formats::types::{Cluster, ClusterHealth, Node, RefusedLink};
 use bifrust_kv::Hosted;
 
@@ -101,7 +101,7 @@ fn cluster_of(
     let mut nodes: Vec<_> = members.chain([node(&status.own, "alive")]).collect();
     nodes.sort_by(|a, b| a.id.cmp(&b.id));
     // The figures of `hosted` lack the ranges of a sub-cluster that is down as a whole.
-    let is_whole = status.version() < Some(PROTOCOL_0_3)
+    let is_whole = status.version() < Some(bifrust_versions::SUB_CLUSTERS)
         || SERVICES.iter().all(|name| hosted.services.contains(*name));
     Cluster {
         cluster: status.cluster.map(|cluster| cluster.to_string()),

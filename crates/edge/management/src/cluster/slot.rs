@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bifrust_cluster::{Cluster, MemberState, NodeId};
 use bifrust_formats::types::StuckReplica;
 use bifrust_kv::StuckReplicas;
-use bifrust_registry::{MAINTENANCE_PROTOCOL, Registry};
+use bifrust_registry::Registry;
 
 use crate::cluster::health::findings::Findings;
 use crate::cluster::maintenance::{Gatekeeper, OR_FORCE};
@@ -193,7 +193,10 @@ impl ClusterSlot {
         });
         match self.gatekeeper()? {
             Some(gatekeeper) => gatekeeper.let_stop(node, is_forced, stop).await?,
-            None if may_vote && !is_forced && status.version() >= Some(MAINTENANCE_PROTOCOL) => {
+            None if may_vote
+                && !is_forced
+                && status.version() >= Some(bifrust_versions::MAINTENANCE) =>
+            {
                 return Err(Error::conflict(with_names(&format!(
                     "this node is starting or has data of its own, so it cannot tell whether the cluster needs node \
                      {node}; ask another node, {OR_FORCE}"

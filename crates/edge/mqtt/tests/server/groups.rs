@@ -59,7 +59,7 @@ fn with_queues_of(messages: u32) -> Node {
         ..Settings::default()
     });
     let registry = &node.services.registry;
-    registry.set_cluster_version(bifrust_registry::PROTOCOL_0_3);
+    registry.set_cluster_version(bifrust_versions::CURRENT);
     node
 }
 

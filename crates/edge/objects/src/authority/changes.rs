@@ -50,7 +50,7 @@ pub fn lost_revocation_count(before: &Object, after: &Object) -> usize {
 pub struct StoredAuthorities {
     tenant: TenantName,
     objects: BTreeMap<String, Object>,
-    has_version_5: bool,
+    has_strict_fields: bool,
     /// Whether a new authority is strict if the request does not say.
     is_strict_by_default: bool,
 }
@@ -60,12 +60,12 @@ impl StoredAuthorities {
     pub fn new(tenant: &TenantName, items: Vec<(String, Item)>, cluster_version: u16) -> Self {
         let objects = items.into_iter();
         let objects = objects.filter_map(|(name, item)| Some((name, item.object()?.clone())));
-        let has_version_5 = cluster_version >= bifrust_registry::PROTOCOL_0_3;
+        let has_strict_fields = cluster_version >= bifrust_versions::STRICT_AUTHORITIES;
         Self {
             tenant: tenant.clone(),
             objects: objects.collect(),
-            has_version_5,
-            is_strict_by_default: has_version_5,
+            has_strict_fields,
+            is_strict_by_default: has_strict_fields,
         }
     }
 
@@ -149,7 +149,7 @@ impl StoredAuthorities {
         let unlisted = all.without(&Revoked::of(&lists, &[]));
         fields.remove(KEPT);
         if unlisted.count() > 0 {
-            if !self.has_version_5 {
+            if !self.has_strict_fields {
                 return Err(format!(
                     "{} revoked certificates would be accepted again, and the broker can keep them revoked only after \
                      all nodes are upgraded to 0.3.0; give all current lists together, and remove {KEPT} in the same \
@@ -165,7 +165,7 @@ impl StoredAuthorities {
     fn checked(&self, fields: Fields) -> Result<Object, String> {
         DeviceAuthority::open(&parse(&fields)?)?;
         let (object, max) = (object(Kind::Authority, fields), Kind::Authority.bytes_max());
-        if let Some(field) = field_of_0_3(&object).filter(|_| !self.has_version_5) {
+        if let Some(field) = field_of_0_3(&object).filter(|_| !self.has_strict_fields) {
             return Err(format!(
                 "{field}: this field can be set only after all nodes of the cluster are upgraded to 0.3.0"
             ));

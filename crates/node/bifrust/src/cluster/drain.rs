@@ -12,9 +12,6 @@ use hyper::{Method, StatusCode};
 use super::{counted, forced};
 use crate::manage::{Client, Refusal, Unread};
 
-/// The cluster version from which a node refuses a drain that would cost a range its majority.
-const CHECKED_FROM_VERSION: u16 = 4;
-
 /// Time between two looks at a node that is being drained.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
@@ -136,7 +133,7 @@ impl Drain<'_> {
             if (cluster.clients, own.leads) == (Some(0), 0) {
                 // `may_fail` is 0 also if only this node is behind. The last request is more exact, where it checks.
                 let is_spare =
-                    cluster.may_fail != 0 || cluster.version >= Some(CHECKED_FROM_VERSION);
+                    cluster.may_fail != 0 || cluster.version >= Some(bifrust_versions::MAINTENANCE);
                 if self.is_forced || is_spare || own.ranges == 0 {
                     return Ok(());
                 }

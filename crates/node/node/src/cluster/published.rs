@@ -87,7 +87,7 @@ pub(crate) fn lists_of_others<const N: usize>(
 pub(crate) mod tests {
     use std::sync::Arc;
 
-    use bifrust_cluster::{Host, HostState, HostView, Incarnation, NodeRef, Row, SHARING_PROTOCOL};
+    use bifrust_cluster::{Host, HostState, HostView, Incarnation, NodeRef, Row};
 
     use super::*;
 
@@ -111,7 +111,7 @@ pub(crate) mod tests {
                 revision: 0,
                 udp: at,
                 rpc: at,
-                protocol: SHARING_PROTOCOL,
+                protocol: bifrust_versions::REPLICATION,
             };
             let view = HostView {
                 host,

@@ -5,15 +5,16 @@
 //! it shares a range with. A node with replicas raises the version to the lowest one that the visible nodes agree to.
 //! The others then read the version in that node's row, and store it too.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{
-    Cluster, Gone, Host, MemberState, NodeId, PROTOCOL_0_2, PROTOCOL_0_3, RowKey, RowKind, RowName,
-    Snapshot, Status,
+    Cluster, Gone, Host, MemberState, NodeId, RowKey, RowKind, RowName, Snapshot, Status,
 };
 use bifrust_kv::{RangeSummary, Role};
 use bifrust_registry::Registry;
-use bifrust_storage::{FORMAT_0_2, FORMAT_0_3, Store};
+use bifrust_storage::Store;
+use bifrust_versions::{CURRENT, STORED_VERSION, VERSIONED_DATA};
 use tokio::sync::oneshot;
 
 /// Under this name, a node publishes its stored version and the one that it agrees to: 2 bytes each, 0 for none.
@@ -37,26 +38,37 @@ const SAY_EVERY: Duration = Duration::from_secs(60);
 const STORED_WITHIN: Duration = Duration::from_secs(10);
 const STORED_LOOK: Duration = Duration::from_millis(20);
 
-/// The version of this program.
-const OWN: u16 = PROTOCOL_0_3;
-
-/// The versions that a data folder can store, each with the format that stands for it. The newest is first.
-const FORMATS: [(u16, u64); 2] = [(PROTOCOL_0_3, FORMAT_0_3), (PROTOCOL_0_2, FORMAT_0_2)];
-
-/// The cluster version that the data folder had when it was opened.
-pub(crate) fn stored(store: &Store) -> Option<u16> {
-    let found = store.manifest().format_version;
-    let entry = FORMATS.iter().find(|(_, format)| found >= *format);
-    entry.map(|(version, _)| *version)
+/// The version that a node may use at its start, without changing the format of its folder.
+pub(crate) fn at_start(store: &Store, shares_data: bool) -> u16 {
+    // Single nodes of earlier releases stored no version, and used all features of their program.
+    let unstored = if shares_data { 0 } else { VERSIONED_DATA - 1 };
+    store.format().version.unwrap_or(unstored)
 }
 
-/// The version that a node may use before it has heard from others. One that shares no data needs only its own program.
-pub(crate) fn at_start(store: &Store, shares_data: bool) -> u16 {
-    if shares_data {
-        stored(store).unwrap_or_default()
-    } else {
-        OWN
+/// Raises the version of a node that shares no data. This must be the last step of a start that can fail, so that the
+/// previous release still opens the folder after a failed start.
+pub(crate) fn raise_alone(store: &Store, registry: &Registry) -> io::Result<()> {
+    let is_upgrade = store.format().version < Some(CURRENT) && store.manifest().incarnation > 1;
+    store.raise_version(CURRENT)?;
+    registry.set_cluster_version(CURRENT);
+    if is_upgrade {
+        let format = store.format().number;
+        tracing::info!(
+            "the data folder has format {format} from now on: older programs cannot open it"
+        );
     }
+    Ok(())
+}
+
+/// The highest version whose data the ranges may contain. Another node can raise the version and write such data
+/// before this node stores the version, but only after this node has agreed.
+pub(crate) fn highest_in_use(cluster: &Cluster) -> u16 {
+    highest_published(&Published::of_all(&cluster.landscape().topology()))
+}
+
+fn highest_published(all: &[Published]) -> u16 {
+    let versions = all.iter().map(|it| it.stored.max(it.agreed));
+    versions.max().unwrap_or_default().min(CURRENT)
 }
 
 /// Waits until [`Version`] has stored a version that another node has already, or that a new cluster is about to get.
@@ -66,11 +78,11 @@ pub(crate) fn wait_until_known(cluster: &Cluster, store: &Store, registry: &Regi
         let seen = cluster.landscape().topology();
         let hosts = seen.hosts.values().map(|view| view.host);
         let programs = hosts.filter(Host::shares_data).map(|host| host.protocol);
-        let oldest = programs.fold(OWN, u16::min);
+        let oldest = programs.fold(CURRENT, u16::min);
         let is_new = !store.manifest().is_replicated();
-        let of_new_cluster = (is_new && oldest >= PROTOCOL_0_2).then_some(oldest);
+        let of_new_cluster = (is_new && oldest >= STORED_VERSION).then_some(oldest);
         let raised = version_to_store(&Published::of_all(&seen), false);
-        raised.map(|(version, _)| version).or(of_new_cluster)
+        raised.or(of_new_cluster)
     };
     let began = Instant::now();
     while Some(registry.cluster_version()) < coming() && began.elapsed() < STORED_WITHIN {
@@ -153,13 +165,13 @@ impl Published {
     }
 }
 
-/// The version that a node has to store, with its format. `may_raise`: the node has replicas, so that it is not alone
+/// The version that a node has to store. `may_raise`: the node has replicas, so that it is not alone
 /// with nodes that know no range.
-fn version_to_store(all: &[Published], may_raise: bool) -> Option<(u16, u64)> {
+fn version_to_store(all: &[Published], may_raise: bool) -> Option<u16> {
     let raised = all.iter().map(|it| it.stored).max();
     let agreed = all.iter().map(|it| it.agreed).min().filter(|_| may_raise);
     let highest = raised.max(agreed)?;
-    FORMATS.into_iter().find(|(version, _)| *version <= highest)
+    (highest >= STORED_VERSION).then_some(highest.min(CURRENT))
 }
 
 /// Raises and stores the cluster version of a node that shares its data, and passes it to the registry.
@@ -199,15 +211,15 @@ impl Version {
             let (status, _) = self.cluster.status().await?;
             (self.registry).set_cluster_version(status.version().unwrap_or_default());
             let stored = status.stored_version.unwrap_or_default();
-            if stored >= OWN {
+            if stored >= CURRENT {
                 let agreed = stored;
                 return self.publish(Published { stored, agreed }).await;
             }
             let may_raise = self.agree(&status, stored).await?;
             let all = Published::of_all(&topology.borrow_and_update());
-            if let Some((version, format)) = version_to_store(&all, may_raise)
+            if let Some(version) = version_to_store(&all, may_raise)
                 && version > stored
-                && self.store(version, format).await
+                && self.store(version).await
             {
                 self.cluster.set_version(version).await?;
             } else if let Ok(Err(_)) = tokio::time::timeout(LOOK, topology.changed()).await {
@@ -229,9 +241,9 @@ impl Version {
         if let Some(objection) = older.map(Objection::Older).or_else(|| checked.err())
             && self.is_time_to_say()
         {
-            tracing::info!("the cluster version is not raised to {OWN} yet: {objection}");
+            tracing::info!("the cluster version is not raised to {CURRENT} yet: {objection}");
         }
-        let oldest = older.map_or(OWN, |host| host.protocol);
+        let oldest = older.map_or(CURRENT, |host| host.protocol);
         let agreed = if agrees { oldest } else { stored };
         self.publish(Published { stored, agreed }).await?;
         Ok(agrees && ranges.iter().any(|range| !range.replicas.is_empty()))
@@ -246,9 +258,9 @@ impl Version {
     }
 
     /// Returns whether the version is on disk. If not, the next look tries again.
-    async fn store(&mut self, version: u16, format: u64) -> bool {
+    async fn store(&mut self, version: u16) -> bool {
         let store = self.store.clone();
-        let stored = tokio::task::spawn_blocking(move || store.raise_format(format)).await;
+        let stored = tokio::task::spawn_blocking(move || store.raise_version(version)).await;
         let stored = stored.unwrap_or_else(|error| Err(error.into()));
         match &stored {
             Ok(()) => tracing::info!(
@@ -288,7 +300,7 @@ mod tests {
             revision: 0,
             udp: ([127, 0, 0, 1], 1).into(),
             rpc: ([127, 0, 0, 1], 1).into(),
-            protocol: PROTOCOL_0_2,
+            protocol: STORED_VERSION,
         }
     }
 
@@ -341,28 +353,32 @@ mod tests {
     #[test]
     fn the_version_is_stored_when_all_agree_or_one_has_stored_it() {
         let published = |stored, agreed| Published { stored, agreed };
-        let (agrees, objects) = (published(0, OWN), published(0, 0));
-        assert_eq!(version_to_store(&[agrees, agrees], true), Some((5, 4)));
+        let (agrees, objects) = (published(0, CURRENT), published(0, 0));
+        assert_eq!(version_to_store(&[agrees, agrees], true), Some(CURRENT));
         assert_eq!(version_to_store(&[agrees, agrees], false), None);
         assert_eq!(version_to_store(&[agrees, objects], true), None);
-        let raised = published(OWN, OWN);
-        assert_eq!(version_to_store(&[objects, raised], false), Some((5, 4)));
+        let raised = published(CURRENT, CURRENT);
+        assert_eq!(version_to_store(&[objects, raised], false), Some(CURRENT));
         let longer = [agrees.encode(), vec![9]].concat();
         assert_eq!(Published::decode(&longer), Some(agrees));
         assert_eq!(Published::decode(&[0, 4, 0]), None);
     }
 
     #[test]
+    fn a_backup_takes_the_version_that_another_node_may_have_raised_already() {
+        let published = |stored, agreed| Published { stored, agreed };
+        assert_eq!(highest_published(&[published(5, 5); 3]), 5);
+        assert_eq!(highest_published(&[published(5, 5), published(5, 6)]), 6);
+    }
+
+    #[test]
     fn a_node_of_release_0_2_keeps_the_version_at_4() {
         let published = |stored, agreed| Published { stored, agreed };
         let (older, joining) = (published(4, 4), published(0, 0));
-        assert_eq!(version_to_store(&[older, joining], false), Some((4, 3)));
-        assert_eq!(
-            version_to_store(&[older, published(4, 5)], true),
-            Some((4, 3))
-        );
+        assert_eq!(version_to_store(&[older, joining], false), Some(4));
+        assert_eq!(version_to_store(&[older, published(4, 5)], true), Some(4));
         let new_cluster = [published(0, 4), published(0, 5)];
-        assert_eq!(version_to_store(&new_cluster, true), Some((4, 3)));
-        assert_eq!(version_to_store(&[published(4, 5); 3], true), Some((5, 4)));
+        assert_eq!(version_to_store(&new_cluster, true), Some(4));
+        assert_eq!(version_to_store(&[published(4, 5); 3], true), Some(5));
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bifrust_inbox::{Inbox, PendingWills};
 use bifrust_kv::{Clock, Then};
 use bifrust_model::{Tenant, TenantNumber};
-use bifrust_registry::{PROTOCOL, Registry};
+use bifrust_registry::Registry;
 use bifrust_retain::Retain;
 use tokio::sync::oneshot;
 
@@ -41,7 +41,9 @@ impl Deletions {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let before = std::mem::take(&mut steps);
-            if !self.registry.is_leader() || self.registry.cluster_version() < PROTOCOL {
+            if !self.registry.is_leader()
+                || self.registry.cluster_version() < bifrust_versions::REGISTRY_ITEMS
+            {
                 continue;
             }
             for tenant in self.registry.unfinished_deletions() {

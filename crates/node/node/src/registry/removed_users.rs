@@ -10,7 +10,7 @@ use bifrust_inbox::{Inbox, Sessions, StoredSession};
 use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Tenant, TenantName};
 use bifrust_providers::PasswordAuth;
-use bifrust_registry::{PROTOCOL, Registry};
+use bifrust_registry::Registry;
 
 use super::deletions::ask;
 
@@ -70,7 +70,7 @@ impl RemovedUsers {
                 };
                 let begun = Instant::now();
                 if registry.is_leader()
-                    && registry.cluster_version() >= PROTOCOL
+                    && registry.cluster_version() >= bifrust_versions::REGISTRY_ITEMS
                     && end_sessions(&inbox, &passwords, tenant, removals.clone()).await
                 {
                     removals.retain(|_, removal| begun < removal.since + SETTLED_AFTER);

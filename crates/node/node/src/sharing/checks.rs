@@ -5,7 +5,7 @@ mod stuck;
 use std::time::{Duration, Instant};
 
 use bifrust_api::ClusterSlot;
-use bifrust_cluster::{Cluster, PROTOCOL_0_2};
+use bifrust_cluster::Cluster;
 use bifrust_kv::fitness::gives_way;
 use bifrust_kv::{Clock, Driver, Hosted, Round};
 use bifrust_model::NodeId;
@@ -53,7 +53,7 @@ impl Checks {
             let (mut last_check, mut published) = (Instant::now(), 0);
             loop {
                 let may_begin = last_check.elapsed() >= PAUSE.min(period)
-                    && self.registry.cluster_version() >= PROTOCOL_0_2;
+                    && self.registry.cluster_version() >= bifrust_versions::REPLICA_CHECKS;
                 let round = self.round(may_begin.then_some(period));
                 let (tell, told) = oneshot::channel();
                 self.driver.call(move |core| {

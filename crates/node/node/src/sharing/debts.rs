@@ -160,15 +160,17 @@ impl Sharing {
         });
         match self.address(telling.to) {
             // Release a8edb4e would log each message that it does not know.
-            Some(_) if !self.has_version_0_2() => told(Outcome::Handled),
+            Some(_) if !self.cluster_has(bifrust_versions::MISSED_MESSAGES) => {
+                told(Outcome::Handled)
+            }
             Some(address) => self.control((telling.to, address), DEBTS, message, told),
             None => told(Outcome::Down),
         }
     }
 
-    /// Whether all nodes run version 0.2.0 or later.
-    pub(super) fn has_version_0_2(&self) -> bool {
+    /// Whether all nodes have a feature in [`bifrust_versions`].
+    pub(super) fn cluster_has(&self, feature: u16) -> bool {
         let version = self.services.get().map(|it| it.registry.cluster_version());
-        version >= Some(bifrust_cluster::PROTOCOL_0_2)
+        version >= Some(feature)
     }
 }

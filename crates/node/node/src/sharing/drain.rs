@@ -184,7 +184,7 @@ impl Drains for Drainer {
 mod tests {
     use std::collections::BTreeMap;
 
-    use bifrust_cluster::{Host, HostState, Incarnation, NodeId, NodeRef, Row, SHARING_PROTOCOL};
+    use bifrust_cluster::{Host, HostState, Incarnation, NodeId, NodeRef, Row};
 
     use super::*;
 
@@ -215,7 +215,7 @@ mod tests {
                 revision: 0,
                 udp: at,
                 rpc: at,
-                protocol: SHARING_PROTOCOL,
+                protocol: bifrust_versions::REPLICATION,
             },
             state: HostState::Alive,
             agents: BTreeMap::new(),

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bifrust_api::{Health, service_word};
-use bifrust_cluster::{Cluster, HostState, NodeId, PROTOCOL_0_2, Snapshot};
+use bifrust_cluster::{Cluster, HostState, NodeId, Snapshot};
 use bifrust_kv::RangeSummary;
 use bifrust_retain::Retain;
 use tokio::sync::{oneshot, watch};
@@ -97,9 +97,11 @@ fn led_here(replicas: &[RangeSummary]) -> Led {
 fn led_anywhere(own: Led, this: NodeId, seen: &Snapshot) -> Led {
     let is_alive = |node| (seen.host(node)).is_some_and(|view| view.state == HostState::Alive);
     let mut hosts = seen.hosts.values().map(|view| view.host);
-    if hosts
-        .any(|host| host.shares_data() && host.protocol < PROTOCOL_0_2 && is_alive(host.node.id))
-    {
+    if hosts.any(|host| {
+        host.shares_data()
+            && host.protocol < bifrust_versions::PUBLISHED_LEADERS
+            && is_alive(host.node.id)
+    }) {
         // Older programs do not publish the row, and may lead everything.
         return own.map(|_| true);
     }
@@ -181,9 +183,21 @@ mod tests {
             led_anywhere([true, false, false, false], NodeId(1), &seen)
         };
         let (alive, suspect) = (HostState::Alive, HostState::Suspect);
-        assert_eq!(led(PROTOCOL_0_2, alive), [true, true, false, false]);
-        assert_eq!(led(PROTOCOL_0_2, suspect), [true, false, false, false]);
-        assert_eq!(led(PROTOCOL_0_2 - 1, alive), [true; 4]);
-        assert_eq!(led(PROTOCOL_0_2 - 1, suspect), [true, false, false, false]);
+        assert_eq!(
+            led(bifrust_versions::PUBLISHED_LEADERS, alive),
+            [true, true, false, false]
+        );
+        assert_eq!(
+            led(bifrust_versions::PUBLISHED_LEADERS, suspect),
+            [true, false, false, false]
+        );
+        assert_eq!(
+            led(bifrust_versions::PUBLISHED_LEADERS - 1, alive),
+            [true; 4]
+        );
+        assert_eq!(
+            led(bifrust_versions::PUBLISHED_LEADERS - 1, suspect),
+            [true, false, false, false]
+        );
     }
 }

@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use bifrust_api::{Health, Lacking, Nodes, Replicas};
-use bifrust_cluster::{Cluster, NodeId, PROTOCOL_0_2};
+use bifrust_cluster::{Cluster, NodeId};
 use bifrust_kv::Stores;
 use bifrust_threads::supervised;
 use tokio::runtime::Handle;
@@ -83,8 +83,8 @@ impl Newcomer {
         while let Ok((status, _)) = self.cluster.status().await {
             // Older leaders wait ten minutes for a node that is down, and this node would be unready for as long.
             // The cluster version alone would not tell: an empty node stores it only some time after it has joined.
-            if status.version() < Some(PROTOCOL_0_2)
-                && matches!(self.cluster.older_host().await, Ok(Some(host)) if host.protocol < PROTOCOL_0_2)
+            if status.version() < Some(bifrust_versions::NODE_REPLACEMENT)
+                && matches!(self.cluster.older_host().await, Ok(Some(host)) if host.protocol < bifrust_versions::NODE_REPLACEMENT)
             {
                 replaced.clear();
                 break;

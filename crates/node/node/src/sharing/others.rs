@@ -29,7 +29,7 @@ impl bifrust_mqtt::OtherNodes for Sharing {
     }
 
     fn recognise_repeats(&self) -> bool {
-        self.has_version_0_2()
+        self.cluster_has(bifrust_versions::REPEATED_MESSAGES)
     }
 
     fn is_live(&self, node: NodeRef) -> bool {
@@ -103,7 +103,7 @@ impl bifrust_dist::OtherNodes for Sharing {
     }
 
     fn announce_several(&self) -> bool {
-        self.has_version_0_2()
+        self.cluster_has(bifrust_versions::ROUTE_BATCHES)
     }
 
     fn is_excluded(&self, node: &NodeRef) -> bool {
@@ -215,7 +215,7 @@ impl bifrust_inbox::OtherNodes for Sharing {
     }
 
     fn settle_wills(&self) -> bool {
-        self.has_version_0_2()
+        self.cluster_has(bifrust_versions::WILL_ORDER)
     }
 }
 

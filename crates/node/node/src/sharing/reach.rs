@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bifrust_api::{Health, Readiness};
-use bifrust_cluster::{Cluster, Host, MemberState, PROTOCOL_0_3, Status};
+use bifrust_cluster::{Cluster, Host, MemberState, Status};
 use bifrust_kv::fitness::{Observed, ServingJudge};
 use bifrust_kv::{Clock, StoredServices};
 use bifrust_registry::NodeLease;
@@ -122,7 +122,7 @@ fn tell(may_serve: bool, is_excluded: bool, nodes: &[(StoredServices, bool)]) {
 /// that has left, was evicted or was replaced.
 fn nodes(status: &Status, stores: &KnownStores) -> Vec<(StoredServices, bool)> {
     // All nodes have to count alike, and older programs ignore what a node stores.
-    let counts_votes = status.version() >= Some(PROTOCOL_0_3);
+    let counts_votes = status.version() >= Some(bifrust_versions::SUB_CLUSTERS);
     let stored = |host: Host| {
         let known = counts_votes.then(|| stores.of(host.node.id));
         known.unwrap_or(StoredServices::ALL)

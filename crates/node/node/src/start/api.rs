@@ -10,6 +10,7 @@ use bifrust_providers::UserFile;
 
 use super::configs::size;
 use crate::certificates::Certificates;
+use crate::cluster::version;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::running::RunningNode;
@@ -50,6 +51,7 @@ pub(super) fn open(
 pub(super) fn serve_backups(node: &RunningNode, config: Config, ranges: bifrust_kv::Node) {
     let users = (!config.is_dev).then(|| UserFile::new(&config.auth.file));
     let passwords = node.passwords();
+    let cluster = node.part().map(|part| part.cluster().clone());
     node.backup_slot.set(move || {
         let users = users.as_ref().map(UserFile::text).transpose()?.flatten();
         let in_force = passwords.as_ref().map_or(0, |it| it.user_count());
@@ -61,6 +63,10 @@ pub(super) fn serve_backups(node: &RunningNode, config: Config, ranges: bifrust_
             );
             return Err(why.into());
         }
-        Ok(ranges.back_up(env!("CARGO_PKG_VERSION"), users)?)
+        let mut backup = ranges.back_up(env!("CARGO_PKG_VERSION"), users)?;
+        if let Some(cluster) = &cluster {
+            backup.raise_version(version::highest_in_use(cluster));
+        }
+        Ok(backup)
     });
 }

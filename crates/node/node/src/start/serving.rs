@@ -12,6 +12,7 @@ use super::services::Connected;
 use super::storage::Storage;
 use super::{api, logins};
 use crate::auth::tester;
+use crate::cluster::version;
 use crate::sharing::Drainer;
 use crate::{Config, RunningNode, StartError, tenant};
 
@@ -54,6 +55,10 @@ pub(super) fn start(
         passwords: node.passwords(),
         rule_book: ranges.rule_book(),
     };
+    if !storage.shares {
+        version::raise_alone(&storage.store, &services.registry)
+            .map_err(StartError::service("storage"))?;
+    }
     bifrust_api::serve_views(&running, &front.broker);
     front.broker.set(running);
     if let Some(others) = &connected.others {

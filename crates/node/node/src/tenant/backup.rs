@@ -16,9 +16,14 @@ pub struct TenantBackup {
 }
 
 impl TenantBackup {
-    /// Also returns the first bytes of the file.
+    /// Also returns the first bytes of the file, which has the newest format.
     pub fn begin(whole: &Header, tenant: &TenantName) -> (Self, Bytes) {
-        let (excerpt, head) = Excerpt::begin(whole);
+        Self::begin_at_version(whole, tenant, bifrust_versions::CURRENT)
+    }
+
+    /// Like [`Self::begin`], with the format for the cluster version of the whole backup.
+    pub fn begin_at_version(whole: &Header, tenant: &TenantName, version: u16) -> (Self, Bytes) {
+        let (excerpt, head) = Excerpt::begin(whole, version);
         (
             Self {
                 excerpt,

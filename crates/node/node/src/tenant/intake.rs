@@ -12,7 +12,7 @@ use bifrust_kv::{COMMAND_BYTES_MAX, Clock};
 use bifrust_model::record::RecordError;
 use bifrust_model::{ClientId, Message, NodeRef, Tenant, TenantName};
 use bifrust_mqtt::origin::is_asked;
-use bifrust_registry::{ORIGIN_PROTOCOL, Registry};
+use bifrust_registry::Registry;
 use bifrust_retain::{Retain, RetainError};
 use bifrust_session_dict::Dict;
 use bytes::Bytes;
@@ -122,7 +122,8 @@ impl Intake {
 
     /// An older program would send the record of an origin, or the request for it, to clients as it is stored.
     fn check_origin(&self, has_origin: bool) -> Result<(), IntakeError> {
-        if has_origin && self.services.registry.cluster_version() < ORIGIN_PROTOCOL {
+        if has_origin && self.services.registry.cluster_version() < bifrust_versions::MESSAGE_ORIGIN
+        {
             let why = "the backup has origins of messages, which need the new program on all nodes; finish the upgrade first";
             return Err(IntakeError::Invalid(why.to_owned()));
         }

@@ -131,7 +131,7 @@ impl Begun {
             return Ok(Self::LeftOut);
         }
         if saved.limits != SessionLimits::default()
-            && services.registry.cluster_version() < SessionLimits::PROTOCOL
+            && services.registry.cluster_version() < bifrust_versions::SESSION_LIMITS
         {
             let why = "a session has limits of its own, which need the new program on all nodes; finish the upgrade first";
             return Err(IntakeError::Invalid(why.to_owned()));
@@ -213,7 +213,7 @@ impl Restoring {
         claimed: Claimed,
     ) -> Result<Self, IntakeError> {
         let keeps_certificates =
-            services.registry.cluster_version() >= bifrust_registry::PROTOCOL_0_3;
+            services.registry.cluster_version() >= bifrust_versions::SESSION_CERTIFICATES;
         let mut open = Open {
             tenant: tenant.clone(),
             client: Arc::new(ClientInfo {

@@ -1,6 +1,6 @@
 //! The state of the cluster as one node sees it, for operators.
 
-use crate::{ClusterId, Core, Departure, Host, PROTOCOL_0_2, Waiting, message::Liveness};
+use crate::{ClusterId, Core, Departure, Host, Waiting, message::Liveness};
 
 /// Another node of the cluster, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub struct Status {
 impl Status {
     /// The cluster version: all nodes that share data read it, and it never decreases. `None` if no node shares data.
     ///
-    /// A version from [`PROTOCOL_0_2`] on counts only once it is stored. Earlier ones were never stored: they are the
-    /// lowest that a node announces, unless it was evicted.
+    /// A version from [`bifrust_versions::STORED_VERSION`] on counts only once it is stored.
+    /// Earlier ones were never stored: they are the lowest that a node announces, unless it was evicted.
     pub fn version(&self) -> Option<u16> {
         if self.stored_version.is_some() {
             return self.stored_version;
@@ -55,7 +55,7 @@ impl Status {
         let lowest = sharing.map(|host| host.protocol).min()?;
         // A node with data of its own stores no version, and only shows what the others announce.
         Some(if self.own.shares_data() {
-            lowest.min(PROTOCOL_0_2 - 1)
+            lowest.min(bifrust_versions::STORED_VERSION - 1)
         } else {
             lowest
         })

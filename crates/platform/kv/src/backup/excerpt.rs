@@ -17,7 +17,8 @@ pub struct Excerpt {
 
 impl Excerpt {
     /// Returns the first bytes too. They have neither the users file nor the boundaries of the ranges, which are keys of rows.
-    pub fn begin(whole: &Header) -> (Self, Bytes) {
+    /// `version` is the cluster version of the whole backup.
+    pub fn begin(whole: &Header, version: u16) -> (Self, Bytes) {
         let ranges = whole.ranges.iter().map(|range| RangeHeader {
             service: range.service.clone(),
             keyspaces: range.keyspaces.clone(),
@@ -33,7 +34,7 @@ impl Excerpt {
             ..whole.clone()
         };
         let (mut writer, totals) = (Writer::default(), Totals::default());
-        let head = writer.header(&header);
+        let head = writer.header(&header, version);
         (
             Self {
                 header,

@@ -7,19 +7,20 @@
 //!
 //! Numbers are big endian. Each checksum continues the one before, so that a piece that is missing,
 //! repeated or from another backup is detected like a flipped bit. Rows are in the order of ranges,
-//! keyspaces and keys.
+//! keyspaces and keys. All format versions have this layout; they stand for the cluster version of the rows.
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use bifrust_storage::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use bifrust_versions::{backup_format, of_backup_format};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::replica::RowRecord;
 
-/// The format version that this program writes, and the newest that it reads.
-pub const FORMAT_VERSION: u16 = 1;
+/// The newest format version that this program reads.
+const FORMAT_VERSION: u16 = backup_format(bifrust_versions::CURRENT);
 
 const MAGIC: &[u8; 14] = b"bifrust-backup";
 
@@ -125,10 +126,10 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// The beginning of a backup.
-    pub(super) fn header(&mut self, header: &Header) -> Bytes {
+    /// The beginning of a backup with data of this cluster version.
+    pub(super) fn header(&mut self, header: &Header, version: u16) -> Bytes {
         let mut bytes = BytesMut::from(&MAGIC[..]);
-        bytes.put_u16(FORMAT_VERSION);
+        bytes.put_u16(backup_format(version));
         bytes.put(self.frame(HEADER, header));
         bytes.freeze()
     }
@@ -161,6 +162,13 @@ impl Writer {
         head[..4].copy_from_slice(&length.to_be_bytes());
         head[4..].copy_from_slice(&self.checksum.to_be_bytes());
     }
+}
+
+/// The beginning of a backup with the format for another cluster version. No checksum covers the format.
+pub(super) fn with_version(head: &[u8], version: u16) -> Bytes {
+    let format = backup_format(version).to_be_bytes();
+    let header = &head[MAGIC.len() + format.len()..];
+    [&MAGIC[..], &format, header].concat().into()
 }
 
 /// Why a backup cannot be read.
@@ -212,6 +220,7 @@ pub enum Next {
 #[derive(Clone, Debug)]
 pub struct Reader {
     header: Arc<Header>,
+    version: u16,
     checksum: u64,
     seen: Totals,
     last: Option<Place>,
@@ -235,14 +244,13 @@ impl Reader {
             return Err(ReadError::Foreign);
         }
         let found = u16::from_be_bytes([high, low]);
-        if found == 0 || found > FORMAT_VERSION {
-            return Err(ReadError::Newer {
-                found,
-                supported: FORMAT_VERSION,
-            });
-        }
+        let version = of_backup_format(found).ok_or(ReadError::Newer {
+            found,
+            supported: FORMAT_VERSION,
+        })?;
         let mut reader = Self {
             header: Arc::default(),
+            version,
             checksum: 0,
             seen: Totals::default(),
             last: None,
@@ -260,6 +268,7 @@ impl Reader {
     pub(super) fn resume(header: Arc<Header>, checksum: u64, seen: Totals) -> Self {
         Self {
             header,
+            version: bifrust_versions::CURRENT,
             checksum,
             seen,
             last: None,
@@ -269,6 +278,11 @@ impl Reader {
     /// The header of the backup.
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// The highest cluster version whose data the backup may contain.
+    pub fn cluster_version(&self) -> u16 {
+        self.version
     }
 
     pub(super) fn header_handle(&self) -> Arc<Header> {
@@ -394,7 +408,7 @@ pub(crate) fn check_parts(mut bytes: &[u8]) {
         return;
     };
     let mut writer = Writer::default();
-    let mut again = writer.header(&header).to_vec();
+    let mut again = writer.header(&header, bifrust_versions::CURRENT).to_vec();
     for part in &parts {
         again.extend_from_slice(&match part {
             Next::Piece(piece) => writer.piece(piece),

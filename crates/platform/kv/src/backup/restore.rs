@@ -41,6 +41,8 @@ pub fn restore(
 ) -> Result<(Header, Totals), RestoreError> {
     let mut reader = Reader::begin(from)?;
     let places = places(reader.header(), services)?;
+    (store.raise_version(reader.cluster_version()))
+        .map_err(|error| StorageError::Engine(error.to_string()))?;
     let totals = loop {
         let piece = match reader.read(from)? {
             Next::Piece(piece) => piece,

@@ -3,7 +3,7 @@
 use bifrust_storage::{Id, StorageError, Store};
 use bytes::Bytes;
 
-use super::format::{Header, Piece, Totals, Writer};
+use super::format::{Header, Piece, Totals, Writer, with_version};
 use super::part::{PAGE_BYTES, Part, Place};
 use crate::{Clock, OpenError};
 
@@ -12,6 +12,8 @@ pub struct Source {
     parts: Vec<Box<dyn Part>>,
     id: Id,
     head: Bytes,
+    /// The cluster version that the format in `head` stands for.
+    version: u16,
     writer: Writer,
     /// Where the next piece begins.
     part: usize,
@@ -46,12 +48,15 @@ impl Source {
         let id = Id::random().map_err(|error| StorageError::Engine(error.to_string()))?;
         header.id = id.to_string();
         let mut writer = Writer::default();
-        let head = writer.header(&header);
+        // Read after the snapshots were taken, because the version may rise at any time.
+        let version = store.format().version.unwrap_or_default();
+        let head = writer.header(&header, version);
         Ok(Self {
             parts,
             part: 0,
             id,
             head,
+            version,
             writer,
             at: Place::default(),
             totals: Totals::default(),
@@ -67,6 +72,12 @@ impl Source {
             piece_bytes,
             ..self
         }
+    }
+
+    /// Gives the backup the format for data of a cluster version, if that is above the version of the data folder.
+    pub fn raise_version(&mut self, version: u16) {
+        self.version = self.version.max(version);
+        self.head = with_version(&self.head, self.version);
     }
 
     /// Random id of the backup.

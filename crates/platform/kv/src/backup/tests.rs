@@ -3,6 +3,7 @@ use std::io::Write as _;
 use std::ops::Bound::Unbounded;
 
 use bifrust_storage::{Direction, Keyspace, Store, WriteBatch};
+use bifrust_versions::CURRENT;
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -183,11 +184,11 @@ fn impossible_rows_are_refused_even_with_valid_checksums() {
         (piece(0, 0, &["y"]), "beyond its range"),
     ] {
         let mut writer = Writer::default();
-        let bytes = [writer.header(&header("toy")), writer.piece(&piece)].concat();
+        let bytes = [writer.header(&header("toy"), CURRENT), writer.piece(&piece)].concat();
         let error = restored(&bytes).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
-    let bytes = Writer::default().header(&header("raft_log"));
+    let bytes = Writer::default().header(&header("raft_log"), CURRENT);
     let error = restored(&bytes).unwrap_err();
     assert!(matches!(error, RestoreError::UnknownKeyspace(name) if name == "raft_log"));
     let mut newer = small().0;
@@ -226,7 +227,7 @@ fn two_ranges(keys: &[BTreeSet<Vec<u8>>; 2], piece_rows: usize) -> Vec<u8> {
         ..Header::default()
     };
     let mut writer = Writer::default();
-    let mut bytes = writer.header(&header).to_vec();
+    let mut bytes = writer.header(&header, CURRENT).to_vec();
     let mut totals = Totals::default();
     for range in 0..2 {
         let mut rows = Vec::new();

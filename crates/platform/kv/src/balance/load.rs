@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bifrust_cluster::{HostState, HostView, PROTOCOL_0_3, RowKey, RowKind, RowName, Snapshot};
+use bifrust_cluster::{HostState, HostView, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::{NodeId, record};
 use bytes::Bytes;
 
@@ -317,7 +317,8 @@ impl Hosted {
         // A node that is declared down is no suspect any more, but the figures may be from before that.
         let suspects = suspects + counted_but_gone(&loads, seen.hosts.keys().copied());
         let fitness = (seen.hosts.keys()).filter_map(|id| Some((*id, Fitness::of(seen, *id)?)));
-        let counts_votes = (seen.hosts.values()).all(|view| view.host.protocol >= PROTOCOL_0_3);
+        let counts_votes =
+            (seen.hosts.values()).all(|view| view.host.protocol >= bifrust_versions::SUB_CLUSTERS);
         let sum = Self::sum(&loads, counts_votes);
         let spare = (sum.voters.saturating_sub(1) / 2).saturating_sub(suspects);
         Self {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bifrust_cluster::{Cluster, HostState, PROTOCOL_0_2, Snapshot};
+use bifrust_cluster::{Cluster, HostState, Snapshot};
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_rpc::{
     Body, CallError, Outgoing, Priority, Reply, Request, Rpc, Service, Status, Target,
@@ -195,7 +195,9 @@ impl Monitor {
             is_full: !self.store.admits_writes(),
             has_store: stores.has_replicas(self.node),
             peers: &peers,
-            is_upgrading: hosts.clone().any(|view| view.host.protocol < PROTOCOL_0_2),
+            is_upgrading: hosts
+                .clone()
+                .any(|view| view.host.protocol < bifrust_versions::FITNESS),
             has_majority: self.has_majority.load(Ordering::Relaxed),
         };
         let mut state = self.inner.lock();

@@ -110,7 +110,10 @@ impl Inbox {
             window: request.window,
             will: request.will,
             certificates: store::AtEnd(request.certificates),
-            address: request.client.peer.filter(|_| self.hub().has_version_5()),
+            address: request
+                .client
+                .peer
+                .filter(|_| self.hub().cluster_has(bifrust_versions::LAST_CONNECTION)),
         }));
         let inbox = self.clone();
         let lane = session.clone();

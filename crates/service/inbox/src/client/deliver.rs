@@ -148,7 +148,7 @@ impl Inbox {
         let is_stored_once = payload >= payload_min
             && targets.len() > 1
             && payload.saturating_mul(targets.len()) >= payload_min * SHARED_COPIES_MIN
-            && self.hub().has_version_5();
+            && self.hub().cluster_has(bifrust_versions::SHARED_PAYLOADS);
         if is_stored_once {
             // Each part then lies in few ranges, and a split has to copy few payloads.
             sort_by_key(&mut targets);
@@ -266,7 +266,13 @@ impl<'a> Sorting<'a> {
             return;
         };
         let has_reserve = header.qos > Qos::AtMostOnce
-            && group.is_some_and(|group| group.has_reserve() && self.inbox.hub().has_version_5());
+            && group.is_some_and(|group| {
+                group.has_reserve()
+                    && self
+                        .inbox
+                        .hub()
+                        .cluster_has(bifrust_versions::GROUP_BACKLOGS)
+            });
         let header = EntryHeader {
             group: group.map(|group| group.filter.clone()),
             has_reserve,

@@ -3,7 +3,6 @@
 use bifrust_dist::{RoutingKey, StoredPick};
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::Message;
-use bifrust_registry::PROTOCOL_0_3;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Inbox, refusal};
@@ -28,7 +27,7 @@ impl Inbox {
             stamp: self.hub().clock.stamp(),
             packet_id,
         };
-        let command = if self.hub().tenants.cluster_version() >= PROTOCOL_0_3 {
+        let command = if self.hub().cluster_has(bifrust_versions::QOS2_FINGERPRINTS) {
             let topic_hash = xxh3_64(message.topic.as_str().as_bytes());
             Command::BeginPublish(BeginPublish {
                 inbound,

@@ -3,7 +3,6 @@
 
 use bifrust_kv::Then;
 use bifrust_model::{SessionKey, Subscription, TopicFilter};
-use bifrust_registry::PROTOCOL_0_3;
 use bifrust_text::search::Search;
 use bytes::Bytes;
 
@@ -81,7 +80,7 @@ impl Inbox {
         done: Then<Result<SessionPage, InboxError>>,
     ) {
         let is_compared_here =
-            search.is_empty() || self.hub().tenants.cluster_version() < PROTOCOL_0_3;
+            search.is_empty() || !self.hub().cluster_has(bifrust_versions::SESSION_SEARCH);
         let query = if is_compared_here {
             Query::Sessions {
                 prefix: prefix.clone(),
@@ -163,7 +162,7 @@ impl Inbox {
         });
     }
 
-    /// Reads the limits of a session. The cluster must have version [`SessionLimits::PROTOCOL`].
+    /// Reads the limits of a session. The cluster must have version [`bifrust_versions::SESSION_LIMITS`].
     pub fn limits(&self, session: &SessionKey, done: Then<Result<SessionLimits, InboxError>>) {
         self.read(
             session,

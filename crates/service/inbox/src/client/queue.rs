@@ -160,7 +160,9 @@ impl Inbox {
     pub fn move_entries(&self, session: &SessionRef, which: Move, done: Then<Moved>) {
         let key = session.key();
         let state = self.hub().online.session_state(&key, session.epoch);
-        let Some(state) = state.filter(|_| self.hub().has_version_5()) else {
+        let Some(state) =
+            state.filter(|_| self.hub().cluster_has(bifrust_versions::GROUP_BACKLOGS))
+        else {
             return done(Moved::default());
         };
         // What an earlier connection may have sent is sent again on this one (MQTT-4.4.0-1).

@@ -211,7 +211,7 @@ impl Tenants for OneTenant {
     }
 
     fn cluster_version(&self) -> u16 {
-        bifrust_registry::PROTOCOL_0_3
+        bifrust_versions::CURRENT
     }
 }
 

@@ -119,7 +119,7 @@ impl Tasks {
         if !hub.led.contains(Prefix::new(&member.session()).as_bytes()) {
             return done(Outcome::Done);
         }
-        if !hub.has_version_5() {
+        if !hub.cluster_has(bifrust_versions::GROUP_BACKLOGS) {
             return done(Outcome::Failed);
         }
         if hub.clock.now_ms() < progress.not_before_ms {

@@ -58,14 +58,17 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
-    /// Whether all nodes know the commands and rows of cluster version 5.
-    pub(crate) fn has_version_5(&self) -> bool {
-        self.tenants.cluster_version() >= bifrust_registry::PROTOCOL_0_3
+    /// Whether all nodes know the commands and rows of a feature in [`bifrust_versions`].
+    pub(crate) fn cluster_has(&self, feature: u16) -> bool {
+        self.tenants.cluster_version() >= feature
     }
 
     /// The report for a detach command, if all nodes can read it.
     pub(crate) fn end_report(&self, report: EndReport) -> AtEnd<Option<EndReport>> {
-        AtEnd(self.has_version_5().then_some(report))
+        AtEnd(
+            self.cluster_has(bifrust_versions::LAST_CONNECTION)
+                .then_some(report),
+        )
     }
 
     fn lead(&self, range: RangeId, keys: Bounds) {

@@ -1,4 +1,4 @@
-//! Writes and reads the audit logs. Both need the cluster version [`PROTOCOL_0_3`].
+//! Writes and reads the audit logs. Both need the cluster version [`bifrust_versions::AUDIT_LOG`].
 
 use bifrust_kv::Ack;
 use bifrust_model::TenantNumber;
@@ -9,12 +9,12 @@ use crate::schema::command::Command;
 use crate::schema::item::CLUSTER;
 use crate::schema::tenant;
 use crate::store::{Answer, Query, Reply};
-use crate::{AuditAppend, PROTOCOL_0_3, Registry, Then};
+use crate::{AuditAppend, Registry, Then};
 
 impl Registry {
     /// Whether all nodes of the cluster can store audit logs.
     pub fn stores_audit_logs(&self) -> bool {
-        self.cluster_version() >= PROTOCOL_0_3
+        self.cluster_version() >= bifrust_versions::AUDIT_LOG
     }
 
     /// Stores records durably, and tells `done` whether that is certain. A repetition may store them a second time.

@@ -13,8 +13,8 @@ use crate::schema::item::{self, CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Refusal, Reply};
 use crate::{
-    ApiKey, Change, ChangeError, Item, Kind, Limits, PROTOCOL, Plan, Registry, Switch, Target,
-    TenantState, TenantStatus, Then, Watcher,
+    ApiKey, Change, ChangeError, Item, Kind, Limits, Plan, Registry, Switch, Target, TenantState,
+    TenantStatus, Then, Watcher,
 };
 
 /// Maximum size of most items in bytes. A user of this size has about a thousand rules.
@@ -145,7 +145,7 @@ impl Registry {
 
     /// Executes a command, and brings this node's copy up to date before it passes on the reply.
     fn execute(&self, command: Command, done: Then<Result<Reply, ChangeError>>) {
-        if self.cluster_version() < PROTOCOL {
+        if self.cluster_version() < bifrust_versions::REGISTRY_ITEMS {
             return done(Err(ChangeError::OlderNode));
         }
         let registry = self.clone();

@@ -6,7 +6,7 @@ use super::OWN_LANE;
 use crate::schema::command::Command;
 use crate::schema::maintenance::KEY;
 use crate::store::{Answer, Query, Reply};
-use crate::{MAINTENANCE_PROTOCOL, Maintenance, Registry, Then};
+use crate::{Maintenance, Registry, Then};
 
 /// Why the record of the nodes in maintenance was not read or changed.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum MaintenanceError {
 impl Registry {
     /// Reads the nodes in maintenance from the leader of the range.
     pub fn maintenance(&self, done: Then<Result<Maintenance, MaintenanceError>>) {
-        if self.cluster_version() < MAINTENANCE_PROTOCOL {
+        if self.cluster_version() < bifrust_versions::MAINTENANCE {
             return done(Err(MaintenanceError::OlderNode));
         }
         let answered = Box::new(move |answer| {
@@ -46,7 +46,7 @@ impl Registry {
 
     /// Stores the entries of `record` durably, unless the record was changed since its revision was read.
     pub fn set_maintenance(&self, record: Maintenance, done: Then<Result<(), MaintenanceError>>) {
-        if self.cluster_version() < MAINTENANCE_PROTOCOL {
+        if self.cluster_version() < bifrust_versions::MAINTENANCE {
             return done(Err(MaintenanceError::OlderNode));
         }
         let replied = Box::new(move |reply| {

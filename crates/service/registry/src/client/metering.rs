@@ -6,7 +6,7 @@ use super::OWN_LANE;
 use crate::schema::command::Command;
 use crate::schema::tenant;
 use crate::store::{Answer, Query, Reply};
-use crate::{PROTOCOL, PROTOCOL_0_3, Record, RecordsWanted, Registry, Report, Then};
+use crate::{Record, RecordsWanted, Registry, Report, Then};
 
 /// Why metering records were not written or read.
 #[derive(Debug, thiserror::Error)]
@@ -28,10 +28,10 @@ pub enum MeteringError {
 impl Registry {
     /// Adds a report durably. After an error, repeat it unchanged.
     pub fn report(&self, mut report: Report, done: Then<Result<(), MeteringError>>) {
-        if self.cluster_version() < PROTOCOL {
+        if self.cluster_version() < bifrust_versions::METERING {
             return done(Err(MeteringError::OlderNode));
         }
-        if self.cluster_version() < PROTOCOL_0_3 {
+        if self.cluster_version() < bifrust_versions::HTTP_USAGE {
             report.remove_http_bytes();
         } else {
             // Older programs would list the sum as the record of a tenant.
@@ -50,7 +50,7 @@ impl Registry {
 
     /// Reads a page of at most [`RECORDS_MAX`](crate::RECORDS_MAX) records.
     pub fn records(&self, wanted: RecordsWanted, done: Then<Result<Vec<Record>, MeteringError>>) {
-        if self.cluster_version() < PROTOCOL {
+        if self.cluster_version() < bifrust_versions::METERING {
             return done(Err(MeteringError::OlderNode));
         }
         let answered = Box::new(move |answer| {

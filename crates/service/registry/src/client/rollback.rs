@@ -8,7 +8,7 @@ use super::OWN_LANE;
 use crate::schema::command::Command;
 use crate::schema::rollback::KEY;
 use crate::store::{Answer, Names, Query, Reply};
-use crate::{PROTOCOL_0_3, Registry, Rollback, Then};
+use crate::{Registry, Rollback, Then};
 
 /// Why the record of a rollback was not read or changed.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum RollbackError {
 impl Registry {
     /// Reads the rollback that is not reconciled yet from the leader of the range.
     pub fn rollback(&self, done: Then<Result<Option<Rollback>, RollbackError>>) {
-        if self.cluster_version() < PROTOCOL_0_3 {
+        if self.cluster_version() < bifrust_versions::ROLLBACKS {
             return done(Ok(None));
         }
         let answered = Box::new(move |answer| {
@@ -47,7 +47,7 @@ impl Registry {
 
     /// The command that records a rollback if the registry's own range is recovered.
     pub fn first_command(&self) -> Option<FirstCommand> {
-        (self.cluster_version() >= PROTOCOL_0_3).then(|| FirstCommand {
+        (self.cluster_version() >= bifrust_versions::ROLLBACKS).then(|| FirstCommand {
             service: Names::NAME,
             command: Command::RecordRollback.encode(),
         })
@@ -71,7 +71,7 @@ impl Registry {
     }
 
     fn change_rollback(&self, command: Command, done: Then<Result<(), RollbackError>>) {
-        if self.cluster_version() < PROTOCOL_0_3 {
+        if self.cluster_version() < bifrust_versions::ROLLBACKS {
             return done(Ok(()));
         }
         let replied = Box::new(move |reply| {

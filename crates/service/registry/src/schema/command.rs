@@ -13,7 +13,7 @@ use crate::{AuditAppend, Change, Maintenance, Report, Target};
 
 const VERSION: u8 = 1;
 
-/// A change of the registry. All but `NumberTenant` need the cluster version [`crate::PROTOCOL`].
+/// A change of the registry. All but `NumberTenant` need the cluster version [`bifrust_versions::REGISTRY_ITEMS`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// Gives the tenant a number, unless it has one or there are already `tenants_max` tenants.
@@ -28,10 +28,10 @@ pub(crate) enum Command {
     /// Adds a report to the records of metering, unless it was added before.
     Meter(Report),
     /// Replaces the nodes in maintenance, if their record still has this revision. Needs the cluster version
-    /// [`crate::MAINTENANCE_PROTOCOL`].
+    /// [`bifrust_versions::MAINTENANCE`].
     Maintain(Maintenance),
     /// Skips the tenant numbers that lost writes may have used, and records that the services have to be reconciled.
-    /// This command and the next two need the cluster version [`crate::PROTOCOL_0_3`].
+    /// This command and the next two need the cluster version [`bifrust_versions::ROLLBACKS`].
     RecordRollback,
     /// Lets nodes serve clients although the rollback with this number is not reconciled yet.
     MarkRollbackOverdue(u64),
@@ -41,7 +41,7 @@ pub(crate) enum Command {
         number: u64,
         owners: Vec<TenantNumber>,
     },
-    /// Adds records to audit logs. Needs the cluster version [`crate::PROTOCOL_0_3`].
+    /// Adds records to audit logs. Needs the cluster version [`bifrust_versions::AUDIT_LOG`].
     Audit(Vec<AuditAppend>),
 }
 

@@ -8,11 +8,8 @@ use super::Retain;
 use crate::store::{Found, Query, prefix};
 
 impl Retain {
-    /// The cluster version from which [`Self::rule_out`] may be called.
-    pub const RULES_OUT_FROM: u16 = 4;
-
     /// Passes the numbers of those filters to `done` for which a [scan](Self::scan) would find no message. It may leave
-    /// some out, for example if a range does not answer.
+    /// some out, for example if a range does not answer. Needs [`bifrust_versions::RETAINED_RULE_OUT`].
     pub fn rule_out<'a>(
         &self,
         tenant: TenantNumber,

@@ -13,7 +13,6 @@ use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::{EventKind, TenantName};
 use bifrust_mqtt::Diagnosis;
 use bifrust_mqtt_codec::ReasonCode;
-use bifrust_registry::PROTOCOL_0_3;
 use serde::{Deserialize, Serialize};
 
 use super::advice;
@@ -211,7 +210,7 @@ pub(super) struct Recalled {
 impl Recalled {
     pub(super) async fn by_all(broker: &Broker, tenant: &TenantName, client: &str) -> Self {
         let mut all = Self::default();
-        if broker.services.registry.cluster_version() < PROTOCOL_0_3 {
+        if broker.services.registry.cluster_version() < bifrust_versions::LAST_CONNECTION {
             return all;
         }
         let (tenant, client) = (tenant.to_string(), client.to_owned());

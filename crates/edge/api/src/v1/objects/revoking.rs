@@ -11,7 +11,7 @@ use bifrust_management::broker::Broker;
 use bifrust_management::clients::end_refused_sessions;
 use bifrust_management::registry::{self, TRIES};
 use bifrust_objects::{Fields, StoredAuthorities, revocation_count};
-use bifrust_registry::{Change, ChangeError, Item, Kind, PROTOCOL_0_3, Registry, Target};
+use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target};
 use serde_json::Value;
 
 use super::changing::CHECKING;
@@ -131,10 +131,12 @@ pub(super) fn check_ending(
                 "end_sessions: a persistent session has no address; ban the user or the client id",
             ))
         }
-        Kind::Authority if registry.cluster_version() < PROTOCOL_0_3 => Err(Problem::conflict(
-            "end_sessions: sessions record their certificate only after all nodes are upgraded to 0.3.0; ban the \
+        Kind::Authority if registry.cluster_version() < bifrust_versions::SESSION_CERTIFICATES => {
+            Err(Problem::conflict(
+                "end_sessions: sessions record their certificate only after all nodes are upgraded to 0.3.0; ban the \
              device's user with end_sessions instead",
-        )),
+            ))
+        }
         Kind::Ban | Kind::Authority => Ok(()),
         _ => Err(Problem::invalid(
             "end_sessions: only an authority or a ban can end sessions",

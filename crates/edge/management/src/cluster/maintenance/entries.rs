@@ -32,7 +32,7 @@ pub(super) fn update(entries: &mut Vec<MaintenanceEntry>, status: &Status, is_st
 
 #[cfg(test)]
 mod tests {
-    use bifrust_cluster::{Departure, Host, Incarnation, MemberStatus, PROTOCOL_0_2};
+    use bifrust_cluster::{Departure, Host, Incarnation, MemberStatus};
 
     use super::*;
 
@@ -50,12 +50,12 @@ mod tests {
             revision: 0,
             udp: ([127, 0, 0, 1], 5).into(),
             rpc: ([127, 0, 0, 1], 5).into(),
-            protocol: PROTOCOL_0_2,
+            protocol: bifrust_versions::MAINTENANCE,
         };
         let status = Status {
             own: host(node(1, 1)),
             cluster: None,
-            stored_version: Some(PROTOCOL_0_2),
+            stored_version: Some(bifrust_versions::MAINTENANCE),
             waiting: None,
             members: vec![MemberStatus {
                 host: host(node(2, 5)),

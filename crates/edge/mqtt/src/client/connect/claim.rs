@@ -5,7 +5,6 @@ use bifrust_model::{EventKind, Message, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
-use bifrust_registry::PROTOCOL_0_3;
 use bifrust_session_dict::{Claim, Claimant, ConnectTime};
 use bifrust_usage::Reservation;
 
@@ -83,7 +82,8 @@ impl Client<'_, Connecting> {
             let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ServerBusy, detail);
             return Err(self.refuse(&refused));
         }
-        let records_certificates = self.cx.edge.services.registry.cluster_version() >= PROTOCOL_0_3;
+        let records_certificates = self.cx.edge.services.registry.cluster_version()
+            >= bifrust_versions::SESSION_CERTIFICATES;
         let inbox = self.cx.edge.services.inbox.clone();
         let stamp = self.cx.edge.services.clock.stamp();
         let owner = self.cx.reference(self.id);

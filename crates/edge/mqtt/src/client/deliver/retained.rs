@@ -10,7 +10,7 @@ use bifrust_model::{
 };
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
-use bifrust_retain::{Page, PageLimit, Retain, RetainError};
+use bifrust_retain::{Page, PageLimit, RetainError};
 
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
@@ -191,7 +191,7 @@ impl Client<'_, Connected> {
     fn rule_out_scans(&mut self, tenant: TenantNumber) -> bool {
         let services = &self.cx.edge.services;
         let is_possible = services.retain.is_replicated()
-            && services.registry.cluster_version() >= Retain::RULES_OUT_FROM;
+            && services.registry.cluster_version() >= bifrust_versions::RETAINED_RULE_OUT;
         let scans = self.scans().filter(|_| is_possible);
         let Some(scans) = scans.and_then(Scans::begin_ruling_out) else {
             return false;

@@ -178,7 +178,7 @@ impl Client<'_, Connected> {
         if self.state.persistent.is_some() {
             let key = self.state.reference().key();
             self.await_for_recheck(|recheck| recheck.forbid(&filters));
-            if self.cx.edge.services.registry.cluster_version() < SessionLimits::PROTOCOL {
+            if self.cx.edge.services.registry.cluster_version() < bifrust_versions::SESSION_LIMITS {
                 return self.unsubscribe_forbidden(filters);
             }
             let read = move |limits| Completion::LimitsRead(filters, limits);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use bifrust_cluster::{HostState, PROTOCOL_0_2, PROTOCOL_0_3, Snapshot};
+use bifrust_cluster::{HostState, Snapshot};
 use bifrust_model::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -139,8 +139,10 @@ impl History {
             .iter()
             .filter(|(_, view)| view.host.shares_data());
         // A leader that knows no zones would move the replicas back.
-        let are_zones_known = (sharing.clone()).all(|(_, view)| view.host.protocol >= PROTOCOL_0_2);
-        self.spreads_work = (sharing.clone()).all(|(_, view)| view.host.protocol >= PROTOCOL_0_3);
+        let are_zones_known =
+            (sharing.clone()).all(|(_, view)| view.host.protocol >= bifrust_versions::ZONES);
+        self.spreads_work = (sharing.clone())
+            .all(|(_, view)| view.host.protocol >= bifrust_versions::LOAD_SPREADING);
         for (id, host) in sharing {
             let has = if *id == own {
                 load.clone()

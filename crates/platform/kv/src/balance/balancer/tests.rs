@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bifrust_cluster::{Host, HostState, HostView, Row, RowKey, SHARING_PROTOCOL, Snapshot};
+use bifrust_cluster::{Host, HostState, HostView, Row, RowKey, Snapshot};
 use bifrust_model::{Incarnation, NodeRef};
 use bytes::Bytes;
 
@@ -48,7 +48,7 @@ fn without_loads(nodes: &[u128]) -> Snapshot {
                 revision: 0,
                 udp: at,
                 rpc: at,
-                protocol: SHARING_PROTOCOL,
+                protocol: bifrust_versions::REPLICATION,
             },
             state: HostState::Alive,
             agents: BTreeMap::new(),

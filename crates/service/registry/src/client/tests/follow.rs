@@ -127,7 +127,7 @@ fn the_name_of_a_deleted_tenant_does_not_stand_for_a_later_one() {
 fn changes_wait_for_the_cluster_version() {
     let node = node();
     let registry = open(&node);
-    registry.set_cluster_version(PROTOCOL - 1);
+    registry.set_cluster_version(bifrust_versions::REGISTRY_ITEMS - 1);
     let state = Some(Item::Tenant(TenantState::default()));
     let refused = set(&registry, Target::tenant(&name("a")), state);
     assert_eq!(refused, Err(ChangeError::OlderNode));
@@ -148,9 +148,9 @@ fn origins_wait_until_all_nodes_can_read_them() {
             Some(Item::Tenant(state.clone())),
         )
     };
-    registry.set_cluster_version(crate::ORIGIN_PROTOCOL - 1);
+    registry.set_cluster_version(bifrust_versions::MESSAGE_ORIGIN - 1);
     assert_eq!(turn_on(), Err(ChangeError::OlderNode));
-    registry.set_cluster_version(crate::ORIGIN_PROTOCOL);
+    registry.set_cluster_version(bifrust_versions::MESSAGE_ORIGIN);
     turn_on().unwrap();
     assert!(registry.records_origin(find(&registry, "a").unwrap().number));
     node.stop();
@@ -178,10 +178,10 @@ fn denying_the_unnamed_direction_and_acls_wait_until_all_nodes_can_read_them() {
         (Target::plan("default"), Item::Plan(adjustable), true),
         (Target::plan("default"), Item::Plan(plan), true),
     ] {
-        registry.set_cluster_version(crate::PROTOCOL_0_3 - 1);
+        registry.set_cluster_version(bifrust_versions::TOPIC_ROLES - 1);
         let refused = set(&registry, target.clone(), Some(item.clone()));
         assert_eq!(refused, Err(ChangeError::OlderNode), "{item:?}");
-        registry.set_cluster_version(crate::PROTOCOL_0_3);
+        registry.set_cluster_version(bifrust_versions::TOPIC_ROLES);
         set(&registry, target, Some(item)).unwrap();
         assert_eq!(registry.denies_unnamed_direction(&tenant), denies);
     }
@@ -277,12 +277,12 @@ fn objects_plans_labels_and_new_quotas_wait_until_all_nodes_can_read_them() {
             Item::Object(crate::Object { kind, json }),
         ),
     ] {
-        registry.set_cluster_version(crate::OBJECTS_PROTOCOL - 1);
+        registry.set_cluster_version(bifrust_versions::OBJECTS - 1);
         assert_eq!(
             set(&registry, target.clone(), Some(item.clone())),
             Err(ChangeError::OlderNode)
         );
-        registry.set_cluster_version(crate::OBJECTS_PROTOCOL);
+        registry.set_cluster_version(bifrust_versions::OBJECTS);
         set(&registry, target, Some(item)).unwrap();
     }
     node.stop();
@@ -292,7 +292,7 @@ fn objects_plans_labels_and_new_quotas_wait_until_all_nodes_can_read_them() {
 fn topic_roles_wait_for_version_5_and_their_users_are_counted() {
     let node = node();
     let (registry, tenant) = (open(&node), name("a"));
-    registry.set_cluster_version(crate::OBJECTS_PROTOCOL);
+    registry.set_cluster_version(bifrust_versions::OBJECTS);
     let state = Item::Tenant(TenantState::default());
     set(&registry, Target::tenant(&tenant), Some(state)).unwrap();
     let (kind, json) = (crate::Kind::Role, "{}".into());
@@ -312,12 +312,12 @@ fn topic_roles_wait_for_version_5_and_their_users_are_counted() {
         (Target::user(&tenant, "one"), holder.clone()),
         (Target::user(&tenant, "two"), holder),
     ] {
-        registry.set_cluster_version(crate::OBJECTS_PROTOCOL);
+        registry.set_cluster_version(bifrust_versions::OBJECTS);
         assert_eq!(
             set(&registry, target.clone(), Some(item.clone())),
             Err(ChangeError::OlderNode)
         );
-        registry.set_cluster_version(crate::PROTOCOL_0_3);
+        registry.set_cluster_version(bifrust_versions::TOPIC_ROLES);
         set(&registry, target, Some(item)).unwrap();
     }
     assert_eq!(registry.users_with_role(&tenant, "r"), 2);

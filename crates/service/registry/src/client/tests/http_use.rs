@@ -4,8 +4,8 @@ use bifrust_model::{Incarnation, NodeId, NodeRef};
 
 use super::*;
 use crate::{
-    ApiKey, Change, ChangeError, Item, Metered, OBJECTS_PROTOCOL, PROTOCOL_0_3, Plan, Quota,
-    RecordsWanted, Report, Role, Target, TenantUse,
+    ApiKey, Change, ChangeError, Item, Metered, Plan, Quota, RecordsWanted, Report, Role, Target,
+    TenantUse,
 };
 
 fn set(registry: &Registry, target: Target, after: Option<Item>) -> Result<(), ChangeError> {
@@ -38,9 +38,9 @@ fn a_tenant_above_a_new_quota_of_keys_keeps_them_and_gets_no_more() {
         ..Plan::default()
     });
     let limit = || set(&registry, Target::plan("default"), Some(plan.clone()));
-    registry.set_cluster_version(OBJECTS_PROTOCOL);
+    registry.set_cluster_version(bifrust_versions::OBJECTS);
     assert_eq!(limit(), Err(ChangeError::OlderNode));
-    registry.set_cluster_version(PROTOCOL_0_3);
+    registry.set_cluster_version(bifrust_versions::HTTP_USAGE);
     limit().unwrap();
     for number in 0..2 {
         assert_eq!(add(9), Err(ChangeError::Quota(target(9), Quota::TotalKeys)));
@@ -62,7 +62,7 @@ fn http_traffic_and_sums_are_recorded_once_all_nodes_can_read_them() {
         auth_bytes_out: 4,
         ..Metered::default()
     };
-    for version in [OBJECTS_PROTOCOL, PROTOCOL_0_3] {
+    for version in [bifrust_versions::OBJECTS, bifrust_versions::HTTP_USAGE] {
         registry.set_cluster_version(version);
         let report = Report {
             node: NodeRef {

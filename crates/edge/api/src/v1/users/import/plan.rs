@@ -247,7 +247,7 @@ fn user_after(
 mod tests {
     use bifrust_formats::user_table::{self, HashOptions};
     use bifrust_management::registry;
-    use bifrust_registry::{ChangeError, PROTOCOL_0_3};
+    use bifrust_registry::ChangeError;
 
     use super::*;
     use crate::testing::Fixture;
@@ -280,7 +280,9 @@ mod tests {
             plan(&fixture, false),
             format!("user_id,password_hash\na,{BCRYPT}"),
         );
-        fixture.registry.set_cluster_version(PROTOCOL_0_3 - 1);
+        fixture
+            .registry
+            .set_cluster_version(bifrust_versions::IMPORTED_USERS - 1);
         assert!(errors(&plan, &file).contains("finish the upgrade first"));
         assert_eq!(errors(&plan, "user_id,password\na,plain"), "");
         let Ok(Outcome::Added(change)) = plan.outcome(&table(&file).rows[0], None) else {
@@ -289,7 +291,9 @@ mod tests {
         let author = bifrust_registry::Author::Operator;
         let stored = registry::commit(author, &fixture.registry, vec![change]).await;
         assert_eq!(stored, Err(ChangeError::OlderNode));
-        fixture.registry.set_cluster_version(PROTOCOL_0_3);
+        fixture
+            .registry
+            .set_cluster_version(bifrust_versions::IMPORTED_USERS);
         assert_eq!(errors(&plan, &file), "");
         fixture.stop();
     }
@@ -297,7 +301,9 @@ mod tests {
     #[tokio::test]
     async fn a_role_that_the_tenant_lacks_is_an_error() {
         let fixture = Fixture::new().await;
-        fixture.registry.set_cluster_version(PROTOCOL_0_3);
+        fixture
+            .registry
+            .set_cluster_version(bifrust_versions::IMPORTED_USERS);
         let file = "user_id,password,roles\na,x,pumps";
         assert!(errors(&plan(&fixture, false), file).contains("no topic role \"pumps\""));
         fixture.stop();
@@ -306,7 +312,9 @@ mod tests {
     #[tokio::test]
     async fn a_file_above_the_quota_is_refused_as_a_whole() {
         let fixture = Fixture::new().await;
-        fixture.registry.set_cluster_version(PROTOCOL_0_3);
+        fixture
+            .registry
+            .set_cluster_version(bifrust_versions::IMPORTED_USERS);
         let state = TenantState {
             quotas: [(Quota::TotalUsers, 2)].into_iter().collect(),
             ..TenantState::default()
