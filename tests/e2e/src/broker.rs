@@ -26,7 +26,7 @@ mod start_limit;
 
 use spread::SkewedClock;
 
-pub use binary::bifrust;
+pub use binary::{bifrust, previous_release};
 pub use cli::{Output, run_cli, run_command};
 pub use process::wait;
 
@@ -51,6 +51,8 @@ pub struct Builder {
     config: Option<String>,
     settings: Vec<(String, String)>,
     is_strict: bool,
+    /// The program that it starts, if the test has chosen one.
+    executable: Option<PathBuf>,
     data: Option<PathBuf>,
     disk: Option<Arc<LossyDisk>>,
     namespace: Option<String>,
@@ -125,6 +127,13 @@ impl Builder {
             }
         }
         Some(text)
+    }
+
+    /// Starts this program, until [`Broker::set_executable`] chooses another one.
+    #[must_use]
+    pub fn executable(mut self, program: &Path) -> Self {
+        self.executable = Some(program.to_owned());
+        self
     }
 
     /// Starts the broker without `--dev`.

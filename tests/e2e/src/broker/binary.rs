@@ -27,3 +27,10 @@ pub fn bifrust() -> &'static Path {
 pub(super) fn first() -> Option<PathBuf> {
     env::var_os("BIFRUST_FIRST_BIN").map(PathBuf::from)
 }
+
+/// The program of the previous release, for tests that cannot run without it.
+pub fn previous_release() -> PathBuf {
+    first().expect(
+        "this test needs the previous release in BIFRUST_FIRST_BIN: run it with `./verify upgrade`",
+    )
+}

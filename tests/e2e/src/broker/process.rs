@@ -149,6 +149,11 @@ impl Broker {
         env.push((name.to_owned(), value.to_owned()));
     }
 
+    /// Chooses the program of the next starts.
+    pub fn set_executable(&mut self, program: &std::path::Path) {
+        self.builder.executable = Some(program.to_owned());
+    }
+
     /// Like [`Self::node`], for the methods that start and end a process.
     pub fn process(&mut self, node: usize) -> &mut Self {
         match node.checked_sub(1) {
@@ -238,8 +243,8 @@ impl Broker {
 
     fn command(&self) -> Command {
         let first = binary::first().filter(|_| self.starts == 0);
-        let mut command = match first {
-            Some(first) => self.builder.command_of(&first),
+        let mut command = match self.builder.executable.clone().or(first) {
+            Some(program) => self.builder.command_of(&program),
             None => self.builder.program(),
         };
         command.arg("start");

@@ -1,11 +1,14 @@
 //! What the release 325b7c5 wrote works unchanged: the data folder of a node that was killed while it served clients,
 //! alone and as the first node of a cluster; the folders of a cluster, whose nodes each have data of their own; a config
-//! file with every setting that has a default; and a users file. The modules `a8edb4e` and `v0_2_0` test the later releases.
+//! file with every setting that has a default; and a users file. The modules test the later releases.
 
 mod a8edb4e;
 mod contents;
 mod load;
+mod previous_release;
+mod release;
 mod v0_2_0;
+mod v0_3_0;
 
 use std::fs;
 use std::thread;
@@ -39,7 +42,7 @@ fn folder() -> TempDir {
     unpacked("folder-0.1.0.tar.xz", 1)
 }
 
-fn unpacked(name: &str, strip: usize) -> TempDir {
+pub(crate) fn unpacked(name: &str, strip: usize) -> TempDir {
     let folder = TempDir::with_prefix("bifrust-released-").expect("a folder");
     let unpacked = tools::command("tar")
         .arg(format!("--strip-components={strip}"))

@@ -1,4 +1,4 @@
-//! The sessions and messages that the data of a8edb4e and of 0.2.0 have in common, and how their clusters are started.
+//! The sessions and messages that the data of all releases from a8edb4e on have in common, and how their clusters are started.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -66,13 +66,13 @@ pub(super) fn take_all(
     }
 }
 
-/// Checks tenants, users, keys, quotas and settings against what the release printed. The tenant `busy` came later: it made
-/// the load under which the nodes were killed.
+/// Checks tenants, users, keys, quotas and settings against what the release printed. The tenants that make load came later.
 fn check_registry(node: &Broker, printed: &Path) {
     let shown = Api::of(node).cli(&["get"], "");
     let printed = fs::read_to_string(printed).expect("the registry");
+    let without = |text: String, tenant| text.replace(&format!("[tenants.{tenant}]\n\n"), "");
     assert_eq!(
-        shown.stdout.replace("[tenants.busy]\n\n", ""),
+        (super::load::TENANTS.iter()).fold(shown.stdout.clone(), without),
         printed,
         "{shown:?}"
     );

@@ -12,8 +12,8 @@ use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Packet, Publish, Receiv
 
 use super::contents::{resume, take_all};
 
-/// The checks of the released data leave this tenant out.
-const TENANT: &str = "busy";
+/// The checks of the released data leave these tenants out.
+pub(super) const TENANTS: [&str; 2] = ["busy", "crowded"];
 
 /// With this many receivers and a payload of this size, the broker stores the payload only once.
 const DEVICES: usize = 8;
@@ -33,8 +33,9 @@ const STATE: &str = "upgrade/state";
 const KINDS: [&str; 3] = [FIRMWARE, JOBS, STATE];
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A publisher on each node.
+/// A publisher of one tenant on each node.
 pub(super) struct Load {
+    tenant: &'static str,
     publishers: Vec<Arc<Publisher>>,
     /// Each thread returns the topics of its acknowledged messages.
     threads: Vec<JoinHandle<Vec<String>>>,
@@ -64,8 +65,8 @@ fn intact_topic(received: Publish) -> String {
     received.topic
 }
 
-fn hello(name: &str) -> Connect {
-    Connect::v5(name).user(format!("{TENANT}/a"))
+fn hello(tenant: &str, name: &str) -> Connect {
+    Connect::v5(name).user(format!("{tenant}/a"))
 }
 
 /// Returns nothing if the connection ends first.
@@ -78,20 +79,20 @@ fn ask(client: &mut Client, request: &[u8]) -> Option<Packet> {
 }
 
 impl Publisher {
-    fn connect(&self, name: &str) -> Option<Client> {
+    fn connect(&self, tenant: &str, name: &str) -> Option<Client> {
         let address = (*self.address.lock().expect("no panic"))?;
         let mut client = Client::over(Carrier::under_test().try_dial(address).ok()?, Version::V5);
-        let answer = ask(&mut client, &hello(name).encode())?;
+        let answer = ask(&mut client, &hello(tenant, name).encode())?;
         matches!(answer, Packet::Connack { code: 0, .. }).then_some(client)
     }
 
-    fn run(&self, name: &str) -> Vec<String> {
+    fn run(&self, tenant: &str, name: &str) -> Vec<String> {
         let (mut acknowledged, mut connection) = (Vec::new(), None);
         for (number, kind) in KINDS.iter().cycle().enumerate() {
             if self.is_stopped.load(Ordering::Relaxed) {
                 break;
             }
-            if let Some(mut client) = connection.take().or_else(|| self.connect(name)) {
+            if let Some(mut client) = connection.take().or_else(|| self.connect(tenant, name)) {
                 let topic = format!("{kind}/{name}/{number}");
                 let request = message(&topic).id(1).encode(Version::V5);
                 let answer = ask(&mut client, &request);
@@ -109,31 +110,34 @@ impl Publisher {
 
 impl Load {
     /// Creates the sessions, fills the queue of one, and starts the publishers.
-    pub(super) fn start(nodes: &[Broker]) -> Self {
+    pub(super) fn start(nodes: &[Broker], tenant: &'static str) -> Self {
         let (firmware, jobs) = (format!("{FIRMWARE}/#"), format!("$share/g/{JOBS}/#"));
         let devices = (0..DEVICES).map(|number| (format!("device-{number}"), &firmware));
         let workers = (0..WORKERS).map(|number| (format!("worker-{number}"), &jobs));
         for (name, filter) in devices.chain(workers) {
-            let connect = Connect::persistent(Version::V5, name).user(format!("{TENANT}/a"));
+            let connect = Connect::persistent(Version::V5, name).user(format!("{tenant}/a"));
             let mut client = nodes[0].connect(&connect);
             client.subscribe(filter, 1);
             client.disconnect();
         }
         let command = format!(
-            "client create full --tenant {TENANT} --user a --subscribe {firmware} --max-messages {LIMIT}"
+            "client create full --tenant {tenant} --user a --subscribe {firmware} --max-messages {LIMIT}"
         );
         let created = Api::of(&nodes[0]).cli(&command.split(' ').collect::<Vec<_>>(), "");
         assert_eq!(created.code, 0, "{created:?}");
-        let mut filler = nodes[0].connect(&hello("filler"));
+        let mut filler = nodes[0].connect(&hello(tenant, "filler"));
         for topic in first_topics() {
             assert_eq!(filler.publish(&message(&topic)), 0);
         }
         let publishers: Vec<Arc<Publisher>> = nodes.iter().map(|_| Arc::default()).collect();
         let threads = publishers.iter().cloned().enumerate();
         let threads = threads
-            .map(|(number, it)| thread::spawn(move || it.run(&format!("publisher-{number}"))))
+            .map(|(number, it)| {
+                thread::spawn(move || it.run(tenant, &format!("{tenant}-{number}")))
+            })
             .collect();
         let load = Self {
+            tenant,
             publishers,
             threads,
         };
@@ -161,7 +165,7 @@ impl Load {
         }
     }
 
-    fn stop(&self) {
+    pub(super) fn stop(&self) {
         for publisher in &self.publishers {
             publisher.is_stopped.store(true, Ordering::Relaxed);
         }
@@ -174,7 +178,7 @@ impl Load {
         let acknowledged = threads.flat_map(|it| it.join().expect("the publisher ends"));
         let (states, queued): (BTreeSet<_>, BTreeSet<_>) =
             acknowledged.partition(|topic| topic.starts_with(STATE));
-        let mut reader = nodes[0].connect(&hello("reader"));
+        let mut reader = nodes[0].connect(&hello(self.tenant, "reader"));
         reader.subscribe(&format!("{STATE}/#"), 1);
         take_all(&mut [reader], states, intact_topic);
         let (jobs, firmware): (BTreeSet<_>, BTreeSet<_>) =
@@ -182,7 +186,7 @@ impl Load {
         println!("{} broadcasts, {} jobs", firmware.len(), jobs.len());
         let session = |name: &str, number: usize| {
             let node = &nodes[number % nodes.len()];
-            resume(node, TENANT, &format!("{name}-{number}"))
+            resume(node, self.tenant, &format!("{name}-{number}"))
         };
         for number in 0..DEVICES {
             take_all(
@@ -193,7 +197,7 @@ impl Load {
         }
         let mut workers: Vec<_> = (0..WORKERS).map(|it| session("worker", it)).collect();
         take_all(&mut workers, jobs, intact_topic);
-        let mut full = resume(&nodes[0], TENANT, "full");
+        let mut full = resume(&nodes[0], self.tenant, "full");
         for topic in first_topics() {
             assert_eq!(intact_topic(full.receive()), topic);
         }
