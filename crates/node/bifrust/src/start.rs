@@ -1,5 +1,6 @@
 //! `bifrust start`.
 
+use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bifrust_node::config::{Loaded, Transport, is_temporary};
-use bifrust_node::{Builder, Ended, RunningNode};
+use bifrust_node::{Builder, Ended, Failure, RunningNode};
 
 use crate::arguments::StartArguments;
 use crate::ready_file::{self, Addresses};
@@ -43,7 +44,7 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     let builder = Builder::new(loaded.config).accept_data_loss(arguments.accept_data_loss);
     let (tell_restart, restart_told) = channel();
     let builder = builder.before_restart(move || tell_restart.send(()).unwrap_or_default());
-    let node = match start(builder, &wishes, &mut manager)? {
+    let node = match start(builder.when_failed(exit_after), &wishes, &mut manager)? {
         Started::Serves(node) => *node,
         // Nothing is lost without a stop in order: what was acknowledged is on disk.
         Started::MustEnd(Some(Ended::Failed)) if restart_told.try_recv().is_ok() => {
@@ -100,6 +101,13 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
         return Err(restart(program));
     }
     Ok(code_of_end(ended, code))
+}
+
+/// Ends the process like a crash, which loses no acknowledged message. A stop in order could wait for the failed thread.
+fn exit_after(failure: &Failure) {
+    // Not through the log, which may be buffered and would be lost with the process.
+    let _ = writeln!(std::io::stderr(), "bifrust: {failure}"); // The exit code remains.
+    std::process::exit(1);
 }
 
 /// Reads the config, and waits while it has a name that cannot be resolved yet. `None` if a signal ends the wait.

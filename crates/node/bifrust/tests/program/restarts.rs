@@ -52,6 +52,26 @@ fn sessions_and_retained_messages_survive_an_orderly_stop() {
 }
 
 #[test]
+#[cfg(debug_assertions)] // A release has no planted faults.
+fn a_panic_in_a_background_thread_ends_the_program_with_its_name_and_loses_nothing() {
+    let panics = TempDir::new().expect("a folder");
+    let mut broker = Broker::builder()
+        .env("BIFRUST_TEST_PANICS", panics.path().to_string_lossy())
+        .start();
+    store(&broker);
+    let trigger = panics.path().join("inbox-timer");
+    std::fs::write(&trigger, "").expect("a new file");
+    let status = broker.wait_end(std::time::Duration::from_secs(60));
+    assert_eq!(status.code(), Some(1));
+    let log = broker.log();
+    let line = "bifrust: fatal panic: planted by a test (thread inbox-timer)";
+    assert!(log.contains(line), "{log}");
+    std::fs::remove_file(trigger).expect("the file exists");
+    broker.restart();
+    expect_stored(&broker);
+}
+
+#[test]
 fn sessions_and_retained_messages_survive_kill_9() {
     let mut broker = Broker::start();
     store(&broker);
