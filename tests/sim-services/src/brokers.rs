@@ -194,6 +194,7 @@ impl Brokers {
 
     /// Looks at everything that a node does from time to time.
     fn tick(&mut self, world: &mut World, running: Running) -> Result<(), Broken> {
+        self.raise_version(world, running);
         let Some(program) = self.program(running) else {
             return Ok(());
         };

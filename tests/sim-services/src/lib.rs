@@ -31,6 +31,7 @@ mod roles;
 mod rollback;
 mod summary;
 mod tenants;
+mod upgrade;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -119,8 +119,9 @@ impl Program {
             kicks: Mutex::default(),
             mailboxes: Mailboxes::new(SHARDS),
         });
+        let version = crate::upgrade::first_version(seed);
         let seed = rng.u64(..) ^ running.start;
-        let (services, service) = open_services(&host, &ends, seed)?;
+        let (services, service) = open_services(&host, &ends, seed, version)?;
         let late = LateAnswers::default();
         let observers = connect(&services, &ends, &late);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -254,12 +255,13 @@ fn open_services(
     host: &Host,
     ends: &Arc<Ends>,
     seed: u64,
+    version: u16,
 ) -> Result<(Services, Service), OpenError> {
     let (ranges, running, node) = (host.node(), ends.running, node_ref(ends.running));
     let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
     let events = Events::new(vec![Box::new(Reports(running, ends.outbox.clone()))]);
     let registry = bifrust_registry::sim::open(&ranges).map_err(|error| damaged(&error))?;
-    registry.set_cluster_version(bifrust_versions::CURRENT);
+    registry.set_cluster_version(version);
     // Other tenants make the windows to ranges and nodes small.
     registry.weights().set_contended(seed % 7 == 6);
     let config = bifrust_dist::Config {

@@ -46,6 +46,8 @@ pub struct Summary {
     pub late_changes: u64,
     /// Ranges that went back in time.
     pub rollbacks: u64,
+    /// Deliveries until the first node raised the cluster version, if the seed began at the previous version.
+    pub deliveries_before_upgrade: Option<u64>,
     /// Whether the nodes had roles. Only then are the next three set.
     pub has_roles: bool,
     /// Whether a node closed its clients for lack of votes.
@@ -94,6 +96,7 @@ pub struct Histogram {
     all: Summary,
     with_leader_change: u64,
     with_split: u64,
+    with_upgrade: u64,
     with_roles: u64,
     with_cut_off_node: u64,
     with_held_back_will: u64,
@@ -127,6 +130,7 @@ impl Histogram {
         self.all.rollbacks += seen.rollbacks;
         self.with_leader_change += u64::from(seen.leader_changes > 0);
         self.with_split += u64::from(seen.splits > 0);
+        self.with_upgrade += u64::from(seen.deliveries_before_upgrade.is_some());
         self.with_roles += u64::from(seen.has_roles);
         self.with_cut_off_node += u64::from(seen.has_cut_off_node);
         self.with_held_back_will += u64::from(seen.has_held_back_will);
@@ -173,7 +177,7 @@ impl fmt::Display for Histogram {
              {} messages moved between members and {} shared payloads checked per seed\n\
              {} new tenants and {} refused connections of another user per seed\n\
              operators added {} and removed {} subscriptions of stored sessions, ended {}, and came too late {} times in all\n\
-             {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback\n\
+             {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback, {} an upgrade\n\
              {} seeds had roles: in {} a node was cut off, in {} it held back the will of a served client, in {} a minority served",
             each(self.all.messages),
             each(self.all.deliveries),
@@ -199,6 +203,7 @@ impl fmt::Display for Histogram {
             self.with_leader_change,
             self.with_split,
             self.all.rollbacks,
+            self.with_upgrade,
             self.with_roles,
             self.with_cut_off_node,
             self.with_held_back_will,

@@ -28,3 +28,10 @@ fn a_crash_breaks_no_guarantee_of_shared_subscriptions() {
     let summary = passed(1);
     assert!(summary.shared > 0, "{summary:?}");
 }
+
+#[test]
+fn raising_the_cluster_version_between_deliveries_breaks_no_guarantee() {
+    let summary = passed(17);
+    let before = summary.deliveries_before_upgrade.expect("an upgrade");
+    assert!(0 < before && before < summary.deliveries, "{summary:?}");
+}
