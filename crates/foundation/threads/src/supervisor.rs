@@ -37,7 +37,8 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Watches the threads of one node. Clones share the state. Outside of a node, failures are only logged.
+/// Watches the threads of one node. Clones share the state.
+/// Outside of a node, only the panic hook reports a panic.
 #[derive(Clone)]
 pub struct Supervisor(Option<Arc<State>>);
 
@@ -97,8 +98,6 @@ impl Supervisor {
                 contain(|| callback(&failure));
             }
         }
-        // Last, because the log may block.
-        tracing::error!("{failure}");
     }
 
     /// The first failure.

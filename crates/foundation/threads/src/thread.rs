@@ -1,11 +1,12 @@
 //! A thread with its name, its stop and its join.
 
+use std::fmt;
+use std::io::{self, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use crate::lock;
 use crate::supervisor::{Supervisor, message};
@@ -128,8 +129,12 @@ impl Thread {
         };
         while !self.finishes_within(JOIN_AFTER_FAILURE) {
             if self.state.supervisor.failure().is_some() {
-                let thread = self.thread.name();
-                tracing::warn!(thread, "a thread of the failed node does not stop");
+                let name = self.thread.name().unwrap_or_default();
+                // Beside the message of the panic. Unlike `eprintln!`, this cannot panic in a drop.
+                let _ = writeln!(
+                    io::stderr(),
+                    "bifrust: thread {name} of the failed node does not stop"
+                );
                 return;
             }
         }

@@ -55,6 +55,7 @@ pub(crate) fn launch(
     let supervisor = node.supervisor.clone();
     supervisor.on_failure(move |_| health.set(Readiness::Stopping));
     supervisor.on_failure(callbacks.when_failed);
+    supervisor.on_failure(|failure| tracing::error!("this node has failed: {failure}"));
     supervisor.on_failure(move |_| when_ended.tell(Ended::Failed));
     let opened = supervisor.run(|| {
         let opened = open(&mut node, config, settings, providers);
