@@ -102,20 +102,21 @@ impl Brokers {
         done: Then<bool>,
     ) -> Result<(), Broken> {
         let dones = share_done(Box::new(move |result| done(result.is_ok())), parcels.len());
-        for (Packed { parcel, has_qos }, done) in parcels.into_iter().zip(dones) {
+        for (packed, done) in parcels.into_iter().zip(dones) {
             let Some(program) = self.program(running) else {
                 return Ok(());
             };
             let has_arrived = Arc::new(AtomicBool::new(false));
             let publishers = Publishers {
-                messages: messages_in(&parcel),
+                messages: messages_in(&packed.parcel),
                 has_arrived: has_arrived.clone(),
                 done: Box::new(move |is_safe| {
                     done(is_safe.then_some(()).ok_or(PublishError::Unknown))
                 }),
             };
-            let ticket = (program.debts).send(to, has_qos.then_some(parcel.tenant), publishers);
-            self.send_parcel(world, running, to, parcel, Kind::Plain(ticket, has_arrived))?;
+            let ticket = (program.debts).send(to, &packed, publishers);
+            let kind = Kind::Plain(ticket, has_arrived);
+            self.send_parcel(world, running, to, packed.parcel, kind)?;
         }
         Ok(())
     }
@@ -306,10 +307,10 @@ impl Brokers {
             match (waiter.kind, outcome == bifrust_channel::Outcome::Handled) {
                 (Kind::Plain(ticket, has_arrived), true) => {
                     has_arrived.store(true, Ordering::Relaxed);
-                    program.debts.handle_arrived(ticket);
+                    program.debts.handle_arrived(&ticket);
                 }
                 (Kind::Plain(ticket, _), false) => {
-                    program.debts.handle_dropped(ticket, program.clock.stamp());
+                    program.debts.handle_dropped(&ticket, program.clock.stamp());
                     messages.try_for_each(|message| self.drop_live(world, to, message))?;
                 }
                 (Kind::Member(done), true) => done(Handed::Arrived),

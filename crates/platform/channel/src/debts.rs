@@ -5,7 +5,7 @@
 //! |---|---|
 //! | handles the message | it has done so |
 //! | answers, but the message was dropped | it has a notice, and so ends the sessions that may have missed the message |
-//! | is away | a third node, the witness, knows that this node owes it messages |
+//! | is away | a third node, the witness, knows that this node owes it messages of that topic |
 //!
 //! A node that returns gets the messages that have waited for it, or a notice. If the node that owes them has ended by
 //! then, the witness sends the notice. A node that is cut off itself finds no witness, and acknowledges nothing.
@@ -14,16 +14,20 @@
 //! once its node has the cluster's time.
 
 mod message;
+mod patterns;
 #[cfg(test)]
 mod tests;
+mod topics;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bifrust_model::{Hlc, NodeRef};
 use bytes::Bytes;
 
 use self::message::Message;
 pub use self::message::Missed;
+use self::topics::{Content, Topics};
+use crate::publishes::Packed;
 use crate::wire::Malformed;
 
 /// Milliseconds after its last dropped message for which a node that is gone may still get a notice. It has closed its
@@ -33,9 +37,6 @@ const REMEMBERED_MS: u64 = 600_000;
 /// Milliseconds for which the publishers of a dropped parcel wait for the notice or a witness. Then they get no answer,
 /// and repeat their messages.
 const DOUBTED_MS: u64 = 4_000;
-
-/// No session has this tenant number.
-const NO_TENANT: u64 = 0;
 
 /// What this node knows of another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,11 +87,12 @@ pub struct Telling {
 }
 
 /// A parcel under way.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct Ticket {
     to: NodeRef,
     number: u64,
-    tenant: Option<u64>,
+    /// `None` if all its messages have QoS 0.
+    content: Option<Content>,
 }
 
 /// What this node owes to others, and what it has witnessed. `A` stands for those who wait for a parcel.
@@ -98,7 +100,7 @@ pub struct Debts<A> {
     own: NodeRef,
     accounts: BTreeMap<NodeRef, Account<A>>,
     tickets: u64,
-    /// Rises with each change of the nodes that are owed messages.
+    /// Rises with each change of the nodes that are owed messages, or of their topics.
     version: u64,
     witnesses: BTreeMap<NodeRef, Witness>,
     debtors: BTreeMap<NodeRef, Debtor>,
@@ -108,7 +110,7 @@ pub struct Debts<A> {
 /// The messages for one node.
 struct Account<A> {
     /// Parcels under way whose publishers have no answer yet.
-    unanswered: BTreeMap<u64, A>,
+    unanswered: BTreeMap<u64, (Option<Content>, A)>,
     /// Parcels under way with QoS 1 or 2, answered or not.
     under_way: usize,
     /// Those of them that are acknowledged.
@@ -117,10 +119,12 @@ struct Account<A> {
     dropped: Dropped<A>,
     /// Those whose notice is under way.
     told: Option<Dropped<A>>,
-    /// The first version of the list of debts that names the node.
+    /// The topics that the list of debts names for the node. They only grow until the debt is paid.
+    listed: Topics,
+    /// The first version of the list of debts that names the node with these topics.
     owed_since: Option<u64>,
     is_away: bool,
-    /// Whether the node is away and a witness knows of the debt.
+    /// Whether the node is away and a witness has that version.
     is_excused: bool,
 }
 
@@ -133,8 +137,8 @@ struct Dropped<A> {
 
 /// A dropped parcel whose publishers still wait.
 struct Unanswered<A> {
-    dropped_at: Hlc,
-    tenant: u64,
+    /// Its topics, and when it was dropped.
+    missed: Missed,
     waiting: A,
 }
 
@@ -149,7 +153,7 @@ struct Witness {
 /// A node that has told this one its debts.
 struct Debtor {
     version: u64,
-    owed: Vec<NodeRef>,
+    owed: Vec<(NodeRef, Topics)>,
     /// When it was last present. It has acknowledged nothing long after that. `None` until the next look: its message may
     /// come before this node has the cluster's time, and a stamp that is too early would spare sessions.
     seen: Option<Hlc>,
@@ -174,23 +178,34 @@ impl<A> Debts<A> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Records a parcel before it is sent. `tenant` is set if it has a message of QoS 1 or 2.
-    pub fn send(&mut self, to: NodeRef, tenant: Option<u64>, waiting: A) -> Ticket {
+    /// Records a parcel before it is sent.
+    pub fn send(&mut self, to: NodeRef, packed: &Packed, waiting: A) -> Ticket {
+        self.record(to, Content::of(packed), waiting)
+    }
+
+    fn record(&mut self, to: NodeRef, content: Option<Content>, waiting: A) -> Ticket {
         self.tickets += 1;
+        let number = self.tickets;
         let account = self.accounts.entry(to).or_default();
-        account.under_way += usize::from(tenant.is_some());
-        if account.is_excused || (account.is_away && tenant.is_none()) {
-            account.acknowledged += usize::from(tenant.is_some());
+        account.under_way += usize::from(content.is_some());
+        let is_witnessed = |it: &Content| account.is_excused && account.listed.covers_parcel(it);
+        if content.as_ref().map_or(account.is_away, is_witnessed) {
+            account.acknowledged += usize::from(content.is_some());
             self.effects.push(Effect::Answer(waiting, true));
         } else {
-            account.unanswered.insert(self.tickets, waiting);
+            account
+                .unanswered
+                .insert(number, (content.clone(), waiting));
         }
-        let number = self.tickets;
-        Ticket { to, number, tenant }
+        Ticket {
+            to,
+            number,
+            content,
+        }
     }
 
     /// The other node has handled a parcel.
-    pub fn handle_arrived(&mut self, ticket: Ticket) {
+    pub fn handle_arrived(&mut self, ticket: &Ticket) {
         let waiting = self
             .accounts
             .get_mut(&ticket.to)
@@ -200,17 +215,20 @@ impl<A> Debts<A> {
     }
 
     /// A parcel was dropped.
-    pub fn handle_dropped(&mut self, ticket: Ticket, now: Hlc) {
+    pub fn handle_dropped(&mut self, ticket: &Ticket, now: Hlc) {
         let Some(account) = self.accounts.get_mut(&ticket.to) else {
             return; // The node has ended.
         };
-        match (ticket.tenant, account.end(ticket)) {
-            (Some(tenant), Some(waiting)) => account.dropped.unanswered.push(Unanswered {
-                dropped_at: now,
-                tenant,
-                waiting,
-            }),
-            (Some(tenant), None) => account.dropped.missed.add(tenant, now),
+        match (&ticket.content, account.end(ticket)) {
+            (Some(content), Some(waiting)) => {
+                let mut missed = Missed::default();
+                missed.add_parcel(content, now);
+                account
+                    .dropped
+                    .unanswered
+                    .push(Unanswered { missed, waiting });
+            }
+            (Some(content), None) => account.dropped.missed.add_parcel(content, now),
             (None, waiting) => (self.effects).extend(waiting.map(|it| Effect::Answer(it, true))),
         }
     }
@@ -218,8 +236,9 @@ impl<A> Debts<A> {
     /// A message for a member of a group was dropped. It may go to another member if the answer is true. Otherwise this
     /// node may be cut off itself, and would reach no member.
     pub fn handle_returned(&mut self, to: NodeRef, waiting: A, now: Hlc) {
-        let ticket = self.send(to, Some(NO_TENANT), waiting);
-        self.handle_dropped(ticket, now);
+        // Without topics, the notice ends no session.
+        let ticket = self.record(to, Some(Content::default()), waiting);
+        self.handle_dropped(&ticket, now);
     }
 
     /// Handles the outcome of [`Effect::Tell`].
@@ -248,9 +267,9 @@ impl<A> Debts<A> {
             return;
         };
         if is_handled {
-            told.acknowledge(&mut self.effects);
+            told.acknowledge(&Topics::all(), &mut self.effects);
         } else {
-            account.dropped.missed.merge(told.missed);
+            account.dropped.missed.merge(&told.missed);
             account.dropped.unanswered.splice(..0, told.unanswered);
         }
     }
@@ -292,7 +311,7 @@ impl<A> Debts<A> {
         self.tell_witnesses(view);
     }
 
-    /// Takes over the debts of nodes that have ended. Which tenants they concern is not known.
+    /// Takes over the debts of nodes that have ended.
     fn inherit(&mut self, view: &View<'_>) {
         let mut inherited = Vec::new();
         self.debtors.retain(|node, debtor| {
@@ -301,14 +320,14 @@ impl<A> Debts<A> {
                 NodeStatus::Present => *seen = view.now,
                 NodeStatus::Away => {}
                 NodeStatus::Gone | NodeStatus::Ended => {
-                    inherited.extend(debtor.owed.iter().map(|to| (*to, *seen)));
+                    inherited.extend(debtor.owed.drain(..).map(|debt| (debt, *seen)));
                     return false;
                 }
             }
             true
         });
-        for (to, before) in inherited {
-            let missed = Missed::by_all(before);
+        for ((to, topics), before) in inherited {
+            let missed = Missed { topics, before };
             if to == self.own {
                 self.effects.push(Effect::EndSessions(missed));
             } else if to.id != self.own.id {
@@ -317,7 +336,7 @@ impl<A> Debts<A> {
                     .or_default()
                     .dropped
                     .missed
-                    .merge(missed);
+                    .merge(&missed);
             }
         }
     }
@@ -331,15 +350,17 @@ impl<A> Debts<A> {
             .accounts
             .iter()
             .filter(|(_, it)| it.owed_since.is_some());
-        let owed: BTreeSet<NodeRef> = owed.map(|(node, _)| *node).collect();
+        let owed = owed.map(|(node, it)| (*node, it.listed.clone()));
+        let mut list = None;
         for to in view.witnesses {
             let witness = self.witnesses.entry(*to).or_default();
             if witness.version < self.version && !witness.is_being_told {
                 witness.is_being_told = true;
-                let message = Message::Owed(self.version, owed.iter().copied().collect());
+                let encode = || Message::Owed(self.version, owed.clone().collect()).encode();
+                let message = list.get_or_insert_with(encode).clone();
                 let (to, version) = (*to, Some(self.version));
                 self.effects
-                    .push(Effect::Tell(Telling { to, version }, message.encode()));
+                    .push(Effect::Tell(Telling { to, version }, message));
             }
         }
     }
@@ -347,28 +368,52 @@ impl<A> Debts<A> {
 
 impl<A> Account<A> {
     /// Returns those who still wait for the parcel.
-    fn end(&mut self, ticket: Ticket) -> Option<A> {
-        let waiting = self.unanswered.remove(&ticket.number);
-        if ticket.tenant.is_some() {
+    fn end(&mut self, ticket: &Ticket) -> Option<A> {
+        let waiting = self.unanswered.remove(&ticket.number).map(|it| it.1);
+        if ticket.content.is_some() {
             self.under_way = self.under_way.saturating_sub(1);
             self.acknowledged = self.acknowledged.saturating_sub(waiting.is_none().into());
         }
         waiting
     }
 
-    /// Acknowledges all messages, and further ones for as long as the node is away.
+    /// Acknowledges the messages of the listed topics, and further ones for as long as the node is away.
     fn excuse(&mut self, effects: &mut Vec<Effect<A>>) {
         self.is_excused = true;
-        self.acknowledged = self.under_way;
-        self.answer_all(effects);
+        self.answer_listed(effects);
     }
 
-    fn answer_all(&mut self, effects: &mut Vec<Effect<A>>) {
+    fn answer_listed(&mut self, effects: &mut Vec<Effect<A>>) {
+        let listed = &self.listed;
         for dropped in self.told.iter_mut().chain([&mut self.dropped]) {
-            dropped.acknowledge(effects);
+            dropped.acknowledge(listed, effects);
         }
-        let under_way = std::mem::take(&mut self.unanswered).into_values();
-        effects.extend(under_way.map(|waiting| Effect::Answer(waiting, true)));
+        let covered = self.unanswered.extract_if(.., |_, (content, _)| {
+            content.as_ref().is_none_or(|it| listed.covers_parcel(it))
+        });
+        for (_, (content, waiting)) in covered {
+            self.acknowledged += usize::from(content.is_some());
+            effects.push(Effect::Answer(waiting, true));
+        }
+    }
+
+    /// Lists the topics of all owed messages. Returns whether any was missing.
+    fn list_topics(&mut self) -> bool {
+        let mut has_grown = false;
+        let dropped = self.told.iter().chain([&self.dropped]);
+        for missed in dropped.flat_map(Dropped::all_missed) {
+            if !self.listed.covers(&missed.topics) {
+                self.listed.merge(&missed.topics);
+                has_grown = true;
+            }
+        }
+        for content in self.unanswered.values().filter_map(|it| it.0.as_ref()) {
+            if !self.listed.covers_parcel(content) {
+                self.listed.add_parcel(content);
+                has_grown = true;
+            }
+        }
+        has_grown
     }
 
     /// Returns whether the account is still needed. `version` is that of the next list of debts.
@@ -383,9 +428,10 @@ impl<A> Account<A> {
         let is_forgotten = status == NodeStatus::Gone
             && self.under_way == 0
             && self.dropped.unanswered.is_empty()
-            && self.dropped.missed.before().millis() + REMEMBERED_MS < view.now.millis();
+            && self.dropped.missed.before.millis() + REMEMBERED_MS < view.now.millis();
         if status == NodeStatus::Ended || is_forgotten {
-            self.answer_all(effects);
+            self.listed = Topics::all();
+            self.answer_listed(effects);
             return false;
         }
         let was_away = std::mem::replace(&mut self.is_away, status != NodeStatus::Present);
@@ -400,10 +446,19 @@ impl<A> Account<A> {
         } else {
             self.owed_since.is_some() && (self.acknowledged > 0 || has_dropped)
         };
+        // An unconfirmed list stays as it is. Otherwise new topics could outdate each list before a witness confirms it.
+        let may_list = self.is_away && (self.is_excused || self.owed_since.is_none());
+        if !is_owed {
+            self.listed = Topics::default();
+        } else if !view.needs_witness && !self.listed.is_all {
+            (self.listed, self.owed_since) = (Topics::all(), None);
+        } else if may_list && self.list_topics() {
+            (self.owed_since, self.is_excused) = (None, false);
+        }
         self.owed_since = is_owed.then(|| self.owed_since.unwrap_or(version));
         let waiting = &mut self.dropped.unanswered;
         let overdue = waiting.partition_point(|it| {
-            !view.serves_clients || it.dropped_at.millis() + DOUBTED_MS < view.now.millis()
+            !view.serves_clients || it.missed.before.millis() + DOUBTED_MS < view.now.millis()
         });
         effects.extend(
             waiting
@@ -413,7 +468,7 @@ impl<A> Account<A> {
         if !self.is_away {
             self.give_notice(node, effects);
         } else if !is_owed {
-            self.answer_all(effects); // Only messages of QoS 0 are under way.
+            self.answer_listed(effects); // Only messages of QoS 0 are under way.
         } else if !view.needs_witness || self.is_excused {
             self.excuse(effects);
         }
@@ -423,8 +478,8 @@ impl<A> Account<A> {
     fn give_notice(&mut self, to: NodeRef, effects: &mut Vec<Effect<A>>) {
         if self.told.is_none() && !self.dropped.is_empty() {
             let told = std::mem::take(&mut self.dropped);
-            let mut missed = told.missed.clone();
-            (told.unanswered.iter()).for_each(|it| missed.add(it.tenant, it.dropped_at));
+            let mut missed = Missed::default();
+            told.all_missed().for_each(|it| missed.merge(it));
             let notice = Message::Notice(missed).encode();
             effects.push(Effect::Tell(Telling { to, version: None }, notice));
             self.told = Some(told);
@@ -434,12 +489,18 @@ impl<A> Account<A> {
 
 impl<A> Dropped<A> {
     fn is_empty(&self) -> bool {
-        self.missed.is_empty() && self.unanswered.is_empty()
+        self.missed.topics.is_empty() && self.unanswered.is_empty()
     }
 
-    fn acknowledge(&mut self, effects: &mut Vec<Effect<A>>) {
-        for parcel in self.unanswered.drain(..) {
-            self.missed.add(parcel.tenant, parcel.dropped_at);
+    fn all_missed(&self) -> impl Iterator<Item = &Missed> {
+        std::iter::once(&self.missed).chain(self.unanswered.iter().map(|it| &it.missed))
+    }
+
+    /// Acknowledges the parcels that have only these topics.
+    fn acknowledge(&mut self, topics: &Topics, effects: &mut Vec<Effect<A>>) {
+        let is_covered = |it: &mut Unanswered<A>| topics.covers(&it.missed.topics);
+        for parcel in self.unanswered.extract_if(.., is_covered) {
+            self.missed.merge(&parcel.missed);
             effects.push(Effect::Answer(parcel.waiting, true));
         }
     }
@@ -453,6 +514,7 @@ impl<A> Default for Account<A> {
             acknowledged: 0,
             dropped: Dropped::default(),
             told: None,
+            listed: Topics::default(),
             owed_since: None,
             is_away: false,
             is_excused: false,

@@ -20,6 +20,7 @@ use bytes::{BufMut as _, BytesMut};
 
 use crate::parcel::Parcel;
 
+pub(crate) use read::topics_with_qos;
 pub use read::{Publishes, read};
 
 const RETAIN: u8 = 1 << 2;

@@ -186,6 +186,8 @@ fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_s
     };
     let (mut subscriber, mut indifferent) =
         (subscriber("subscriber", 1), subscriber("indifferent", 0));
+    let mut bystander = Client::connect(broker.tcp_of(1), &Connect::v5("bystander"));
+    bystander.subscribe("other", 1);
     let mut publisher = Client::connect(broker.tcp_of(2), &Connect::v5("publisher"));
     broker.pause_nodes(&[1]);
     // From then on, the publisher's node sends nothing until it has an answer.
@@ -206,6 +208,7 @@ fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_s
     );
     subscriber.expect_closed();
     indifferent.ping();
+    bystander.ping();
 }
 
 /// The others find the node down meanwhile. It keeps its clients, because it stands still for less than 12 s.

@@ -46,8 +46,9 @@ fn end_missed(shard: &mut Shard, missed: &Missed) {
 /// Persistent sessions read their messages from their queues, and those of groups go to other members.
 fn may_have_missed(session: &Session, missed: &Missed) -> bool {
     // The epoch of a transient session is the stamp of its CONNECT.
+    let (tenant, began) = (session.tenant.number, Hlc(session.epoch));
     session.persistent.is_none()
-        && missed.concerns(session.tenant.number, Hlc(session.epoch))
         && (session.subscriptions.all().iter())
-            .any(|it| it.options.qos != Qos::AtMostOnce && !it.filter.is_shared())
+            .filter(|it| it.options.qos != Qos::AtMostOnce && !it.filter.is_shared())
+            .any(|it| missed.concerns(tenant, began, &it.filter))
 }

@@ -36,15 +36,16 @@ impl Sharing {
         parcels: impl Iterator<Item = (Packed, Then<bool>)>,
     ) {
         let parcels: Vec<_> = self.change_debts(|debts| {
-            let record = |(Packed { parcel, has_qos }, done)| {
-                let ticket = debts.send(to, has_qos.then_some(parcel.tenant), done);
+            let record = |(packed, done): (Packed, _)| {
+                let ticket = debts.send(to, &packed, done);
+                let parcel = packed.parcel;
                 let (tenant, messages) = (TenantNumber(parcel.tenant), parcel.messages);
                 let ended = self.waiter(move |sharing, debts, outcome| {
                     if outcome == Outcome::Handled {
-                        return debts.handle_arrived(ticket);
+                        return debts.handle_arrived(&ticket);
                     }
                     sharing.record_dropped(to, tenant, outcome, messages);
-                    debts.handle_dropped(ticket, sharing.stamp());
+                    debts.handle_dropped(&ticket, sharing.stamp());
                 });
                 (parcel, ended)
             };

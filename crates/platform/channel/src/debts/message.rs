@@ -1,64 +1,41 @@
 //! What nodes tell each other about their debts.
+//!
+//! Releases up to 0.3.0 neither send nor read topics. A message without topics stands for all topics, so these releases
+//! end more sessions, and never fewer.
 
-use std::collections::BTreeSet;
-
-use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef, TenantNumber};
+use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef, TenantNumber, TopicFilter};
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::patterns::ANY;
+use super::topics::{Content, Topics};
 use crate::wire::Malformed;
 
-/// Maximum number of tenants that a notice names. Beyond it, the notice is for all.
-const TENANTS_MAX: usize = 16_384;
+/// Size in bytes above which a list of debts is sent without its topics. A control message may have 2 MiB.
+const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// Which sessions of a node may have missed messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Missed {
-    tenants: BTreeSet<u64>,
-    is_for_all: bool,
+    pub(super) topics: Topics,
     /// All these messages were published before.
-    before: Hlc,
+    pub(super) before: Hlc,
 }
 
 impl Missed {
-    /// Whether a session of this tenant that began at this stamp may have missed one.
-    pub fn concerns(&self, tenant: TenantNumber, began: Hlc) -> bool {
-        began < self.before && (self.is_for_all || self.tenants.contains(&tenant.0))
+    /// Whether a subscription may have missed a message, if its session began at this stamp.
+    pub fn concerns(&self, tenant: TenantNumber, began: Hlc, filter: &TopicFilter) -> bool {
+        began < self.before && self.topics.overlaps(tenant.0, filter.plain())
     }
 
-    pub(super) fn by_all(before: Hlc) -> Self {
-        Self {
-            tenants: BTreeSet::new(),
-            is_for_all: true,
-            before,
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        !self.is_for_all && self.tenants.is_empty()
-    }
-
-    pub(super) fn before(&self) -> Hlc {
-        self.before
-    }
-
-    pub(super) fn add(&mut self, tenant: u64, now: Hlc) {
+    pub(super) fn add_parcel(&mut self, content: &Content, now: Hlc) {
         self.before = self.before.max(now);
-        if !self.is_for_all {
-            self.tenants.insert(tenant);
-        }
-        if self.tenants.len() > TENANTS_MAX {
-            *self = Self::by_all(self.before);
-        }
+        self.topics.add_parcel(content);
     }
 
-    pub(super) fn merge(&mut self, other: Self) {
-        if other.is_for_all {
-            *self = Self::by_all(self.before.max(other.before));
-        }
-        for tenant in other.tenants {
-            self.add(tenant, other.before);
-        }
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.before = self.before.max(other.before);
+        self.topics.merge(&other.topics);
     }
 }
 
@@ -66,8 +43,8 @@ impl Missed {
 pub(super) enum Message {
     /// The receiver has missed messages.
     Notice(Missed),
-    /// The nodes to which the sender owes messages, and the version of this list, from 1 on.
-    Owed(u64, Vec<NodeRef>),
+    /// The version of a list, from 1 on, and the list: the nodes to which the sender owes messages, with the topics.
+    Owed(u64, Vec<(NodeRef, Topics)>),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -92,6 +69,17 @@ struct NoticeRecord {
     is_for_all: bool,
     #[prost(fixed64, tag = "3")]
     before: u64,
+    #[prost(message, repeated, tag = "4")]
+    topics: Vec<TopicsRecord>,
+}
+
+/// The topics of one tenant. A tenant without this record has missed messages of any topic.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TopicsRecord {
+    #[prost(uint64, tag = "1")]
+    tenant: u64,
+    #[prost(string, repeated, tag = "2")]
+    patterns: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -108,23 +96,63 @@ struct NodeRecord {
     id: Vec<u8>,
     #[prost(uint64, tag = "2")]
     incarnation: u64,
+    /// The notice that the witness would have to send, without its stamp.
+    #[prost(message, optional, tag = "3")]
+    notice: Option<NoticeRecord>,
+}
+
+impl NoticeRecord {
+    fn new(topics: &Topics, before: Hlc) -> Self {
+        let detailed = topics.tenants.iter().filter(|(_, it)| !it.covers(ANY));
+        let detailed = detailed.map(|(tenant, patterns)| TopicsRecord {
+            tenant: *tenant,
+            patterns: patterns.iter().map(str::to_owned).collect(),
+        });
+        Self {
+            tenants: topics.tenants.keys().copied().collect(),
+            is_for_all: topics.is_all,
+            before: before.0,
+            topics: detailed.collect(),
+        }
+    }
+
+    fn to_topics(&self) -> Topics {
+        if self.is_for_all {
+            return Topics::all();
+        }
+        let mut topics = Topics::default();
+        for record in &self.topics {
+            for pattern in &record.patterns {
+                topics.add(record.tenant, pattern);
+            }
+        }
+        for tenant in &self.tenants {
+            if !topics.tenants.contains_key(tenant) {
+                topics.add(*tenant, ANY);
+            }
+        }
+        topics
+    }
 }
 
 impl Message {
     pub(super) fn encode(self) -> Bytes {
         let kind = match self {
-            Self::Notice(missed) => Kind::Notice(NoticeRecord {
-                tenants: missed.tenants.into_iter().collect(),
-                is_for_all: missed.is_for_all,
-                before: missed.before.0,
-            }),
+            Self::Notice(missed) => Kind::Notice(NoticeRecord::new(&missed.topics, missed.before)),
             Self::Owed(version, nodes) => {
-                let nodes = nodes.into_iter().map(|node| NodeRecord {
+                let nodes = nodes.into_iter().map(|(node, topics)| NodeRecord {
                     id: node.id.0.to_be_bytes().into(),
                     incarnation: node.incarnation.0,
+                    notice: Some(NoticeRecord::new(&topics, Hlc::default())),
                 });
                 let nodes = nodes.collect();
-                Kind::Owed(OwedRecord { version, nodes })
+                let mut list = OwedRecord { version, nodes };
+                if list.encoded_len() > LIST_BYTES_MAX {
+                    for node in &mut list.nodes {
+                        node.notice = None;
+                    }
+                }
+                Kind::Owed(list)
             }
         };
         Record { kind: Some(kind) }.encode_to_vec().into()
@@ -134,16 +162,18 @@ impl Message {
         let record = Record::decode(bytes).map_err(|_| Malformed)?;
         Ok(match record.kind.ok_or(Malformed)? {
             Kind::Notice(notice) => Self::Notice(Missed {
-                tenants: notice.tenants.into_iter().collect(),
-                is_for_all: notice.is_for_all,
+                topics: notice.to_topics(),
                 before: Hlc(notice.before),
             }),
             Kind::Owed(owed) => {
                 let nodes = owed.nodes.iter().map(|node| {
-                    Ok(NodeRef {
-                        id: NodeId::read(&node.id).map_err(|_| Malformed)?,
-                        incarnation: Incarnation(node.incarnation),
-                    })
+                    let id = NodeId::read(&node.id).map_err(|_| Malformed)?;
+                    let incarnation = Incarnation(node.incarnation);
+                    let topics = node
+                        .notice
+                        .as_ref()
+                        .map_or_else(Topics::all, NoticeRecord::to_topics);
+                    Ok((NodeRef { id, incarnation }, topics))
                 });
                 Self::Owed(owed.version, nodes.collect::<Result<_, _>>()?)
             }
@@ -157,11 +187,41 @@ mod tests {
 
     use super::*;
 
+    const NODE: NodeRef = NodeRef {
+        id: NodeId(0),
+        incarnation: Incarnation(1),
+    };
+
     #[test]
-    fn a_notice_for_too_many_tenants_is_for_all_of_them() {
-        let mut missed = Missed::default();
-        (0..=TENANTS_MAX as u64).for_each(|tenant| missed.add(tenant, Hlc(5)));
-        assert_eq!(missed, Missed::by_all(Hlc(5)));
+    fn a_notice_of_0_3_is_for_all_topics_and_0_3_finds_its_fields_in_a_newer_notice() {
+        let notice = |pattern| {
+            let mut topics = Topics::default();
+            topics.add(7, pattern);
+            Message::Notice(Missed {
+                topics,
+                before: Hlc(5),
+            })
+        };
+        let old = [0x0a, 12, 0x0a, 1, 7, 0x19, 5, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(Message::decode(&old).unwrap(), notice(ANY));
+        assert!(notice("t").encode()[2..].starts_with(&old[2..]));
+    }
+
+    #[test]
+    fn a_list_of_0_3_is_for_all_tenants() {
+        let head = [0x12, 24, 0x08, 1, 0x12, 20, 0x0a, 16];
+        let old = [&head[..], &[0; 16], &[0x10, 1]].concat();
+        let list = Message::Owed(1, vec![(NODE, Topics::all())]);
+        assert_eq!(Message::decode(&old).unwrap(), list);
+    }
+
+    #[test]
+    fn a_list_that_is_too_long_is_for_all_tenants() {
+        let mut topics = Topics::default();
+        (0..200).for_each(|tenant| topics.add(tenant, &"t".repeat(120)));
+        let bytes = Message::Owed(1, vec![(NODE, topics); 50]).encode();
+        let list = Message::Owed(1, vec![(NODE, Topics::all()); 50]);
+        assert_eq!(Message::decode(&bytes).unwrap(), list);
     }
 
     proptest! {

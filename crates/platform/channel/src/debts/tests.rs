@@ -1,6 +1,7 @@
-use bifrust_model::{Incarnation, NodeId, TenantNumber};
+use bifrust_model::{ClientId, Incarnation, NodeId, Qos, TenantNumber, Topic, TopicFilter};
 
 use super::*;
+use crate::publishes::Writer;
 
 const TENANT: u64 = 7;
 
@@ -14,6 +15,24 @@ fn node(number: usize) -> NodeRef {
         id: NodeId(number as u128),
         incarnation: Incarnation(1),
     }
+}
+
+fn parcel(messages: &[(&str, Qos)]) -> Packed {
+    let mut writer = Writer::behind(TenantNumber(TENANT), bytes::BytesMut::new());
+    for &(topic, qos) in messages {
+        let message = bifrust_model::Message {
+            topic: Topic::new(topic.into()).unwrap(),
+            payload: Bytes::from_static(b"payload"),
+            qos,
+            retain: false,
+            stamp: Hlc(1),
+            expiry_seconds: None,
+            properties: Bytes::new(),
+            publisher: ClientId::new("publisher").unwrap(),
+        };
+        writer.add(1, &message, None);
+    }
+    writer.finish()
 }
 
 /// Three nodes that agree on each other's status.
@@ -42,10 +61,15 @@ impl Nodes {
     }
 
     fn send(&mut self, number: u32) -> Ticket {
-        self.debts[SENDER].send(node(RECEIVER), Some(TENANT), number)
+        self.send_to("t", number)
     }
 
-    fn drop_parcel(&mut self, ticket: Ticket) {
+    fn send_to(&mut self, topic: &str, number: u32) -> Ticket {
+        let packed = parcel(&[("qos0", Qos::AtMostOnce), (topic, Qos::AtLeastOnce)]);
+        self.debts[SENDER].send(node(RECEIVER), &packed, number)
+    }
+
+    fn drop_parcel(&mut self, ticket: &Ticket) {
         self.debts[SENDER].handle_dropped(ticket, self.now);
     }
 
@@ -91,14 +115,33 @@ impl Nodes {
     }
 
     fn is_noticed(&self, tenant: u64, began: Hlc) -> bool {
-        (self.notices.iter()).any(|missed| missed.concerns(TenantNumber(tenant), began))
+        self.concerns(tenant, began, "t")
+    }
+
+    fn concerns(&self, tenant: u64, began: Hlc, filter: &str) -> bool {
+        let filter = TopicFilter::new(filter.into()).unwrap();
+        (self.notices.iter()).any(|missed| missed.concerns(TenantNumber(tenant), began, &filter))
+    }
+
+    /// Those of the filters whose subscribers lose their sessions.
+    fn ended<'a>(&self, filters: &[&'a str]) -> Vec<&'a str> {
+        let filters = filters.iter().copied();
+        filters
+            .filter(|it| self.concerns(TENANT, Hlc(1), it))
+            .collect()
+    }
+
+    /// The receiver returns, and the sender is given up.
+    fn lose_sender(&mut self) {
+        (self.statuses[SENDER], self.statuses[RECEIVER]) = (NodeStatus::Gone, NodeStatus::Present);
+        self.run();
     }
 }
 
 #[test]
 fn a_witness_that_gets_the_clusters_time_late_spares_no_session() {
     let mut nodes = Nodes::new();
-    let owed = Message::Owed(1, vec![node(RECEIVER)]).encode();
+    let owed = Message::Owed(1, vec![(node(RECEIVER), Topics::all())]).encode();
     (nodes.debts[WITNESS].handle_message(node(SENDER), &owed)).unwrap();
     let began = Hlc::from_millis(3_600_000);
     (nodes.now, nodes.statuses[SENDER]) = (began, NodeStatus::Ended);
@@ -111,7 +154,7 @@ fn publishers_wait_for_a_node_that_is_present() {
     let mut nodes = Nodes::new();
     let ticket = nodes.send(1);
     assert_eq!(nodes.run(), []);
-    nodes.debts[SENDER].handle_arrived(ticket);
+    nodes.debts[SENDER].handle_arrived(&ticket);
     assert_eq!(nodes.run(), [(1, true)]);
     assert_eq!(nodes.notices, []);
 }
@@ -120,7 +163,7 @@ fn publishers_wait_for_a_node_that_is_present() {
 fn a_dropped_message_is_acknowledged_once_its_node_has_a_notice_for_the_tenant() {
     let mut nodes = Nodes::new();
     let ticket = nodes.send(1);
-    nodes.drop_parcel(ticket);
+    nodes.drop_parcel(&ticket);
     assert_eq!(nodes.run(), [(1, true)]);
     assert!(nodes.is_noticed(TENANT, Hlc(1)));
     assert!(!nodes.is_noticed(TENANT + 1, Hlc(1)), "another tenant");
@@ -130,8 +173,8 @@ fn a_dropped_message_is_acknowledged_once_its_node_has_a_notice_for_the_tenant()
 #[test]
 fn a_dropped_message_of_qos_0_needs_no_notice() {
     let mut nodes = Nodes::new();
-    let ticket = nodes.debts[SENDER].send(node(RECEIVER), None, 1);
-    nodes.drop_parcel(ticket);
+    let ticket = nodes.debts[SENDER].send(node(RECEIVER), &parcel(&[("t", Qos::AtMostOnce)]), 1);
+    nodes.drop_parcel(&ticket);
     assert_eq!(nodes.run(), [(1, true)]);
     assert_eq!(nodes.notices, []);
 }
@@ -141,7 +184,7 @@ fn a_node_that_is_cut_off_acknowledges_nothing_and_so_ends_no_session_when_it_is
     let mut nodes = Nodes::new();
     nodes.cut_off = Some(SENDER);
     let ticket = nodes.send(1);
-    nodes.drop_parcel(ticket);
+    nodes.drop_parcel(&ticket);
     let answers: Vec<_> = (0..5).flat_map(|_| nodes.run()).collect();
     assert_eq!(answers, [(1, false)]);
     nodes.statuses[RECEIVER] = NodeStatus::Away;
@@ -157,7 +200,7 @@ fn a_node_that_has_closed_its_clients_gives_no_notice_of_their_unacknowledged_me
     let mut nodes = Nodes::new();
     nodes.serves_clients = false;
     let ticket = nodes.send(1);
-    nodes.drop_parcel(ticket);
+    nodes.drop_parcel(&ticket);
     assert_eq!(nodes.run(), [(1, false)]);
     assert_eq!(nodes.notices, []);
 }
@@ -176,7 +219,7 @@ fn a_node_that_returns_and_gets_its_messages_keeps_its_sessions_also_when_the_se
     nodes.statuses[RECEIVER] = NodeStatus::Present;
     nodes.run();
     for ticket in [first, second] {
-        nodes.debts[SENDER].handle_arrived(ticket);
+        nodes.debts[SENDER].handle_arrived(&ticket);
     }
     assert_eq!(nodes.run(), []);
     nodes.statuses[SENDER] = NodeStatus::Gone;
@@ -203,7 +246,7 @@ fn a_node_that_returns_too_late_gets_a_notice() {
     nodes.statuses[RECEIVER] = NodeStatus::Away;
     let ticket = nodes.send(1);
     assert_eq!(nodes.run(), [(1, true)]);
-    nodes.drop_parcel(ticket);
+    nodes.drop_parcel(&ticket);
     nodes.statuses[RECEIVER] = NodeStatus::Gone;
     assert_eq!((nodes.run(), nodes.notices.len()), (vec![], 0));
     nodes.statuses[RECEIVER] = NodeStatus::Present;
@@ -233,10 +276,79 @@ fn nothing_is_kept_of_a_node_that_was_started_again_or_is_gone_for_long() {
         let mut nodes = Nodes::new();
         nodes.statuses[RECEIVER] = status;
         let ticket = nodes.send(1);
-        nodes.drop_parcel(ticket);
+        nodes.drop_parcel(&ticket);
         assert_eq!(nodes.run(), [(1, true)]);
         nodes.now = Hlc::from_millis(nodes.now.millis() + REMEMBERED_MS);
         nodes.run();
         assert!(nodes.debts[SENDER].accounts.is_empty());
     }
+}
+
+#[test]
+fn a_notice_ends_only_the_subscribers_of_dropped_messages() {
+    for status in [NodeStatus::Present, NodeStatus::Away] {
+        let mut nodes = Nodes::new();
+        nodes.statuses[RECEIVER] = status;
+        let (lost, arrived) = (nodes.send_to("a/1", 1), nodes.send_to("a/2", 2));
+        nodes.run();
+        nodes.drop_parcel(&lost);
+        nodes.debts[SENDER].handle_arrived(&arrived);
+        nodes.statuses[RECEIVER] = NodeStatus::Present;
+        nodes.run();
+        let ended = nodes.ended(&["a/1", "+/1", "#", "a/2", "qos0", "own/#"]);
+        assert_eq!(ended, ["a/1", "+/1", "#"]);
+    }
+}
+
+/// A node with a wrong MTU first blames the other end of its link, and is then excluded itself.
+#[test]
+fn a_witness_ends_only_the_subscribers_of_owed_messages() {
+    let mut nodes = Nodes::new();
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
+    for topic in ["first", "second"] {
+        nodes.send_to(topic, 1);
+        assert_eq!(nodes.run(), [(1, true)]);
+    }
+    let ticket = nodes.send_to("dropped", 2);
+    nodes.drop_parcel(&ticket);
+    assert_eq!(nodes.run(), [(2, true)]);
+    nodes.lose_sender();
+    let ended = nodes.ended(&["first", "second", "dropped", "own"]);
+    assert_eq!(ended, ["first", "second", "dropped"]);
+    assert!(!nodes.concerns(TENANT + 1, Hlc(1), "#"));
+}
+
+#[test]
+fn a_message_is_not_acknowledged_before_a_witness_knows_its_topic() {
+    let mut nodes = Nodes::new();
+    (nodes.statuses[RECEIVER], nodes.cut_off) = (NodeStatus::Away, Some(WITNESS));
+    nodes.send_to("listed", 1);
+    assert_eq!(nodes.run(), []);
+    nodes.send_to("late", 2);
+    let ticket = nodes.send_to("dropped", 3);
+    nodes.drop_parcel(&ticket);
+    assert_eq!(nodes.run(), []);
+    // The witness confirms only the first list.
+    let (to, version) = (node(WITNESS), Some(1));
+    nodes.debts[SENDER].handle_told(Telling { to, version }, true);
+    nodes.send_to("later", 4);
+    assert_eq!(nodes.run(), [(1, true)]);
+    nodes.cut_off = None;
+    assert_eq!(nodes.run(), [(3, true), (2, true), (4, true)]);
+}
+
+#[test]
+fn a_witness_ends_no_session_for_a_paid_debt_or_a_message_of_a_group() {
+    let mut nodes = Nodes::new();
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
+    let paid = nodes.send(1);
+    nodes.run();
+    nodes.statuses[RECEIVER] = NodeStatus::Present;
+    nodes.debts[SENDER].handle_arrived(&paid);
+    nodes.run();
+    nodes.statuses[RECEIVER] = NodeStatus::Away;
+    nodes.debts[SENDER].handle_returned(node(RECEIVER), 2, nodes.now);
+    assert_eq!(nodes.run(), [(2, true)]);
+    nodes.lose_sender();
+    assert_eq!(nodes.notices, []);
 }

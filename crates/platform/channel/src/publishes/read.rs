@@ -5,7 +5,7 @@ use bifrust_mqtt_codec::{origin, validate_forward};
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use super::{HAS_EXPIRY, HAS_KEY, HAS_PROPERTIES, HAS_PUBLISHER, Publish, RETAIN, UNUSED};
+use super::{HAS_EXPIRY, HAS_KEY, HAS_PROPERTIES, HAS_PUBLISHER, Key, Publish, RETAIN, UNUSED};
 use crate::wire::Malformed;
 
 /// The messages of a parcel, up to the first that cannot be read.
@@ -26,6 +26,40 @@ pub fn read(body: &[u8]) -> Publishes<'_> {
     }
 }
 
+/// The topics of a parcel's messages of QoS 1 and 2. Unlike [`read`], this copies nothing.
+pub(crate) fn topics_with_qos(body: &[u8]) -> impl Iterator<Item = Result<&str, Malformed>> {
+    let mut publishes = read(body);
+    std::iter::from_fn(move || {
+        while !publishes.rest.is_empty() {
+            let Some(fields) = publishes.fields() else {
+                publishes.rest = &[];
+                return Some(Err(Malformed));
+            };
+            if fields.qos != Qos::AtMostOnce {
+                let topic = fields.texts.get(..fields.topic_len);
+                let topic = topic.and_then(|it| std::str::from_utf8(it).ok());
+                return Some(topic.ok_or(Malformed));
+            }
+        }
+        None
+    })
+}
+
+/// A message whose texts are neither checked nor copied yet.
+struct Fields<'a> {
+    qos: Qos,
+    retain: bool,
+    shards: u64,
+    stamp: Hlc,
+    expiry_seconds: Option<u32>,
+    key: Option<Key>,
+    publisher: Option<&'a [u8]>,
+    topic_len: usize,
+    properties_len: usize,
+    /// Topic, properties and payload.
+    texts: &'a [u8],
+}
+
 impl Iterator for Publishes<'_> {
     type Item = Result<Publish, Malformed>;
 
@@ -42,7 +76,8 @@ impl Iterator for Publishes<'_> {
 }
 
 impl<'a> Publishes<'a> {
-    fn publish(&mut self) -> Option<Publish> {
+    #[inline]
+    fn fields(&mut self) -> Option<Fields<'a>> {
         let [flags] = self.array()?;
         if flags & UNUSED != 0 {
             return None;
@@ -67,29 +102,49 @@ impl<'a> Publishes<'a> {
                 u64::from_le_bytes(self.array()?),
             )),
         };
-        if flags & HAS_PUBLISHER != 0 {
+        let publisher = if flags & HAS_PUBLISHER == 0 {
+            None
+        } else {
             let len = usize::from(u16::from_le_bytes(self.array()?));
-            let text = std::str::from_utf8(self.take(len)?).ok()?;
-            self.publisher = Some(ClientId::new(text).ok()?);
-        }
+            Some(self.take(len)?)
+        };
         let texts_len = topic_len.checked_add(properties_len)?;
-        let mut rest = Bytes::copy_from_slice(self.take(texts_len.checked_add(payload_len)?)?);
-        let topic = ByteString::try_from(rest.split_to(topic_len)).ok()?;
-        let properties = match properties_len {
+        Some(Fields {
+            qos: Qos::from_level(flags & 0b11)?,
+            retain: flags & RETAIN != 0,
+            shards,
+            stamp,
+            expiry_seconds,
+            key,
+            publisher,
+            topic_len,
+            properties_len,
+            texts: self.take(texts_len.checked_add(payload_len)?)?,
+        })
+    }
+
+    fn publish(&mut self) -> Option<Publish> {
+        let fields = self.fields()?;
+        if let Some(publisher) = fields.publisher {
+            self.publisher = Some(ClientId::new(std::str::from_utf8(publisher).ok()?).ok()?);
+        }
+        let mut rest = Bytes::copy_from_slice(fields.texts);
+        let topic = ByteString::try_from(rest.split_to(fields.topic_len)).ok()?;
+        let properties = match fields.properties_len {
             0 => Bytes::new(),
-            _ => rest.split_to(properties_len),
+            len => rest.split_to(len),
         };
         validate_forward(origin::split(&properties).1).ok()?;
         Some(Publish {
-            shards,
-            key,
+            shards: fields.shards,
+            key: fields.key,
             message: Message {
                 topic: Topic::new(topic).ok()?,
                 payload: rest,
-                qos: Qos::from_level(flags & 0b11)?,
-                retain: flags & RETAIN != 0,
-                stamp,
-                expiry_seconds,
+                qos: fields.qos,
+                retain: fields.retain,
+                stamp: fields.stamp,
+                expiry_seconds: fields.expiry_seconds,
                 properties,
                 publisher: self.publisher.clone()?,
             },
