@@ -104,6 +104,8 @@ pub enum Fault {
     Split(Vec<usize>),
     /// A node is cut off from all others.
     Alone(usize),
+    /// Only the datagrams of the membership pass between a node and the others.
+    BlockedTcp(usize),
     /// A node loses power, and may lose what it did not sync.
     Crash(usize),
     /// A node loses power and stays off until the fault ends.

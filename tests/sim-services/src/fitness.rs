@@ -121,6 +121,7 @@ impl Brokers {
         );
         program.watch.observed = observed;
         self.check_fitness(world, running)?;
+        self.check_flapping(world)?;
         self.count_outage(world, running);
         probes
             .into_iter()

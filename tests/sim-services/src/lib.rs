@@ -17,6 +17,7 @@ mod clocks;
 mod connections;
 mod debts;
 mod fitness;
+mod flapping;
 mod intruders;
 mod links;
 mod live;
@@ -134,6 +135,7 @@ fn plan_without_rollback(seed: u64) -> Plan {
     plan.end += Duration::from_secs(8);
     absences::add_to(&mut plan, seed);
     fitness::add_to(&mut plan, seed);
+    flapping::add_to(&mut plan, seed);
     plan
 }
 

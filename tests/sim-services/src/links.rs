@@ -317,7 +317,7 @@ impl Brokers {
             return;
         };
         for other in (0..world.node_ids().len()).filter(|other| *other != running.node) {
-            if let Some(delay) = world.transmit(running.node, other) {
+            if let Some(delay) = world.transmit_datagram(running.node, other) {
                 let gossip = gossip.clone();
                 self.after(world, delay, By::Node(other), move |brokers, world| {
                     if let Some(program) = brokers.program_on(other)

@@ -56,6 +56,8 @@ pub struct Summary {
     pub has_held_back_will: bool,
     /// Whether a node served clients although most nodes had been silent for 15 s.
     pub has_serving_minority: bool,
+    /// Whether a flapping network made a node close its clients.
+    pub has_flapped: bool,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.

@@ -30,6 +30,17 @@ impl World {
     /// The network between two nodes at the moment. The publisher's node has the number after the
     /// last one.
     pub(super) fn weather(&self, from: usize, to: usize) -> Weather {
+        let mut weather = self.datagram_weather(from, to);
+        let blocks =
+            |it: &Fault| matches!(it, Fault::BlockedTcp(node) if [from, to].contains(node));
+        if self.present.values().any(blocks) {
+            weather.loss = 1.0;
+        }
+        weather
+    }
+
+    /// The network for the datagrams of the membership.
+    pub(super) fn datagram_weather(&self, from: usize, to: usize) -> Weather {
         let mut latest = Duration::from_millis(2);
         let (mut loss, mut doubles) = (0.0, 0.0);
         for fault in self.present.values() {

@@ -6,6 +6,7 @@ use bifrust_kv::{Clock, Core, Disk, OpenError, RangeId};
 use bifrust_model::NodeId;
 use bifrust_storage::Read;
 
+use super::faults::Weather;
 use super::{Event, World};
 use crate::check::{Broken, Violation};
 use crate::plan::Plan;
@@ -127,11 +128,19 @@ impl World {
 
     /// How long a frame from one node to another takes now; `None`: it is lost.
     pub fn transmit(&mut self, from: usize, to: usize) -> Option<Duration> {
+        self.transmit_in(&self.weather(from, to), from, to)
+    }
+
+    /// How long a datagram of the membership takes now; `None`: it is lost.
+    pub fn transmit_datagram(&mut self, from: usize, to: usize) -> Option<Duration> {
+        self.transmit_in(&self.datagram_weather(from, to), from, to)
+    }
+
+    fn transmit_in(&mut self, weather: &Weather, from: usize, to: usize) -> Option<Duration> {
         if from == to {
             return Some(Duration::from_micros(self.rng.u64(1..50)));
         }
         let is_alone = |node: usize| self.nodes[node].alone.contains(&self.now);
-        let weather = self.weather(from, to);
         if is_alone(from) || is_alone(to) || self.rng.f64() < weather.loss {
             return None;
         }

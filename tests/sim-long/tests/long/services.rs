@@ -56,6 +56,11 @@ fn seeds_with_roles_find_nothing() {
     assert!(seen.iter().any(|it| it.has_serving_minority), "{seen:?}");
 }
 
+#[test]
+fn a_seed_with_a_flapping_network_finds_nothing() {
+    assert!(passed(3_000_000_000).has_flapped);
+}
+
 mod full {
     use super::*;
 

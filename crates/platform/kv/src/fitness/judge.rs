@@ -105,6 +105,11 @@ impl Judge {
         self.fitness
     }
 
+    /// Samples since the last one with a symptom.
+    pub(super) fn healthy_for(&self) -> u32 {
+        self.healthy_for
+    }
+
     /// The present symptom, or the last one until the node has recovered.
     fn lasting(&mut self, acute: Option<Symptom>) -> Option<Symptom> {
         if acute.is_none() {

@@ -115,6 +115,8 @@ pub struct Observer {
     wrong_time: Score,
     /// Samples for which this node has been a suspect, minus others.
     suspected_for: u32,
+    /// The greatest number of nodes since its links broke. A node that is cut off finds the others down, and forgets them.
+    most_nodes: usize,
     /// Samples for which this node could have decided about the time.
     undecided_for: u32,
     observed: Observed,
@@ -166,6 +168,7 @@ impl Observer {
             impairment: Score::default(),
             wrong_time: Score::default(),
             suspected_for: 0,
+            most_nodes: 0,
             undecided_for: 0,
             observed: Observed::default(),
         }
@@ -279,6 +282,7 @@ impl Observer {
         });
         let wall_ahead_ms = self.compare_wall_clocks();
         self.note_faulty_links();
+        self.judge_serving(sample, fitness);
         let observed = &mut self.observed;
         let suspected = sample.peers.iter().filter(|peer| !peer.is_alive);
         observed.ended = (suspected.map(|peer| peer.node))
@@ -300,9 +304,6 @@ impl Observer {
             },
             ..fitness
         };
-        observed.closes_clients = (self.suspected_for == SERVES_FOR
-            || (observed.closes_clients && fitness.symptom == Some(Symptom::BrokenLinks)))
-            && !planted(Fault::ExcludedNodesServe);
         observed.must_restart |= of_time.is_some_and(|finding| finding.is_outvoted);
         observed
     }

@@ -1,13 +1,18 @@
-//! What follows from the links of all nodes for this one: whom it excludes, and whether it steps down.
+//! What follows from the links of all nodes for this one: whom it excludes, whether it steps down, and whether it serves.
 
 use std::collections::BTreeSet;
 
 use bifrust_model::NodeId;
+use bifrust_planted::{planted, ranges::Fault};
 
-use super::{Observer, SERVES_FOR, STEADY, Sample, Watched};
-use crate::fitness::Symptom;
+use super::{Observer, Peer, SERVES_FOR, STEADY, Sample, Watched};
 use crate::fitness::judge::{Finding, SAMPLES_PER_SECOND};
 use crate::fitness::report::LinkReport;
+use crate::fitness::{Fitness, Symptom};
+
+/// Samples without broken links after which a node serves clients again at the latest. Relapses prolong only its wait
+/// to lead: a fault that moves from node to node would otherwise keep all of them closed.
+const SERVES_AGAIN_AFTER: u32 = 10 * SAMPLES_PER_SECOND;
 
 impl Observer {
     pub(super) fn peers_that(&self, is_so: impl Fn(&Watched) -> bool) -> BTreeSet<NodeId> {
@@ -95,6 +100,31 @@ impl Observer {
             symptom: Symptom::BrokenLinks,
             is_outvoted: is_suspect,
         })
+    }
+
+    /// Decides whether this node closes its clients.
+    pub(super) fn judge_serving(&mut self, sample: &Sample<'_>, fitness: Fitness) {
+        let has_symptom = fitness.symptom == Some(Symptom::BrokenLinks);
+        let earlier_nodes = if has_symptom { self.most_nodes } else { 0 };
+        self.most_nodes = earlier_nodes.max(1 + sample.peers.len());
+        let stays_closed = self.observed.closes_clients && has_symptom && !self.may_reopen(sample);
+        self.observed.closes_clients = (self.suspected_for == SERVES_FOR || stays_closed)
+            && !planted(Fault::ExcludedNodesServe);
+    }
+
+    /// A node waits to see whether its links break again only while the other nodes can take its clients. Trouble of
+    /// any other node ends the wait, because the remaining nodes may have no role that serves clients.
+    fn may_reopen(&self, sample: &Sample<'_>) -> bool {
+        let is_linked = |peer: &Peer| peer.is_alive && !self.mesh.is_broken(self.own, peer.node.id);
+        let linked = sample.peers.iter().filter(|peer| is_linked(peer)).count();
+        let links_work = !self.is_outside && 2 * (1 + linked) > self.most_nodes;
+        let serves = |peer: &Peer| {
+            let symptom = peer.fitness.and_then(|it| it.symptom);
+            is_linked(peer) && symptom != Some(Symptom::BrokenLinks)
+        };
+        let others_serve = 2 * linked > self.most_nodes && sample.peers.iter().all(serves);
+        let healthy_for = self.judge.healthy_for();
+        healthy_for >= SERVES_AGAIN_AFTER || (healthy_for > 0 && links_work && !others_serve)
     }
 
     /// The finding about lossy links. It does not cut short the recovery from broken ones, in which clients are refused.

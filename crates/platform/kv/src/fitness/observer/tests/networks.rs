@@ -254,3 +254,47 @@ fn a_node_of_0_2_blames_the_lossy_node_if_another_one_runs_this_release() {
         assert_eq!(mesh.outsiders(), [NodeId(0)].into());
     }
 }
+
+#[test]
+fn a_fault_that_moves_from_node_to_node_closes_one_node_at_a_time() {
+    for count in [3, 5] {
+        let mut nodes = Nodes::running(count);
+        for (fault, sick) in (0..count).cycle().take(9).enumerate() {
+            nodes.broken = nodes.directions_of(sick).concat();
+            nodes.run(7);
+            nodes.broken.clear();
+            assert_eq!(nodes.watch(4)[0], [sick], "fault {fault} of {count} nodes");
+        }
+        assert_eq!(nodes.that(|it| it.closes_clients), [0; 0]);
+    }
+}
+
+#[test]
+fn relapses_prolong_the_wait_to_lead_but_not_the_wait_to_serve() {
+    let mut nodes = Nodes::running(3);
+    for stepping_down in [vec![], vec![1]] {
+        nodes.broken = nodes.directions_of(1).concat();
+        nodes.run(8);
+        nodes.broken.clear();
+        nodes.run(9);
+        assert_eq!(nodes.that(|it| it.closes_clients), [1]);
+        nodes.run(5);
+        assert_eq!(nodes.watch(1), [vec![], stepping_down]);
+    }
+}
+
+#[test]
+fn when_another_node_fails_a_closed_node_serves_at_once_but_only_if_its_links_work() {
+    for is_healed in [false, true] {
+        let mut nodes = Nodes::running(3);
+        nodes.broken = nodes.directions_of(1).concat();
+        nodes.run(8);
+        nodes.broken.retain(|_| !is_healed);
+        nodes.run(4);
+        assert_eq!(nodes.that(|it| it.closes_clients), [1]);
+        nodes.suspect = Some(0);
+        for _ in 0..15 {
+            assert_eq!(nodes.watch(1)[0].is_empty(), is_healed);
+        }
+    }
+}
