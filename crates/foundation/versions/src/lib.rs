@@ -76,5 +76,8 @@ features! {
     // Release 0.4.0
     6 => {
         VERSIONED_DATA: "Backups and the folders of single nodes have the format of their cluster version.",
+        PERIOD_SETTINGS: "The settings for the expiry of stored messages and for dormant subscriptions.",
+        QUEUE_INDEX: "Persistent sessions keep dormant subscriptions, and index the held and expiring messages of their queues.",
+        FORGOTTEN_PUBLISHERS: "Sessions delete their records of publishers in other ranges.",
     }
 }

@@ -8,7 +8,7 @@ use bifrust_fair_queue::Weight;
 use bifrust_model::{NodeId, TenantName};
 
 use crate::schema::item;
-use crate::{ChangeError, ITEM_BYTES_MAX, Limits, Overrides, Plan, Quota, Switch};
+use crate::{ChangeError, ITEM_BYTES_MAX, Limits, Overrides, Plan, Quota};
 
 /// What an operator has set for a tenant. A tenant that a client created has the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -243,9 +243,9 @@ impl Item {
             }
             _ => Vec::new(),
         };
-        let switches = settings.into_iter().filter_map(Switch::named);
-        switches
-            .map(Switch::protocol)
+        settings
+            .into_iter()
+            .filter_map(crate::overrides::version_of_setting)
             .fold(self.protocol_of_fields(), u16::max)
     }
 

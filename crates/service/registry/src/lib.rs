@@ -32,6 +32,7 @@ mod lease;
 mod maintenance;
 mod metering;
 mod overrides;
+mod periods;
 mod plan;
 mod quota;
 mod schema;

@@ -5,6 +5,8 @@ use std::sync::LazyLock;
 use bifrust_model::{KnownSetting, SettingTakes, Settings};
 use serde_json::Value;
 
+use crate::periods::Period;
+
 /// A setting that only the registry has, because [`Settings`] is a released type and cannot get a field. Each is off by
 /// default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,8 +68,20 @@ impl Switch {
     }
 }
 
-static KNOWN: LazyLock<Vec<KnownSetting>> =
-    LazyLock::new(|| [Settings::known(), Switch::ALL.map(Switch::known).into()].concat());
+static KNOWN: LazyLock<Vec<KnownSetting>> = LazyLock::new(|| {
+    [
+        Settings::known(),
+        Switch::ALL.map(Switch::known).into(),
+        Period::ALL.map(Period::known).into(),
+    ]
+    .concat()
+});
+
+/// The cluster version that a setting needs if only the registry has it; `None` for a field of [`Settings`].
+pub(crate) fn version_of_setting(name: &str) -> Option<u16> {
+    let period = || Period::named(name).map(|_| bifrust_versions::PERIOD_SETTINGS);
+    Switch::named(name).map(Switch::protocol).or_else(period)
+}
 
 /// The value of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,9 +131,14 @@ impl Overrides {
         find(name).map(|known| known.name)
     }
 
-    /// All settings that the registry can have. One that [`Settings`] lacks is a [`Switch`].
+    /// All settings that the registry can have, including those that [`Settings`] lacks.
     pub fn known() -> &'static [KnownSetting] {
         &KNOWN
+    }
+
+    /// The default of a setting that [`Settings`] lacks.
+    pub fn default_of(name: &str) -> Value {
+        Period::named(name).map_or(Value::Bool(false), Period::default_value)
     }
 
     /// Whether the switch is set to true.
@@ -151,7 +170,7 @@ impl Overrides {
         let mut values = serde_json::to_value(below).expect("settings are plain values");
         for (name, value) in self
             .iter()
-            .filter(|(name, _)| Switch::named(name).is_none())
+            .filter(|(name, _)| version_of_setting(name).is_none())
         {
             values[name] = value;
         }

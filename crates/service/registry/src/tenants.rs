@@ -120,6 +120,19 @@ impl Tenants {
         self.by_number.pin().get(&number)?.in_force.clone()
     }
 
+    /// Reads the settings that the registry has for a tenant. Clones nothing, because each stored message asks.
+    pub(crate) fn with_overrides<T>(
+        &self,
+        number: TenantNumber,
+        read: impl FnOnce(&crate::Overrides) -> T,
+    ) -> T {
+        let tenants = self.by_number.pin();
+        match tenants.get(&number).and_then(|it| it.in_force.as_ref()) {
+            Some(plan) => read(&plan.settings),
+            None => read(&crate::Overrides::default()),
+        }
+    }
+
     pub(crate) fn plan_of(&self, state: &TenantState) -> Arc<Plan> {
         self.lock().plan_of(Some(state)).unwrap_or_default()
     }

@@ -1,5 +1,6 @@
 //! The service's API for other crates: store, clear and scan retained messages.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
@@ -190,6 +191,7 @@ impl Retain {
         if self.0.is_leaderless.load(Ordering::Relaxed) {
             return done(Err(RetainError::Stopping));
         }
+        let message = &*self.with_expiry(tenant, message);
         if let Some(gate) = &self.0.gate
             && let Some(limits) = gate.limits(tenant)
         {
@@ -207,7 +209,22 @@ impl Retain {
         wrong: Hlc,
         done: Then<Result<Option<Hlc>, RetainError>>,
     ) {
-        self.store_unlimited(tenant, message, Some(wrong), done);
+        self.store_unlimited(
+            tenant,
+            &self.with_expiry(tenant, message),
+            Some(wrong),
+            done,
+        );
+    }
+
+    /// Applies the tenant's default and longest expiry.
+    fn with_expiry<'a>(&self, tenant: &Tenant, message: &'a Message) -> Cow<'a, Message> {
+        let seconds = (self.0.registry).retained_expiry(tenant.number, message.expiry_seconds);
+        let mut message = Cow::Borrowed(message);
+        if seconds != message.expiry_seconds {
+            message.to_mut().expiry_seconds = seconds;
+        }
+        message
     }
 
     fn store_unlimited(

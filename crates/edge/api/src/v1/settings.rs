@@ -110,7 +110,11 @@ fn in_effect(registry: &Registry, name: &TenantName) -> Result<SettingList, Prob
     let default = json!(bifrust_model::Settings::default());
     let config = json!(*registry.settings_below(name));
     let items = Overrides::known().iter().map(|known| {
-        let value_in = |all: &Value| all.get(known.name).cloned().unwrap_or_else(|| false.into());
+        let value_in = |all: &Value| {
+            all.get(known.name)
+                .cloned()
+                .unwrap_or_else(|| Overrides::default_of(known.name))
+        };
         let below = value_in(&config);
         let (value, layer) = match own.remove(known.name) {
             Some(found) => found,
