@@ -9,7 +9,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bifrust_inbox::{Reconciliation, StoredSession};
+use bifrust_inbox::{Reconciliation, StoredSession, SubscriptionPage};
 use bifrust_model::{ClientId, SessionKey, Subscription};
 use bifrust_registry::Rollback;
 use bifrust_sim_kv::{Broken, Kind, Plan, Running, World};
@@ -263,7 +263,11 @@ fn list_session(program: &mut Program, client: u8) {
     };
     let found = move |found: Result<Option<StoredSession>, _>| match found {
         Ok(Some(session)) => {
-            let read = move |page: Result<(_, _), _>| listed(page.map(|(all, _)| Some(all)));
+            let read = move |page: Result<SubscriptionPage, _>| {
+                listed(
+                    page.map(|(all, _)| Some(all.into_iter().map(|it| it.subscription).collect())),
+                )
+            };
             inbox.stored_subscriptions(&session, None, 100, Box::new(read));
         }
         other => listed(other.map(|_| None)),

@@ -26,6 +26,7 @@ const DROP_REASONS = {
   persistent_oldest: "oldest removed from a full queue",
   offline_qos0: "QoS 0 for an offline session",
   oversize: "too large",
+  withheld: "forbidden by changed rules",
   disconnected: "connection ended",
   group_fanout: "too many groups",
   persistent_fanout: "too many sessions",

@@ -60,9 +60,11 @@ pub(crate) enum Drop {
     Disconnected,
     /// A will was due, and its client had no permission to publish it.
     WillRefused,
+    /// The client's rules have changed since it subscribed, and forbid the message.
+    Withheld,
 }
 
-const DROPS: [(Drop, &str); 10] = [
+const DROPS: [(Drop, &str); 11] = [
     (Drop::Full, "full"),
     (Drop::Expired, "expired"),
     (Drop::Oversize, "oversize"),
@@ -73,6 +75,7 @@ const DROPS: [(Drop, &str); 10] = [
     (Drop::Unfinished, "unfinished"),
     (Drop::Disconnected, "disconnected"),
     (Drop::WillRefused, "will_refused"),
+    (Drop::Withheld, "withheld"),
 ];
 
 impl Drop {

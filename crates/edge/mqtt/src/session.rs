@@ -4,6 +4,7 @@ pub(crate) mod acks;
 pub(crate) mod aliases;
 pub(crate) mod balance;
 pub(crate) mod charge;
+pub(crate) mod dormancy;
 pub(crate) mod exchange;
 mod fifo;
 pub(crate) mod filters;
@@ -100,7 +101,7 @@ pub(crate) struct Session {
     pub(crate) last_topic: Option<Box<LastTopic>>,
     /// Whether acknowledgements that report a failure contain a reason string.
     pub(crate) wants_explanations: bool,
-    /// Set if the client named an authentication method, or has permissions of its own.
+    /// Set if the client named an authentication method, or has permissions of its own or dormant subscriptions.
     pub(crate) authenticated: Option<Box<Authenticated>>,
     /// Topic aliases in both directions.
     pub(crate) topic_aliases: Option<Box<Aliases>>,
@@ -204,6 +205,7 @@ impl Session {
                 .map_or(0, |it| it.topic.as_str().len())
             + self.topic_aliases.as_ref().map_or(0, |it| it.bytes());
         let lists = self.grant().map_or(0, |it| it.permissions.bytes())
+            + self.dormancy().map_or(0, |it| it.bytes())
             + self.window.len() * IN_FLIGHT_BYTES
             + self.acks.len() * ANSWER_BYTES
             + self.queue.len() * QUEUED_BYTES

@@ -2,6 +2,7 @@
 
 mod attach;
 mod deliver;
+mod dormant;
 mod end;
 mod fanout;
 mod inbound;
@@ -393,13 +394,15 @@ fn refusal(reply: &Reply) -> InboxError {
     }
 }
 
-/// The tenant's bounds for the queue of a session.
+/// The tenant's bounds for the queue of a session. Commands get them through [`Hub::timed`].
 pub(crate) fn bounds(settings: &Settings) -> Bounds {
     Bounds {
         messages: settings.session_inbox_size,
         bytes: settings.session_inbox_bytes,
         queues_qos0: settings.qos0_offline_queue,
         drops_oldest_qos0: settings.qos0_drop_oldest,
+        drops_held: false,
+        now_ms: None,
     }
 }
 
@@ -414,6 +417,7 @@ impl Inbox {
         Bounds {
             bytes: bounds.bytes.min(QUEUE_BYTES_AT_QUOTA + len as u64),
             drops_oldest_qos0: false,
+            drops_held: false,
             ..bounds
         }
     }

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 /// A message for one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Position in the session's queue, starting at 1 without gaps. 0 for a QoS 0 message that was
+    /// Position in the session's queue, starting at 1. 0 for a QoS 0 message that was
     /// not queued and need not be settled.
     pub seq: u64,
     /// The QoS of the delivery.
@@ -26,6 +26,8 @@ pub struct Delivery {
     pub possibly_sent: bool,
     /// Whether the session has limits of its own. Set only if the message is pushed from its queue.
     pub has_own_limits: bool,
+    /// Whether the entry is held for a dormant subscription. [Release](crate::Inbox::hold) it before sending it.
+    pub is_held: bool,
 }
 
 /// Why a session gets a message.
@@ -89,7 +91,7 @@ pub struct Fetched {
 /// Because a push and the answer of a fetch can cross, it fetches once more after its current
 /// fetch.
 pub trait Owner: Send + Sync {
-    /// Sends a session entries in order. Entries with a position have no gaps between them. Must
+    /// Sends a session entries in order. After a gap in their positions, the connection fetches. Must
     /// not block.
     fn push(&self, to: ConnectionRef, epoch: u64, deliveries: Vec<Delivery>);
 

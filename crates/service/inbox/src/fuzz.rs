@@ -6,9 +6,9 @@ use bifrust_model::fuzz::check_record;
 use bytes::Bytes;
 
 use crate::schema::{
-    Cursor, DeadlineKey, Entry, EntryRow, Holders, Inbound, Meta, Prefix, Seen, SeenWills,
-    SessionDeadline, SubscriptionRow, WillDeadline, WillRow, align_split, decode_holder_keys,
-    encode_holder_keys, member_of, number_at_end, parse_deadline,
+    Block, Cursor, DeadlineKey, Entry, EntryRow, Holders, Inbound, IndexRoot, Meta, Prefix, Seen,
+    SeenWills, SessionDeadline, SubscriptionRow, WillDeadline, WillRow, align_split,
+    decode_holder_keys, encode_holder_keys, member_of, number_at_end, parse_deadline,
 };
 use crate::store::{Answer, Command, Pushed, Query, Reply, decode_pushes, encode_pushes};
 
@@ -38,6 +38,8 @@ pub fn check_records(bytes: &[u8]) {
     check_record(&bytes, Holders::decode, Holders::encode);
     check_record(&bytes, decode_holder_keys, |keys| encode_holder_keys(keys));
     check_record(&bytes, Cursor::decode, Cursor::encode);
+    check_record(&bytes, Block::decode, Block::encode);
+    check_record(&bytes, IndexRoot::decode, IndexRoot::encode);
     check_record(&bytes, Inbound::decode, Inbound::encode);
     check_record(&bytes, Meta::decode, Meta::encode);
     check_record(&bytes, Seen::decode, Seen::encode);
@@ -59,6 +61,7 @@ fn check_keys(key: &[u8]) {
     let again = match what {
         // Further bytes after the key are ignored.
         DeadlineKey::Session => prefix.due_session(),
+        DeadlineKey::Purge => prefix.due_purge(),
         DeadlineKey::Will { epoch } => prefix.due_will(epoch),
         DeadlineKey::Sweep { incarnation } => prefix.due_sweep(incarnation),
     };

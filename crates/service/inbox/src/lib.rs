@@ -45,7 +45,9 @@ pub use latest::last_attached;
 pub use loss::{Loss, LossObserver, Lost};
 pub use server::{Move, Moved, OtherNodes, WillClaim};
 
-pub use session::{Cause, Detach, InboundId, Open, Opened, SessionRef, Settle, Subscribed};
+pub use session::{
+    Cause, Detach, InboundId, ListedSubscription, Open, Opened, SessionRef, Settle, Subscribed,
+};
 pub use session_ranges::SessionRanges;
 pub use stored::{
     EndedSessions, PendingWills, QueueSize, SessionLimits, SessionPage, Sessions, StoredSession,

@@ -31,6 +31,8 @@ pub(crate) struct Metrics {
     refused: Counter,
     /// Of those, the ones that were removed.
     removed: Counter,
+    /// Of those, the ones that were held for a dormant subscription.
+    withheld: Counter,
     /// Copies not delivered because a message matched more persistent sessions than
     /// `MaxPersistentFanout`.
     pub(crate) fanout_throttled: Drops,
@@ -80,7 +82,7 @@ impl Metrics {
             )),
             overflowed: [overflowed("0"), overflowed("1"), overflowed("2")],
             refused: dropped("persistent_full"),
-            removed: dropped("persistent_oldest"),
+            removed: dropped("persistent_oldest"),withheld: dropped("withheld"),
             fanout_throttled: drops(
                 "persistent_fanout",
                 "bifrust_inbox_fanout_throttled",
@@ -124,6 +126,7 @@ impl Metrics {
         match lost {
             Overflow::Newest => self.refused.add(1),
             Overflow::Oldest => self.removed.add(1),
+            Overflow::Held => self.withheld.add(1),
         }
     }
 }

@@ -12,6 +12,7 @@
 //! | `inbox_meta` | 5, incarnation, publisher | [`Seen`]: QoS 2 publishes already accepted from this publisher |
 //! | `inbox_meta` | 5, incarnation, publisher, 0 | [`SeenWills`]: wills already accepted from this publisher |
 //! | `inbox_meta` | 6, epoch | [`WillRow`]: the will of a connection |
+//! | `inbox_meta` | 7, incarnation, block | [`Block`]: which of 64 entries are held, and when the first one expires |
 //! | `inbox_sub` | incarnation, filter | [`SubscriptionRow`] |
 //! | `inbox_body` | incarnation, seq | [`EntryRow`]: a queued message |
 //! | `inbox_payload` | incarnation, seq | the [payload](encode_payload) that the entry with this key shares with others |
@@ -20,6 +21,7 @@
 //! | `inbox_deadline` | 1 | [`SessionDeadline`] |
 //! | `inbox_deadline` | 2, epoch | [`WillDeadline`] |
 //! | `inbox_deadline` | 3, incarnation | an ended session whose rows have to be deleted |
+//! | `inbox_deadline` | 4 | [`IndexRoot`] |
 
 mod body;
 mod connection;
@@ -29,6 +31,7 @@ mod ended_connection;
 mod entry;
 mod field;
 mod inbound;
+mod index;
 mod key;
 mod meta;
 mod payload;
@@ -46,6 +49,7 @@ pub(crate) use ended_connection::{
 pub(crate) use entry::{Entry, EntryHeader, EntryRow, SharedPayload};
 pub(crate) use field::{Reader, put_bytes, put_varint};
 pub(crate) use inbound::Inbound;
+pub(crate) use index::{Block, IndexRoot};
 pub(crate) use key::{
     BODY, DEADLINE, DeadlineKey, HOLDERS, KeyRange, META, PAYLOAD, Prefix, SUB, align_split,
     client_of_meta, member_of, number_at_end, parse_deadline, tenant_prefix,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_dist::{RoutingKey, StoredPick};
-use bifrust_model::{ClientId, ClientInfo, Hlc, SessionKey, Subscription, Tenant};
+use bifrust_model::{ClientId, ClientInfo, Hlc, SessionKey, Subscription, Tenant, TopicFilter};
 use bifrust_session_dict::ConnectionRef;
 
 use crate::{EarlierWill, EndReport, Will};
@@ -47,7 +47,7 @@ pub struct Opened {
     /// are meaningless then, and only [`crate::Inbox::detach`] may be called for it.
     pub is_durable: bool,
     /// Subscriptions of the resumed session. Their routes exist.
-    pub subscriptions: Vec<Subscription>,
+    pub subscriptions: Vec<ListedSubscription>,
     /// Those of `subscriptions` whose retained messages may not all be in the queue. Queue these
     /// messages again.
     pub owed: Vec<Subscription>,
@@ -59,6 +59,48 @@ pub struct Opened {
     pub next_seq: u64,
     /// Position after the last entry in the queue.
     pub queue_end: u64,
+}
+
+/// A subscription of a session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedSubscription {
+    /// The filter with its options.
+    pub subscription: Subscription,
+    /// Since when the client's rules forbid the subscription, in milliseconds of the node's time.
+    pub dormant_since_ms: Option<u64>,
+}
+
+impl ListedSubscription {
+    /// Combines subscriptions with the times of the dormant ones, which are in the same order.
+    pub(crate) fn join(
+        all: Vec<Subscription>,
+        dormant: Vec<(TopicFilter, u64)>,
+    ) -> impl Iterator<Item = Self> {
+        let mut dormant = dormant.into_iter().peekable();
+        all.into_iter().map(move |subscription| Self {
+            dormant_since_ms: dormant
+                .next_if(|(filter, _)| *filter == subscription.filter)
+                .map(|(_, at_ms)| at_ms),
+            subscription,
+        })
+    }
+}
+
+impl From<Subscription> for ListedSubscription {
+    fn from(subscription: Subscription) -> Self {
+        Self {
+            subscription,
+            dormant_since_ms: None,
+        }
+    }
+}
+
+impl std::ops::Deref for ListedSubscription {
+    type Target = Subscription;
+
+    fn deref(&self) -> &Subscription {
+        &self.subscription
+    }
 }
 
 /// A connection's access to its session. Once a newer connection owns the session, every call with
@@ -148,7 +190,9 @@ pub enum Subscribed {
 pub enum Settle {
     /// PUBREC was received. Store this durably before sending PUBREL.
     Received(u64),
-    /// The delivery has ended: PUBACK or PUBCOMP received, QoS 0 message written, expired, or
+    /// The delivery has ended: PUBACK or PUBCOMP received, QoS 0 message written, or
     /// refused by the client.
     Done(u64),
+    /// The message expired before it was sent. The service counts the drop.
+    Expired(u64),
 }

@@ -169,6 +169,8 @@ pub fn insert(to: Session, message: Published, stamp: Hlc) -> Bytes {
             bytes: u64::MAX,
             queues_qos0: true,
             drops_oldest_qos0: false,
+            drops_held: true,
+            now_ms: Some(stamp.millis()),
         },
         targets: vec![Target {
             client: name(to.client),

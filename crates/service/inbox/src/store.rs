@@ -4,17 +4,20 @@
 mod attach;
 mod command;
 mod detach;
+mod dormant;
 mod end;
 mod entry_values;
 mod expire;
 mod head;
 mod heads;
 mod inbound;
+mod index;
 mod insert;
 mod limits;
 mod listing;
 mod movable;
 mod payloads;
+mod purge;
 mod query;
 mod queue;
 mod reconcile;
@@ -46,9 +49,10 @@ use crate::{Delivery, EndedConnection};
 
 pub(crate) use command::{
     AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
-    ConfirmRoutes, Detach, End, EndRetained, Expire, Insert, InsertMoved, InsertRetained, Keyed,
-    Reconcile, ReleaseInbound, ReleaseWill, Reply, SetLimits, Settle, StorePicks, Subscribe, Sweep,
-    Target, Tidy, Unsubscribe, WillFate, WillSent,
+    ConfirmRoutes, Detach, End, EndRetained, Expire, Forget, Hold, Insert, InsertMoved,
+    InsertRetained, Keyed, PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill, Reply,
+    SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe,
+    WillFate, WillSent,
 };
 pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
@@ -101,6 +105,10 @@ pub(crate) enum Effect {
         lost: Overflow,
         topic: Option<Topic>,
     },
+    /// Expired messages were deleted from a queue.
+    Expired { session: SessionKey, messages: u64 },
+    /// A queued message expires at `at_ms`.
+    PurgeDue { session: SessionKey, at_ms: u64 },
     /// Copies of QoS 0 messages were not queued, because their sessions are offline.
     Unqueued { tenant: TenantNumber, copies: u64 },
     /// A message for a member of a group was not queued, because the member's session has ended.
@@ -160,6 +168,8 @@ pub(crate) enum Overflow {
     Newest,
     /// The oldest one of QoS 0 is removed to make room.
     Oldest,
+    /// The oldest one that is held for a dormant subscription is removed to make room.
+    Held,
 }
 
 /// Why a session ended without a connection that could report it.
@@ -294,8 +304,15 @@ impl Coprocessor for Store {
             Command::Sweep(command) => sweep::apply(heads, rows, &command, effects),
             Command::Tidy(command) => tidy::apply(heads, rows, &command),
             Command::SetLimits(command) => limits::set(heads, rows, &command),
-            Command::CheckRoom(command) => limits::check_room(heads, rows, command),
-            Command::CheckMember(command) => limits::check_member(heads, rows, command),
+            Command::CheckRoom(command) => limits::check_room(heads, rows, command, effects),
+            Command::CheckMember(command) => limits::check_member(heads, rows, command, effects),
+            Command::SettleExpired { settle, expired } => {
+                settle::with_expired(heads, rows, &settle, &expired, effects)
+            }
+            Command::Purge(command) => purge::apply(heads, rows, &command, effects),
+            Command::SetDormant(command) => dormant::set(heads, rows, &command),
+            Command::Hold(command) => dormant::hold(heads, rows, &command),
+            Command::Forget(command) => tidy::forget(rows, &command),
         };
         if let Some((tenant, change)) = subscribed.or_else(|| self.heads.changed.take())
             && change != Change::default()
@@ -447,6 +464,10 @@ impl Coprocessor for Store {
             Command::Subscribe(it) | Command::SubscribeStored(it) => it.subscriptions.len(),
             Command::Unsubscribe(it) | Command::UnsubscribeStored(it) => it.filters.len(),
             Command::ConfirmRoutes(confirm) => confirm.gone.len(),
+            Command::SetDormant(set) => set.filters.len(),
+            Command::Forget(forget) => forget.records.len(),
+            Command::Purge(_) => crate::schema::Block::ENTRIES as usize,
+            Command::SettleExpired { settle, .. } => settle.done.len().div_ceil(4),
             // Removing a row costs less than writing one.
             Command::Settle(settle) | Command::SettleStored(settle) => {
                 (settle.received.len() + settle.done.len()).div_ceil(4)
@@ -490,6 +511,11 @@ impl Coprocessor for Store {
             | Command::SetLimits(_)
             | Command::CheckRoom(_)
             | Command::Reconcile(_)
+            | Command::SettleExpired { .. }
+            | Command::Purge(_)
+            | Command::SetDormant(_)
+            | Command::Hold(_)
+            | Command::Forget(_)
             | Command::Tidy(_) => true,
         }
     }

@@ -188,12 +188,13 @@ fn changed_users_and_rules_apply_to_connected_clients() {
         client.expect_disconnect(0x87);
     }
     let deadline = Instant::now() + PATIENCE;
-    while same.publish(&Publish::new("old", "x").qos(1)) != 0x10 {
+    while broker.numbers().event("SUB_ACTION_DISALLOW") < 4.0 {
         assert!(Instant::now() < deadline, "the old rules are still served");
     }
+    same.publish(&Publish::new("old", "x").qos(1));
     same.publish(&Publish::new("new", "last").qos(1));
     for client in ruled.iter_mut().chain([&mut kept]) {
-        while client.receive().text() != "last" {}
+        assert_eq!(client.receive().text(), "last");
         client.expect_silence();
     }
 }

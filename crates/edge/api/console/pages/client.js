@@ -62,6 +62,7 @@ function past(explanation) {
 function subscriptions(client) {
   const options = (/** @type {Schemas["Subscription"]} */ it) =>
     [
+      it.dormant && "dormant",
       it.no_local && "no local",
       it.retain_as_published && "retain as published",
       it.subscription_id && `id ${it.subscription_id}`,

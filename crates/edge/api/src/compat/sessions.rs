@@ -187,7 +187,7 @@ async fn topic_filters(target: &Target<'_>, found: &Found) -> Result<Map<String,
     let (mut filters, mut after) = (Map::new(), None);
     loop {
         let (page, last) = target.subscriptions(found, after, PAGE).await?;
-        for Subscription { filter, options } in page {
+        for Subscription { filter, options } in page.into_iter().map(|it| it.subscription) {
             let options = json!({
                 "qos": qos_name(options.qos),
                 "subId": bifrust_mqtt::origin::subscription_id(&options),

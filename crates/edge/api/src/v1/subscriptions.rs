@@ -37,9 +37,9 @@ pub(super) fn routes() -> Routes {
 
 pub(super) fn subscription_of(
     client: &str,
-    subscription: &bifrust_model::Subscription,
+    listed: &bifrust_inbox::ListedSubscription,
 ) -> Subscription {
-    let bifrust_model::Subscription { filter, options } = subscription;
+    let bifrust_model::Subscription { filter, options } = &listed.subscription;
     Subscription {
         client_id: client.to_owned(),
         filter: filter.to_string(),
@@ -49,6 +49,7 @@ pub(super) fn subscription_of(
         retain_handling: options.retain_handling as u8,
         subscription_id: origin::subscription_id(options),
         origin: origin::is_asked(options),
+        dormant: listed.dormant_since_ms.is_some(),
     }
 }
 
@@ -226,7 +227,7 @@ async fn add_subscription(
         Some(Outcome::Added) => StatusCode::CREATED,
         _ => StatusCode::OK,
     };
-    Ok((status, Json(subscription_of(&client_id, &new))))
+    Ok((status, Json(subscription_of(&client_id, &new.into()))))
 }
 
 /// The subscription to remove.

@@ -130,6 +130,9 @@ pub struct Subscription {
     /// Whether messages come with their origin.
     #[serde(default)]
     pub origin: bool,
+    /// Whether the client's topic rules forbid the subscription. It delivers nothing until they allow it again.
+    #[serde(default)]
+    pub dormant: bool,
 }
 
 /// A topic filter with the options of SUBSCRIBE.

@@ -4,8 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use bifrust_inbox::{Sessions, StoredSession};
-use bifrust_model::{ClientId, NodeId, SessionKey, Subscription, TenantNumber, Topic, TopicFilter};
+use bifrust_inbox::{ListedSubscription, Sessions, StoredSession};
+use bifrust_model::{ClientId, NodeId, SessionKey, TenantNumber, Topic, TopicFilter};
 use bifrust_mqtt::Selection;
 use futures_util::future::join_all;
 
@@ -202,7 +202,7 @@ pub async fn list_subscriptions(
     topic: Option<&Topic>,
     after: Option<(ClientId, Position)>,
     limit: usize,
-) -> Result<Listed<(ClientId, Position), Subscription>, Error> {
+) -> Result<Listed<(ClientId, Position), ListedSubscription>, Error> {
     let after = after.map(|(client, position)| match position {
         Position::Filter(filter) => (client, Some(filter)),
         Position::End => (client, None),
@@ -244,7 +244,7 @@ async fn stored_subscriptions(
     topic: Option<(TenantNumber, &Topic)>,
     after: Option<(SessionKey, Option<TopicFilter>)>,
     limit: usize,
-) -> Result<Merged<(ClientId, Position), Subscription>, Error> {
+) -> Result<Merged<(ClientId, Position), ListedSubscription>, Error> {
     let (inbox, which) = (&broker.services.inbox, filters.sessions());
     // Each session with the filter after which its subscriptions are wanted.
     let mut sessions = Vec::new();
@@ -265,7 +265,7 @@ async fn stored_subscriptions(
         }
     };
     let is_wanted =
-        |it: &Subscription| topic.is_none_or(|(_, topic)| it.filter.matches(topic.as_str()));
+        |it: &ListedSubscription| topic.is_none_or(|(_, topic)| it.filter.matches(topic.as_str()));
     sessions.extend(page.sessions.into_iter().map(|session| (session, None)));
     sessions.retain(|(session, _)| filters.has(session));
     let mut merged = Merged::new();

@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_inbox::ListedSubscription;
 use bifrust_kv::Clock;
 use bifrust_model::{
     ClientId, Incarnation, NodeId, NodeRef, Protocol, Qos, SessionKey, Subscription,
@@ -147,19 +148,35 @@ pub fn scheme(kind: ListenerKind) -> &'static str {
     }
 }
 
-/// A [`Subscription`]: the filter, the options as in SUBSCRIBE, and the identifier.
+/// A [`ListedSubscription`]: the filter, the options as in SUBSCRIBE, the identifier, and since when it is dormant.
+/// Nodes of version 0.3.0 cannot read the last field, but no subscription is dormant while they run.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Encoded(String, u8, Option<NonZeroU32>);
+pub struct Encoded(
+    String,
+    u8,
+    Option<NonZeroU32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+);
 
 impl Encoded {
-    fn of(Subscription { filter, options }: &Subscription) -> Self {
-        Self(filter.to_string(), options.flags(), options.id)
+    fn of(listed: &ListedSubscription) -> Self {
+        let Subscription { filter, options } = &listed.subscription;
+        Self(
+            filter.to_string(),
+            options.flags(),
+            options.id,
+            listed.dormant_since_ms,
+        )
     }
 
-    pub(super) fn decode(&self) -> Option<Subscription> {
-        Some(Subscription {
+    pub(super) fn decode(&self) -> Option<ListedSubscription> {
+        let subscription = Subscription {
             filter: filter(self.0.clone())?,
             options: SubscriptionOptions::from_flags(self.1, self.2)?,
+        };
+        Some(ListedSubscription {
+            subscription,
+            dormant_since_ms: self.3,
         })
     }
 }
@@ -227,7 +244,7 @@ pub enum Change {
 impl Change {
     /// The change that adds a subscription.
     pub fn add(subscription: &Subscription) -> Self {
-        Self::Add(Encoded::of(subscription))
+        Self::Add(Encoded::of(&subscription.clone().into()))
     }
 
     /// The change that removes a subscription.
@@ -237,7 +254,7 @@ impl Change {
 
     pub(super) fn decode(&self) -> Option<SubscriptionChange> {
         Some(match self {
-            Self::Add(new) => SubscriptionChange::Add(new.decode()?),
+            Self::Add(new) => SubscriptionChange::Add(new.decode()?.subscription),
             Self::Remove(old) => SubscriptionChange::Remove(filter(old.clone())?),
         })
     }

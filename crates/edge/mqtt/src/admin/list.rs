@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use bifrust_model::{ClientId, Message, Qos, SessionKey, Subscription, TopicFilter};
+use bifrust_inbox::ListedSubscription;
+use bifrust_model::{ClientId, Message, Qos, SessionKey, TopicFilter};
 use bifrust_session_dict::ConnectionRef;
 
 use super::{Admin, ConnectedClient, Selection, Stopping, describe};
@@ -102,7 +103,7 @@ impl Admin<'_> {
         topic: Option<String>,
         after: Option<(ClientId, Option<TopicFilter>)>,
         limit: usize,
-    ) -> Result<Vec<(ClientId, Subscription)>, Stopping> {
+    ) -> Result<Vec<(ClientId, ListedSubscription)>, Stopping> {
         let state = (selection, topic, after, Lowest::new(limit));
         let search = self.search(state, |(selection, topic, after, found), shard, id| {
             let Some(session) = shard
@@ -122,7 +123,7 @@ impl Admin<'_> {
                 return 0;
             }
             let mut work = 0;
-            for subscription in session.subscriptions.all() {
+            for subscription in session.listed_subscriptions() {
                 work += ENTRY_WORK;
                 let matches = |topic| subscription.filter.matches(topic);
                 if Some(&subscription.filter) > after_filter && topic.as_deref().is_none_or(matches)
@@ -167,9 +168,9 @@ impl Admin<'_> {
         connection: ConnectionRef,
         after: Option<TopicFilter>,
         limit: usize,
-    ) -> Result<Vec<Subscription>, Stopping> {
+    ) -> Result<Vec<ListedSubscription>, Stopping> {
         let all = self.visit_client(connection, |shard, id| {
-            Some(shard.connections.session(id)?.subscriptions.all())
+            Some(shard.connections.session(id)?.listed_subscriptions())
         });
         let mut all = all.await?.flatten().unwrap_or_default();
         all.retain(|subscription| Some(&subscription.filter) > after.as_ref());

@@ -1,6 +1,7 @@
 //! Sends messages to a client: directly into its buffer while there is room, otherwise through its session's queue.
 
 mod balance;
+mod held;
 mod member;
 mod persistent;
 mod queue;

@@ -116,11 +116,17 @@ impl Client<'_, Connected> {
             Completion::Chained(answer) => self.chain_answered(*answer)?,
 
             Completion::FilterAccess(at, access) => self.filter_access(at, access)?,
-            Completion::FilterReviewed(filter, access) => self.filter_reviewed(filter, &access)?,
+            Completion::FilterReviewed(subscription, access) => {
+                self.filters_reviewed(vec![(subscription, access)])?
+            }
             Completion::HeldRead(result) => self.held_read(result)?,
             Completion::Subscriptions(result) => self.subscriptions_read(result)?,
             Completion::LimitsRead(filters, limits) => self.limits_read(filters, limits)?,
-            Completion::TakenAway(result) => self.taken_away(result)?,
+            Completion::ReviewStored(result) => self.review_was_stored(result)?,
+            Completion::DormantChecked(filter, access) => {
+                self.dormant_checked(vec![(filter, access)])?
+            }
+            Completion::Marked(gone) => self.marked(gone)?,
             Completion::Subscribed(result) => self.subscribed(result)?,
             Completion::Unsubscribed(result) => self.unsubscribed(result)?,
             Completion::ClocksAdvanced(begun) => self.acknowledge_filters(begun)?,

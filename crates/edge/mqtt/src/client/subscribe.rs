@@ -4,11 +4,12 @@
 
 pub(crate) mod add;
 mod answer;
+mod dormant;
 mod filters;
 mod operator;
 mod quotas;
 mod remove;
-mod review;
+pub(super) mod review;
 
 use bifrust_inbox::InboxError;
 use bifrust_model::{EventKind, TenantNumber};
@@ -138,7 +139,7 @@ impl Client<'_, Connected> {
         };
         item.reason = Some(ReasonCode::NOT_AUTHORIZED);
         let filter = item.filter.take();
-        if operation == Operation::Subscribe {
+        if operation == Operation::Subscribe && !matches!(request.asker, Asker::Waking { .. }) {
             self.emit(EventKind::SubActionDisallow, |event| {
                 event.detail(filter.map(|filter| filter.to_string()).unwrap_or_default())
             });

@@ -50,6 +50,8 @@ impl Client<'_, Connected> {
             Timer::Unread => self.check_unread(),
             Timer::Room => self.retry_room()?,
             Timer::Balance => self.look_at_member(),
+            Timer::Dormancy => self.check_dormancy()?,
+            Timer::Blocked => self.check_blocked()?,
             Timer::Retry => {
                 self.connection.is_retrying = false;
                 self.retry_scans();

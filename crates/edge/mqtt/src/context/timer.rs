@@ -46,6 +46,10 @@ pub(crate) enum Timer {
     Room,
     /// Looks whether a member of a group keeps up.
     Balance,
+    /// Checks whether dormant subscriptions may wake, or have to end.
+    Dormancy,
+    /// A queued message may have waited too long for its packet identifier.
+    Blocked,
     /// Repeats the removal of a route; `slot` is the index of the filter.
     Route,
 }

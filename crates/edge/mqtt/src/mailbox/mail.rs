@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use bifrust_dist::{LiveMember, MatchError, Matched, Publication, PublishError, RouteError};
 use bifrust_inbox::{
-    Delivery, Fetched, InboundId, InboxError, Moved, Opened, PicksError, Queued, Subscribed,
+    Delivery, Fetched, InboundId, InboxError, ListedSubscription, Moved, Opened, PicksError,
+    Queued, Subscribed,
 };
 use bifrust_model::{Hlc, Subscription, Tenant, TenantNumber, Topic, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
@@ -139,22 +140,26 @@ pub(crate) enum Completion {
     /// Messages that are published on any node get later stamps than this one, so SUBACK can be sent.
     ClocksAdvanced(Hlc),
     /// Whether an existing subscription is still permitted.
-    FilterReviewed(TopicFilter, Access),
+    FilterReviewed(Subscription, Access),
     /// Whether the client may still get a queued message with this topic.
     TopicReviewed(Topic, Access),
     /// Whether a client that connects has a stored session.
     LookedUp(Result<bifrust_inbox::Lookup, InboxError>),
     /// The subscriptions of a persistent session that wants more, near a quota.
-    HeldRead(Result<Vec<Subscription>, InboxError>),
+    HeldRead(Result<Vec<ListedSubscription>, InboxError>),
     /// The subscriptions of a persistent session, to be checked again.
-    Subscriptions(Result<Vec<Subscription>, InboxError>),
+    Subscriptions(Result<Vec<ListedSubscription>, InboxError>),
     /// The limits of a persistent session whose rules no longer permit these filters.
     LimitsRead(
-        Vec<TopicFilter>,
+        Vec<Subscription>,
         Result<bifrust_inbox::SessionLimits, InboxError>,
     ),
-    /// The subscriptions that are no longer permitted were removed from a persistent session.
-    TakenAway(Result<Vec<bool>, InboxError>),
+    /// Subscriptions of a persistent session were made dormant, woken or removed after a change of its rules.
+    ReviewStored(Result<(), InboxError>),
+    /// Whether a dormant subscription is permitted again.
+    DormantChecked(TopicFilter, Access),
+    /// Entries were held or released, except for these, which have left the queue.
+    Marked(Result<Vec<u64>, InboxError>),
     Subscribed(Result<Vec<Subscribed>, InboxError>),
     Unsubscribed(Result<Vec<bool>, InboxError>),
     Fetched(Result<Fetched, InboxError>),

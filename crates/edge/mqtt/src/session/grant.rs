@@ -4,10 +4,12 @@ use bifrust_plugin_api::Review;
 use bifrust_registry::Registry;
 
 use super::Session;
+use super::dormancy::Dormancy;
 use super::exchange::Exchange;
 use crate::chain::Grant;
 
-/// What a session keeps of its authentication. Clients with a password from the users file need none of it.
+/// What a session keeps of its authentication and its rights. Most clients with a password need none of it.
+#[derive(Default)]
 pub(crate) struct Authenticated {
     /// Set if the client named an authentication method.
     pub(crate) exchange: Option<Box<Exchange>>,
@@ -16,6 +18,7 @@ pub(crate) struct Authenticated {
     pub(crate) is_renewed: bool,
     /// When the expiry is checked next, on the shard's clock. Earlier timers belong to replaced grants.
     pub(crate) check_ms: u64,
+    pub(super) dormancy: Option<Box<Dormancy>>,
 }
 
 impl Authenticated {
@@ -25,8 +28,7 @@ impl Authenticated {
             Box::new(Self {
                 exchange,
                 grant,
-                is_renewed: false,
-                check_ms: 0,
+                ..Self::default()
             })
         })
     }
@@ -37,10 +39,10 @@ impl Session {
         self.authenticated.as_ref()?.grant.as_ref()
     }
 
-    /// Takes over the tenant's setting `DenyUnnamedDirection`. Returns whether it was turned on.
+    /// Takes over the tenant's setting `DenyUnnamedDirection`. Returns whether it has changed.
     pub(crate) fn follow_denial(&mut self, registry: &Registry) -> bool {
         let denies = registry.denies_unnamed_direction(&self.tenant.name);
-        !std::mem::replace(&mut self.denies_unnamed, denies) && denies
+        std::mem::replace(&mut self.denies_unnamed, denies) != denies
     }
 
     /// What has changed in the grant since the last call; `None` without a grant.

@@ -1,7 +1,10 @@
 //! The connected part of a persistent session: the messages loaded from its queue, the messages
 //! sent, and the results to store in the queue.
 
+mod passing;
+
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use bifrust_inbox::{Delivery, Move, Moved, SessionRef, Settle, Source};
@@ -11,6 +14,7 @@ use bifrust_model::Hlc;
 use super::charge::Loan;
 use super::recheck::Recheck;
 use super::window::Window;
+use passing::Passing;
 
 /// Maximum number of loaded messages; the rest stays in the queue on disk.
 const READY_MAX: usize = 256;
@@ -66,6 +70,10 @@ pub(crate) struct Persistent {
     pub(crate) chain: Option<CommandChain>,
     /// Set while entries are checked against changed rules.
     pub(crate) recheck: Option<Box<Recheck>>,
+    /// Set once the session has met an entry of a dormant subscription.
+    passing: Option<Box<Passing>>,
+    /// The entry that waited for its packet identifier when the timer for that was set.
+    pub(crate) blocked: Option<NonZeroU64>,
     ready: VecDeque<Delivery>,
     loan: Loan,
     /// Sequence number of the first entry that is not loaded.
@@ -107,6 +115,8 @@ impl Persistent {
             incarnation,
             chain: None,
             recheck: None,
+            passing: None,
+            blocked: None,
             ready: VecDeque::new(),
             loan,
             next,
@@ -142,7 +152,7 @@ impl Persistent {
     /// they are fetched later.
     pub(crate) fn take_push(&mut self, deliveries: impl Iterator<Item = Delivery>, pace: Pace) {
         for delivery in deliveries {
-            if delivery.seq < self.next {
+            if delivery.seq < self.next.max(self.sent_before) {
                 continue;
             }
             self.end = self.end.max(delivery.seq + 1);
@@ -178,7 +188,7 @@ impl Persistent {
     /// The next fetch, if one is needed. Only one fetch runs at a time.
     pub(crate) fn start_fetch(&mut self, pace: Pace) -> Option<Fetch> {
         let is_low = self.ready.len() < READY_LOW && self.loan.bytes() < READY_BYTES_MAX / 2;
-        let is_busy = self.is_fetching || self.moving.is_some();
+        let is_busy = self.is_fetching || self.moving.is_some() || self.is_marking();
         if !self.is_behind || is_busy || !is_low || !self.has_room(pace) {
             return None;
         }
@@ -199,10 +209,13 @@ impl Persistent {
     /// Takes the result of a fetch.
     pub(crate) fn take_fetched(&mut self, deliveries: Vec<Delivery>, next: u64, more: bool) {
         self.is_fetching = false;
+        if self.take_stale_fetch() {
+            return;
+        }
         self.is_behind |= more;
         for delivery in deliveries {
-            if delivery.seq >= self.next {
-                self.slight_from = delivery.seq + 1;
+            if delivery.seq >= self.next && self.is_unsent(&delivery) {
+                self.slight_from = self.slight_from.max(delivery.seq + 1);
                 self.push(delivery);
             }
         }
@@ -222,7 +235,9 @@ impl Persistent {
 
     /// Memory of the loaded entries, and of their checks, in bytes.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.loan.bytes() + self.recheck.as_ref().map_or(0, |it| it.bytes())
+        self.loan.bytes()
+            + self.recheck.as_ref().map_or(0, |it| it.bytes())
+            + self.passing.as_ref().map_or(0, |it| it.bytes())
     }
 
     /// Sequence number of the first entry that is not loaded.
@@ -282,6 +297,9 @@ impl Persistent {
         let delivery = self.ready.pop_front()?;
         self.loan.give_back(&delivery.message);
         self.sent_before = self.sent_before.max(delivery.seq + 1);
+        if let Some(passing) = &mut self.passing {
+            passing.unheld.remove(&delivery.seq);
+        }
         if self.ready.is_empty() {
             self.ready = VecDeque::new();
         }
@@ -394,6 +412,7 @@ mod tests {
             message: Arc::new(message),
             possibly_sent: false,
             has_own_limits: false,
+            is_held: false,
         }
     }
 

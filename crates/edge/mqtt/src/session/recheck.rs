@@ -1,7 +1,7 @@
 //! What a persistent session needs to check the messages that were queued under earlier rules.
 //!
-//! A message may be sent if it matches a subscription that is still permitted. Otherwise its topic is checked like a
-//! filter. That alone would not do: a provider may permit `a/+` and know nothing of `a/b`.
+//! A message is sent if it matches a subscription that is still permitted, and held if it matches a dormant one. Otherwise
+//! its topic is checked like a filter. That alone would not do: a provider may permit `a/+` and know nothing of `a/b`.
 
 use bifrust_model::{Topic, TopicFilter};
 use smallvec::SmallVec;
@@ -13,12 +13,14 @@ use crate::subscriptions::trie::Trie;
 pub(crate) struct Recheck {
     /// Permitted filters that are not in `trie` yet. Most sessions have no message to check.
     permitted: Vec<TopicFilter>,
-    /// Filters that were taken away. A late answer under earlier rules may have permitted them.
+    /// Filters that were taken away. A SUBSCRIBE under earlier rules may have permitted them.
     taken: Vec<TopicFilter>,
     trie: Trie,
     bytes: usize,
     /// The answers of providers and of the inbox service for which all messages wait.
     pub(crate) awaited: usize,
+    /// Whether the subscriptions have to be judged again as soon as no answer and no SUBSCRIBE is outstanding.
+    pub(crate) is_outdated: bool,
     /// Entries from this number on were queued under the present rules; `None` until the subscriptions are judged.
     pub(crate) until: Option<u64>,
     /// Whether a provider was asked about a topic under the present rules, and has not answered.
@@ -41,8 +43,8 @@ impl Recheck {
         self.permitted.push(filter);
     }
 
-    pub(crate) fn forbid(&mut self, filters: &[TopicFilter]) {
-        self.taken.extend_from_slice(filters);
+    pub(crate) fn forbid(&mut self, filters: impl Iterator<Item = TopicFilter>) {
+        self.taken.extend(filters);
     }
 
     /// Whether a permitted subscription matches the topic, and the steps that it took to find out.

@@ -32,7 +32,7 @@ impl FilterRequest {
     pub(crate) fn operator_since_ms(&self) -> Option<u64> {
         match self.asker {
             Asker::Client { .. } => None,
-            Asker::Operator { since_ms, .. } => Some(since_ms),
+            Asker::Operator { since_ms, .. } | Asker::Waking { since_ms } => Some(since_ms),
         }
     }
 }
@@ -41,6 +41,8 @@ impl FilterRequest {
 pub(crate) enum Asker {
     /// The client, by the acknowledgement with this token.
     Client { token: u64 },
+    /// No answer is sent: the broker tries to wake the dormant subscriptions of a transient session.
+    Waking { since_ms: u64 },
     /// An operator. The client gets no packet.
     Operator {
         since_ms: u64,

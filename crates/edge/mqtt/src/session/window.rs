@@ -8,8 +8,11 @@ use bifrust_planted::{planted, ranges::Fault};
 
 use super::fifo::Fifo;
 
-/// Number of packet identifiers, which limits the range of sequence numbers in flight.
+/// Number of packet identifiers.
 const SPAN: u64 = 65_535;
+
+/// Number of finished messages behind an unfinished one that are kept in any case.
+const FINISHED_KEPT: usize = 64;
 
 /// The packet identifier for a sequence number.
 pub(crate) fn packet_id(seq: u64) -> u16 {
@@ -85,9 +88,15 @@ impl Window {
     #[inline]
     pub(crate) fn has_room_for(&self, seq: u64, count: usize) -> bool {
         let end = seq + count as u64;
-        let are_ids_free =
-            (self.entries.front()).is_none_or(|(first, _)| end.saturating_sub(*first) <= SPAN);
-        self.in_flight as usize + count <= self.limit.into() && are_ids_free
+        let is_one_round = (self.entries.front().zip(self.entries.back()))
+            .is_none_or(|((first, _), (last, _))| *last < seq && end - *first <= SPAN);
+        self.in_flight as usize + count <= self.limit.into()
+            && (is_one_round || (seq..end).all(|seq| self.find(packet_id(seq)).is_none()))
+    }
+
+    /// Whether a message has to wait only because an unfinished one has its packet identifier.
+    pub(crate) fn lacks_id(&self, seq: u64) -> bool {
+        self.in_flight < self.limit() && !self.has_room(seq)
     }
 
     /// Number of messages that count against the client's Receive Maximum.
@@ -236,6 +245,10 @@ impl Window {
             self.in_flight -= 1;
         }
         self.drop_finished();
+        if self.entries.len() > 2 * self.in_flight as usize + FINISHED_KEPT {
+            self.entries
+                .retain(|(_, progress)| *progress != Progress::Free);
+        }
     }
 
     #[inline]
@@ -246,15 +259,19 @@ impl Window {
         self.entries.trim();
     }
 
+    /// The unfinished message with this identifier. Takes one search for each round of identifiers that has messages.
     fn find(&self, id: u16) -> Option<usize> {
-        let (first, _) = self.entries.front()?;
-        // All messages are within one span, so the identifier determines the distance from the
-        // first.
-        let ahead = (u64::from(id) + SPAN - u64::from(packet_id(*first))) % SPAN;
-        if id == 0 {
-            return None;
+        let mut from = 0;
+        while let Some((first, _)) = self.entries.get(from).filter(|_| id != 0) {
+            let seq = first + (u64::from(id) + SPAN - u64::from(packet_id(*first))) % SPAN;
+            if let Some(at) = self.position(seq)
+                && self.entries[at].1 != Progress::Free
+            {
+                return Some(at);
+            }
+            from = self.entries.partition_point(|(other, _)| *other <= seq);
         }
-        self.position(first + ahead)
+        None
     }
 
     fn position(&self, seq: u64) -> Option<usize> {
@@ -337,6 +354,22 @@ mod tests {
         }
         assert_eq!(window.in_flight(), 1);
         assert_eq!(window.puback(10), Ok(Some(10)));
+    }
+
+    #[test]
+    fn an_unfinished_message_blocks_only_its_own_identifier() {
+        let mut window = Window::new(3);
+        window.sent(2, Qos::AtLeastOnce);
+        for seq in (3..200).chain(65_500..65_600).filter(|seq| *seq != 65_537) {
+            assert!(window.has_room(seq));
+            window.sent(seq, Qos::AtLeastOnce);
+            assert_eq!(window.puback(packet_id(seq)), Ok(Some(seq)));
+            window.done(seq);
+        }
+        assert!(window.lacks_id(65_537) && window.len() < 100);
+        window.sent(2 * SPAN + 1, Qos::AtLeastOnce);
+        assert!(window.lacks_id(1), "a held entry is sent after later ones");
+        assert_eq!(window.puback(2), Ok(Some(2)));
     }
 
     #[test]

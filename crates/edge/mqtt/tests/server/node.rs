@@ -290,6 +290,11 @@ impl Node {
         self.parts.borrow().most_steps
     }
 
+    /// Number of stored rows.
+    pub(crate) fn rows(&self, keyspace: bifrust_storage::Keyspace) -> usize {
+        self.parts.borrow().ranges.rows(keyspace)
+    }
+
     /// Frees the memory that stands for the disk. The node must not run afterwards.
     pub(crate) fn erase_disk(&self) {
         self.parts.borrow().ranges.erase_disk();
@@ -372,6 +377,20 @@ impl Node {
         // Makes the shards look at the settings again. It also restores the defaults, so it comes first.
         self.services.registry.refresh_settings();
         self.tenant.settings.store(Arc::new(settings));
+    }
+
+    /// Gives the node the current cluster version, and the tenant these settings of the registry.
+    pub(crate) fn upgraded(self, settings: &[(&str, u32)]) -> Self {
+        let (registry, mut state) = (
+            &self.services.registry,
+            bifrust_registry::TenantState::default(),
+        );
+        registry.set_cluster_version(bifrust_versions::CURRENT);
+        for (name, value) in settings {
+            state.settings.set(name, &(*value).into()).unwrap();
+        }
+        bifrust_registry::sim::set_state(registry, &self.tenant, state);
+        self
     }
 
     /// While the disk stalls, no write becomes durable.

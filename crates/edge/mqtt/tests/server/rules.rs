@@ -1,4 +1,5 @@
-//! Messages that were queued under earlier rules are checked before they are delivered.
+//! Messages that were queued under earlier rules are checked before they are delivered. These nodes have an earlier
+//! cluster version, so a forbidden subscription ends at once; `dormant.rs` tests the current one.
 
 use std::num::NonZeroU16;
 use std::sync::atomic::Ordering;

@@ -378,7 +378,10 @@ fn show(output: &Output, client: &Answer<ClientDetails>) -> anyhow::Result<()> {
 }
 
 fn subscriptions(client: &ClientDetails) -> Vec<String> {
-    let shown = (client.subscriptions.iter()).map(|it| format!("{} (QoS {})", it.filter, it.qos));
+    let shown = (client.subscriptions.iter()).map(|it| {
+        let state = if it.dormant { ", dormant" } else { "" };
+        format!("{} (QoS {}{state})", it.filter, it.qos)
+    });
     let more = "and more, which `bifrust subscription list` shows".to_owned();
     shown
         .chain(client.more_subscriptions.then_some(more))

@@ -18,6 +18,7 @@ const COLUMNS: &[Column<Subscription>] = columns!(|it: Subscription|
     "NO LOCAL" => it.no_local,
     "RETAIN AS PUBLISHED" => it.retain_as_published,
     "ID" => it.subscription_id,
+    "DORMANT" => it.dormant,
 );
 
 #[derive(Args, Debug)]

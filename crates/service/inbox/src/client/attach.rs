@@ -12,7 +12,8 @@ use super::{CLIENT_BYTES_MAX, Inbox, refusal};
 use crate::schema::Prefix;
 use crate::store::{self, Answer, Attached, Command, Ownership, Query, Reply, WillFate};
 use crate::{
-    Detach, EarlierWill, EndReason, EndReport, InboundId, InboxError, Open, Opened, SessionRef,
+    Detach, EarlierWill, EndReason, EndReport, InboundId, InboxError, ListedSubscription, Open,
+    Opened, SessionRef,
 };
 
 /// Subscriptions read per page.
@@ -21,7 +22,7 @@ const PAGE: usize = 1024;
 /// The subscriptions of a session.
 #[derive(Default)]
 struct Held {
-    all: Vec<Subscription>,
+    all: Vec<ListedSubscription>,
     /// Those of `all` whose retained messages may not all be in the queue yet.
     owed: Vec<Subscription>,
 }
@@ -232,7 +233,7 @@ impl Inbox {
     pub fn subscriptions(
         &self,
         session: &SessionRef,
-        done: Then<Result<Vec<Subscription>, InboxError>>,
+        done: Then<Result<Vec<ListedSubscription>, InboxError>>,
     ) {
         let key = session.key();
         let Some(session_state) = self.hub().online.session_state(&key, session.epoch) else {
@@ -264,9 +265,11 @@ impl Inbox {
                 subscriptions,
                 owed,
                 last,
+                dormant,
                 ..
             }) => {
-                read.all.extend(subscriptions);
+                read.all
+                    .extend(ListedSubscription::join(subscriptions, dormant.0));
                 read.owed.extend(owed);
                 if last.is_some() {
                     inbox.read_subscriptions(session, incarnation, last, read, done);

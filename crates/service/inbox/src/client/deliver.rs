@@ -123,7 +123,7 @@ impl Inbox {
     fn insert(
         &self,
         publication: &Publication,
-        message: Arc<Message>,
+        mut message: Arc<Message>,
         mut targets: Vec<Target>,
         (ack, mut bounds): (bifrust_kv::Ack, Bounds),
         done: Then<Result<(), PublishError>>,
@@ -134,6 +134,14 @@ impl Inbox {
             let floor = self.hub().online.floor(tenant, publisher, key);
             Keyed { key, floor }
         });
+        let expiry_seconds = self
+            .hub()
+            .tenants
+            .queued_expiry(tenant, message.expiry_seconds);
+        if expiry_seconds != message.expiry_seconds {
+            Arc::make_mut(&mut message).expiry_seconds = expiry_seconds;
+        }
+        bounds = self.hub().timed(bounds);
         let len = message_len(&message);
         if is_unrefusable(publication, &targets) {
             bounds = self.bounds_of_unrefusable(tenant, bounds, len);
@@ -334,5 +342,6 @@ fn unqueued(header: EntryHeader, message: Arc<Message>) -> Delivery {
         message,
         possibly_sent: false,
         has_own_limits: false,
+        is_held: false,
     }
 }

@@ -2,7 +2,7 @@
 //! sizes fail with [`InboxError::Refused`].
 
 use bifrust_kv::Then;
-use bifrust_model::{SessionKey, Subscription, TopicFilter};
+use bifrust_model::{SessionKey, TopicFilter};
 use bifrust_text::search::Search;
 use bytes::Bytes;
 
@@ -10,12 +10,12 @@ use super::{CLIENT_BYTES_MAX, FILTER_BYTES_MAX, Inbox};
 use crate::schema::Prefix;
 use crate::store::{Answer, Page, Query};
 use crate::{
-    Delivery, InboxError, PageLimit, QueueSize, SessionLimits, SessionPage, SessionRef, Sessions,
-    StoredSession, Will,
+    Delivery, InboxError, ListedSubscription, PageLimit, QueueSize, SessionLimits, SessionPage,
+    SessionRef, Sessions, StoredSession, Will,
 };
 
 /// Subscriptions in the order of their filters, and the filter after which the list goes on.
-pub type SubscriptionPage = (Vec<Subscription>, Option<TopicFilter>);
+pub type SubscriptionPage = (Vec<ListedSubscription>, Option<TopicFilter>);
 
 impl Inbox {
     /// Reads about `limit` persistent sessions, in the order of tenant numbers and client identifiers. Leaves out those
@@ -144,8 +144,12 @@ impl Inbox {
             Answer::Subscriptions {
                 subscriptions,
                 last,
+                dormant,
                 ..
-            } => Some((subscriptions, last)),
+            } => Some((
+                ListedSubscription::join(subscriptions, dormant.0).collect(),
+                last,
+            )),
             _ => None,
         });
     }

@@ -86,14 +86,10 @@ impl Inbox {
         if expired.is_empty() {
             return self.fetched(session, deliveries, next, done);
         }
-        let count = expired.len() as u64;
         let (inbox, of) = (self.clone(), session.clone());
-        let settled = expired.into_iter().map(Settle::Done).collect();
+        let settled = expired.into_iter().map(Settle::Expired).collect();
         let settled_then = move |result: Result<(), InboxError>| match result {
-            Ok(()) => {
-                inbox.hub().expired(&of.key(), count);
-                inbox.fetched(&of, deliveries, next, done);
-            }
+            Ok(()) => inbox.fetched(&of, deliveries, next, done),
             Err(error) => done(Err(error)),
         };
         self.settle(session, settled, Box::new(settled_then));
@@ -130,29 +126,35 @@ impl Inbox {
         settled: Vec<Settle>,
         done: Then<Result<(), InboxError>>,
     ) {
-        let mut received = Vec::new();
+        let (mut received, mut expired) = (Vec::new(), Vec::new());
         let mut finished = Vec::with_capacity(settled.len());
         for settle in settled {
             match settle {
                 Settle::Received(seq) => received.push(seq),
                 Settle::Done(seq) => finished.push(seq),
+                Settle::Expired(seq) => expired.push(seq),
             }
         }
         let key = session.key();
-        let command = Command::Settle(store::Settle {
+        finished.extend(&expired);
+        let settle = store::Settle {
             session: key.clone(),
             epoch: session.epoch,
             received,
             done: finished,
-        });
-        let replied = move |result: Result<Reply, ExecuteError>| {
-            done(match result {
-                Ok(Reply::Done) => Ok(()),
-                Ok(reply) => Err(refusal(&reply)),
-                Err(error) => Err(error.into()),
-            });
         };
-        self.execute(&key, command, Box::new(replied));
+        if expired.is_empty() {
+            return self.expect_done(&key, Command::Settle(settle), done);
+        }
+        if self.hub().has_queue_index() {
+            let settle = Box::new(settle);
+            return self.expect_done(&key, Command::SettleExpired { settle, expired }, done);
+        }
+        let (inbox, of) = (self.clone(), key.clone());
+        let count = move |result: Result<(), InboxError>| {
+            done(result.inspect(|()| inbox.hub().expired(&of, expired.len() as u64)));
+        };
+        self.expect_done(&key, Command::Settle(settle), Box::new(count));
     }
 
     /// Copies unsent QoS 1 messages of `$share` groups from the session's queue to members that are ready for them. The
@@ -224,7 +226,7 @@ impl Inbox {
             .iter()
             .map(|(_, it)| crate::schema::message_len(it))
             .max();
-        let bounds = bounds(&session.tenant.settings.load());
+        let bounds = self.hub().timed(bounds(&session.tenant.settings.load()));
         let command = Command::InsertRetained(store::InsertRetained {
             session: key.clone(),
             epoch: session.epoch,

@@ -75,7 +75,7 @@ impl Inbox {
         let command = Command::InsertRetained(store::InsertRetained {
             session: key.clone(),
             epoch: session.epoch,
-            bounds: bounds(&session.tenant.settings.load()),
+            bounds: self.hub().timed(bounds(&session.tenant.settings.load())),
             messages: entries.collect(),
         });
         let replied = move |result: Result<Reply, ExecuteError>| {
@@ -102,7 +102,7 @@ impl Inbox {
             tenant,
             message: Arc::clone(&message.0.message),
             key: None,
-            bounds: bounds(&session.tenant.settings.load()),
+            bounds: self.hub().timed(bounds(&session.tenant.settings.load())),
             targets: vec![Target {
                 client: session.client.clone(),
                 incarnation,

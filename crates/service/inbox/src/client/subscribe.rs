@@ -130,7 +130,7 @@ impl Inbox {
     }
 
     /// Executes a change of subscriptions. It may wait long, because its epoch and stamp keep it from undoing a later one.
-    fn execute_change(
+    pub(super) fn execute_change(
         &self,
         session: &SessionKey,
         command: Command,

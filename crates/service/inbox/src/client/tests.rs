@@ -213,6 +213,10 @@ impl Tenants for OneTenant {
     fn cluster_version(&self) -> u16 {
         bifrust_versions::CURRENT
     }
+
+    fn queued_expiry(&self, _: TenantNumber, asked: Option<u32>) -> Option<u32> {
+        asked
+    }
 }
 
 /// Sends pushes and wills to the test.

@@ -30,10 +30,12 @@ mod kind {
     pub(super) const INBOUND: u8 = 4;
     pub(super) const SEEN: u8 = 5;
     pub(super) const WILL: u8 = 6;
+    pub(super) const BLOCK: u8 = 7;
 
     pub(super) const DUE_SESSION: u8 = 1;
     pub(super) const DUE_WILL: u8 = 2;
     pub(super) const DUE_SWEEP: u8 = 3;
+    pub(super) const DUE_PURGE: u8 = 4;
 }
 
 /// The common prefix of all keys of a session.
@@ -158,6 +160,16 @@ impl Prefix {
         KeyRange::of(self.numbered(kind::SEEN, incarnation, 0))
     }
 
+    pub(crate) fn block(&self, incarnation: u64, number: u64) -> Bytes {
+        let mut key = self.numbered(kind::BLOCK, incarnation, 8);
+        key.put_u64(number);
+        key.into()
+    }
+
+    pub(crate) fn all_blocks(&self, incarnation: u64) -> KeyRange {
+        KeyRange::of(self.numbered(kind::BLOCK, incarnation, 0))
+    }
+
     pub(crate) fn will(&self, epoch: u64) -> Bytes {
         self.numbered(kind::WILL, epoch, 0).into()
     }
@@ -222,6 +234,12 @@ impl Prefix {
         KeyRange::of(key)
     }
 
+    pub(crate) fn due_purge(&self) -> Bytes {
+        let mut key = self.key(1);
+        key.put_u8(kind::DUE_PURGE);
+        key.into()
+    }
+
     pub(crate) fn due_sweep(&self, incarnation: u64) -> Bytes {
         self.numbered(kind::DUE_SWEEP, incarnation, 0).into()
     }
@@ -240,6 +258,7 @@ pub(crate) enum DeadlineKey {
     Session,
     Will { epoch: u64 },
     Sweep { incarnation: u64 },
+    Purge,
 }
 
 /// Decodes a key of `inbox_deadline`.
@@ -251,6 +270,7 @@ pub(crate) fn parse_deadline(key: &[u8]) -> Option<(SessionKey, DeadlineKey)> {
     let number = || Some(u64::from_be_bytes(number.try_into().ok()?));
     let what = match *kind {
         kind::DUE_SESSION => DeadlineKey::Session,
+        kind::DUE_PURGE => DeadlineKey::Purge,
         kind::DUE_WILL => DeadlineKey::Will { epoch: number()? },
         kind::DUE_SWEEP => DeadlineKey::Sweep {
             incarnation: number()?,

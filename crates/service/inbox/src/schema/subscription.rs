@@ -17,6 +17,8 @@ pub(crate) struct SubscriptionRow {
     /// Stamp of the SUBSCRIBE if its retained messages may not all be in the queue yet; otherwise
     /// 0.
     pub(crate) owed_since: u64,
+    /// When a connection found the subscription forbidden, in milliseconds since 1970. `None` before cluster version 6.
+    pub(crate) dormant_since_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -29,6 +31,8 @@ struct Record {
     is_leaving: bool,
     #[prost(uint64, tag = "4")]
     owed_since: u64,
+    #[prost(uint64, optional, tag = "5")]
+    dormant_since_ms: Option<u64>,
 }
 
 impl SubscriptionRow {
@@ -38,6 +42,7 @@ impl SubscriptionRow {
             id: self.options.id.map_or(0, NonZeroU32::get),
             is_leaving: self.is_leaving,
             owed_since: self.owed_since,
+            dormant_since_ms: self.dormant_since_ms,
         };
         record::encode(VERSION, &record)
     }
@@ -51,6 +56,7 @@ impl SubscriptionRow {
             options,
             is_leaving: record.is_leaving,
             owed_since: record.owed_since,
+            dormant_since_ms: record.dormant_since_ms,
         })
     }
 }
@@ -65,7 +71,8 @@ mod tests {
         #[test]
         fn it_survives_its_row(flags in 0u8..0x40, id: u32, is_leaving: bool, owed_since: u64) {
             if let Some(options) = SubscriptionOptions::from_flags(flags, NonZeroU32::new(id)) {
-                let row = SubscriptionRow { options, is_leaving, owed_since };
+                let dormant_since_ms = owed_since.checked_mul(2);
+                let row = SubscriptionRow { options, is_leaving, owed_since, dormant_since_ms };
                 prop_assert_eq!(SubscriptionRow::decode(row.encode()).unwrap(), row);
             }
         }

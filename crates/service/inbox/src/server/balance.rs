@@ -138,7 +138,7 @@ impl Mover {
         let command = Command::InsertMoved(InsertMoved {
             session,
             incarnation: *incarnation,
-            bounds: bounds(&tenant.settings.load()),
+            bounds: self.hub.timed(bounds(&tenant.settings.load())),
             messages,
         });
         let hub = self.hub.clone();

@@ -179,10 +179,9 @@ impl Hub {
                 Effect::TidyDue {
                     session,
                     incarnation,
-                } => self.timer.add_now(Task::Tidy {
-                    session,
-                    incarnation,
-                }),
+                } => self.plan_tidying(session, incarnation),
+                Effect::Expired { session, messages } => self.expired(&session, messages),
+                Effect::PurgeDue { session, at_ms } => self.plan_purge(session, at_ms),
             }
         }
         // Before the pushes: a connection that ignores a push then finds the entry with its next fetch.

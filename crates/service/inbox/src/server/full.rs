@@ -116,7 +116,7 @@ impl Tasks {
         let command = Command::CheckRoom(CheckRoom {
             session: session.clone(),
             incarnation,
-            bounds: bounds(&tenant.settings.load()),
+            bounds: self.hub.timed(bounds(&tenant.settings.load())),
         });
         let (hub, key) = (Arc::clone(&self.hub), session.clone());
         let replied = move |result| {

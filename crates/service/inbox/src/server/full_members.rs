@@ -85,7 +85,7 @@ impl Tasks {
                 let command = Command::CheckMember(CheckRoom {
                     session: session.clone(),
                     incarnation,
-                    bounds: bounds(&tenant.settings.load()),
+                    bounds: self.hub.timed(bounds(&tenant.settings.load())),
                 });
                 let replied = move |result| finish(matches!(result, Ok(Reply::Done)));
                 self.execute(&session, command, Box::new(replied));

@@ -184,6 +184,7 @@ impl Hub {
         let (what, reason) = match lost {
             Overflow::Newest => ("refused the newest", "persistent_full"),
             Overflow::Oldest => ("removed its oldest", "persistent_oldest"),
+            Overflow::Held => ("removed a dormant subscription's", "withheld"),
         };
         let level = qos.level();
         self.lost(

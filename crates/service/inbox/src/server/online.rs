@@ -219,6 +219,15 @@ impl Online {
         })
     }
 
+    /// Records that the connection may have sent the entries below `seq`.
+    pub(crate) fn raise_sent_before(&self, session: &SessionKey, epoch: u64, seq: u64) {
+        let mut shard = self.shard(named(session));
+        let entry = shard.get_mut(session).filter(|entry| entry.epoch == epoch);
+        if let Some(durable) = entry.and_then(|entry| entry.durable.as_mut()) {
+            durable.sent_before = durable.sent_before.max(seq);
+        }
+    }
+
     /// Records that the client has released all inbound generations below `floor`.
     pub(crate) fn raise_floor(&self, session: &SessionKey, epoch: u64, floor: u64) {
         let mut shard = self.shard(named(session));

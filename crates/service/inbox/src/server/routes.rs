@@ -105,6 +105,9 @@ pub(crate) trait Tenants: Send + Sync {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>>;
 
     fn cluster_version(&self) -> u16;
+
+    /// See [`Registry::queued_expiry`].
+    fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32>;
 }
 
 impl Tenants for Registry {
@@ -114,6 +117,10 @@ impl Tenants for Registry {
 
     fn cluster_version(&self) -> u16 {
         Self::cluster_version(self)
+    }
+
+    fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {
+        Self::queued_expiry(self, tenant, asked)
     }
 }
 

@@ -43,6 +43,13 @@ pub(crate) enum Task {
         session: SessionKey,
         incarnation: u64,
     },
+    /// Delete records of publishers that are gone.
+    Forget {
+        session: SessionKey,
+        incarnation: u64,
+    },
+    /// Delete expired messages from a queue.
+    Purge { session: SessionKey },
     /// Repair the routes of a session, so that they agree with its subscriptions.
     Route {
         session: SessionKey,

@@ -87,6 +87,11 @@ impl Tasks {
                 session,
                 incarnation,
             } => self.move_from(RouteEnd::of(&session, incarnation), self.reporting(task)),
+            Task::Forget {
+                session,
+                incarnation,
+            } => self.forget(session, incarnation, None, self.reporting(task)),
+            Task::Purge { session } => self.purge(session, self.reporting(task)),
             Task::CallRoutes { tenant } => {
                 self.route_repair.routes.wake(tenant);
                 self.hub.timer.finish(task, Outcome::Done);
@@ -187,6 +192,8 @@ impl Tasks {
                 None if is_served(&deadline.owner) => {}
                 None => timer.add_now(Task::Lose { session, epoch }),
             },
+            Due::Purge { at_ms: Some(at_ms) } => self.hub.plan_purge(session, at_ms),
+            Due::Purge { at_ms: None } => {}
             Due::Sweep { incarnation } => timer.add_now(Task::Sweep {
                 session,
                 incarnation,

@@ -188,11 +188,8 @@ fn end_before(meta: &Meta, command: &Attach) -> Option<EndedConnection> {
 
 /// Replaces the previous connection by the new one.
 fn resume(head: &mut Head, rows: &mut Rows<'_>, command: &Attach, effects: &mut Vec<Effect>) {
+    head.meta.sent_before = head.sent_before();
     let meta = &mut head.meta;
-    if meta.owner.is_some() {
-        let sent_before = head.queue.sent_before(meta.window, &head.received);
-        meta.sent_before = meta.sent_before.max(sent_before);
-    }
     if meta.has_will {
         cancel_or_release(&head.prefix, meta, rows, command, effects);
     }

@@ -47,7 +47,7 @@ pub(crate) enum Command {
     TakeOverAgain(Box<Attach>),
     /// Needs cluster version 4.
     SetLimits(SetLimits),
-    /// Changes nothing: it is a command because only commands know the size of a queue without reading it. Only sent
+    /// Deletes expired entries at most. Only commands know the size of a queue without reading it. Only sent
     /// after [`Reply::Full`].
     CheckRoom(CheckRoom),
     /// Like `BeginInbound`, and never confuses the publish with one from before a rollback. Needs cluster version 5.
@@ -60,6 +60,15 @@ pub(crate) enum Command {
     SettleStored(Settle),
     /// Like `CheckRoom`, for a member that [`Reply::FullMembers`] has named. Refused while its queue is full.
     CheckMember(CheckRoom),
+    /// Like `Settle`, and these finished entries have expired. Needs cluster version 6, like the commands below.
+    SettleExpired {
+        settle: Box<Settle>,
+        expired: Vec<u64>,
+    },
+    Purge(Purge),
+    SetDormant(SetDormant),
+    Hold(Hold),
+    Forget(Forget),
 }
 
 /// Gives a session to a connection.
@@ -81,7 +90,7 @@ pub(crate) struct Attach {
 
 /// The last field of an encoding, which is left out if it has its default. So programs without the field read and write
 /// the same bytes as long as nobody uses it.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AtEnd<T>(pub(crate) T);
 
 /// Ends the connection of a session.
@@ -189,6 +198,11 @@ pub(crate) struct Bounds {
     pub(crate) queues_qos0: bool,
     /// Whether a full queue removes its oldest QoS 0 message to accept a new one.
     pub(crate) drops_oldest_qos0: bool,
+    /// Whether a full queue removes held entries to accept a new one. False without `now_ms`.
+    pub(crate) drops_held: bool,
+    /// The time by which entries expire. `None` before cluster version 6: the command then neither indexes nor deletes
+    /// expiring entries, and skips no packet identifier.
+    pub(crate) now_ms: Option<u64>,
 }
 
 /// A session that gets the message.
@@ -337,6 +351,60 @@ pub(crate) struct Tidy {
     pub(crate) publishers: Vec<ClientId>,
 }
 
+/// Deletes records of publishers that had neither a session nor a will after these records were read.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Forget {
+    pub(crate) session: SessionKey,
+    pub(crate) incarnation: u64,
+    pub(crate) records: Vec<PublisherRecord>,
+}
+
+/// A row that tells which publishes or wills a session has accepted from a publisher.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PublisherRecord {
+    pub(crate) publisher: ClientId,
+    pub(crate) is_of_wills: bool,
+    pub(crate) value: Bytes,
+}
+
+impl PublisherRecord {
+    pub(crate) fn key(&self, prefix: &Prefix, incarnation: u64) -> Bytes {
+        if self.is_of_wills {
+            prefix.seen_wills(incarnation, &self.publisher)
+        } else {
+            prefix.seen(incarnation, &self.publisher)
+        }
+    }
+}
+
+/// Deletes a limited number of expired entries.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Purge {
+    pub(crate) session: SessionKey,
+    pub(crate) now_ms: u64,
+}
+
+/// Makes subscriptions dormant, or wakes them. Their routes stay.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SetDormant {
+    pub(crate) session: SessionKey,
+    pub(crate) epoch: u64,
+    pub(crate) filters: Vec<TopicFilter>,
+    /// `None` wakes the subscriptions. A subscription that is already dormant keeps its time.
+    pub(crate) since_ms: Option<u64>,
+}
+
+/// Holds unsent entries for dormant subscriptions, or releases them.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Hold {
+    pub(crate) session: SessionKey,
+    pub(crate) epoch: u64,
+    /// The connection has sent no entry from this number on.
+    pub(crate) sent_before: u64,
+    /// The number of each entry, and whether it is held from now on.
+    pub(crate) marks: Vec<(u64, bool)>,
+}
+
 /// Replaces the limits of a session, whether it has a connection or not.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SetLimits {
@@ -408,6 +476,8 @@ pub(crate) enum Reply {
         refusing: Sessions,
         members: Sessions,
     },
+    /// These entries of a [`Hold`] are no longer in the queue.
+    Gone(Vec<u64>),
 }
 
 /// Clients, each with the incarnation of its session.

@@ -138,10 +138,8 @@ fn note_end(meta: &mut Meta, command: &Detach) {
 }
 
 fn note_sent(head: &mut Head, sent_before: Option<u64>) {
-    let sent_before = sent_before.map_or_else(
-        || head.queue.sent_before(head.meta.window, &head.received),
-        |seq| seq.min(head.queue.next_seq()),
-    );
+    let sent_before =
+        sent_before.map_or_else(|| head.sent_before(), |seq| seq.min(head.queue.next_seq()));
     head.meta.sent_before = head.meta.sent_before.max(sent_before);
 }
 

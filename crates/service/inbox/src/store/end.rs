@@ -42,6 +42,9 @@ pub(super) fn end(
     let (prefix, incarnation) = (&head.prefix, head.meta.incarnation);
     rows.delete(META, prefix.meta());
     rows.delete(DEADLINE, prefix.due_session());
+    if head.index.is_some() {
+        rows.delete(DEADLINE, prefix.due_purge());
+    }
     rows.put(DEADLINE, prefix.due_sweep(incarnation), MARK);
     if let Some(cause) = cause {
         effects.push(Effect::Ended {

@@ -7,8 +7,10 @@ use bifrust_kv::Rows;
 use bifrust_model::SessionKey;
 use bifrust_model::record::RecordError;
 use bifrust_storage::Direction;
+use bytes::Bytes;
 
-use super::queue::{Held, Queue};
+use super::index::Index;
+use super::queue::{Queue, Summary};
 use crate::schema::{
     BODY, Cursor, DEADLINE, Entry, EntryRow, Inbound, META, Meta, Prefix, SUB, SessionDeadline,
     SubscriptionRow, number_at_end,
@@ -25,6 +27,7 @@ pub(crate) struct Head {
     pub(crate) meta: Meta,
     pub(crate) deadline: SessionDeadline,
     pub(crate) queue: Queue,
+    pub(super) index: Option<Box<Index>>,
     /// Entries with a received PUBREC that still wait for PUBCOMP.
     pub(crate) received: BTreeSet<u64>,
     pub(crate) inbound: BTreeMap<u16, Inbound>,
@@ -51,6 +54,7 @@ impl Head {
             meta,
             deadline,
             queue: Queue::starting_at(cursor.next_seq),
+            index: None,
             received: BTreeSet::new(),
             inbound: BTreeMap::new(),
             next_generation: cursor.next_generation,
@@ -80,6 +84,7 @@ impl Head {
         };
         head.load_queue(rows);
         head.load_inbound(rows);
+        head.index = Index::load(rows, &head.prefix, head.meta.incarnation);
         Some(head)
     }
 
@@ -90,12 +95,12 @@ impl Head {
         for (key, value) in rows.range(BODY, range.start(), range.end(), Direction::Forward) {
             let seq = number_at_end(&key).unwrap_or_else(|| damaged("entry key"));
             let qos = Entry::peek_qos(&value).unwrap_or_else(|| damaged("entry"));
-            let held = Held {
+            let entry = Summary {
                 qos,
                 weight: EntryRow::peek_len(&value) as u64,
                 is_shared: EntryRow::peek_shared(&value).is_some(),
             };
-            self.queue.restore(seq, held);
+            self.queue.restore(seq, entry);
             self.may_have_group_entries |= Entry::peek_group(&value);
         }
         let range = self.prefix.all_received(incarnation);
@@ -140,6 +145,27 @@ impl Head {
     pub(crate) fn floor(&self) -> u64 {
         let open = self.inbound.values().map(|inbound| inbound.generation);
         open.min().unwrap_or(self.next_generation)
+    }
+
+    /// The number after the last entry that the session's connections may have sent, unless the entry is held.
+    pub(super) fn sent_before(&self) -> u64 {
+        let (window, known) = (self.meta.window, self.meta.sent_before);
+        if self.meta.owner.is_none() {
+            return known;
+        }
+        // The connection also passes over entries that were sent before their subscription became dormant.
+        let from = if self.dormant_count() > 0 { known } else { 0 };
+        known.max(
+            self.queue
+                .sent_before(window, &self.received, from, |seq| self.is_held(seq)),
+        )
+    }
+
+    /// Deletes the entry with this number and key. The caller releases its shared payload.
+    pub(super) fn delete_entry(&mut self, rows: &mut Rows<'_>, seq: u64, key: Bytes) {
+        self.queue.remove(seq);
+        self.unindex_entry(rows, seq);
+        rows.delete(BODY, key);
     }
 
     pub(crate) fn write_meta(&self, rows: &mut Rows<'_>) {
@@ -221,6 +247,7 @@ impl Head {
             + 2 * self.prefix.as_bytes().len()
             + size_of_val(&self.meta.certificates[..])
             + self.queue.slots() * 4
+            + self.index.as_ref().map_or(0, |it| it.weight())
             + (self.received.len() + self.inbound.len()) * IN_A_TREE
     }
 }
@@ -231,6 +258,6 @@ pub(super) fn readable<T>(read: Result<T, RecordError>) -> T {
     read.unwrap_or_else(|error| panic!("a stored row of a persistent session is damaged: {error}"))
 }
 
-fn damaged<T>(what: &str) -> T {
+pub(super) fn damaged<T>(what: &str) -> T {
     panic!("a stored row of a persistent session is damaged: {what}")
 }

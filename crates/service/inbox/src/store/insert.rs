@@ -10,7 +10,8 @@ use super::command::{Bounds, Insert, InsertMoved, InsertRetained, Keyed, Target}
 use super::entry_values::EntryValues;
 use super::head::{Head, readable};
 use super::heads::{Heads, Named};
-use super::queue::Held;
+use super::purge::Budget;
+use super::queue::Summary;
 use super::tidy::keep_waiting;
 use super::usage_counters::Queued;
 use super::{Effect, Overflow, Reply, limits};
@@ -38,6 +39,7 @@ pub(super) fn apply(
     // session are then accepted too.
     let mut taking: Option<ClientId> = None;
     let (mut refusing, mut members) = (Vec::new(), Vec::new());
+    let mut budget = Budget::new();
     for mut target in command.targets {
         let named = Named {
             tenant: command.tenant,
@@ -65,7 +67,9 @@ pub(super) fn apply(
         if has_reserve {
             bounds = limits::with_reserve(bounds);
         }
+        budget.allow_step();
         let mut place = Place {
+            budget: &mut budget,
             tenant: command.tenant,
             client: &target.client,
             bounds,
@@ -77,6 +81,13 @@ pub(super) fn apply(
         let header = target.header;
         let before = Queued::of(place.head);
         let has_taken = place.insert(rows, header, key, &mut values, effects);
+        // A queue that takes messages beyond its limits must not report itself full because of expired ones.
+        place.purge(
+            rows,
+            |it| limits::is_full(it, command.bounds),
+            &mut values,
+            effects,
+        );
         let after = Queued::of(place.head);
         if limits::refuses(place.head, command.bounds) {
             refusing.push((target.client.clone(), target.incarnation));
@@ -110,6 +121,7 @@ pub(super) fn retained(
         return Reply::Fenced;
     };
     let place = Place {
+        budget: &mut Budget::new(),
         tenant: command.session.tenant,
         client: &command.session.client,
         bounds: limits::of_session(head, command.bounds),
@@ -139,8 +151,10 @@ pub(super) fn moved(
     let first = command.messages.first();
     let first = first.map_or(0, |(header, message)| header.value_len(message) as u64);
     bounds.messages = bounds.messages.div_ceil(2);
+    bounds.drops_held = false;
     bounds.bytes = bounds.bytes.min(first.max(bounds.bytes / 2));
     let place = Place {
+        budget: &mut Budget::new(),
         tenant: command.session.tenant,
         client: &command.session.client,
         bounds,
@@ -178,6 +192,7 @@ struct Place<'a> {
     tenant: TenantNumber,
     client: &'a ClientId,
     head: &'a mut Head,
+    budget: &'a mut Budget,
     bounds: Bounds,
 }
 
@@ -192,16 +207,12 @@ impl Place<'_> {
         let before = Queued::of(self.head);
         let mut taken = 0;
         for (header, message) in messages {
-            if header.qos > Qos::AtMostOnce && !self.has_room(header.value_len(&message)) {
+            let values = &mut EntryValues::new(&message, 1);
+            let entry = (header.qos, header.value_len(&message));
+            if header.qos > Qos::AtMostOnce && !self.make_room(rows, entry, values, effects) {
                 break;
             }
-            self.insert(
-                rows,
-                header,
-                None,
-                &mut EntryValues::new(&message, 1),
-                effects,
-            );
+            self.insert(rows, header, None, values, effects);
             taken += 1;
         }
         let end = self.head.queue.next_seq();
@@ -244,6 +255,8 @@ impl Place<'_> {
         }
         let len = header.value_len(message);
         if !is_unqueued && !self.make_room(rows, (header.qos, len), values, effects) {
+            // The newest entry may have been dropped. Its number must not be used again after a restart.
+            self.head.note_progress(rows);
             let topic = Some(message.topic.clone());
             self.overflow(header.qos, Overflow::Newest, topic, effects);
             return false;
@@ -259,11 +272,33 @@ impl Place<'_> {
             self.deliver(0, header, message, effects);
             return has_taken;
         }
-        let seq = self.head.queue.push(Held {
+        self.append(rows, (header, len), values, effects);
+        has_taken
+    }
+
+    /// Writes an entry of this length, for which the queue has room.
+    fn append(
+        &mut self,
+        rows: &mut Rows<'_>,
+        (header, len): (EntryHeader, usize),
+        values: &mut EntryValues<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (message, is_indexed) = (values.message, self.bounds.now_ms.is_some());
+        if is_indexed {
+            self.head.queue.skip_used_ids(&self.head.received);
+        }
+        let seq = self.head.queue.push(Summary {
             qos: header.qos,
             weight: len as u64,
             is_shared: values.is_sharing(),
         });
+        let is_held = self.head.is_dormant_topic(rows, &message.topic);
+        let expires_ms = message.expires_ms().filter(|_| is_indexed);
+        if let Some(at_ms) = self.head.index_entry(rows, seq, expires_ms, is_held) {
+            let session = self.session();
+            effects.push(Effect::PurgeDue { session, at_ms });
+        }
         let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
         let is_connected = self.head.meta.owner.is_some();
         let value = values.get(&header, &row, is_connected);
@@ -277,7 +312,6 @@ impl Place<'_> {
         } else {
             rows.put(BODY, row, value);
         }
-        has_taken
     }
 
     /// Reports an absent member that gets a message which another member could take.
@@ -343,14 +377,29 @@ impl Place<'_> {
         }
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        let queue = &self.head.queue;
-        queue.len() < self.bounds.messages
-            && queue.bytes().saturating_add(bytes as u64) <= self.bounds.bytes
+    /// Deletes expired entries while room `is_needed`.
+    fn purge(
+        &mut self,
+        rows: &mut Rows<'_>,
+        is_needed: impl Fn(&Head) -> bool,
+        values: &mut EntryValues<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(now_ms) = self.bounds.now_ms else {
+            return;
+        };
+        let release = |rows: &mut Rows<'_>, key: &_, value| values.release(rows, key, value);
+        let messages = self
+            .head
+            .purge(rows, now_ms, self.budget, is_needed, release);
+        if messages > 0 {
+            let session = self.session();
+            effects.push(Effect::Expired { session, messages });
+        }
     }
 
-    /// Returns whether the queue has room for an entry. A new QoS 0 message may first remove old
-    /// ones, if the tenant allows it.
+    /// Returns whether the queue has room for an entry. Expired entries make room first, and then held ones. A new QoS 0
+    /// message may also remove old ones, if the tenant allows it. A message that will be held removes only expired entries.
     fn make_room(
         &mut self,
         rows: &mut Rows<'_>,
@@ -358,27 +407,61 @@ impl Place<'_> {
         values: &mut EntryValues<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let may_drop = qos == Qos::AtMostOnce
-            && self.bounds.drops_oldest_qos0
-            && bytes as u64 <= self.bounds.bytes;
-        while !self.has_room(bytes) {
-            let oldest = may_drop.then(|| self.head.queue.oldest_qos0()).flatten();
-            let Some(seq) = oldest else {
-                // The newest entry may have been dropped. Its number must not be used again after a restart.
-                self.head.note_progress(rows);
-                return false;
-            };
-            self.head.queue.remove(seq);
-            let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
-            // The row is deleted in any case, so a damaged one must not stop the range.
-            let value = rows.get(BODY, &row).unwrap_or_default();
-            let topic = EntryRow::decode(value.clone()).ok();
-            let topic = topic.map(|row| row.entry.message.topic.clone());
-            values.release(rows, &row, value);
-            rows.delete(BODY, row);
-            self.overflow(qos, Overflow::Oldest, topic, effects);
+        let bounds = self.bounds;
+        let is_full = |head: &Head| {
+            head.queue.len() >= bounds.messages
+                || head.queue.bytes().saturating_add(bytes as u64) > bounds.bytes
+        };
+        if !is_full(self.head) {
+            return true;
         }
-        true
+        self.purge(rows, is_full, values, effects);
+        self.budget.allow_step();
+        let may_drop = bytes as u64 <= bounds.bytes
+            && !self.head.is_dormant_topic(rows, &values.message.topic);
+        while may_drop && is_full(self.head) {
+            if bounds.drops_held
+                && self.budget.is_left()
+                && let Some(seq) = self.head.oldest_held()
+            {
+                self.drop_entry(rows, seq, Overflow::Held, values, effects);
+            } else if qos == Qos::AtMostOnce
+                && bounds.drops_oldest_qos0
+                && let Some(seq) = self.head.queue.oldest_qos0()
+            {
+                self.drop_entry(rows, seq, Overflow::Oldest, values, effects);
+            } else {
+                break;
+            }
+        }
+        !is_full(self.head)
+    }
+
+    fn drop_entry(
+        &mut self,
+        rows: &mut Rows<'_>,
+        seq: u64,
+        lost: Overflow,
+        values: &mut EntryValues<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
+        // The row is deleted in any case, so a damaged one must not stop the range.
+        let value = rows.get(BODY, &row).unwrap_or_default();
+        let topic = EntryRow::decode(value.clone()).ok();
+        let topic = topic.map(|row| row.entry.message.topic.clone());
+        let qos = self
+            .head
+            .queue
+            .get(seq)
+            .map_or(Qos::AtMostOnce, |it| it.qos);
+        self.budget.spend(value.len());
+        values.release(rows, &row, value);
+        self.head.delete_entry(rows, seq, row);
+        if lost == Overflow::Held {
+            self.head.note_progress(rows);
+        }
+        self.overflow(qos, lost, topic, effects);
     }
 
     fn deliver(
@@ -403,6 +486,7 @@ impl Place<'_> {
                 subscription_ids: header.ids,
                 message: message.clone(),
                 possibly_sent: false,
+                is_held: self.head.is_held(seq),
                 has_own_limits: self.head.meta.limits != Default::default(),
             },
         });

@@ -9,6 +9,7 @@ use bifrust_model::{Message, Qos};
 use super::command::{Bounds, CheckRoom, Keyed, Reply, SetLimits};
 use super::head::Head;
 use super::heads::Heads;
+use super::{Effect, purge};
 use crate::schema::message_len;
 
 /// Bytes that a queue may hold and still get a will or a QoS 0 message while its tenant is at its quota.
@@ -28,7 +29,19 @@ pub(super) fn set(heads: &mut Heads, rows: &mut Rows<'_>, command: &SetLimits) -
     Reply::Done
 }
 
-pub(super) fn check_room(heads: &mut Heads, rows: &Rows<'_>, command: CheckRoom) -> Reply {
+pub(super) fn check_room(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: CheckRoom,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    purge::step(
+        heads,
+        rows,
+        &command.session,
+        command.bounds.now_ms,
+        effects,
+    );
     let head = heads.get(rows, &command.session);
     let head = head.filter(|head| head.meta.incarnation == command.incarnation);
     if head.is_some_and(|head| refuses(head, command.bounds)) {
@@ -37,7 +50,19 @@ pub(super) fn check_room(heads: &mut Heads, rows: &Rows<'_>, command: CheckRoom)
     Reply::Done
 }
 
-pub(super) fn check_member(heads: &mut Heads, rows: &Rows<'_>, command: CheckRoom) -> Reply {
+pub(super) fn check_member(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: CheckRoom,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    purge::step(
+        heads,
+        rows,
+        &command.session,
+        command.bounds.now_ms,
+        effects,
+    );
     let head = heads.get(rows, &command.session);
     let head = head.filter(|head| head.meta.incarnation == command.incarnation);
     if head.is_some_and(|head| is_full(head, command.bounds)) {

@@ -10,10 +10,10 @@ use bifrust_storage::{Direction, Read, StorageError};
 use bifrust_text::search::Search;
 use bytes::Bytes;
 
-use super::{listing, movable};
+use super::{AtEnd, PublisherRecord, listing, movable};
 use crate::schema::{
-    BODY, DEADLINE, DeadlineKey, Entry, EntryRow, META, PAYLOAD, Prefix, SUB, SessionDeadline,
-    SubscriptionRow, WillDeadline, WillRow, number_at_end, parse_deadline,
+    BODY, Block, DEADLINE, DeadlineKey, Entry, EntryRow, IndexRoot, META, PAYLOAD, Prefix, SUB,
+    SessionDeadline, SubscriptionRow, WillDeadline, WillRow, number_at_end, parse_deadline,
 };
 use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Will};
 
@@ -47,6 +47,12 @@ pub(crate) enum Query {
         incarnation: u64,
         after: Option<ClientId>,
         limit: usize,
+    },
+    /// Reads the session's records of publishers, after the given one. Needs cluster version 6.
+    Records {
+        session: SessionKey,
+        incarnation: u64,
+        after: Option<PublisherRecord>,
     },
     /// Reads a will that is due.
     Will { session: SessionKey, epoch: u64 },
@@ -109,6 +115,8 @@ pub(crate) enum Answer {
         leaving: Vec<TopicFilter>,
         /// The filter after which to continue; `None` after the last page.
         last: Option<TopicFilter>,
+        /// The dormant ones among `subscriptions`, each with the time since when. Empty before cluster version 6.
+        dormant: AtEnd<Vec<(TopicFilter, u64)>>,
     },
     RouteChange(Option<RouteChange>),
     Entries {
@@ -119,6 +127,7 @@ pub(crate) enum Answer {
     },
     Shared(Vec<Entry>),
     Publishers(Vec<ClientId>),
+    Records(Vec<PublisherRecord>),
     /// A will, and the node that is sending it.
     Will(Option<(Will, Option<NodeRef>)>),
     Deadlines {
@@ -157,6 +166,7 @@ pub(crate) enum Due {
     Session(SessionDeadline),
     Will { epoch: u64, deadline: WillDeadline },
     Sweep { incarnation: u64 },
+    Purge { at_ms: Option<u64> },
 }
 
 pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageError> {
@@ -203,6 +213,11 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             after,
             limit,
         } => publishers(read, &session, incarnation, after.as_ref(), limit),
+        Query::Records {
+            session,
+            incarnation,
+            after,
+        } => records(read, &session, incarnation, after),
         Query::Will { session, epoch } => will(read, &session, epoch),
         Query::Deadlines { from, limit } => deadlines(read, from, limit),
         Query::Sessions {
@@ -264,6 +279,7 @@ fn subscriptions(
     let mut rows = read.range(SUB, start, range.end(), Direction::Forward);
     let mut subscriptions = Vec::new();
     let mut owed = Vec::new();
+    let mut dormant = Vec::new();
     let mut leaving = Vec::new();
     let mut last = None;
     for row in rows.by_ref().take(limit) {
@@ -277,6 +293,7 @@ fn subscriptions(
             leaving.push(filter);
         } else {
             let options = row.options;
+            dormant.extend(row.dormant_since_ms.map(|at_ms| (filter.clone(), at_ms)));
             let subscription = Subscription { filter, options };
             if row.owed_since > 0 {
                 owed.push(subscription.clone());
@@ -292,6 +309,7 @@ fn subscriptions(
         owed,
         leaving,
         last,
+        dormant: AtEnd(dormant),
     })
 }
 
@@ -338,6 +356,51 @@ fn publishers(
     Ok(Answer::Publishers(publishers))
 }
 
+fn records(
+    read: &dyn Read,
+    session: &SessionKey,
+    incarnation: u64,
+    after: Option<PublisherRecord>,
+) -> Result<Answer, StorageError> {
+    const PAGE: usize = 64;
+    let prefix = Prefix::new(session);
+    let range = prefix.all_seen(incarnation);
+    let after = after.map(|record| record.key(&prefix, incarnation));
+    let start = after
+        .as_deref()
+        .map_or_else(|| range.start(), Bound::Excluded);
+    let mut records = Vec::new();
+    for row in read
+        .range(META, start, range.end(), Direction::Forward)
+        .take(PAGE)
+    {
+        let (key, value) = row?;
+        let publisher = prefix.publisher_of(&key);
+        records.push(PublisherRecord {
+            publisher: readable(publisher.ok_or(RecordError::Invalid("publisher key")))?,
+            is_of_wills: key.ends_with(&[0]),
+            value,
+        });
+    }
+    Ok(Answer::Records(records))
+}
+
+/// Returns a function that tells whether an entry is held. It reads one row for consecutive entries of a block.
+fn held_marks(
+    read: &dyn Read,
+    prefix: &Prefix,
+    incarnation: u64,
+) -> impl FnMut(u64) -> Result<bool, StorageError> {
+    let (mut number, mut block) = (None, Block::default());
+    move |seq| {
+        if number.replace(Block::of(seq)) != Some(Block::of(seq)) {
+            let row = read.get(META, &prefix.block(incarnation, Block::of(seq)))?;
+            block = readable(row.map(Block::decode).transpose())?.unwrap_or_default();
+        }
+        Ok(block.holds(seq))
+    }
+}
+
 fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     let prefix = Prefix::new(&page.session);
     let first = match page.from {
@@ -350,6 +413,7 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     let mut expired = Vec::new();
     let mut bytes = 0;
     let mut end_of_queue = page.from;
+    let mut is_held = held_marks(read, &prefix, page.incarnation);
     let rows = read.range(
         BODY,
         Bound::Included(&start),
@@ -371,7 +435,8 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
         }
         let row = readable(EntryRow::decode(value))?;
         let Entry { header, message } = &row.entry;
-        let possibly_sent = header.qos > Qos::AtMostOnce && seq < page.sent_before;
+        let is_held = is_held(seq)?;
+        let possibly_sent = header.qos > Qos::AtMostOnce && seq < page.sent_before && !is_held;
         // Only messages whose delivery has not started may expire (MQTT-3.3.2-5).
         if message.expiry(page.now_ms) == Expiry::Expired && !possibly_sent {
             expired.push(seq);
@@ -391,6 +456,7 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
             message,
             possibly_sent,
             has_own_limits: false,
+            is_held,
         });
     }
     Ok(Answer::Entries {
@@ -420,6 +486,9 @@ fn deadlines(read: &dyn Read, from: Option<Bytes>, limit: usize) -> Result<Answe
                 deadline: readable(WillDeadline::decode(value))?,
             },
             DeadlineKey::Sweep { incarnation } => Due::Sweep { incarnation },
+            DeadlineKey::Purge => Due::Purge {
+                at_ms: readable(IndexRoot::decode(value))?.due_ms,
+            },
         };
         found.push((session, due));
         next = Some(next_key(&key));

@@ -1,13 +1,33 @@
 //! The numbers, QoS and sizes of a session's queue entries, without the messages. This is enough to
 //! number, limit and settle entries without reading rows.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bifrust_model::Qos;
 
+use crate::packet_id;
+
 /// At least this many unused numbers in a row get no slots. A reconciliation leaves out thousands in each session.
 const GAP_MIN: u64 = 1_024;
+
+/// Number of packet identifiers.
+const IDS: u64 = 65_535;
+
+/// A shorter queue gives each new entry a packet identifier that no other entry has. Commands depend on this number.
+const UNIQUE_IDS_BELOW: usize = 32_768;
+
+/// A straggler takes the memory of about this many slots.
+const STRAGGLER_SLOTS: usize = 16;
+
+/// Maximum number of entries that one push turns into stragglers.
+const THINNED_MAX: usize = 64;
+
+/// With more gaps, the entries before them become stragglers, because each lookup visits the gaps.
+const GAPS_MAX: usize = 8;
+
+/// Maximum number of held entries that [`Queue::sent_before`] passes. Commands depend on this number.
+const PASSED_MAX: usize = 16_384;
 
 /// Uses four bytes for each number from the first queued entry to the last number assigned, except in gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +42,15 @@ pub(crate) struct Queue {
     qos0: u32,
     /// There are no QoS 0 entries below this number.
     qos0_from: u64,
+    stragglers: Option<Box<Stragglers>>,
+}
+
+/// Entries below the first slot. They have stayed while many later entries were settled, because they are held or
+/// unacknowledged. Whether an entry is here or in a slot changes no result.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Stragglers {
+    by_seq: BTreeMap<u64, Slot>,
+    by_id: BTreeSet<(u16, u64)>,
 }
 
 /// 0 for a settled entry. Otherwise the two lowest bits are QoS + 1, the next one tells whether the payload is
@@ -34,16 +63,16 @@ const FLAG_BITS: u32 = 3;
 const GONE: Slot = Slot(0);
 
 impl Slot {
-    fn new(held: Held) -> Self {
+    fn new(entry: Summary) -> Self {
         // Sizes always fit: the limit is 512 MiB, and MQTT packets have at most 256 MiB.
-        let weight = u32::try_from(held.weight).unwrap_or(u32::MAX) & (u32::MAX >> FLAG_BITS);
-        let shared = if held.is_shared { SHARED } else { 0 };
-        Self(weight << FLAG_BITS | shared | (u32::from(held.qos.level()) + 1))
+        let weight = u32::try_from(entry.weight).unwrap_or(u32::MAX) & (u32::MAX >> FLAG_BITS);
+        let shared = if entry.is_shared { SHARED } else { 0 };
+        Self(weight << FLAG_BITS | shared | (u32::from(entry.qos.level()) + 1))
     }
 
-    fn entry(self) -> Option<Held> {
+    fn entry(self) -> Option<Summary> {
         let level = (self.0 & 3).checked_sub(1)?;
-        Some(Held {
+        Some(Summary {
             qos: Qos::from_level(level as u8)?,
             weight: u64::from(self.0 >> FLAG_BITS),
             is_shared: self.0 & SHARED != 0,
@@ -53,7 +82,7 @@ impl Slot {
 
 /// The QoS and the size of a queued entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct Summary {
     pub(crate) qos: Qos,
     pub(crate) weight: u64,
     /// Whether the entry has a [shared payload](super::payloads).
@@ -71,17 +100,18 @@ impl Queue {
             bytes: 0,
             qos0: 0,
             qos0_from: next_seq,
+            stragglers: None,
         }
     }
 
     /// Adds an entry found in the rows. Call this in ascending order.
-    pub(crate) fn restore(&mut self, seq: u64, held: Held) {
-        if self.slots.is_empty() {
+    pub(crate) fn restore(&mut self, seq: u64, entry: Summary) {
+        if self.live == 0 {
             self.base = seq;
             self.qos0_from = seq;
         }
         self.skip_to(seq);
-        self.push(held);
+        self.push(entry);
     }
 
     /// Marks all numbers below `next_seq` as used.
@@ -99,24 +129,85 @@ impl Queue {
     }
 
     /// Adds an entry and returns its number.
-    pub(crate) fn push(&mut self, held: Held) -> u64 {
+    pub(crate) fn push(&mut self, entry: Summary) -> u64 {
         let seq = self.next_seq();
-        let slot = Slot::new(held);
+        let slot = Slot::new(entry);
         self.slots.push_back(slot);
         self.live += 1;
-        self.bytes += slot.entry().map_or(0, |held| held.weight);
-        self.qos0 += u32::from(held.qos == Qos::AtMostOnce);
+        self.bytes += slot.entry().map_or(0, |entry| entry.weight);
+        self.qos0 += u32::from(entry.qos == Qos::AtMostOnce);
+        if self.slots.len() > GAP_MIN as usize || !self.gaps.is_empty() {
+            self.thin_out();
+        }
         seq
     }
 
+    /// Turns the first entries into stragglers while most numbers behind them are unused.
+    fn thin_out(&mut self) {
+        for _ in 0..THINNED_MAX {
+            let justified =
+                ((self.live as usize - self.straggler_count()) * STRAGGLER_SLOTS) as u64;
+            let is_sparse = self.slots.len() as u64 > justified + GAP_MIN
+                || self.gaps.len() > GAPS_MAX
+                || self.next_seq() - self.base > justified + 2 * IDS;
+            let Some(first) = self.slots.front_mut().filter(|_| is_sparse) else {
+                return;
+            };
+            let stragglers = self.stragglers.get_or_insert_default();
+            stragglers
+                .by_seq
+                .insert(self.base, std::mem::replace(first, GONE));
+            stragglers.by_id.insert((packet_id(self.base), self.base));
+            self.drop_settled();
+        }
+    }
+
+    fn straggler_count(&self) -> usize {
+        self.stragglers.as_ref().map_or(0, |it| it.by_seq.len())
+    }
+
+    /// Leaves out the next numbers while queued or `received` entries have their packet identifiers. A new entry with
+    /// such an identifier could not be sent before the old entry is finished, and would block all later ones.
+    pub(crate) fn skip_used_ids(&mut self, received: &BTreeSet<u64>) {
+        let (first, mut next) = (self.first_seq(), self.next_seq());
+        let oldest = received.first().map_or(first, |seq| first.min(*seq));
+        if next - oldest < IDS || self.live as usize + received.len() >= UNIQUE_IDS_BELOW {
+            return;
+        }
+        while self.has_id_of(next) || has_id_of(received, next) {
+            next += 1;
+        }
+        self.skip_to(next);
+    }
+
+    /// Whether an entry has the packet identifier of this unused number.
+    fn has_id_of(&self, seq: u64) -> bool {
+        let id = packet_id(seq);
+        let mut rounds = 1..=(seq - self.base) / IDS;
+        rounds.any(|round| self.get(seq - round * IDS).is_some())
+            || (self.stragglers.as_ref())
+                .is_some_and(|it| it.by_id.range((id, 0)..(id, seq)).next().is_some())
+    }
+
     /// Removes an entry, if it exists.
-    pub(crate) fn remove(&mut self, seq: u64) -> Option<Held> {
-        let held = self.get(seq)?;
-        let at = self.position(seq)?;
-        self.slots[at] = GONE;
+    pub(crate) fn remove(&mut self, seq: u64) -> Option<Summary> {
+        let entry = self.get(seq)?;
         self.live -= 1;
-        self.bytes -= held.weight;
-        self.qos0 -= u32::from(held.qos == Qos::AtMostOnce);
+        self.bytes -= entry.weight;
+        self.qos0 -= u32::from(entry.qos == Qos::AtMostOnce);
+        if let Some(at) = self.position(seq) {
+            self.slots[at] = GONE;
+            self.drop_settled();
+        } else if let Some(stragglers) = &mut self.stragglers {
+            stragglers.by_seq.remove(&seq);
+            stragglers.by_id.remove(&(packet_id(seq), seq));
+            self.stragglers.take_if(|it| it.by_seq.is_empty());
+        }
+        Some(entry)
+    }
+
+    /// Removes the unused slots at the front.
+    fn drop_settled(&mut self) {
         let next_seq = self.next_seq();
         while self.slots.front() == Some(&GONE) {
             self.slots.pop_front();
@@ -130,11 +221,25 @@ impl Queue {
             // Free the memory of a queue that was long.
             self.slots.shrink_to(16);
         }
-        Some(held)
     }
 
-    pub(crate) fn get(&self, seq: u64) -> Option<Held> {
-        self.slots.get(self.position(seq)?)?.entry()
+    pub(crate) fn get(&self, seq: u64) -> Option<Summary> {
+        match self.position(seq) {
+            Some(at) => self.slots.get(at)?.entry(),
+            None => self.stragglers.as_ref()?.by_seq.get(&seq)?.entry(),
+        }
+    }
+
+    /// The numbers of the entries from `from` on, each with its QoS.
+    fn entries_from(&self, from: u64) -> impl Iterator<Item = (u64, Qos)> {
+        let stragglers = self
+            .stragglers
+            .iter()
+            .flat_map(move |it| it.by_seq.range(from..));
+        let seqs = stragglers
+            .map(|(seq, _)| *seq)
+            .chain(from.max(self.base)..self.next_seq());
+        seqs.filter_map(|seq| Some((seq, self.get(seq)?.qos)))
     }
 
     /// Where the slot of a number is, or would be.
@@ -151,7 +256,11 @@ impl Queue {
 
     /// Number of the first queued entry, or the next number if the queue is empty.
     pub(crate) fn first_seq(&self) -> u64 {
-        self.base
+        let straggler = self
+            .stragglers
+            .as_ref()
+            .and_then(|it| it.by_seq.keys().next());
+        straggler.copied().unwrap_or(self.base)
     }
 
     pub(crate) fn next_seq(&self) -> u64 {
@@ -169,7 +278,7 @@ impl Queue {
 
     /// Allocated slots, including those of settled entries between queued ones.
     pub(crate) fn slots(&self) -> usize {
-        self.slots.capacity()
+        self.slots.capacity() + self.straggler_count() * STRAGGLER_SLOTS
     }
 
     /// Number of the oldest QoS 0 entry.
@@ -178,10 +287,9 @@ impl Queue {
             self.qos0_from = self.next_seq();
             return None;
         }
-        let mut seq = self.qos0_from.max(self.base);
-        while self.get(seq).is_none_or(|held| held.qos != Qos::AtMostOnce) {
-            seq += 1;
-        }
+        let (seq, _) = self
+            .entries_from(self.qos0_from)
+            .find(|(_, qos)| *qos == Qos::AtMostOnce)?;
         self.qos0_from = seq;
         Some(seq)
     }
@@ -189,21 +297,48 @@ impl Queue {
     /// The number after the last entry that a connection with this Receive Maximum may have sent.
     /// Connections send in order, and send more only after earlier entries are durably settled.
     /// `received` are the entries for which PUBREC was received.
-    pub(crate) fn sent_before(&self, window: u16, received: &BTreeSet<u64>) -> u64 {
-        let early = received.range(..self.base).count();
-        let Some(mut left) = usize::from(window).checked_sub(early) else {
-            return self.base;
+    /// The connection may have passed over held entries and entries below `from`, so they take no place in its window.
+    pub(crate) fn sent_before(
+        &self,
+        window: u16,
+        received: &BTreeSet<u64>,
+        from: u64,
+        is_held: impl Fn(u64) -> bool,
+    ) -> u64 {
+        let from = from.max(self.first_seq());
+        let Some(last) = usize::from(window).checked_sub(received.range(..from).count() + 1) else {
+            return from;
         };
-        for seq in self.base..self.next_seq() {
-            if left == 0 {
-                return seq;
+        let (mut in_flight, mut passed) = (Vec::new(), 0);
+        for (seq, qos) in self.entries_from(from) {
+            if in_flight.len() > last || passed > PASSED_MAX {
+                break;
             }
-            let in_flight = self.get(seq).is_some_and(|held| held.qos > Qos::AtMostOnce)
-                || received.contains(&seq);
-            left -= usize::from(in_flight);
+            if is_held(seq) {
+                passed += 1;
+            } else if qos > Qos::AtMostOnce {
+                in_flight.push(seq);
+            }
         }
-        self.next_seq()
+        in_flight.extend(received.range(from..));
+        in_flight.sort_unstable();
+        in_flight
+            .get(last)
+            .map_or_else(|| self.next_seq(), |seq| seq + 1)
     }
+}
+
+/// Whether one of the `numbers` has the packet identifier of the higher number `seq`. Takes one lookup for each round of
+/// identifiers in which there are numbers.
+fn has_id_of(numbers: &BTreeSet<u64>, seq: u64) -> bool {
+    let mut from = 0;
+    while let Some(number) = numbers.range(from..seq).next() {
+        from = number + (seq - number) % IDS;
+        if from == *number {
+            return true;
+        }
+    }
+    false
 }
 
 #[cfg(test)]
@@ -221,9 +356,9 @@ mod tests {
         DropOldest,
     }
 
-    fn held(qos: Qos, weight: u64) -> Held {
+    fn entry(qos: Qos, weight: u64) -> Summary {
         let is_shared = weight.is_multiple_of(2);
-        Held {
+        Summary {
             qos,
             weight,
             is_shared,
@@ -239,12 +374,41 @@ mod tests {
     }
 
     #[test]
+    fn entries_that_stay_keep_their_identifiers_and_cost_no_slots_for_later_ones() {
+        let entry = Summary {
+            qos: Qos::AtLeastOnce,
+            weight: 1,
+            is_shared: false,
+        };
+        let (mut queue, mut staying) = (Queue::starting_at(1), BTreeMap::new());
+        for n in 0..140_000 {
+            queue.skip_used_ids(&BTreeSet::new());
+            let seq = queue.push(entry);
+            assert!(!staying.contains_key(&packet_id(seq)));
+            if n % 5_000 == 0 {
+                staying.insert(packet_id(seq), seq);
+            } else {
+                queue.remove(seq);
+            }
+        }
+        assert!(queue.slots() < 3_000);
+        assert_eq!(
+            queue.sent_before(2, &BTreeSet::new(), 0, |seq| seq == 1),
+            10_002
+        );
+        for seq in BTreeSet::from_iter(staying.into_values()) {
+            assert_eq!((queue.first_seq(), queue.remove(seq)), (seq, Some(entry)));
+        }
+        assert_eq!((queue.len(), queue.first_seq()), (0, queue.next_seq()));
+    }
+
+    #[test]
     fn skipped_numbers_take_no_memory() {
         let mut queue = Queue::starting_at(1);
-        let mut numbers = vec![queue.push(held(Qos::AtMostOnce, 1))];
+        let mut numbers = vec![queue.push(entry(Qos::AtMostOnce, 1))];
         for skips in [1, 2] {
             (0..skips).for_each(|_| queue.skip_to(queue.next_seq() + 20_000));
-            numbers.push(queue.push(held(Qos::AtMostOnce, numbers.len() as u64 + 1)));
+            numbers.push(queue.push(entry(Qos::AtMostOnce, numbers.len() as u64 + 1)));
         }
         queue.skip_to(queue.next_seq() + 20_000);
         assert_eq!(numbers, [1, 20_002, 60_003]);
@@ -252,7 +416,7 @@ mod tests {
         assert!([2, 20_001, 20_003, 60_002, 60_004].map(|seq| queue.get(seq)) == [None; 5]);
         for (weight, seq) in (1..).zip(numbers) {
             assert_eq!((queue.first_seq(), queue.oldest_qos0()), (seq, Some(seq)));
-            assert_eq!(queue.remove(seq).map(|held| held.weight), Some(weight));
+            assert_eq!(queue.remove(seq).map(|entry| entry.weight), Some(weight));
             assert_eq!(queue.next_seq(), 80_004);
         }
         assert_eq!(queue.first_seq(), 80_004);
@@ -270,13 +434,13 @@ mod tests {
                 match step {
                     Step::Push(level, weight) => {
                         let qos = Qos::from_level(level).unwrap();
-                        prop_assert_eq!(queue.push(held(qos, weight.into())), next);
-                        model.insert(next, held(qos, weight.into()));
+                        prop_assert_eq!(queue.push(entry(qos, weight.into())), next);
+                        model.insert(next, entry(qos, weight.into()));
                         next += 1;
                     }
                     Step::Remove(seq) => prop_assert_eq!(queue.remove(seq), model.remove(&seq)),
                     Step::DropOldest => {
-                        let oldest = model.iter().find(|(_, held)| held.qos == Qos::AtMostOnce);
+                        let oldest = model.iter().find(|(_, entry)| entry.qos == Qos::AtMostOnce);
                         let oldest = oldest.map(|(seq, _)| *seq);
                         prop_assert_eq!(queue.oldest_qos0(), oldest);
                         oldest.map(|seq| (queue.remove(seq), model.remove(&seq)));
@@ -284,21 +448,21 @@ mod tests {
                 }
                 prop_assert_eq!(queue.next_seq(), next);
                 prop_assert_eq!(queue.len() as usize, model.len());
-                prop_assert_eq!(queue.bytes(), model.values().map(|held| held.weight).sum::<u64>());
+                prop_assert_eq!(queue.bytes(), model.values().map(|entry| entry.weight).sum::<u64>());
                 prop_assert_eq!(queue.first_seq(), model.keys().next().copied().unwrap_or(next));
             }
             let mut restored = Queue::starting_at(start);
-            for (seq, held) in &model {
-                restored.restore(*seq, *held);
+            for (seq, entry) in &model {
+                restored.restore(*seq, *entry);
             }
             restored.skip_to(next);
             prop_assert_eq!(restored.next_seq(), next);
             prop_assert_eq!(restored.oldest_qos0(), queue.oldest_qos0());
             let none = BTreeSet::new();
-            let sent = queue.sent_before(window, &none);
-            let counted = model.range(..sent).filter(|(_, held)| held.qos > Qos::AtMostOnce).count();
+            let sent = queue.sent_before(window, &none, 0, |_| false);
+            let counted = model.range(..sent).filter(|(_, entry)| entry.qos > Qos::AtMostOnce).count();
             prop_assert!(counted <= window.into());
-            let all = model.values().filter(|held| held.qos > Qos::AtMostOnce).count();
+            let all = model.values().filter(|entry| entry.qos > Qos::AtMostOnce).count();
             prop_assert_eq!(counted, all.min(window.into()));
         }
     }
@@ -307,13 +471,13 @@ mod tests {
     fn received_entries_fill_the_window_too() {
         let mut queue = Queue::starting_at(1);
         for _ in 0..5 {
-            queue.push(held(Qos::ExactlyOnce, 1));
+            queue.push(entry(Qos::ExactlyOnce, 1));
         }
         queue.remove(1);
         queue.remove(3);
         let received = BTreeSet::from([1, 3]);
-        assert_eq!(queue.sent_before(2, &received), 3);
-        assert_eq!(queue.sent_before(3, &received), 4);
-        assert_eq!(queue.sent_before(9, &received), 6);
+        assert_eq!(queue.sent_before(2, &received, 0, |_| false), 3);
+        assert_eq!(queue.sent_before(3, &received, 0, |_| false), 4);
+        assert_eq!(queue.sent_before(9, &received, 0, |_| false), 6);
     }
 }

@@ -7,7 +7,7 @@ use super::command::Settle;
 use super::head::Head;
 use super::heads::Heads;
 use super::usage_counters::Queued;
-use super::{Reply, payloads};
+use super::{Effect, Reply, payloads};
 use crate::schema::{BODY, MARK, META};
 
 /// Settles entries for the connection that owns the session.
@@ -18,6 +18,22 @@ pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) ->
     let (before, after) = settle(head, rows, command);
     heads.change(command.session.tenant).queue(before, after);
     Reply::Done
+}
+
+/// Like [`apply`], and counts the `expired` ones among the finished entries, unless a purge has already deleted them.
+pub(super) fn with_expired(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: &Settle,
+    expired: &[u64],
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    if let Some(head) = heads.owned(rows, &command.session, command.epoch) {
+        let queued = expired.iter().filter_map(|seq| head.queue.get(*seq));
+        let (session, messages) = (command.session.clone(), queued.count() as u64);
+        effects.extend((messages > 0).then_some(Effect::Expired { session, messages }));
+    }
+    apply(heads, rows, command)
 }
 
 /// Settles entries that have moved away from an absent member of a group.
@@ -48,7 +64,7 @@ fn settle(head: &mut Head, rows: &mut Rows<'_>, command: &Settle) -> (Queued, Qu
 /// Handles a PUBREC: the client has the message, so only its number is kept until PUBCOMP.
 fn receive(head: &mut Head, rows: &mut Rows<'_>, seq: u64) {
     let queued = head.queue.get(seq);
-    if queued.is_none_or(|held| held.qos != Qos::ExactlyOnce) {
+    if queued.is_none_or(|queued| queued.qos != Qos::ExactlyOnce) {
         return;
     }
     let incarnation = head.meta.incarnation;
@@ -65,15 +81,15 @@ fn finish(head: &mut Head, rows: &mut Rows<'_>, seq: u64) {
 
 /// Deletes an entry. Returns whether the queue had it.
 fn remove(head: &mut Head, rows: &mut Rows<'_>, seq: u64) -> bool {
-    let Some(held) = head.queue.remove(seq) else {
+    let Some(queued) = head.queue.get(seq) else {
         return false;
     };
     let row = head.prefix.entry(head.meta.incarnation, seq);
-    if held.is_shared
+    if queued.is_shared
         && let Some(entry) = rows.get(BODY, &row)
     {
         payloads::release(rows, entry);
     }
-    rows.delete(BODY, row);
+    head.delete_entry(rows, seq, row);
     true
 }

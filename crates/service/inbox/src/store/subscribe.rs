@@ -27,6 +27,7 @@ pub(super) fn add(
         return late(head);
     }
     let mut count = head.count_subscriptions(rows);
+    let mut dormant = 0;
     let (_, change) = changed.insert((command.session.tenant, Change::default()));
     let mut results = Vec::with_capacity(command.subscriptions.len());
     for subscription in &command.subscriptions {
@@ -41,6 +42,7 @@ pub(super) fn add(
             Subscribed::New
         };
         if result != Subscribed::QuotaExceeded {
+            dormant -= i32::from(row.is_some_and(|row| row.dormant_since_ms.is_some()));
             let is_owed = match subscription.options.retain_handling {
                 RetainHandling::Send => true,
                 RetainHandling::SendIfNew => result == Subscribed::New,
@@ -49,6 +51,7 @@ pub(super) fn add(
             let row = SubscriptionRow {
                 options: subscription.options,
                 is_leaving: false,
+                dormant_since_ms: None,
                 owed_since: if is_owed && !subscription.filter.is_shared() {
                     command.stamp.0
                 } else {
@@ -61,6 +64,7 @@ pub(super) fn add(
         results.push(result);
     }
     head.subscriptions = Some(count);
+    head.note_subscriptions(rows, dormant);
     Reply::Subscribed {
         results,
         was_unrouted: note_change(head, rows, command.stamp.0),
@@ -91,6 +95,7 @@ pub(super) fn remove(
         return late(head);
     }
     let mut count = head.count_subscriptions(rows);
+    let mut dormant = 0;
     let (_, change) = changed.insert((command.session.tenant, Change::default()));
     let mut existed = Vec::with_capacity(command.filters.len());
     for filter in &command.filters {
@@ -105,10 +110,12 @@ pub(super) fn remove(
             };
             put(head, rows, filter, row);
             count = count.saturating_sub(1);
+            dormant -= i32::from(row.dormant_since_ms.is_some());
             change.subscription(filter, -1);
         }
     }
     head.subscriptions = Some(count);
+    head.note_subscriptions(rows, dormant);
     let was_unrouted = if existed.contains(&true) {
         note_change(head, rows, command.stamp.0)
     } else {
@@ -159,13 +166,13 @@ pub(super) fn end_retained(heads: &mut Heads, rows: &mut Rows<'_>, command: &End
     Reply::Done
 }
 
-fn find(head: &Head, rows: &Rows<'_>, filter: &TopicFilter) -> Option<SubscriptionRow> {
+pub(super) fn find(head: &Head, rows: &Rows<'_>, filter: &TopicFilter) -> Option<SubscriptionRow> {
     let key = head.prefix.subscription(head.meta.incarnation, filter);
     let value = rows.get(SUB, &key)?;
     Some(readable(SubscriptionRow::decode(value)))
 }
 
-fn put(head: &Head, rows: &mut Rows<'_>, filter: &TopicFilter, row: SubscriptionRow) {
+pub(super) fn put(head: &Head, rows: &mut Rows<'_>, filter: &TopicFilter, row: SubscriptionRow) {
     let key = head.prefix.subscription(head.meta.incarnation, filter);
     rows.put(SUB, key, row.encode());
 }

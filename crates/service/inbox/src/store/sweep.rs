@@ -46,6 +46,7 @@ pub(super) fn apply(
         prefix.all_received(incarnation),
         prefix.all_inbound(incarnation),
         prefix.all_seen(incarnation),
+        prefix.all_blocks(incarnation),
     ] {
         left -= delete_some(rows, META, &range, left, |_| ());
     }

@@ -1,7 +1,9 @@
+mod index;
 mod members;
 mod model;
 mod ownership;
 mod queue;
+mod queue_model;
 mod repetition;
 mod rollback;
 mod shared_payloads;
@@ -31,6 +33,8 @@ pub(super) const BOUNDS: Bounds = Bounds {
     bytes: 10_000,
     queues_qos0: true,
     drops_oldest_qos0: false,
+    drops_held: false,
+    now_ms: None,
 };
 
 pub(super) const ALL: PageLimit = PageLimit {

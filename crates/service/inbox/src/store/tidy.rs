@@ -5,7 +5,7 @@ use bifrust_model::{ClientId, SessionKey, TenantNumber};
 use bifrust_storage::Direction;
 
 use super::Reply;
-use super::command::Tidy;
+use super::command::{Forget, Tidy};
 use super::head::readable;
 use super::heads::Heads;
 use crate::schema::{DEADLINE, Inbound, META, Meta, Prefix, Seen, SeenWills};
@@ -40,6 +40,18 @@ pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Tidy) -> R
     Reply::Done
 }
 
+/// Deletes the records that have not changed since they were read.
+pub(super) fn forget(rows: &mut Rows<'_>, command: &Forget) -> Reply {
+    let prefix = Prefix::new(&command.session);
+    for record in &command.records {
+        let key = record.key(&prefix, command.incarnation);
+        if rows.get(META, &key).as_ref() == Some(&record.value) {
+            rows.delete(META, key);
+        }
+    }
+    Reply::Done
+}
+
 /// Keeps only the wills that may be repeated, which are those that still have rows. If the rows are in another range,
 /// the latest ones stay.
 pub(super) fn keep_waiting(
@@ -62,8 +74,8 @@ pub(super) fn keep_waiting(
 }
 
 /// Whether the publisher may repeat a publish in this record. Reads the publisher's rows directly,
-/// because its session need not be in use. If they are in another range, the record stays until this
-/// session ends.
+/// because its session need not be in use. If they are in another range, the record stays for
+/// [`forget`].
 fn is_needed(rows: &Rows<'_>, session: &SessionKey, publisher: &ClientId, seen: &Seen) -> bool {
     let prefix = Prefix::new(&SessionKey {
         tenant: session.tenant,

@@ -124,8 +124,8 @@ pub(super) fn commands_use_the_api(site: &Site<'_>) {
         "subscription add c a/# --qos 2 --subscription-id 7",
         "subscribed client c to a/#",
     );
-    says("subscription list", "c a/# 2 no no 7");
-    says("subscription list c", "c a/# 2 no no 7");
+    says("subscription list", "c a/# 2 no no 7 no");
+    says("subscription list c", "c a/# 2 no no 7 no");
     says("client show c", "subscriptions: a/# (QoS 2)");
     says(
         "subscription remove c a/#",

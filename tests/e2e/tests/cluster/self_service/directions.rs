@@ -122,7 +122,7 @@ fn a_plan_denies_the_unnamed_direction_to_connected_clients_of_each_source() {
 }
 
 #[test]
-fn the_setting_ends_subscriptions_and_shows_in_commands() {
+fn the_setting_suspends_subscriptions_and_shows_in_commands() {
     let service = Service::start(1);
     let (acme, api) = (service.tenant("acme"), &service.operator);
     for (user, rules) in [("up", json!(["any"])), ("later", Value::Null)] {
@@ -139,22 +139,28 @@ fn the_setting_ends_subscriptions_and_shows_in_commands() {
         client.subscribe("any", 1);
         client
     });
-    let has_none =
-        |id: &str| acme.get(&format!("clients/{id}/subscriptions"))["items"] == json!([]);
+    let is_dormant =
+        |id: &str| acme.get(&format!("clients/{id}/subscriptions"))["items"][0]["dormant"] == true;
 
     run(
         api,
         "tenant set acme --setting DenyUnnamedDirection=true",
         "",
     );
-    until("the subscription ends", || has_none("up"));
+    until("the subscription is dormant", || is_dormant("up"));
     assert_eq!(up.subscribe_all(&[Filter::new("any", 1)]), [NOT_AUTHORIZED]);
-    assert!(!has_none("later"));
+    assert!(!is_dormant("later"));
     acme.put("users/later", json!({"publish": ["any"]}));
-    until("the first rules end the subscription", || has_none("later"));
+    until("the first rules apply", || is_dormant("later"));
 
     for (command, words) in [
         ("user list", "nothing (DenyUnnamedDirection)"),
+        ("client show up --tenant acme", "any (QoS 1, dormant)"),
+        ("explain client up --tenant acme", "is dormant"),
+        (
+            "explain message --tenant acme --topic any --to later",
+            "is dormant",
+        ),
         (
             "auth test --user acme/up",
             "subscribe: denied by the setting",
@@ -172,4 +178,6 @@ fn the_setting_ends_subscriptions_and_shows_in_commands() {
         api.post("/v1/auth/test", &trial).ok()["may_subscribe"],
         false
     );
+    run(api, "tenant set acme --setting DenyUnnamedDirection=", "");
+    until("both wake", || !is_dormant("up") && !is_dormant("later"));
 }

@@ -58,7 +58,8 @@ fn narrow_role(acme: &Admin, clients: &mut [(&str, Client)]) {
             let all = acme
                 .api
                 .list(&acme.path(&format!("clients/{id}/subscriptions")));
-            all.len() == 1 && all[0].to_string().contains("news")
+            let active = all.iter().filter(|it| it["dormant"] == false);
+            active.map(|it| &it["filter"]).eq([&json!("news")])
         });
         let explained = acme
             .get(&format!("explain/message?topic=up/{id}&from={id}&to={id}"))
@@ -90,10 +91,11 @@ fn remove_role(acme: &Admin, clients: &mut [(&str, Client)]) {
     acme.put("authorities/devices", json!({"roles": []}));
     run(&acme.api, "role delete fleet --tenant acme", "");
     for (id, client) in clients {
-        until("the last subscription ends", || {
+        until("the last subscription is dormant", || {
             acme.api
                 .list(&acme.path(&format!("clients/{id}/subscriptions")))
-                .is_empty()
+                .iter()
+                .all(|it| it["dormant"] == true)
         });
         assert!(!may_publish(client, "any"));
     }

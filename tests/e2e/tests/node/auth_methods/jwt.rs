@@ -505,9 +505,9 @@ fn a_resumed_session_gets_the_new_rules_and_a_will_outlives_its_node() {
         watcher.subscribe_all(&[Filter::new("secret", 1), Filter::new("will", 1)]);
         watcher.disconnect();
         let watcher = watch(&broker, "will");
-        wait_until("the forbidden subscription has ended", || {
+        wait_until("the forbidden subscription is dormant", || {
             let shown = Api::of(&broker).get("/v1/tenants/default/clients/watcher");
-            shown.status == 200 && !shown.text().contains("secret")
+            shown.status == 200 && shown.ok()["subscriptions"][0]["dormant"] == true
         });
         watcher.disconnect();
 

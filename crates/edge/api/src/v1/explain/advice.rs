@@ -73,10 +73,14 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
     text + "."
 }
 
+pub(super) const DORMANT: &str = "Give the right back within DormantSubscriptionSeconds, and the subscription works again. \
+     A persistent session keeps its QoS 1 and 2 messages until then.";
+
 /// What to do about messages that were dropped without an event.
 fn of_drop(reason: &str) -> Option<&'static str> {
     Some(match reason {
         "offline_qos0" => OFFLINE_QOS0,
+        "withheld" => DORMANT,
         "expired" => {
             "Publish with a longer Message Expiry Interval, or let the receiver read its messages sooner."
         }

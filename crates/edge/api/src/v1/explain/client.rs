@@ -22,6 +22,9 @@ use crate::problem::Problem;
 use crate::types::{Explanation, Happening, LastDisconnect, Level, Trouble};
 use crate::v1::entry::time;
 
+/// Number of subscriptions among which dormant ones are reported.
+const SUBSCRIPTIONS_MAX: usize = 100;
+
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(explain_client))
 }
@@ -54,6 +57,13 @@ async fn explain_client(
     let queue = match &found {
         Ok(Some((target, found))) => Some(Queue::read(target, found).await),
         _ => None,
+    };
+    let (subscriptions, _) = match &found {
+        Ok(Some((target, found))) if matches!(queue, Some(Ok(_))) => target
+            .subscriptions(found, None, SUBSCRIPTIONS_MAX)
+            .await
+            .unwrap_or_default(),
+        _ => Default::default(),
     };
     let found = found.map(|found| found.map(|(_, found)| found).unwrap_or_default());
     add_state(&mut all, &format!("{client:?}"), &found);
@@ -90,6 +100,9 @@ async fn explain_client(
     }
     all.last_disconnect = last;
     add_history(&mut all, history, cause);
+    for subscription in &subscriptions {
+        all.add_dormant(Level::Warning, subscription);
+    }
     if let Some(queue) = queue {
         add_queue(&mut all, queue);
     }

@@ -34,6 +34,17 @@ impl From<Findings> for Explanation {
 }
 
 impl Findings {
+    /// Reports a subscription if it is dormant.
+    pub(super) fn add_dormant(&mut self, level: Level, it: &bifrust_inbox::ListedSubscription) {
+        if it.dormant_since_ms.is_some() {
+            let filter = it.filter.as_str();
+            let text = format!(
+                "The subscription {filter:?} is dormant: at their last check, the topic rules forbade it."
+            );
+            self.add(level, "dormant_subscription", text, advice::DORMANT);
+        }
+    }
+
     /// No findings yet.
     pub(super) fn for_caller(caller: &Caller) -> Self {
         Self {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_inbox::ListedSubscription;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::broker::Broker;
 use bifrust_management::clients::{Found, Target, wall_ms_of};
 use bifrust_management::parse::{client_id, qos_of};
-use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Subscription, Tenant, Topic};
+use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Tenant, Topic};
 use bifrust_mqtt::{Draft, Unpublished, foreign_filter, foreign_topic};
 use bifrust_plugin_api::{Action, Answer};
 use futures_util::future::join;
@@ -360,6 +361,9 @@ impl Way<'_> {
             }
         }
         if !matching.is_empty() {
+            if matching.iter().all(|it| it.dormant_since_ms.is_some()) {
+                self.all.add_dormant(Level::Problem, &matching[0]);
+            }
             let granted = self.check_matching(matching);
             self.check_route(found).await;
             return Ok(granted);
@@ -408,7 +412,7 @@ impl Way<'_> {
         }
     }
 
-    fn check_matching(&mut self, mut matching: Vec<Subscription>) -> Option<Qos> {
+    fn check_matching(&mut self, mut matching: Vec<ListedSubscription>) -> Option<Qos> {
         let named = matching.iter().take(NAMED_MAX);
         let named =
             named.map(|it| format!("{:?} (QoS {})", it.filter.as_str(), it.options.qos.level()));

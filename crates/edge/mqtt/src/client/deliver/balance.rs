@@ -52,10 +52,10 @@ impl Client<'_, Connected> {
 
     /// Takes the result of a persistent member's move.
     pub(crate) fn moved(&mut self, moved: Moved) {
-        if let (Some(shares), Some(persistent)) =
-            (&mut self.state.shares, &mut self.state.persistent)
-        {
+        if let Some(shares) = &mut self.state.shares {
             shares.balance.moved(moved.seqs.len(), self.cx.now_ms);
+        }
+        if let Some(persistent) = &mut self.state.persistent {
             persistent.take_moved(moved);
             self.mark_dirty();
         }

@@ -1,10 +1,13 @@
 //! Persistent sessions: sends messages from their queues, and stores what the client has
 //! acknowledged.
 
+use std::num::NonZeroU64;
+
 use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle};
 use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::ReasonCode;
 
+use super::recheck::Verdict;
 use super::write::packet_id_of;
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
@@ -18,6 +21,9 @@ use crate::session::window::{Pubrec, packet_id};
 
 /// Milliseconds until a refused call to the inbox service is repeated.
 const RETRY_MS: u64 = 500;
+
+/// Milliseconds that an entry waits for the packet identifier of an unacknowledged one.
+const BLOCKED_MS: u64 = 60_000;
 
 impl Client<'_, Connected> {
     /// Takes new entries of the session's queue that became durable while the client is connected.
@@ -40,6 +46,10 @@ impl Client<'_, Connected> {
         }
         persistent.take_push(deliveries.into_iter(), pace);
         for delivery in direct {
+            if self.drops_unqueued(&delivery) {
+                continue;
+            }
+
             // QoS 0 messages for a connected client are not stored by the inbox service, so the
             // shard limits them.
             let ids = (!delivery.subscription_ids.is_empty())
@@ -58,6 +68,9 @@ impl Client<'_, Connected> {
                 scans.note_delivery(&message, delivery.source);
             }
         }
+        if self.state.dormancy().is_some() {
+            self.state.queue.doubt_all();
+        }
         self.mark_dirty();
     }
 
@@ -65,10 +78,10 @@ impl Client<'_, Connected> {
     pub(super) fn fill_persistent(&mut self) {
         loop {
             let is_rechecked = self.state.recheck().is_some();
-            let Some(is_permitted) = (if is_rechecked {
+            let Some(verdict) = (if is_rechecked {
                 self.recheck_entry()
             } else {
-                Some(true)
+                Some(Verdict::Send)
             }) else {
                 return;
             };
@@ -76,18 +89,35 @@ impl Client<'_, Connected> {
             let Some(persistent) = &mut self.state.persistent else {
                 return;
             };
-            let Some(front) = persistent.front().filter(|_| !persistent.is_moving()) else {
+            let is_busy = persistent.is_moving() || persistent.is_marking();
+            let Some(front) = persistent.front().filter(|_| !is_busy) else {
                 return;
             };
-            let has_room = front.qos == Qos::AtMostOnce || self.state.window.has_room(front.seq);
-            if is_full || !has_room {
+            if front.is_held != (verdict == Verdict::Hold && !front.possibly_sent) {
+                return self.correct_marks();
+            }
+            if verdict == Verdict::Hold {
+                persistent.pass();
+                continue;
+            }
+            let (seq, window) = (front.seq, &self.state.window);
+            if front.qos > Qos::AtMostOnce && !window.has_room(seq) {
+                if persistent.blocked.is_none() && window.lacks_id(seq) {
+                    persistent.blocked = NonZeroU64::new(seq);
+                    self.cx
+                        .wheel
+                        .arm(self.cx.now_ms + BLOCKED_MS, self.id, Timer::Blocked);
+                }
+                return;
+            }
+            if is_full {
                 return;
             }
             let Some(delivery) = persistent.pop() else {
                 return;
             };
             self.cx.work += DELIVERY_WORK;
-            if is_permitted {
+            if verdict == Verdict::Send {
                 self.write_entry(&delivery);
             } else {
                 self.report_forbidden(&delivery.message, delivery.qos);
@@ -96,9 +126,41 @@ impl Client<'_, Connected> {
         }
     }
 
+    /// Ends a connection whose next entry still waits for its packet identifier, which only happens in a long queue.
+    /// The next connection gets the unacknowledged message again.
+    pub(crate) fn check_blocked(&mut self) -> Result<(), Ending> {
+        if let Some(persistent) = &mut self.state.persistent
+            && let Some(seq) = persistent.blocked.take().map(NonZeroU64::get)
+            && persistent.first_unsent() == seq
+            && self.state.window.lacks_id(seq)
+        {
+            let id = packet_id(seq);
+            let why = format!(
+                "the client has not acknowledged packet {id}, whose identifier is needed again"
+            );
+            return Err(Ending::of(
+                EventKind::Overflowed,
+                ReasonCode::QUOTA_EXCEEDED,
+                why,
+            ));
+        }
+        self.mark_dirty();
+        Ok(())
+    }
+
     fn write_entry(&mut self, delivery: &Delivery) {
         if self.pass_over(delivery) {
             return;
+        }
+        if !delivery.possibly_sent
+            && self.cx.left_of(&delivery.message).is_err()
+            && let Some(persistent) = &mut self.state.persistent
+        {
+            // As in `skip`. The inbox service counts the drop, because it may have deleted the entry already.
+            if delivery.qos > Qos::AtMostOnce {
+                self.state.window.sent(delivery.seq, delivery.qos);
+            }
+            return persistent.settle(Settle::Expired(delivery.seq));
         }
         let id = packet_id_of(delivery.qos, delivery.seq);
         let written = self.write_stored(
@@ -250,7 +312,7 @@ impl Client<'_, Connected> {
         }
         for settle in persistent.settled() {
             match settle {
-                Settle::Done(seq) => {
+                Settle::Done(seq) | Settle::Expired(seq) => {
                     let in_flight = self.state.window.in_flight();
                     self.state.window.done(seq);
                     if let Some(shares) = &mut self.state.shares {

@@ -72,7 +72,7 @@ impl Client<'_, Connected> {
             && let Some(seq) = self.free_seq(qos)
         {
             let is_unchecked = self.state.queue.is_front_unchecked();
-            if is_unchecked && self.state.recheck().is_some_and(|it| it.awaited > 0) {
+            if is_unchecked && self.state.awaits_review() {
                 return;
             }
             let mut item = self.state.queue.pop();
@@ -106,6 +106,9 @@ impl Client<'_, Connected> {
 
     /// The next sequence number, if a message can be written now.
     fn free_seq(&mut self, qos: Qos) -> Option<u64> {
+        while qos > Qos::AtMostOnce && self.state.window.lacks_id(self.state.next_seq) {
+            self.state.next_seq += 1;
+        }
         let has_room = self.connection.has_room();
         (has_room && self.state.has_window_for(qos, 1)).then_some(self.state.next_seq)
     }

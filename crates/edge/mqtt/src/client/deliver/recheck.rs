@@ -8,40 +8,63 @@ use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::scheduler::MATCH_WORK;
 use crate::mailbox::{Completion, Handoff};
-use crate::metrics::Dropped;
+use crate::metrics::Drop;
 use crate::reports::dropped_kind;
 use crate::session::queue::{Body, Outgoing};
+
+/// What happens to an entry of a persistent session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Send,
+    /// The entry stays in the queue, because its subscription is dormant.
+    Hold,
+    Drop,
+}
+
+impl Verdict {
+    fn of(is_permitted: bool) -> Self {
+        if is_permitted { Self::Send } else { Self::Drop }
+    }
+}
 
 impl Client<'_, Connected> {
     /// Whether the client may get the next entry of its persistent session; `None` while that is not known.
     #[cold]
-    pub(super) fn recheck_entry(&mut self) -> Option<bool> {
+    pub(super) fn recheck_entry(&mut self) -> Option<Verdict> {
+        if self.state.awaits_review() {
+            return None;
+        }
+        let has_dormancy = self.state.dormancy().is_some();
         let persistent = self.state.persistent.as_mut()?;
         let next = persistent.first_unsent();
         let front = persistent
             .front()
             .map(|it| (it.message.topic.clone(), it.qos));
-        let recheck = persistent.recheck.as_mut().filter(|it| it.awaited == 0)?;
-        if recheck.until.is_none_or(|until| next >= until) {
+        let recheck = persistent.recheck.as_mut()?;
+        if !has_dormancy && recheck.until.is_none_or(|until| next >= until) {
             // QoS 0 messages in memory need it too.
             if !self.state.queue.is_front_unchecked() {
                 persistent.recheck = None;
             }
-            return Some(true);
+            return Some(Verdict::Send);
         }
         let (topic, qos) = front?;
         let (is_covered, steps) = recheck.covers(&topic);
         self.cx.work += MATCH_WORK * steps as u64;
         if is_covered {
-            return Some(true);
+            return Some(Verdict::Send);
         }
+        if self.is_dormant_topic(&topic) {
+            return Some(Verdict::Hold);
+        }
+        let recheck = self.state.recheck()?;
         if let Some((_, is_granted)) = recheck.answer.as_ref().filter(|it| it.0 == topic) {
-            return Some(*is_granted);
+            return Some(Verdict::of(*is_granted));
         }
         let filter = topic.as_str();
         let services = &self.cx.edge.services;
         match services.session_access(self.state, Action::Subscribe { filter, qos }) {
-            Answer::Now(access) => self.may_send_queued(access),
+            Answer::Now(access) => self.may_send_queued(access).map(Verdict::of),
             Answer::Later(later) => {
                 let recheck = self.state.recheck()?;
                 recheck.awaited += 1;
@@ -73,7 +96,9 @@ impl Client<'_, Connected> {
             return;
         };
         recheck.awaited = recheck.awaited.saturating_sub(1);
-        if recheck.awaited == 0 {
+        if recheck.is_outdated {
+            self.review_stored();
+        } else if recheck.awaited == 0 {
             let inbox = &self.cx.edge.services.inbox;
             let queue_end = || inbox.queue_end_at_most(&persistent.session);
             recheck.until.get_or_insert_with(queue_end);
@@ -133,15 +158,9 @@ impl Client<'_, Connected> {
 
     pub(super) fn report_forbidden(&mut self, message: &Message, qos: Qos) {
         self.cx.metrics.withheld();
-        let dropped = Dropped {
-            reason: "withheld",
-            count: 1,
-        };
-        self.report()
-            .emit(dropped_kind(qos), Some(dropped), |event| {
-                let why =
-                    "the client's rules have changed since the message was queued, and forbid it";
-                event.topic(&message.topic).detail(why)
-            });
+        self.emit_drop(dropped_kind(qos), Drop::Withheld, |event| {
+            let why = "the client's rules have changed since the message was queued, and forbid it";
+            event.topic(&message.topic).detail(why)
+        });
     }
 }

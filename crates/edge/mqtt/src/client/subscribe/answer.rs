@@ -44,6 +44,7 @@ impl Client<'_, Connected> {
         let Some(request) = self.state.filter_request.take() else {
             return Ok(());
         };
+        self.note_changed_filters(&request.items);
         let reasons = answers(&request.items, self.connection.is_v5());
         let (kind, event) = match request.operation {
             Operation::Subscribe => (AckKind::Suback(reasons), EventKind::SubAcked),
@@ -52,6 +53,10 @@ impl Client<'_, Connected> {
         let is_operator = request.operator_since_ms().is_some();
         match request.asker {
             Asker::Client { token } => self.state.acks.ready_with(token, kind),
+            Asker::Waking { .. } => {
+                self.resume(Pause::Filters);
+                return self.review().map(drop);
+            }
             Asker::Operator { tell, .. } => tell(outcome(request.operation, &request.items)),
         }
         for item in &request.items {

@@ -33,6 +33,9 @@ impl Client<'_, Connected> {
 
     /// Reports a persistent session as connected, so that publishers prefer it.
     pub(crate) fn mark_persistent_online(&mut self) {
+        if self.state.dormancy().is_some_and(|it| it.has_left_groups) {
+            return;
+        }
         let Some(persistent) = &self.state.persistent else {
             return;
         };

@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use bifrust_inbox::InboxError;
-use bifrust_model::{RetainHandling, Subscription, TopicFilter};
+use bifrust_inbox::{InboxError, ListedSubscription};
+use bifrust_model::{RetainHandling, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
 use bifrust_usage::{Level, Levels, NoRoom};
@@ -76,11 +76,11 @@ impl Client<'_, Connected> {
     /// The subscriptions of a persistent session near a limit have been read.
     pub(crate) fn held_read(
         &mut self,
-        result: Result<Vec<Subscription>, InboxError>,
+        result: Result<Vec<ListedSubscription>, InboxError>,
     ) -> Result<(), Ending> {
         match result {
             Ok(held) => {
-                let held = held.into_iter().map(|subscription| subscription.filter);
+                let held = held.into_iter().map(|it| it.subscription.filter);
                 self.find_room(&Held::Read(held.collect()))
             }
             Err(error) => self.filters_failed(error),

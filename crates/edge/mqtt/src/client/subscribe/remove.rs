@@ -53,7 +53,8 @@ impl Client<'_, Connected> {
                 continue;
             }
             let tenant = self.state.tenant.number;
-            let existed = self.state.subscriptions.remove(filter);
+            let existed =
+                self.state.subscriptions.remove(filter) || self.state.remove_dormant(filter);
             if let Some(scans) = &mut self.state.scans {
                 scans.cancel(filter);
             }

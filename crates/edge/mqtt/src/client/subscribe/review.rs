@@ -1,8 +1,8 @@
 //! Applies changed users and rules to connected clients: disconnects clients that lost their
-//! access, and removes subscriptions that are no longer allowed. A session that refuses publishers must lose no
+//! access, and makes forbidden subscriptions [dormant](super::dormant). A session that refuses publishers must lose no
 //! message, so it keeps its subscriptions and its queue, and loses its connection instead.
 
-use bifrust_inbox::{InboxError, SessionLimits};
+use bifrust_inbox::{InboxError, ListedSubscription, SessionLimits};
 use bifrust_model::{EventKind, Subscription, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
@@ -31,27 +31,31 @@ impl Client<'_, Connected> {
             None if before == version => Review::Same,
             None => auth.review(&self.state.client, before),
         };
-        let is_stricter = self.state.follow_denial(&self.cx.edge.services.registry);
+        let has_new_setting = self.state.follow_denial(&self.cx.edge.services.registry);
         let review = match review {
-            Review::Same if is_stricter => Review::NewRules,
+            Review::Same if has_new_setting => Review::NewRules,
             review => review,
         };
         if let (Review::NewRules, Some(last_topic)) = (&review, &mut self.state.last_topic) {
             last_topic.access = (0, 0);
         }
         match review {
-            Review::Same => Ok(0),
+            Review::Same => {
+                if self.state.recheck().is_some_and(|it| it.is_outdated) {
+                    self.review_stored();
+                }
+                Ok(0)
+            }
             Review::NewRules if self.state.persistent.is_some() => {
-                let reference = self.state.reference();
-                self.await_for_recheck(Recheck::restart);
-                let done = self.cx.reply(self.id, Completion::Subscriptions);
-                self.cx.edge.services.inbox.subscriptions(&reference, done);
+                self.review_stored();
                 Ok(1)
             }
             Review::NewRules => {
-                let subscriptions = self.state.subscriptions.all();
-                let count = subscriptions.len();
-                self.judge_again(subscriptions)?;
+                let active = self.state.subscriptions.all();
+                let dormant: Vec<_> = self.state.dormant_subscriptions().collect();
+                let count = active.len() + dormant.len();
+                self.judge_again(active.into_iter().map(Into::into).collect())?;
+                self.wake_transient(dormant)?;
                 Ok(count)
             }
             Review::Revoked => Err(Ending::of(
@@ -66,18 +70,39 @@ impl Client<'_, Connected> {
         }
     }
 
+    /// Judges the subscriptions of a persistent session. Only one review runs at a time, so that a late answer under
+    /// earlier rules wakes no subscription.
+    pub(crate) fn review_stored(&mut self) {
+        let Some(persistent) = &mut self.state.persistent else {
+            return;
+        };
+        let recheck = persistent.recheck.get_or_insert_default();
+        recheck.is_outdated = recheck.awaited > 0 || self.state.filter_request.is_some();
+        if !recheck.is_outdated {
+            self.await_for_recheck(Recheck::restart);
+            let done = self.cx.reply(self.id, Completion::Subscriptions);
+            self.cx
+                .edge
+                .services
+                .inbox
+                .subscriptions(&self.state.reference(), done);
+        }
+    }
+
     /// The subscriptions of a persistent session have been read.
     pub(crate) fn subscriptions_read(
         &mut self,
-        result: Result<Vec<Subscription>, InboxError>,
+        result: Result<Vec<ListedSubscription>, InboxError>,
     ) -> Result<(), Ending> {
-        self.judge_again(result.map_err(review_failed)?)?;
+        let subscriptions = result.map_err(review_failed)?;
+        self.load_dormant(&subscriptions);
+        self.judge_again(subscriptions)?;
         self.end_awaiting();
         Ok(())
     }
 
     /// Lets the messages of a persistent session wait for one more answer.
-    fn await_for_recheck(&mut self, prepare: impl FnOnce(&mut Recheck)) {
+    pub(super) fn await_for_recheck(&mut self, prepare: impl FnOnce(&mut Recheck)) {
         if let Some(persistent) = self.state.persistent.as_mut() {
             let recheck = persistent.recheck.get_or_insert_default();
             prepare(recheck);
@@ -92,54 +117,56 @@ impl Client<'_, Connected> {
         }
     }
 
-    /// Removes the subscriptions that the client may no longer have. What is queued by then is checked before it is sent.
-    pub(crate) fn judge_again(&mut self, subscriptions: Vec<Subscription>) -> Result<(), Ending> {
+    /// Checks which subscriptions the client may have. What is queued by then is checked before it is sent.
+    pub(crate) fn judge_again(
+        &mut self,
+        subscriptions: Vec<ListedSubscription>,
+    ) -> Result<(), Ending> {
         self.await_for_recheck(|_| {});
-        let mut kept = Vec::new();
-        let (mut refused, mut later, mut failure) = (Vec::new(), Vec::new(), None);
-        for Subscription { filter, options } in subscriptions {
-            let action = Action::Subscribe {
-                filter: filter.plain(),
-                qos: options.qos,
-            };
-            match self.cx.edge.services.session_access(self.state, action) {
-                Answer::Now(Ok(true)) => kept.push(filter),
-                Answer::Now(Ok(false)) => refused.push(filter),
-                Answer::Now(Err(error)) => {
-                    failure = Some(error);
-                    kept.push(filter);
+        let mut answers = Vec::new();
+        for ListedSubscription { subscription, .. } in subscriptions {
+            match self.ask_about(&subscription) {
+                Answer::Now(access) => answers.push((subscription, access)),
+                Answer::Later(answer) => {
+                    self.await_for_recheck(|_| {});
+                    self.cx.ask(self.id, answer, move |access| {
+                        Completion::FilterReviewed(subscription, access)
+                    });
                 }
-                Answer::Later(answer) => later.push((filter, answer)),
             }
         }
-        kept.into_iter()
-            .for_each(|filter| self.permit_queued(filter));
-        for (filter, answer) in later {
-            self.await_for_recheck(|_| {});
-            self.cx.ask(self.id, answer, move |access| {
-                Completion::FilterReviewed(filter, access)
-            });
+        self.filters_reviewed(answers)
+    }
+
+    pub(super) fn ask_about(&self, subscription: &Subscription) -> Answer<Access> {
+        let (filter, qos) = (subscription.filter.plain(), subscription.options.qos);
+        self.cx
+            .edge
+            .services
+            .session_access(self.state, Action::Subscribe { filter, qos })
+    }
+
+    pub(crate) fn filters_reviewed(
+        &mut self,
+        answers: Vec<(Subscription, Access)>,
+    ) -> Result<(), Ending> {
+        let (mut woken, mut refused, mut failure) = (Vec::new(), Vec::new(), None);
+        for (subscription, access) in answers {
+            let is_dormant = self.state.dormant_since_ms(&subscription.filter).is_some();
+            match access {
+                Ok(false) => refused.push(subscription),
+                Ok(true) if is_dormant => woken.push(subscription.filter),
+                Err(_) if is_dormant => {}
+                _ => {
+                    failure = access.err().or(failure);
+                    self.permit_queued(subscription.filter);
+                }
+            }
         }
+        self.wake_persistent(woken);
         self.take_away(refused);
         if let Some(error) = failure {
             self.filter_check_failed(error)?;
-        }
-        self.end_awaiting();
-        Ok(())
-    }
-
-    pub(crate) fn filter_reviewed(
-        &mut self,
-        filter: TopicFilter,
-        access: &Access,
-    ) -> Result<(), Ending> {
-        match access {
-            Ok(true) => self.permit_queued(filter),
-            Ok(false) => self.take_away(vec![filter]),
-            Err(error) => {
-                self.filter_check_failed(error.clone())?;
-                self.permit_queued(filter);
-            }
         }
         self.end_awaiting();
         Ok(())
@@ -162,42 +189,39 @@ impl Client<'_, Connected> {
         Ok(())
     }
 
-    fn take_away(&mut self, filters: Vec<TopicFilter>) {
-        if filters.is_empty() {
+    fn take_away(&mut self, refused: Vec<Subscription>) {
+        if refused.is_empty() {
             return;
         }
-        for filter in &filters {
-            self.emit(EventKind::SubActionDisallow, |event| {
-                event.detail(format!("{filter} is no longer allowed"))
-            });
-        }
-        if let Some(scans) = &mut self.state.scans {
-            filters.iter().for_each(|filter| scans.cancel(filter));
+        for Subscription { filter, .. } in &refused {
+            if self.state.dormant_since_ms(filter).is_none() {
+                self.emit(EventKind::SubActionDisallow, |event| {
+                    event.detail(format!("{filter} is no longer allowed"))
+                });
+            }
+            if let Some(scans) = &mut self.state.scans {
+                scans.cancel(filter);
+            }
         }
         self.state.queue.doubt_all();
-        if self.state.persistent.is_some() {
-            let key = self.state.reference().key();
-            self.await_for_recheck(|recheck| recheck.forbid(&filters));
-            if self.cx.edge.services.registry.cluster_version() < bifrust_versions::SESSION_LIMITS {
-                return self.unsubscribe_forbidden(filters);
-            }
-            let read = move |limits| Completion::LimitsRead(filters, limits);
-            let done = self.cx.reply(self.id, read);
-            return self.cx.edge.services.inbox.limits(&key, done);
+        if self.state.persistent.is_none() {
+            return self.suspend_transient(refused);
         }
-        let tenant = self.state.tenant.number;
-        for filter in filters {
-            self.state.subscriptions.remove(&filter);
-            if let Some((at, step)) = self.remove_filter(tenant, &filter) {
-                self.cx.step_route(at, step);
-            }
+        // From now on, each message is checked.
+        self.state.dormancy_slot().get_or_insert_default().is_idle = false;
+        self.await_for_recheck(|it| it.forbid(refused.iter().map(|it| it.filter.clone())));
+        if self.cx.edge.services.registry.cluster_version() < bifrust_versions::SESSION_LIMITS {
+            return self.suspend_persistent(refused);
         }
+        let read = move |limits| Completion::LimitsRead(refused, limits);
+        let done = self.cx.reply(self.id, read);
+        self.cx.edge.services.inbox.limits(&self.state.key(), done);
     }
 
     /// The limits of a persistent session have been read, because its rules forbid these filters.
     pub(crate) fn limits_read(
         &mut self,
-        filters: Vec<TopicFilter>,
+        refused: Vec<Subscription>,
         limits: Result<SessionLimits, InboxError>,
     ) -> Result<(), Ending> {
         if limits.map_err(review_failed)?.refuses_publishers {
@@ -208,20 +232,13 @@ impl Client<'_, Connected> {
                  remove the subscription",
             ));
         }
-        self.unsubscribe_forbidden(filters);
+        self.suspend_persistent(refused);
         Ok(())
     }
 
-    fn unsubscribe_forbidden(&mut self, filters: Vec<TopicFilter>) {
-        let reference = self.state.reference();
-        let done = self.cx.reply(self.id, Completion::TakenAway);
-        let inbox = &self.cx.edge.services.inbox;
-        inbox.unsubscribe(&reference, filters, done);
-    }
-
-    pub(crate) fn taken_away(
+    pub(crate) fn review_was_stored(
         &mut self,
-        result: Result<Vec<bool>, InboxError>,
+        result: Result<(), InboxError>,
     ) -> Result<(), Ending> {
         result.map_err(review_failed)?;
         self.end_awaiting();
@@ -230,7 +247,7 @@ impl Client<'_, Connected> {
 }
 
 /// What cannot be checked or removed now is checked when the client comes back.
-fn review_failed(error: InboxError) -> Ending {
+pub(crate) fn review_failed(error: InboxError) -> Ending {
     match error {
         InboxError::Fenced | InboxError::OtherUser => Ending::taken_over(),
         InboxError::Refused | InboxError::Unknown => Ending::of(

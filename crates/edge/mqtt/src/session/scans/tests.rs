@@ -103,6 +103,7 @@ fn a_retained_message_behind_a_newer_live_one_in_the_queue_is_skipped() {
         message: Arc::new(value(stamp)),
         possibly_sent: false,
         has_own_limits: false,
+        is_held: false,
     };
     let mut scans = Scans::new(4);
     let (live, retained) = (

@@ -1,6 +1,6 @@
 //! A provider of authentication and permissions that answers when the test says so.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bifrust_model::{ClientInfo, TenantName};
@@ -24,6 +24,8 @@ pub(crate) struct Provider {
     pub(crate) is_failing: AtomicBool,
     /// The filters that no client may subscribe to.
     forbidden: Mutex<Vec<&'static str>>,
+    /// The number of announced changes of `forbidden`.
+    changes: AtomicU64,
     /// The topics that no client may publish to.
     closed_topics: Mutex<Vec<&'static str>>,
     /// The identifiers of clients that must be disconnected.
@@ -58,6 +60,17 @@ impl Provider {
 
     pub(crate) fn forbid(&self, filter: &'static str) {
         self.forbidden.lock().unwrap().push(filter);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn allow(&self, filter: &str) {
+        self.allow_unannounced(filter);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Like an HTTP service, which has no version.
+    pub(crate) fn allow_unannounced(&self, filter: &str) {
+        self.forbidden.lock().unwrap().retain(|it| *it != filter);
     }
 
     pub(crate) fn forbid_publishing(&self, topic: &'static str) {
@@ -126,10 +139,8 @@ impl Auth for Provider {
     }
 
     fn version(&self) -> u64 {
-        let changes = self.forbidden.lock().unwrap().len()
-            + self.closed_topics.lock().unwrap().len()
-            + self.banned.lock().unwrap().len();
-        changes as u64
+        let changes = self.closed_topics.lock().unwrap().len() + self.banned.lock().unwrap().len();
+        changes as u64 + self.changes.load(Ordering::Relaxed)
     }
 
     fn review(&self, client: &Arc<ClientInfo>, _: u64) -> Review {

@@ -88,6 +88,13 @@ impl Ranges {
         self.store.write_unsynced(batch).unwrap();
     }
 
+    pub(super) fn rows(&self, keyspace: Keyspace) -> usize {
+        self.store
+            .read()
+            .range(keyspace, Unbounded, Unbounded, Direction::Forward)
+            .count()
+    }
+
     /// The command behind the next `skipped` ones gets no reply.
     pub(super) fn lose_reply(&mut self, skipped: u64, is_applied: bool) {
         self.losing = Some((self.commands + skipped + 1, is_applied));

@@ -238,7 +238,12 @@ fn retained_messages_that_are_not_queued_are_owed_after_a_restart() {
     bed.subscribe(&session, "t");
     let bed = bed.restart();
     let (session, opened) = bed.attach(bed.open("a"));
-    assert_eq!(opened.owed, opened.subscriptions);
+    assert!(
+        opened
+            .owed
+            .iter()
+            .eq(opened.subscriptions.iter().map(|it| &it.subscription))
+    );
     assert_eq!(opened.owed.len(), 1);
     let now = bed.inbox.hub().clock.stamp();
     bed.inbox

@@ -29,7 +29,7 @@ pub(super) fn will_times(bed: &Bed<Store>) -> Vec<(u64, Option<u64>)> {
     };
     let wills = found.into_iter().filter_map(|(_, due)| match due {
         Due::Will { epoch, deadline } => Some((epoch, deadline.due.map(Hlc::millis))),
-        Due::Session(_) | Due::Sweep { .. } => None,
+        Due::Session(_) | Due::Sweep { .. } | Due::Purge { .. } => None,
     });
     wills.collect()
 }

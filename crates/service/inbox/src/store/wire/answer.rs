@@ -66,7 +66,7 @@ by_kind! {
     Answer, "kind of answer" {
         1 => Exists(exists)
         2 => RouteChange(change)
-        3 => Subscriptions { subscriptions, owed, leaving, last }
+        3 => Subscriptions { subscriptions, owed, leaving, last, dormant }
         4 => Entries { deliveries, expired, next }
         5 => Shared(entries)
         6 => Publishers(publishers)
@@ -76,11 +76,13 @@ by_kind! {
         10 => QueueSize(size)
         11 => Limits(limits)
         12 => Movable(page)
+        13 => Records(records)
     }
     Due, "kind of deadline" {
         1 => Session(deadline)
         2 => Will { epoch, deadline }
         3 => Sweep { incarnation }
+        4 => Purge { at_ms }
     }
 }
 

@@ -9,9 +9,9 @@ use super::{decode, encode};
 use crate::schema::{Reader, message_len, put_address, put_reason, take_address, take_reason};
 use crate::store::command::{
     Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
-    Detach, End, EndRetained, Expire, Insert, InsertMoved, InsertRetained, Keyed, Reconcile,
-    ReleaseInbound, ReleaseWill, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy,
-    Unsubscribe, WillFate, WillSent,
+    Detach, End, EndRetained, Expire, Forget, Hold, Insert, InsertMoved, InsertRetained, Keyed,
+    PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle,
+    StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
 use crate::{EndReport, SessionLimits};
 
@@ -95,12 +95,16 @@ by_kind! {
         29 => InsertMoved(insert)
         30 => SettleStored(settle)
         31 => CheckMember(check)
+        32 => SettleExpired { settle, expired }
+        33 => Purge(purge)
+        34 => SetDormant(set)
+        35 => Hold(hold)
+        36 => Forget(forget)
     }
 }
 
 in_order! {
     Keyed { key, floor }
-    Bounds { messages, bytes, queues_qos0, drops_oldest_qos0 }
     Target { client, incarnation, header }
     Detach { session, epoch, stamp, will, expiry_seconds, sent_before, routed, report }
     Subscribe { session, epoch, stamp, subscriptions, max_filters }
@@ -126,6 +130,47 @@ in_order! {
     SessionLimits { messages, bytes, refuses_publishers }
     SetLimits { session, incarnation, limits }
     CheckRoom { session, incarnation, bounds }
+    Purge { session, now_ms }
+    SetDormant { session, epoch, filters, since_ms }
+    Hold { session, epoch, sent_before, marks }
+    Forget { session, incarnation, records }
+    PublisherRecord { publisher, is_of_wills, value }
+}
+
+const DROPS_OLDEST_QOS0: u8 = 1;
+const DROPS_HELD: u8 = 1 << 1;
+const HAS_TIME: u8 = 1 << 2;
+
+/// Before cluster version 6, the flags were the truth value `drops_oldest_qos0`.
+impl Field for Bounds {
+    fn put(&self, out: &mut BytesMut) {
+        (self.messages, self.bytes, self.queues_qos0).put(out);
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        out.put_u8(
+            flag(self.drops_oldest_qos0, DROPS_OLDEST_QOS0)
+                | flag(self.drops_held, DROPS_HELD)
+                | flag(self.now_ms.is_some(), HAS_TIME),
+        );
+        if let Some(now_ms) = self.now_ms {
+            now_ms.put(out);
+        }
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        let (messages, bytes, queues_qos0) = Field::take(from)?;
+        let flags = from.u8()?;
+        if flags & !(DROPS_OLDEST_QOS0 | DROPS_HELD | HAS_TIME) != 0 {
+            return Err(RecordError::Invalid("flags"));
+        }
+        Ok(Self {
+            messages,
+            bytes,
+            queues_qos0,
+            drops_oldest_qos0: flags & DROPS_OLDEST_QOS0 != 0,
+            drops_held: flags & DROPS_HELD != 0,
+            now_ms: (flags & HAS_TIME != 0).then(|| from.varint()).transpose()?,
+        })
+    }
 }
 
 /// The address comes last and is left out if there is none, so commands without it keep their earlier encoding.

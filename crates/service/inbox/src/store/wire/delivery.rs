@@ -19,8 +19,8 @@ const WAS_RETAINED: u8 = 1 << 4;
 const SENT: u8 = 1 << 5;
 /// Release a8edb4e refuses this flag, but no session has limits while such a node runs.
 const OWN_LIMITS: u8 = 1 << 6;
-/// This flag is 0.
-const UNUSED: u8 = 1 << 7;
+/// No entry is held before cluster version 6.
+const HELD: u8 = 1 << 7;
 
 impl Field for Delivery {
     fn put(&self, out: &mut BytesMut) {
@@ -47,7 +47,8 @@ pub(super) fn put_head(out: &mut BytesMut, delivery: &Delivery) {
     } else {
         0
     };
-    out.put_u8(delivery.qos.level() | retain | source | sent | limits);
+    let held = if delivery.is_held { HELD } else { 0 };
+    out.put_u8(delivery.qos.level() | retain | source | sent | limits | held);
     delivery.seq.put(out);
     delivery.subscription_ids.put(out);
 }
@@ -58,9 +59,6 @@ pub(super) fn take_delivery(
     take_message: impl FnOnce(&mut Reader) -> Result<Arc<Message>, RecordError>,
 ) -> Result<Delivery, RecordError> {
     let flags = from.u8()?;
-    if flags & UNUSED != 0 {
-        return Err(RecordError::Invalid("flags"));
-    }
     Ok(Delivery {
         seq: Field::take(from)?,
         qos: Qos::from_level(flags & 3).ok_or(RecordError::Invalid("QoS"))?,
@@ -75,6 +73,7 @@ pub(super) fn take_delivery(
         message: take_message(from)?,
         possibly_sent: flags & SENT != 0,
         has_own_limits: flags & OWN_LIMITS != 0,
+        is_held: flags & HELD != 0,
     })
 }
 

@@ -41,6 +41,7 @@ by_kind! {
         12 => Limits(session)
         13 => Movable { session, incarnation, from, before, limit }
         14 => Search { prefix, from, limit, part }
+        15 => Records { session, incarnation, after }
     }
 }
 

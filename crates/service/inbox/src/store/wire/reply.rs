@@ -53,6 +53,7 @@ by_kind! {
         13 => Full(sessions)
         14 => Late
         15 => FullMembers { refusing, members }
+        16 => Gone(seqs)
     }
     Subscribed, "result of a subscription" {
         1 => New

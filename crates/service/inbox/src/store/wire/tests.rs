@@ -57,6 +57,7 @@ pub(super) fn any_delivery() -> impl Strategy<Value = Delivery> {
                 message: Arc::new(message),
                 possibly_sent,
                 has_own_limits,
+                is_held: seq.is_multiple_of(2),
             },
         )
 }

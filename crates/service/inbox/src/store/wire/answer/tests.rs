@@ -25,6 +25,7 @@ fn any_subscriptions() -> impl Strategy<Value = Answer> {
                     .collect()
             };
             Answer::Subscriptions {
+                dormant: AtEnd(filters.iter().cloned().zip(7..8).collect()),
                 subscriptions: subscribed(filters),
                 owed: subscribed(owed),
                 last: leaving.pop(),

@@ -57,6 +57,8 @@ fn any_bounds() -> impl Strategy<Value = Bounds> {
             bytes,
             queues_qos0,
             drops_oldest_qos0,
+            drops_held: messages.is_multiple_of(2),
+            now_ms: bytes.checked_mul(2),
         }
     })
 }
@@ -286,7 +288,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_answered(kind in 0u8..24, bytes: Vec<u8>) {
+    fn any_bytes_are_answered(kind in 0u8..40, bytes: Vec<u8>) {
         let bytes = [&[VERSION, kind][..], &bytes].concat();
         let _ = Command::decode(bytes.into()); // no panic
     }

@@ -1,0 +1,108 @@
+//! Passes over the entries of dormant subscriptions, and returns to them later. They keep their places in the queue, so
+//! reading the queue again sends them in order.
+
+use std::collections::BTreeSet;
+
+use bifrust_inbox::Delivery;
+
+use super::Persistent;
+
+#[derive(Default)]
+pub(super) struct Passing {
+    /// The first entry that was passed over since the last rewind.
+    first: Option<u64>,
+    /// Passed entries without the mark "held": an earlier connection may have sent them, or they were just released.
+    pub(super) unheld: BTreeSet<u64>,
+    /// The marks that are being stored, in ascending order.
+    marks: Vec<(u64, bool)>,
+    /// Whether the fetch that is under way began before a rewind.
+    is_fetch_stale: bool,
+}
+
+impl Passing {
+    /// Estimated memory in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        (self.unheld.len() + self.marks.len()) * 16
+    }
+}
+
+impl Persistent {
+    /// Leaves the next entry in the queue.
+    pub(crate) fn pass(&mut self) {
+        if let Some(delivery) = self.pop() {
+            let passing = self.passing.get_or_insert_default();
+            passing.first.get_or_insert(delivery.seq);
+            passing
+                .unheld
+                .extend((!delivery.is_held).then_some(delivery.seq));
+        }
+    }
+
+    /// Reads the queue again from the first entry that was passed over. Returns false if there is none.
+    pub(crate) fn rewind(&mut self) -> bool {
+        let Some(passing) = &mut self.passing else {
+            return false;
+        };
+        let Some(first) = passing.first.take() else {
+            return false;
+        };
+        passing.is_fetch_stale = self.is_fetching;
+        for delivery in self.ready.drain(..) {
+            self.loan.give_back(&delivery.message);
+        }
+        (self.next, self.is_behind) = (first, true);
+        true
+    }
+
+    pub(super) fn take_stale_fetch(&mut self) -> bool {
+        let is_stale = self
+            .passing
+            .as_mut()
+            .is_some_and(|it| std::mem::take(&mut it.is_fetch_stale));
+        self.is_behind |= is_stale;
+        is_stale
+    }
+
+    /// False if a fetch after a rewind has found an entry that this connection has already sent or dropped.
+    pub(super) fn is_unsent(&self, delivery: &Delivery) -> bool {
+        delivery.seq >= self.sent_before
+            || delivery.is_held
+            || self
+                .passing
+                .as_ref()
+                .is_some_and(|it| it.unheld.contains(&delivery.seq))
+    }
+
+    pub(crate) fn loaded(&self) -> impl Iterator<Item = &Delivery> {
+        self.ready.iter()
+    }
+
+    /// Whether marks are being stored. No entry is sent or fetched meanwhile.
+    pub(crate) fn is_marking(&self) -> bool {
+        self.passing.as_ref().is_some_and(|it| !it.marks.is_empty())
+    }
+
+    pub(crate) fn start_marking(&mut self, marks: Vec<(u64, bool)>) {
+        self.passing.get_or_insert_default().marks = marks;
+    }
+
+    /// Applies the stored marks to the loaded entries, and drops those that are `gone` from the queue.
+    pub(crate) fn take_marked(&mut self, gone: &[u64]) {
+        let passing = self.passing.get_or_insert_default();
+        for (seq, is_held) in std::mem::take(&mut passing.marks) {
+            let is_gone = gone.binary_search(&seq).is_ok();
+            if is_held || is_gone {
+                passing.unheld.remove(&seq);
+            } else {
+                passing.unheld.insert(seq);
+            }
+            let Ok(at) = self.ready.binary_search_by_key(&seq, |it| it.seq) else {
+                continue;
+            };
+            self.ready[at].is_held = is_held;
+            if is_gone && let Some(delivery) = self.ready.remove(at) {
+                self.loan.give_back(&delivery.message);
+            }
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! A change of rights that is undone costs a session nothing.
+
+use std::num::NonZeroU16;
+
+use bifrust_model::EventKind;
+use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
+
+use crate::client::{ack, staying, unmatched, unsubscribe};
+use crate::node::{Client, Node, TICK_MS};
+
+pub(crate) fn resume(node: &Node, window: u16) -> Client {
+    let mut connect = staying(Version::V5, "c");
+    connect.keep_alive = 0;
+    connect.properties.receive_maximum = NonZeroU16::new(window);
+    node.connect(connect).0
+}
+
+fn subscribed(mut client: Client) -> Client {
+    client.subscribe("a", Qos::ExactlyOnce);
+    client.subscribe("b", Qos::ExactlyOnce);
+    client
+}
+
+/// Publishes each word to the topic that is its first letter.
+fn publish(node: &Node, words: &str) {
+    let mut publisher = node.client("p");
+    for word in words.split(' ') {
+        publisher.publish_acked(&word[..1], Qos::AtLeastOnce, 1, word);
+    }
+}
+
+fn expect(client: &mut Client, words: &str) {
+    for word in words.split(' ') {
+        assert!(!client.expect(&word[..1], word).dup, "{word}");
+    }
+    client.expect_nothing();
+}
+
+fn forbid(node: &Node) {
+    node.provider.forbid("a");
+    node.pass(TICK_MS);
+}
+
+fn allow(node: &Node) {
+    node.provider.allow("a");
+    node.pass(TICK_MS);
+}
+
+#[test]
+fn a_dormant_subscription_keeps_its_messages_in_order_and_blocks_no_others() {
+    for is_provider_late in [false, true] {
+        let node = Node::start().upgraded(&[]);
+        node.provider.defer(is_provider_late);
+        subscribed(resume(&node, 1)).close();
+        publish(&node, "a1 b1 a2");
+        forbid(&node);
+        let mut client = resume(&node, 1);
+        publish(&node, "a3 b2");
+        node.client("p").publish("a", Qos::AtMostOnce, 0, "lost");
+        expect(&mut client, "b1 b2");
+        client.close();
+        publish(&node, "a4 b3");
+        let mut client = resume(&node, 1);
+        expect(&mut client, "b3");
+        assert_eq!(node.count(EventKind::SubActionDisallow), 1);
+        assert_eq!(
+            client.subscribe("a", Qos::AtLeastOnce),
+            ReasonCode::NOT_AUTHORIZED
+        );
+        allow(&node);
+        publish(&node, "a5");
+        expect(&mut client, "a1 a2 a3 a4 a5");
+    }
+}
+
+#[test]
+fn a_transient_subscription_wakes_unless_the_client_has_removed_it() {
+    for filter in ["a", "$share/g/a"] {
+        let node = Node::start().upgraded(&[]);
+        let [mut client, mut leaving] = ["c", "l"].map(|id| node.client(id));
+        client.subscribe(filter, Qos::AtLeastOnce);
+        leaving.subscribe("a", Qos::AtLeastOnce);
+        forbid(&node);
+        publish(&node, "a1");
+        leaving.send(&unsubscribe("a"));
+        leaving.read();
+        allow(&node);
+        publish(&node, "a2");
+        expect(&mut client, "a2");
+        leaving.expect_nothing();
+    }
+}
+
+#[test]
+fn a_right_that_returns_unannounced_is_found_within_a_minute() {
+    let node = Node::start().upgraded(&[]);
+    let clients = [resume(&node, 9), node.client("t")].map(subscribed);
+    forbid(&node);
+    node.provider.allow_unannounced("a");
+    node.pass(61_000);
+    publish(&node, "a1");
+    for mut client in clients {
+        expect(&mut client, "a1");
+    }
+}
+
+#[test]
+fn held_messages_are_dropped_first_from_a_full_queue() {
+    let node = Node::start().upgraded(&[("SessionInboxSize", 3)]);
+    let client = subscribed(resume(&node, 9));
+    forbid(&node);
+    client.close();
+    publish(&node, "b1 a1 a2 a3 b2");
+    allow(&node);
+    expect(&mut resume(&node, 9), "b1 a2 b2");
+    assert_eq!(node.count(EventKind::Overflowed), 2);
+}
+
+#[test]
+fn dormancy_ends_after_its_time_also_across_connections() {
+    let node = Node::start().upgraded(&[("DormantSubscriptionSeconds", 4)]);
+    let [client, mut transient] = [resume(&node, 9), node.client("t")].map(subscribed);
+    forbid(&node);
+    publish(&node, "a1 a2");
+    node.pass(3_000);
+    client.close();
+    let mut client = resume(&node, 9);
+    assert_eq!(node.count(EventKind::Qos1Dropped), 0);
+    node.pass(1_500);
+    assert_eq!(node.count(EventKind::Qos1Dropped), 2);
+    allow(&node);
+    transient.publish("a", Qos::AtLeastOnce, 1, "x");
+    assert_eq!(transient.read(), Packet::Puback(unmatched(1)));
+    client.expect_nothing();
+}
+
+#[test]
+fn a_client_that_is_offline_while_its_right_returns_loses_nothing() {
+    let node = Node::start().upgraded(&[("DormantSubscriptionSeconds", 1)]);
+    let client = subscribed(resume(&node, 9));
+    forbid(&node);
+    publish(&node, "a1");
+    client.close();
+    allow(&node);
+    node.pass(2_000);
+    expect(&mut resume(&node, 9), "a1");
+}
+
+#[test]
+fn an_allowed_subscription_gets_the_held_messages_that_it_matches() {
+    let node = Node::start().upgraded(&[]);
+    let mut client = subscribed(resume(&node, 9));
+    forbid(&node);
+    publish(&node, "a1");
+    client.subscribe("+", Qos::AtLeastOnce);
+    publish(&node, "a2");
+    expect(&mut client, "a1 a2");
+    client.send(&unsubscribe("+"));
+    client.read();
+    publish(&node, "a3");
+    client.expect_nothing();
+}
+
+#[test]
+fn an_interrupted_qos_2_exchange_goes_on_with_its_identifier() {
+    let node = Node::start().upgraded(&[]);
+    let mut client = subscribed(resume(&node, 9));
+    node.client("p")
+        .publish_acked("a", Qos::ExactlyOnce, 1, "a1");
+    let id = client.read_publish().packet_id;
+    client.reset();
+    forbid(&node);
+    let mut client = resume(&node, 9);
+    publish(&node, "b1");
+    assert_eq!(&*client.read_publish().topic, "b");
+    allow(&node);
+    let again = client.expect("a", "a1");
+    assert_eq!((again.dup, again.packet_id), (true, id));
+    // The unacknowledged message is not sent again.
+    client.expect_nothing();
+}
+
+#[test]
+fn a_group_prefers_other_members_to_a_dormant_one() {
+    let node = Node::start().upgraded(&[]);
+    let mut dormant = resume(&node, 9);
+    dormant.subscribe("$share/g/a", Qos::AtLeastOnce);
+    forbid(&node);
+    publish(&node, "a0");
+    node.provider.allow_unannounced("a");
+    let mut other = node.connect(Connect::new(Version::V5, "other")).0;
+    other.subscribe("$share/g/a", Qos::AtLeastOnce);
+    publish(&node, "a1 a2 a3 a4");
+    expect(&mut other, "a1 a2 a3 a4");
+    allow(&node);
+    expect(&mut dormant, "a0");
+}
+
+/// Reads what has arrived, and notes the identifiers to acknowledge.
+fn read_all(client: &mut Client, got: &mut Vec<String>, ids: &mut Vec<u16>, is_allowed: bool) {
+    client.send(&Packet::Pingreq);
+    while let Packet::Publish(it) = client.read() {
+        let word = String::from_utf8(it.payload.to_vec()).unwrap();
+        assert!(is_allowed || &*it.topic == "b", "{word}");
+        ids.push(it.packet_id.unwrap().get());
+        if got.contains(&word) {
+            assert!(it.dup, "{word}");
+        } else {
+            got.push(word);
+        }
+    }
+}
+
+#[test]
+fn rights_that_come_and_go_lose_and_reorder_nothing() {
+    for seed in 0..6 {
+        let (node, mut rng) = (Node::start().upgraded(&[]), fastrand::Rng::with_seed(seed));
+        node.provider.defer(rng.bool());
+        let mut client = subscribed(resume(&node, 3));
+        let (mut sent, mut got, mut ids, mut is_allowed) =
+            (Vec::new(), Vec::new(), Vec::new(), true);
+        for step in 0..120 {
+            match rng.u8(0..10) {
+                0..5 => {
+                    let word = format!("{}{step}", ["a", "b"][rng.usize(0..2)]);
+                    publish(&node, &word);
+                    sent.push(word);
+                }
+                5 | 6 => {
+                    // With a stalled disk, the changes overlap.
+                    node.stall_disk(rng.bool());
+                    for _ in 0..rng.u8(1..4) {
+                        is_allowed = !is_allowed;
+                        if is_allowed {
+                            allow(&node)
+                        } else {
+                            forbid(&node)
+                        }
+                        read_all(&mut client, &mut got, &mut ids, is_allowed);
+                    }
+                    node.stall_disk(false);
+                }
+                7 => {
+                    client.reset();
+                    ids.clear();
+                    client = resume(&node, rng.u16(1..5));
+                }
+                _ => ids
+                    .drain(..)
+                    .for_each(|id| client.send(&Packet::Puback(ack(id)))),
+            }
+            read_all(&mut client, &mut got, &mut ids, is_allowed);
+        }
+        allow(&node);
+        read_all(&mut client, &mut got, &mut ids, true);
+        while let Some(id) = ids.pop() {
+            client.send(&Packet::Puback(ack(id)));
+            read_all(&mut client, &mut got, &mut ids, true);
+        }
+        for words in [&mut sent, &mut got] {
+            words.sort_by_key(|word| word.starts_with('a'));
+        }
+        assert_eq!(got, sent, "seed {seed}");
+    }
+}

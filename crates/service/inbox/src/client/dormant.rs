@@ -1,0 +1,69 @@
+//! How a connection stores which subscriptions are dormant, and which entries are held for them. These calls need
+//! [`bifrust_versions::QUEUE_INDEX`].
+
+use bifrust_kv::{ExecuteError, Then};
+use bifrust_model::TopicFilter;
+
+use super::{Inbox, refusal};
+use crate::store::{Command, Hold, Reply, SetDormant};
+use crate::{InboxError, SessionRef};
+
+impl Inbox {
+    /// Makes subscriptions dormant from `since_ms` on; `None` wakes them. They go on collecting messages in both states.
+    pub fn set_dormant(
+        &self,
+        session: &SessionRef,
+        mut filters: Vec<TopicFilter>,
+        since_ms: Option<u64>,
+        done: Then<Result<(), InboxError>>,
+    ) {
+        let window = bifrust_kv::admission_window(&self.inner.weights);
+        let command = Command::SetDormant(SetDormant {
+            session: session.key(),
+            epoch: session.epoch,
+            filters: filters.split_off(filters.len().saturating_sub(window)),
+            since_ms,
+        });
+        let (inbox, again) = (self.clone(), session.clone());
+        let replied = move |result: Result<Reply, ExecuteError>| match result {
+            Ok(Reply::Done) if filters.is_empty() => done(Ok(())),
+            Ok(Reply::Done) => inbox.set_dormant(&again, filters, since_ms, done),
+            Ok(reply) => done(Err(refusal(&reply))),
+            Err(error) => done(Err(error.into())),
+        };
+        self.execute_change(&session.key(), command, Box::new(replied));
+    }
+
+    /// Holds (true) or releases (false) unsent entries. `done` gets the numbers of those that have left the queue
+    /// meanwhile. The connection has sent no entry from `sent_before` on, and sends none until `done` runs.
+    pub fn hold(
+        &self,
+        session: &SessionRef,
+        marks: Vec<(u64, bool)>,
+        sent_before: u64,
+        done: Then<Result<Vec<u64>, InboxError>>,
+    ) {
+        let command = Command::Hold(Hold {
+            session: session.key(),
+            epoch: session.epoch,
+            sent_before,
+            marks,
+        });
+        let replied = move |result: Result<Reply, ExecuteError>| {
+            done(match result {
+                Ok(Reply::Gone(gone)) => Ok(gone),
+                Ok(reply) => Err(refusal(&reply)),
+                Err(error) => Err(error.into()),
+            });
+        };
+        self.execute_change(&session.key(), command, Box::new(replied));
+    }
+
+    /// Announces that the connection reads entries below `sent_before` again. Those that it has in flight must then
+    /// neither expire nor move to another member of their group.
+    pub fn rewind(&self, session: &SessionRef, sent_before: u64) {
+        self.hub()
+            .online
+            .raise_sent_before(&session.key(), session.epoch, sent_before);
+    }
+}
