@@ -2,11 +2,12 @@
 
 pub(crate) mod changes;
 pub(crate) mod overlap;
+pub(crate) mod warnings;
 
 use bifrust_model::TenantName;
 use bifrust_plugin_api::PeerCertificate;
 use bifrust_providers::{Held, Rules};
-use bifrust_tls_files::{Authority, Lists, Revoked};
+use bifrust_tls_files::{Authority, Lists, Revoked, UnknownSigner};
 
 use crate::fields::{AuthorityFields, IdentitySource};
 use crate::{in_field, required};
@@ -18,6 +19,9 @@ pub(crate) struct DeviceAuthority {
     pub(crate) kept_count: usize,
     /// The issuers of its lists.
     pub(crate) revoked_by: Vec<String>,
+    unknown_signers: Vec<UnknownSigner>,
+    /// The number of kept revocations that 0.3.0 may have hashed with a name that no certificate has.
+    doubtful_count: usize,
     pub(crate) identity: IdentitySource,
     pub(crate) binds_client_id: bool,
     pub(crate) is_strict: bool,
@@ -36,12 +40,16 @@ impl DeviceAuthority {
     pub(crate) fn open(fields: &AuthorityFields) -> Result<Self, String> {
         let signer = Authority::of_text(required("certificate", &fields.certificate)?);
         let signer = signer.map_err(in_field("certificate"))?;
-        let lists = fields.revocation_list.as_deref().map(Lists::of_text);
+        let lists = fields
+            .revocation_list
+            .as_deref()
+            .map(|it| Lists::of_text(it, Some(&signer)));
         let lists = (lists.transpose().map_err(in_field("revocation_list"))?).unwrap_or_default();
         let kept = fields.kept_revocations.as_deref().unwrap_or_default();
         let kept: Revoked = kept.parse().map_err(in_field("kept_revocations"))?;
         let (revoked_by, is_strict) = (lists.issuers(), fields.strict_certificates == Some(true));
-        let flaw = signer.missing_key_usage(revoked_by.iter().any(|it| it == signer.subject()));
+        // Not by `revoked_by`, because a stored authority must still open when one of its lists is recognized by its key.
+        let flaw = signer.missing_key_usage(lists.has_written_name(signer.subject()));
         if let Some(flaw) = flaw.as_ref().filter(|_| is_strict) {
             return Err(format!(
                 "certificate: {flaw}; issue it again with keyUsage=keyCertSign,cRLSign, or set strict_certificates to false"
@@ -54,6 +62,12 @@ impl DeviceAuthority {
             revoked: Revoked::of(&lists, &[&kept]),
             kept_count: kept.count(),
             revoked_by,
+            unknown_signers: lists.unknown_signers(),
+            doubtful_count: if lists.has_other_spelling() {
+                kept.count().saturating_sub(kept.alias_count())
+            } else {
+                0
+            },
             identity: fields.identity.unwrap_or_default(),
             binds_client_id: fields.bind_client_id == Some(true),
             is_strict,

@@ -23,8 +23,8 @@ mod traffic;
 pub use authority::changes::{
     StoredAuthorities, drops_revocations, field_of_0_3, lost_revocation_count, revocation_count,
 };
-pub use authority::overlap::{takeover_warning, takeover_warnings};
 pub use authority::proof_name;
+pub use authority::warnings::{authority_warning, authority_warnings};
 pub use entry::{Entry, Report};
 pub use method::Asked;
 pub use objects::devices::{Device, Unidentified};

@@ -7,12 +7,13 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::Error;
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::ParsedExtension;
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
-use x509_parser::{parse_x509_certificate, parse_x509_crl};
+use x509_parser::parse_x509_certificate;
+use x509_parser::x509::AlgorithmIdentifier;
 
 use crate::certificates::{Purpose, distinguished_name, of_text};
-use crate::issued::{Issued, Issuer, Serial};
+use crate::issued::{Issued, Issuer, Serial, is_root, own_key_id, parse_all};
+use crate::lists::signer::names_in_lists;
 use crate::path::{Anchors, Flaw, explain, issuer_flaw};
 
 /// Minimum length of a key identifier for which no second key can be found, in bytes.
@@ -26,7 +27,10 @@ pub struct Authority {
     /// The name of its issuer, and the name with the key if its certificate identifies that.
     parent: Option<(Issuer, Option<Issuer>)>,
     subject: String,
-    serial: Option<Serial>,
+    /// Its normalized name.
+    pub(crate) name: Issuer,
+    pub(crate) names_in_lists: Box<[Issuer]>,
+    is_root: bool,
     expires_at: u64,
 }
 
@@ -64,7 +68,9 @@ impl Authority {
                 store: roots,
                 certificates: vec![der.clone()],
             },
-            serial: Serial::below_root(der),
+            name: Issuer::by_name(certificate.subject()),
+            names_in_lists: names_in_lists(&certificate),
+            is_root: is_root(&certificate),
             parent: Issued::read(der).map(|it| (it.issuer, it.issuer_key)),
             issuers: key_ids
                 .map(|id| Issuer::of(certificate.subject(), id))
@@ -91,9 +97,7 @@ impl Authority {
         {
             return Err("it has another common name".to_owned());
         }
-        // The parser accepts SHA-1, also with keys of 1024 bits.
-        let is_weak = [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA]
-            .contains(&proof.signature_algorithm.algorithm);
+        let is_weak = is_sha1(&proof.signature_algorithm);
         let is_signed = !is_weak && proof.verify_signature(Some(own.public_key())).is_ok();
         is_signed.then_some(()).ok_or_else(|| {
             "the authority has not signed it, or not with RSA from 2048 bits on, P-256, P-384 or Ed25519, and SHA-256 or SHA-384".to_owned()
@@ -105,9 +109,22 @@ impl Authority {
         &self.issuers
     }
 
-    /// What a revocation list calls it, if it is an intermediate authority.
-    pub fn serial(&self) -> Option<Serial> {
-        self.serial
+    /// What revocation lists can call the certificates of a chain that it has verified, and its own certificate.
+    pub fn serials(&self, chain: &[CertificateDer<'_>]) -> Box<[Serial]> {
+        let mut all = parse_all(chain);
+        let sent = all.len();
+        all.extend(self.certificate());
+        let revocable = all.iter().enumerate().filter(|(at, it)| match *at {
+            0 => true,
+            at if at == sent => !self.is_root,
+            _ => !is_root(it),
+        });
+        let mut serials: Vec<_> = revocable
+            .flat_map(|(_, it)| Serial::all_of(it, &all))
+            .collect();
+        serials.sort_unstable();
+        serials.dedup();
+        serials.into()
     }
 
     /// Its name, like `O=Acme, CN=Devices`.
@@ -140,12 +157,7 @@ impl Authority {
         issuer_flaw(&self.certificate()?, signs_lists)
     }
 
-    pub(crate) fn has_signed_list(&self, der: &[u8]) -> bool {
-        let both = self.certificate().zip(parse_x509_crl(der).ok());
-        both.is_some_and(|(own, (_, list))| list.verify_signature(own.public_key()).is_ok())
-    }
-
-    fn certificate(&self) -> Option<X509Certificate<'_>> {
+    pub(crate) fn certificate(&self) -> Option<X509Certificate<'_>> {
         parse(self.anchor.certificates.first()?).ok()
     }
 
@@ -159,7 +171,7 @@ impl Authority {
     ) -> Result<Option<Flaw>, Untrusted> {
         let (own, intermediates) = chain.split_first().ok_or(Untrusted::Foreign)?;
         let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-        match self.anchor.path(own, intermediates, &[], now) {
+        match self.anchor.path(own, intermediates, now, None) {
             Ok(path) => Ok(Flaw::of(&path, uses_common_name)),
             Err(
                 Error::UnknownIssuer
@@ -171,6 +183,11 @@ impl Authority {
     }
 }
 
+/// x509-parser accepts SHA-1, also with keys of 1024 bits.
+pub(crate) fn is_sha1(signature: &AlgorithmIdentifier<'_>) -> bool {
+    [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&signature.algorithm)
+}
+
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
     let parsed = parse_x509_certificate(der).map_err(|error| format!("it is damaged ({error})"));
     Ok(parsed?.1)
@@ -179,12 +196,7 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
 /// The subject key identifier, if it is a hash of the key (RFC 5280, 4.2.1.2; RFC 7093). Any other could be a copy of
 /// another authority's identifier.
 fn derived_key_id<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
-    let id = certificate
-        .iter_extensions()
-        .find_map(|it| match it.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
-            _ => None,
-        })?;
+    let id = own_key_id(certificate)?;
     let key = certificate.public_key();
     let is_hash = |bytes: &[u8]| {
         let mut algorithms = [&SHA1_FOR_LEGACY_USE_ONLY, &SHA256, &SHA384, &SHA512].into_iter();

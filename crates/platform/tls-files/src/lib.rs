@@ -15,6 +15,7 @@ mod contents;
 mod identity;
 mod issued;
 mod lists;
+mod names;
 mod path;
 mod pem;
 mod public_keys;
@@ -36,7 +37,7 @@ pub use self::certificates::{
 };
 pub use self::identity::{host_identity, identity, node_identity};
 pub use self::issued::{Issued, Issuer, Serial};
-pub use self::lists::Lists;
+pub use self::lists::{Lists, UnknownSigner};
 pub use self::path::Flaw;
 pub use self::public_keys::{KeyKind, PublicKey, public_keys};
 pub use self::revocation::{ClientCheck, RevocationList, client_check};

@@ -1,5 +1,7 @@
 //! Reads revocation lists (RFC 5280, 5), and checks a new list before it is stored.
 
+pub(crate) mod signer;
+
 use std::io;
 
 use rustls::pki_types::CertificateRevocationListDer;
@@ -14,9 +16,10 @@ use x509_parser::parse_x509_crl;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::ReasonCode;
 
+use self::signer::{Signer, has_signed};
 use crate::certificates::distinguished_name;
 use crate::contents::{Wanted, instead_of};
-use crate::issued::{Issuer, Serial, hash};
+use crate::issued::{Issuer, Serial, hash, issuer_key_id};
 use crate::{Authority, Revoked, any_file, pem};
 
 pub(crate) const LABEL: &str = "X509 CRL";
@@ -26,6 +29,27 @@ pub(crate) const NUMBER_BITS_MAX: u64 = 160;
 
 /// Maximum number of signatures that are tried for the new lists of one text.
 const SIGNATURES_MAX: usize = 256;
+
+/// Maximum number of signatures that are tried whenever a text is read. Further lists apply by key identifier or name.
+const SEARCHES_MAX: usize = 8;
+
+/// The issuer of a list that the authority which stores the list has not signed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UnknownSigner {
+    /// Like `O=Acme, CN=Devices`.
+    pub name: String,
+    /// The issuers whose certificates the list revokes.
+    pub(crate) issuers: [Issuer; 2],
+}
+
+impl UnknownSigner {
+    /// Whether the list applies to the certificates that an authority has issued, or to its own certificate.
+    pub fn fits(&self, authority: &Authority) -> bool {
+        self.issuers
+            .iter()
+            .any(|it| authority.names_in_lists.contains(it))
+    }
+}
 
 /// The position of a list in the series that its issuer publishes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,31 +78,48 @@ pub(crate) struct List {
     line: usize,
     /// Like `O=Acme, CN=Devices`.
     issuer_name: String,
+    /// The name as the list has it, if its signer's certificate has other bytes.
+    other_spelling: Option<String>,
+    /// The issuer by its normalized name.
     pub(crate) issuer: Issuer,
-    /// The issuer by name and key, if the list has an authority key identifier.
+    /// The issuer by key, if the list has an authority key identifier.
     pub(crate) issuer_key: Option<Issuer>,
+    pub(crate) unknown_signer: Option<UnknownSigner>,
     pub(crate) edition: Edition,
     /// Whether it has only the changes since a complete list.
     pub(crate) is_delta: bool,
-    /// Sorted by serial.
+    /// Sorted by serial. Unless the list has the exact name of a known signer, each entry also has an alias.
     pub(crate) entries: Vec<(Serial, ReasonCode)>,
     /// Why the list must not be used.
     pub(crate) objection: Option<String>,
 }
 
 impl List {
-    pub(crate) fn read(der: &[u8], line: usize) -> Result<Self, String> {
-        let (_, list) = parse_x509_crl(der).map_err(|error| error.to_string())?;
-        let (name, signed) = (list.issuer(), &list.tbs_cert_list);
-        let key_id = (signed.iter_extensions()).find_map(|it| match it.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0),
-            _ => None,
-        });
+    pub(crate) fn new(
+        list: &CertificateRevocationList<'_>,
+        line: usize,
+        signer: Signer<'_>,
+    ) -> Self {
+        let (written, signed) = (list.issuer(), &list.tbs_cert_list);
+        let (name, unknown) = match signer {
+            Signer::Known(name) => (name, None),
+            Signer::Unknown(issuer) => (written, Some(issuer)),
+        };
+        let other_spelling = (name.as_raw() != written.as_raw()).then_some(written);
+        let alias = unknown.as_ref().map(|it| &it.0[..]);
+        let alias = alias.or_else(|| Some(other_spelling?.as_raw()));
+        let key_id = issuer_key_id(list.extensions());
         let partition = signed.find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
         let series = [key_id, partition.map(|it| it.value)].map(Option::unwrap_or_default);
-        let entries = list.iter_revoked_certificates().map(|it| {
+        let entries = list.iter_revoked_certificates().flat_map(|it| {
             let reason = it.reason_code().map_or(ReasonCode::Unspecified, |it| it.1);
-            (Serial::of(name, it.raw_serial()), reason)
+            let serial = |issuer| Serial::of(issuer, it.raw_serial());
+            let serials = alias
+                .map(serial)
+                .map(Serial::alias)
+                .into_iter()
+                .chain([serial(name.as_raw())]);
+            serials.map(move |serial| (serial, reason))
         });
         let mut entries: Vec<_> = entries.collect();
         entries.sort_unstable_by_key(|it| it.0);
@@ -87,20 +128,25 @@ impl List {
         let needs_number = is_delta || signed.find_extension(&OID_X509_EXT_CRL_NUMBER).is_some();
         let bad_number = (needs_number && number.is_none())
             .then(|| "its CRL number is missing, damaged or longer than 20 bytes".to_owned());
-        Ok(Self {
+        Self {
             line,
             issuer_name: distinguished_name(name),
-            issuer: Issuer::of(name, &[]),
-            issuer_key: key_id.map(|id| Issuer::of(name, id)),
+            other_spelling: other_spelling.map(distinguished_name),
+            issuer: Issuer::by_name(name),
+            issuer_key: key_id.and_then(Issuer::by_key),
+            unknown_signer: unknown.map(|issuer| UnknownSigner {
+                name: distinguished_name(name),
+                issuers: [Issuer::of(name, &[]), issuer],
+            }),
             edition: Edition {
-                series: u128::from_be_bytes(hash(name, &series.concat())),
+                series: u128::from_be_bytes(hash(name.as_raw(), &series.concat())),
                 number: number.cloned(),
                 made_at: list.last_update().timestamp(),
             },
             is_delta,
             entries,
-            objection: bad_number.or_else(|| unsupported_extension(&list)),
-        })
+            objection: bad_number.or_else(|| unsupported_extension(list)),
+        }
     }
 
     /// Whether the list releases a certificate that an earlier list has put on hold.
@@ -109,6 +155,11 @@ impl List {
         let is_removed = found.is_ok_and(|at| self.entries[at].1 == ReasonCode::RemoveFromCRL);
         // A complete list that still has the hold states it with its own edition.
         self.edition.follows(hold) && (!self.is_delta || is_removed)
+    }
+
+    pub(crate) fn has_issuer_of(&self, other: &Self) -> bool {
+        self.issuer == other.issuer
+            || (self.issuer_key.is_some() && self.issuer_key == other.issuer_key)
     }
 
     /// Like `delta list number 4`.
@@ -162,14 +213,17 @@ pub struct Lists {
 }
 
 impl Lists {
-    /// Reads all lists in a PEM text; at least one. It checks nothing, so that a stored list always stays in force.
-    pub fn of_text(text: &str) -> io::Result<Self> {
+    /// Reads all lists in a PEM text of `owner`; at least one. It refuses no readable list, so
+    /// that a stored list always stays in force.
+    pub fn of_text(text: &str, owner: Option<&Authority>) -> io::Result<Self> {
+        let (owner, mut tries) = (owner.and_then(Authority::certificate), SEARCHES_MAX);
         let (decoded, mut lists) = (pem::text(text.as_bytes()), Self::default());
         let blocks = pem::blocks(&decoded);
         for block in blocks.iter().filter(|block| block.label == LABEL) {
             let der: CertificateRevocationListDer<'static> = block.decode(LABEL)?;
-            let list = List::read(&der, block.line).map_err(|why| block.damaged(&why))?;
-            lists.all.push(list);
+            let (_, list) = parse_x509_crl(&der).map_err(|why| block.damaged(&why.to_string()))?;
+            let signer = Signer::find(&list, owner.as_slice(), &mut tries);
+            lists.all.push(List::new(&list, block.line, signer));
             lists.ders.push(der);
         }
         if lists.all.is_empty() {
@@ -187,6 +241,30 @@ impl Lists {
         names
     }
 
+    /// Whether a list itself has this name as its issuer.
+    pub fn has_written_name(&self, name: &str) -> bool {
+        self.all
+            .iter()
+            .any(|it| it.other_spelling.as_ref().unwrap_or(&it.issuer_name) == name)
+    }
+
+    /// Whether a list of the owner encodes the owner's name differently from its certificate.
+    pub fn has_other_spelling(&self) -> bool {
+        self.all.iter().any(|it| it.other_spelling.is_some())
+    }
+
+    /// The issuers other than the owner.
+    pub fn unknown_signers(&self) -> Vec<UnknownSigner> {
+        let mut all: Vec<_> = self
+            .all
+            .iter()
+            .filter_map(|it| it.unknown_signer.clone())
+            .collect();
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+
     /// Checks the number and the extensions of each list that `stored` does not have. If any of `signers` has the name of
     /// a list's issuer, one of those must have signed the list.
     pub fn check_new(&self, stored: &Self, signers: &[Authority]) -> Result<(), String> {
@@ -196,7 +274,7 @@ impl Lists {
             if let Some(why) = &list.objection {
                 return Err(list.error(why));
             }
-            let is_named = |it: &&Authority| it.issuers().contains(&list.issuer);
+            let is_named = |it: &&Authority| it.name == list.issuer;
             let named: Vec<_> = signers.iter().filter(is_named).collect();
             tries += named.len();
             if tries > SIGNATURES_MAX {
@@ -204,7 +282,8 @@ impl Lists {
                     "the new lists need more than {SIGNATURES_MAX} checks of a signature; give fewer lists at a time"
                 ));
             }
-            if !named.is_empty() && !named.iter().any(|it| it.has_signed_list(der)) {
+            let mut certificates = named.iter().filter_map(|it| it.certificate());
+            if !named.is_empty() && !certificates.any(|it| has_signed(&it, der)) {
                 return Err(list.error(
                     "no registered authority of that name has signed it with a supported algorithm (use SHA-256 or \
                      SHA-384); if the issuer has another key too, register the certificate of that key first",
@@ -220,8 +299,11 @@ impl Lists {
         let (before, after) = (Revoked::of(stored, &[]), Revoked::of(self, &[]));
         let (lost, gained) = (before.without(&after), after.without(&before));
         for old in &stored.all {
-            let loses = old.entries.iter().any(|it| lost.contains(&it.0));
-            if loses && self.all.iter().all(|it| it.issuer != old.issuer) {
+            let loses = old
+                .entries
+                .iter()
+                .any(|it| !it.0.is_alias() && lost.contains(&it.0));
+            if loses && !self.all.iter().any(|it| it.has_issuer_of(old)) {
                 return Err(self.lacks(old, signers));
             }
             let Some(older) = self.older_than(old) else {
@@ -256,8 +338,7 @@ impl Lists {
 
     /// The error for lists that leave out the issuer of `old`.
     fn lacks(&self, old: &List, signers: &[Authority]) -> String {
-        let is_registered =
-            |list: &List| signers.iter().any(|it| it.issuers().contains(&list.issuer));
+        let is_registered = |list: &List| signers.iter().any(|it| it.name == list.issuer);
         let remedy = if self.all.iter().any(is_registered) {
             "; put the newest lists of all issuers into one file"
         } else {

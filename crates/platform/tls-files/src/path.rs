@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, DnsName, UnixTime};
-use webpki::{CertRevocationList, EndEntityCert, Error, KeyUsage, RevocationOptionsBuilder};
+use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{self, GeneralName, GeneralSubtree};
 use x509_parser::parse_x509_certificate;
@@ -26,33 +26,39 @@ pub(crate) struct Anchors {
     pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
+type PathCheck<'a> = &'a dyn Fn(&[CertificateDer<'_>]) -> Result<(), Error>;
+
 impl Anchors {
-    /// The certificates from the client's own to that of an anchor. If there are `lists`, one must cover each but the last.
+    /// The certificates from the client's own to that of an anchor. If `check` refuses a path, the search goes on.
     pub(crate) fn path(
         &self,
         own: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-        lists: &[&CertRevocationList<'_>],
         now: UnixTime,
+        check: Option<PathCheck<'_>>,
     ) -> Result<Vec<CertificateDer<'static>>, Error> {
         let parsed = EndEntityCert::try_from(own)?;
+        let check =
+            |path: &VerifiedPath<'_>| check.map_or(Ok(()), |it| it(&self.certificates_of(path)));
         let path = parsed.verify_for_usage(
             PROVIDER.signature_verification_algorithms.all,
             &self.store.roots,
             others,
             now,
             KeyUsage::client_auth(),
-            RevocationOptionsBuilder::new(lists)
-                .ok()
-                .map(RevocationOptionsBuilder::build),
             None,
+            Some(&check),
         )?;
-        let mut found = vec![own.clone().into_owned()];
+        Ok(self.certificates_of(&path))
+    }
+
+    fn certificates_of(&self, path: &VerifiedPath<'_>) -> Vec<CertificateDer<'static>> {
+        let mut found = vec![path.end_entity().der().into_owned()];
         found.extend((path.intermediate_certificates()).map(|it| it.der().into_owned()));
         let mut anchors = self.store.roots.iter().zip(&self.certificates);
         let anchor = anchors.find(|(anchor, _)| *anchor == path.anchor());
         found.extend(anchor.map(|(_, certificate)| certificate.clone()));
-        Ok(found)
+        found
     }
 }
 
@@ -90,7 +96,10 @@ impl Flaw {
 }
 
 /// A certificate without the extension may be used for everything (RFC 5280, 6.1.4).
-fn lacks(certificate: &X509Certificate<'_>, has: fn(&extensions::KeyUsage) -> bool) -> bool {
+pub(crate) fn lacks(
+    certificate: &X509Certificate<'_>,
+    has: fn(&extensions::KeyUsage) -> bool,
+) -> bool {
     matches!(certificate.key_usage(), Ok(Some(usage)) if !has(usage.value))
 }
 
@@ -224,9 +233,7 @@ pub(crate) fn explain(error: &Error) -> String {
         | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             "the algorithm of its signature is not supported; sign it with SHA-256 or SHA-384"
         }
-        Error::InvalidCrlSignatureForPublicKey
-        | Error::UnsupportedCrlSignatureAlgorithmContext(_)
-        | Error::UnsupportedCrlSignatureAlgorithmForPublicKeyContext(_) => {
+        Error::InvalidCrlSignatureForPublicKey => {
             "no revocation list has a valid signature of its issuer's key; add the list of that key"
         }
         Error::IssuerNotCrlSigner => "the key usage of an intermediate authority lacks cRLSign",

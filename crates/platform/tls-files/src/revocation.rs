@@ -1,5 +1,7 @@
 //! The check of clients' certificates, with the lists of those that were revoked.
 
+mod coverage;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,22 +15,23 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
-use webpki::{CertRevocationList, OwnedCertRevocationList};
-use x509_parser::asn1_rs::{Any, FromDer as _};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_crl;
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::{AlgorithmIdentifier, X509Name, X509Version};
 
+use self::coverage::{Candidate, Coverage};
 use crate::certificates::{Purpose, anchors, subject_and_issuer};
 use crate::contents::{Wanted, instead_of};
+use crate::issued::{is_root, parse_all};
+use crate::lists::signer::{Signer, names_in_lists};
 use crate::lists::{LABEL, List};
 use crate::path::{Anchors, Flaw, explain};
-use crate::pem::{self, Block};
-use crate::{FileError, Issued, Issuer, Revoked, Serial, read};
+use crate::{FileError, Revoked, Serial, pem, read};
 
 /// The files by which a listener checks the certificates of clients.
 #[derive(Debug)]
 pub struct ClientCheck {
-    /// The revocation lists that it uses, without those that say no date.
+    /// The revocation lists that it uses.
     pub lists: Vec<RevocationList>,
     parsed: Vec<List>,
     verifier: Verifier,
@@ -62,19 +65,33 @@ impl ClientCheck {
     }
 }
 
-/// A revocation list that says when the next one is due.
+/// What an operator has to know about a revocation list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RevocationList {
     path: PathBuf,
     line: usize,
     issuer: String,
-    next_update: ASN1Time,
+    next_update: Option<ASN1Time>,
+    fits_authority: bool,
 }
 
 impl RevocationList {
+    /// What to tell the operator if the list belongs to none of the listener's authorities.
+    pub fn misfit(&self) -> Option<String> {
+        (!self.fits_authority).then(|| {
+            format!(
+                "{}: line {}: the revocation list of {} fits no authority in client_ca; unless it belongs to an \
+                 intermediate authority that clients send, it revokes nothing, so check that this is the right file",
+                self.path.display(),
+                self.line,
+                self.issuer
+            )
+        })
+    }
+
     /// What to tell the operator if the authority has published a newer list by now. The old one stays in use.
     pub fn overdue(&self, now: SystemTime) -> Option<String> {
-        let next = self.next_update;
+        let next = self.next_update?;
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         let is_overdue = i64::try_from(now.as_secs()).is_ok_and(|now| next.timestamp() < now);
         is_overdue.then(|| {
@@ -98,7 +115,9 @@ pub fn client_check(
 ) -> Result<ClientCheck, FileError> {
     let anchors = anchors(signers, &[Purpose::ClientAuth])?;
     let found = match revoked {
-        Some(path) => read(path, |bytes| revocation_lists(path, bytes))?,
+        Some(path) => read(path, |bytes| {
+            revocation_lists(path, bytes, &parse_all(&anchors.certificates))
+        })?,
         None => Found::default(),
     };
     let (roots, provider) = (Arc::new(anchors.store.clone()), crate::crypto_provider());
@@ -108,12 +127,12 @@ pub fn client_check(
     }
     let handshake = builder.build();
     Ok(ClientCheck {
-        lists: found.due,
+        lists: found.reported,
         parsed: found.parsed,
         verifier: Verifier {
             handshake: handshake.map_err(|error| FileError::new(signers, error.to_string()))?,
             anchors,
-            complete: found.complete,
+            coverage: found.coverage,
             revoked: Arc::default(),
             is_strict: false,
             has_warned: AtomicBool::new(false),
@@ -127,37 +146,25 @@ struct Verifier {
     /// Does all but the check of the certificates.
     handshake: Arc<dyn ClientCertVerifier>,
     anchors: Anchors,
-    complete: Vec<Complete>,
+    coverage: Coverage,
+    /// By all lists, verified or not, and by the files that this one has replaced.
     revoked: Arc<Revoked>,
     is_strict: bool,
     has_warned: AtomicBool,
 }
 
-/// A list that is no delta list, with its issuer's name and key.
-type Complete = (Option<Issuer>, CertRevocationList<'static>);
-
 impl Verifier {
-    /// webpki takes the first list with the issuer's name, so the lists of the keys in the chain come first.
-    fn lists_for(
-        &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-    ) -> Vec<&CertRevocationList<'static>> {
-        let mut lists: Vec<_> = self.complete.iter().collect();
-        if lists.len() > 1 {
-            let issued = others.iter().chain([own]).filter_map(|it| Issued::read(it));
-            let keys: Vec<_> = issued.filter_map(|it| it.issuer_key).collect();
-            lists.sort_by_key(|(key, _)| !key.is_some_and(|key| keys.contains(&key)));
-        }
-        lists.into_iter().map(|(_, list)| list).collect()
-    }
-
     fn is_revoked(&self, path: &[CertificateDer<'_>]) -> bool {
-        let is_listed = |der: &&CertificateDer<'_>| {
-            Issued::read(der).is_some_and(|it| self.revoked.contains(&it.serial))
-        };
-        self.revoked.count() > 0
-            && (path.iter().filter(is_listed)).any(|der| Serial::below_root(der).is_some())
+        if self.revoked.is_empty() {
+            return false;
+        }
+        let path = parse_all(path);
+        path.iter().any(|own| {
+            Serial::all_of(own, &path)
+                .iter()
+                .any(|it| self.revoked.contains(it))
+                && !is_root(own)
+        })
     }
 }
 
@@ -168,8 +175,8 @@ impl ClientCertVerifier for Verifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let lists = self.lists_for(own, others);
-        let path = (self.anchors.path(own, others, &lists, now)).map_err(refusal)?;
+        let check = |path: &[CertificateDer<'_>]| self.coverage.check(path);
+        let path = (self.anchors.path(own, others, now, Some(&check))).map_err(refusal)?;
         if self.is_revoked(&path) {
             return Err(CertificateError::Revoked.into());
         }
@@ -240,86 +247,63 @@ fn in_words(why: String) -> CertificateError {
 /// The lists of a file.
 #[derive(Default)]
 struct Found {
-    complete: Vec<Complete>,
+    coverage: Coverage,
     parsed: Vec<List>,
-    due: Vec<RevocationList>,
+    reported: Vec<RevocationList>,
 }
 
-fn revocation_lists(path: &Path, bytes: &[u8]) -> io::Result<Found> {
+fn revocation_lists(
+    path: &Path,
+    bytes: &[u8],
+    anchors: &[X509Certificate<'_>],
+) -> io::Result<Found> {
     let text = pem::text(bytes);
     let blocks = pem::blocks(&text);
-    let (mut found, mut deltas) = (Found::default(), Vec::new());
-    for block in blocks.iter().filter(|block| block.label == LABEL) {
+    let names: Vec<_> = anchors.iter().flat_map(names_in_lists).collect();
+    let (mut found, of_lists) = (
+        Found::default(),
+        blocks.iter().filter(|it| it.label == LABEL),
+    );
+    for block in of_lists.clone() {
         let der: CertificateRevocationListDer<'static> = block.decode(LABEL)?;
-        let parsed = List::read(&der, block.line).ok();
-        match &parsed {
-            Some(list) if list.is_delta => match &list.objection {
-                Some(why) => return Err(block.invalid(why)),
-                None => deltas.push((block, list.issuer)),
-            },
-            _ => {
-                let list = OwnedCertRevocationList::from_der(&der);
-                let list = list.map_err(|error| unusable(block, &der, parsed.as_ref(), &error))?;
-                let key = parsed.as_ref().and_then(|it| it.issuer_key);
-                found.complete.push((key, list.into()));
-            }
+        let (_, parsed) = parse_x509_crl(&der).map_err(|why| block.damaged(&why.to_string()))?;
+        let signer = Signer::find(&parsed, anchors, &mut anchors.len());
+        let list = List::new(&parsed, block.line, signer);
+        if let Some(why) = &list.objection {
+            return Err(block.invalid(why));
         }
-        found.parsed.extend(parsed);
-        let due = next_update(&der).map(|(issuer, next_update)| RevocationList {
+        if parsed.version().is_none() {
+            return Err(block.invalid(
+                "this revocation list is of version 1, and version 2 is needed; for openssl ca -gencrl, set \
+                 crl_extensions in its config",
+            ));
+        }
+        let candidate = Candidate::new(&der, &parsed, &list).map_err(|why| block.invalid(why))?;
+        found.coverage.lists.push(candidate);
+        let unknown = list.unknown_signer.as_ref();
+        found.reported.push(RevocationList {
             path: path.to_owned(),
             line: block.line,
-            issuer,
-            next_update,
+            issuer: parsed.issuer().to_string(),
+            next_update: parsed.next_update(),
+            fits_authority: unknown.is_none_or(|it| it.issuers.iter().any(|it| names.contains(it))),
         });
-        found.due.extend(due);
+        found.parsed.push(list);
     }
-    let has_base = |issuer| (found.parsed.iter()).any(|it| !it.is_delta && it.issuer == issuer);
-    if let Some((block, _)) = deltas.iter().find(|(_, issuer)| !has_base(*issuer)) {
+    let has_base = |list| (found.parsed.iter()).any(|it| !it.is_delta && it.has_issuer_of(list));
+    if let Some((block, _)) = of_lists
+        .zip(&found.parsed)
+        .find(|(_, it)| it.is_delta && !has_base(it))
+    {
         return Err(block.invalid(
             "this is a delta list, which has only recent changes; put the issuer's complete list into the file too",
         ));
     }
-    if found.complete.is_empty() {
+    if found.parsed.is_empty() {
         return Err(instead_of(Wanted::RevocationList, path, bytes, &blocks));
     }
+    found.coverage.prepare(anchors);
     Ok(found)
-}
-
-fn unusable(
-    block: &Block<'_>,
-    der: &[u8],
-    list: Option<&List>,
-    error: &webpki::Error,
-) -> io::Error {
-    if let Some(why) = list.and_then(|it| it.objection.as_ref()) {
-        return block.invalid(why);
-    }
-    // Version 1 says no version.
-    if contents(der).is_some_and(|list| X509Version::from_der(list).is_err()) {
-        return block.invalid(
-            "this revocation list is of version 1, and version 2 is needed; for openssl ca -gencrl, set \
-             crl_extensions in its config",
-        );
-    }
-    block.damaged(&error.to_string())
-}
-
-/// What the authority signed: a TBSCertList (RFC 5280, 5.1).
-fn contents(der: &[u8]) -> Option<&[u8]> {
-    let (_, list) = Any::from_der(der).ok()?;
-    let (_, contents) = Any::from_der(list.data).ok()?;
-    Some(contents.data)
-}
-
-/// The issuer of a list, and when its next one is due, if it says that. What follows, maybe millions of certificates, is
-/// not read.
-fn next_update(der: &[u8]) -> Option<(String, ASN1Time)> {
-    let (rest, _) = X509Version::from_der(contents(der)?).ok()?;
-    let (rest, _) = AlgorithmIdentifier::from_der(rest).ok()?;
-    let (rest, issuer) = X509Name::from_der(rest).ok()?;
-    let (rest, _) = ASN1Time::from_der(rest).ok()?;
-    let (_, next_update) = ASN1Time::from_der(rest).ok()?;
-    Some((issuer.to_string(), next_update))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ enum Cause {
     Hold(Box<Edition>),
 }
 
-/// Revoked certificates. Its text form has one word for each.
+/// Revoked certificates. Its text form has one word for each, and one for each alias.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revoked(Vec<(Serial, Cause)>);
 
@@ -82,12 +82,23 @@ impl Revoked {
 
     /// The number of revoked certificates.
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.0.len() - self.alias_count()
+    }
+
+    /// The number of revocations that also apply under another name of their issuer, or under its key.
+    pub fn alias_count(&self) -> usize {
+        self.0.iter().filter(|it| it.0.is_alias()).count()
+    }
+
+    /// Whether it revokes nothing.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     fn cause(&self, serial: &Serial) -> Option<&Cause> {
-        let found = self.0.binary_search_by_key(serial, |it| it.0);
-        found.ok().map(|at| &self.0[at].1)
+        let find = |serial| self.0.binary_search_by_key(&serial, |it| it.0).ok();
+        let found = [*serial, serial.alias()].into_iter().filter_map(find);
+        found.map(|at| &self.0[at].1).min()
     }
 }
 

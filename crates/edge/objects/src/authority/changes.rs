@@ -148,7 +148,7 @@ impl StoredAuthorities {
         let all = Revoked::of(&lists, &[&kept(&fields), more]);
         let unlisted = all.without(&Revoked::of(&lists, &[]));
         fields.remove(KEPT);
-        if unlisted.count() > 0 {
+        if !unlisted.is_empty() {
             if !self.has_strict_fields {
                 return Err(format!(
                     "{} revoked certificates would be accepted again, and the broker can keep them revoked only after \
@@ -186,7 +186,7 @@ impl StoredAuthorities {
         let deleted = deleted.filter_map(|it| it.before.as_ref()?.object());
         let deleted: Vec<_> = deleted.map(|it| revoked(&stored_fields(it))).collect();
         let orphans = Revoked::of(&Lists::default(), &Vec::from_iter(&deleted));
-        if orphans.count() == 0 {
+        if orphans.is_empty() {
             return Ok(());
         }
         let mut remaining = self.objects.clone();
@@ -197,7 +197,7 @@ impl StoredAuthorities {
             };
         }
         let ranked = remaining.iter().map(|(name, object)| {
-            let needs_more = orphans.without(&revoked(&stored_fields(object))).count() > 0;
+            let needs_more = !orphans.without(&revoked(&stored_fields(object))).is_empty();
             let is_new = !self.objects.contains_key(name);
             (needs_more, is_new, object.json.len(), name)
         });
@@ -234,7 +234,7 @@ fn has_same_signer(one: &Fields, other: &Fields) -> bool {
 
 fn lists(fields: &Fields) -> Lists {
     let text = fields.get(LISTS).and_then(Value::as_str);
-    text.and_then(|it| Lists::of_text(it).ok())
+    text.and_then(|it| Lists::of_text(it, signer(fields).as_ref()).ok())
         .unwrap_or_default()
 }
 

@@ -1,17 +1,14 @@
 //! What applies to a device below several authorities of its tenant. The nearest authority decides its user and its
 //! rules, and each of them can bind its client id.
 
-use std::collections::BTreeMap;
-
-use bifrust_registry::{Kind, Object};
+use bifrust_registry::Kind;
 
 use super::DeviceAuthority;
-use crate::objects::entering::parse;
-use crate::{Owned, stored_fields};
+use crate::Owned;
 
-type Named<'a> = (&'a str, &'a DeviceAuthority);
+pub(super) type Named<'a> = (&'a str, &'a DeviceAuthority);
 
-fn authorities(owned: &Owned) -> Vec<Named<'_>> {
+pub(super) fn authorities(owned: &Owned) -> Vec<Named<'_>> {
     let all = owned.all(Kind::Authority).iter();
     all.filter_map(|it| Some((&*it.name, &**it.authority()?)))
         .collect()
@@ -23,25 +20,6 @@ pub(crate) fn binds_client_id(owned: &Owned, signers: &[Box<str>]) -> bool {
     all.iter().any(|it| it.1.binds_client_id)
         && (with_ancestors(&all, |name| signers.iter().any(|it| &**it == name)).iter())
             .any(|it| it.1.binds_client_id)
-}
-
-/// The warning for an authority that gives the devices of another authority more rights or other users.
-pub fn takeover_warning(owned: &Owned, name: &str) -> Option<String> {
-    takeover(&authorities(owned), name)
-}
-
-/// The [warnings](takeover_warning) for all authorities of a tenant, by name.
-pub fn takeover_warnings(authorities: &BTreeMap<String, Object>) -> BTreeMap<String, String> {
-    let open = |object: &Object| DeviceAuthority::open(&parse(&stored_fields(object)).ok()?).ok();
-    let opened = authorities
-        .iter()
-        .filter_map(|(name, it)| Some((name.as_str(), open(it)?)));
-    let opened: Vec<_> = opened.collect();
-    let all: Vec<Named<'_>> = opened.iter().map(|(name, it)| (*name, it)).collect();
-    let warnings = all
-        .iter()
-        .filter_map(|it| Some((it.0.to_owned(), takeover(&all, it.0)?)));
-    warnings.collect()
 }
 
 /// The chosen authorities, their other registrations, and the authorities above them. Those count even if they have not
@@ -59,7 +37,8 @@ fn with_ancestors<'a>(all: &[Named<'a>], is_chosen: impl Fn(&str) -> bool) -> Ve
     found
 }
 
-fn takeover(all: &[Named<'_>], name: &str) -> Option<String> {
+/// The warning for an authority that gives the devices of another authority more rights or other users.
+pub(super) fn takeover(all: &[Named<'_>], name: &str) -> Option<String> {
     let line = with_ancestors(all, |it| it == name);
     let (&(_, own), others) = line.split_first()?;
     // Of several registrations of one certificate, the first by name decides.

@@ -172,12 +172,7 @@ impl Objects {
         issued: &Issued,
     ) -> Result<Device, Unidentified> {
         let owned = self.of(&entry.tenant);
-        let serials: Box<[_]> = chain[1..]
-            .iter()
-            .filter_map(|it| Serial::below_root(it))
-            .chain([issued.serial])
-            .chain(authority.signer.serial())
-            .collect();
+        let serials = authority.signer.serials(chain);
         let certificate = read_certificate(&chain[0]);
         let user = authority.user_of(&certificate).map(Arc::<str>::from);
         let name = user.as_deref().unwrap_or_default();

@@ -161,6 +161,8 @@ fn the_certificate_files_are_checked_with_the_config_that_names_them() {
     assert_eq!(code, Some(0), "{told}");
     let warning = "expired.crl.pem: line 1: the revocation list of CN=a expired on";
     assert!(told.contains(warning), "{told}");
+    let (_, told) = check("a.key", "cfssl/named.crl.pem");
+    assert!(told.contains("CN=Named fits no authority"), "{told}");
     let (code, told) = check("encrypted.key", "current.crl.pem");
     assert_eq!(code, Some(2), "{told}");
     assert!(

@@ -104,8 +104,10 @@ impl Reporter {
         validities: impl Iterator<Item = &'a Validity>,
         now: SystemTime,
     ) {
-        let mut warnings: HashSet<_> = lists.filter_map(|list| list.overdue(now)).collect();
+        let lists: Vec<_> = lists.collect();
+        let mut warnings: HashSet<_> = lists.iter().filter_map(|list| list.overdue(now)).collect();
         (self.overdue).set(i64::try_from(warnings.len()).unwrap_or(i64::MAX));
+        warnings.extend(lists.into_iter().filter_map(RevocationList::misfit));
         for validity in validities {
             let gauge = self.expiries.entry(validity.path().to_owned()).or_insert_with(|| {
                 let meter = Meter::new(

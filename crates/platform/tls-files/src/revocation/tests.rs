@@ -1,4 +1,4 @@
-//! The files are made by `tests/files/pki/make`.
+//! The files are made by `tests/files/pki/make` and `tests/files/cfssl/make`.
 
 use std::fs;
 use std::time::Duration;
@@ -9,8 +9,11 @@ use tempfile::TempDir;
 use super::*;
 
 fn joined(names: &[&str], suffix: &str) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/pki");
-    let read = |name| fs::read_to_string(folder.join(format!("{name}{suffix}"))).unwrap();
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files");
+    let read = |name: &&str| {
+        let folder = if name.contains('/') { "" } else { "pki/" };
+        fs::read_to_string(files.join(format!("{folder}{name}{suffix}"))).unwrap()
+    };
     names.iter().map(read).collect()
 }
 
@@ -27,10 +30,15 @@ fn trusting(authorities: &[&str], lists: &[&str]) -> Result<ClientCheck, FileErr
     client_check(&signers, (!lists.is_empty()).then_some(&revoked), true)
 }
 
+fn certificates(names: &[&str]) -> Vec<CertificateDer<'static>> {
+    let text = joined(names, ".pem");
+    CertificateDer::pem_slice_iter(text.as_bytes())
+        .map(Result::unwrap)
+        .collect()
+}
+
 fn verify(verifier: &Arc<dyn ClientCertVerifier>, chain: &[&str]) -> Result<(), String> {
-    let text = joined(chain, ".pem");
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let chain = chain.unwrap();
+    let chain = certificates(chain);
     let in_2050 = UnixTime::since_unix_epoch(Duration::from_secs(2_524_608_000));
     let verified = verifier.verify_client_cert(&chain[0], &chain[1..], in_2050);
     verified.map(drop).map_err(|error| error.to_string())
@@ -97,4 +105,111 @@ fn key_usages_and_constraints_on_the_common_name_are_checked() {
         assert!(error.contains(words), "{error}");
         assert_eq!(verify(&lenient, &chain).is_ok(), is_minor, "{chain:?}");
     }
+}
+
+const OF_CFSSL: [&str; 3] = ["cfssl/root", "cfssl/keyed", "cfssl/named"];
+
+fn finished(check: ClientCheck) -> Arc<dyn ClientCertVerifier> {
+    check.finish(false, &Revoked::default()).0
+}
+
+#[test]
+fn a_list_of_cfssl_belongs_to_the_key_that_signed_it() {
+    for anchors in [&OF_CFSSL[..1], &OF_CFSSL] {
+        let verifier = finished(trusting(anchors, &OF_CFSSL).unwrap());
+        for issuer in OF_CFSSL {
+            let [one, two] =
+                [1, 2].map(|it| verify(&verifier, &[&format!("{issuer}-{it}"), issuer]));
+            assert_eq!(two, Ok(()), "{issuer}");
+            assert!(one.unwrap_err().contains("Revoked"), "{issuer}");
+        }
+    }
+}
+
+#[test]
+fn each_certificate_of_a_chain_needs_a_list_that_covers_it() {
+    let below = ["cfssl/keyed-2", "cfssl/keyed"];
+    let cases: [(&[&str], &[&str], bool); 7] = [
+        (&["cfssl/onlyuser"], &["cfssl/root-2"], true),
+        (&["cfssl/onlyuser"], &["cfssl/root-1"], false),
+        (&["cfssl/onlyCA"], &["cfssl/root-2"], false),
+        (&["cfssl/onlyCA", "cfssl/keyed"], &below, true),
+        (&["cfssl/onlyuser", "cfssl/keyed"], &below, false),
+        (&["cfssl/root", "cfssl/named"], &below, false),
+        (&["cfssl/keyed"], &below, false),
+    ];
+    for (lists, chain, is_covered) in cases {
+        let verifier = finished(trusting(&["cfssl/root"], lists).unwrap());
+        assert_eq!(
+            verify(&verifier, chain).is_ok(),
+            is_covered,
+            "{lists:?} {chain:?}"
+        );
+    }
+}
+
+#[test]
+fn a_later_list_in_the_same_file_lifts_a_hold() {
+    for lists in [["hold", "release"], ["hold", "empty"], ["empty", "hold"]] {
+        assert_eq!(
+            accepted(&finished(listener(&lists).unwrap())),
+            ["two"],
+            "{lists:?}"
+        );
+    }
+    assert!(accepted(&finished(listener(&["base", "hold"]).unwrap())).is_empty());
+}
+
+fn break_signature(list: &mut Candidate) {
+    let mut der = list.der.to_vec();
+    *der.last_mut().unwrap() ^= 1;
+    list.der = der.into();
+}
+
+#[test]
+fn a_list_with_a_wrong_signature_lifts_no_hold() {
+    let mut coverage = trusting(&["root"], &["hold", "release"])
+        .unwrap()
+        .verifier
+        .coverage;
+    break_signature(&mut coverage.lists[1]);
+    assert_eq!(
+        coverage.check(&certificates(&["two", "ca"])),
+        Err(webpki::Error::CertRevoked)
+    );
+}
+
+#[test]
+fn a_list_is_verified_only_once() {
+    let mut coverage = trusting(&OF_CFSSL[..1], &OF_CFSSL)
+        .unwrap()
+        .verifier
+        .coverage;
+    let path = |issuer| certificates(&[&format!("{issuer}-2"), issuer, "cfssl/root"]);
+    assert_eq!(coverage.check(&path("cfssl/keyed")), Ok(()));
+    coverage.lists.iter_mut().for_each(break_signature);
+    assert_eq!(coverage.check(&path("cfssl/keyed")), Ok(()));
+    assert_eq!(
+        coverage.check(&path("cfssl/named")),
+        Err(webpki::Error::InvalidCrlSignatureForPublicKey)
+    );
+}
+
+#[test]
+fn a_list_that_fits_no_authority_gets_a_warning() {
+    let check = trusting(
+        &["ca", "cfssl/keyed"],
+        &["base", "root", "cfssl/keyed", "cfssl/named"],
+    );
+    let warnings = Vec::from_iter(
+        check
+            .unwrap()
+            .lists
+            .iter()
+            .filter_map(RevocationList::misfit),
+    );
+    assert!(
+        matches!(&warnings[..], [it] if it.contains("CN=Named fits no")),
+        "{warnings:?}"
+    );
 }

@@ -161,8 +161,8 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
     let placeholders = placeholder_warning_in(&fields);
     let owned = tenant.map(|it| broker.objects.of(&it));
     let entry = owned.as_ref().and_then(|it| it.find(kind, &name).cloned());
-    let takeover = (owned.filter(|_| kind == Kind::Authority))
-        .and_then(|it| bifrust_objects::takeover_warning(&it, &name));
+    let of_authority = (owned.filter(|_| kind == Kind::Authority))
+        .and_then(|it| bifrust_objects::authority_warning(&it, &name));
     let flaw = own.iter().find_map(|it| it.warning.clone());
     let mut facts = entry.as_ref().map_or_else(|| json!({}), |it| it.facts());
     if let Some((_, newest)) = own.iter().filter_map(|it| it.confirmation.clone()).max() {
@@ -179,7 +179,7 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         facts,
         // Nodes of 0.2.0 do not report an expired certificate.
         problem: entry.and_then(|it| it.lapse()).or(problem),
-        warning: joined(takeover.into_iter().chain(flaw).chain(placeholders)),
+        warning: joined(of_authority.into_iter().chain(flaw).chain(placeholders)),
         ended_sessions: None,
         succeeded: own.iter().map(|it| it.succeeded).sum(),
         failed: own.iter().map(|it| it.failed).sum(),

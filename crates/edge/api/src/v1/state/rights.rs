@@ -6,7 +6,7 @@ use bifrust_formats::declared_state::Mistake;
 use bifrust_formats::plans;
 use bifrust_management::nodes::Nodes;
 use bifrust_model::TenantName;
-use bifrust_objects::{is_default_role, lost_revocation_count, stored_fields, takeover_warnings};
+use bifrust_objects::{authority_warnings, is_default_role, lost_revocation_count, stored_fields};
 use bifrust_registry::{
     Change, DEFAULT_PLAN, Item, Kind, Registry, Switch, Target, TenantState, User,
 };
@@ -222,7 +222,7 @@ fn takeovers(changes: &[Change], registry: &Registry) -> BTreeMap<Target, String
     }
     let mut warnings = BTreeMap::new();
     for (tenant, all) in by_tenant {
-        for (name, text) in takeover_warnings(&all) {
+        for (name, text) in authority_warnings(&all) {
             warnings.insert(Target::new(tenant, Kind::Authority, &name), text);
         }
     }

@@ -1,4 +1,4 @@
-//! The files are made by `tests/files/pki/make` of the crate `bifrust-tls-files`.
+//! The files are made by `tests/files/pki/make` and `tests/files/cfssl/make` of the crate `bifrust-tls-files`.
 
 use bifrust_tls_files::Issued;
 use rustls::pki_types::CertificateDer;
@@ -9,8 +9,13 @@ use super::*;
 
 fn file(name: &str) -> String {
     let folder = env!("CARGO_MANIFEST_DIR");
-    let path = format!("{folder}/../../platform/tls-files/tests/files/pki/{name}.pem");
+    let set = if name.contains('/') { "" } else { "pki/" };
+    let path = format!("{folder}/../../platform/tls-files/tests/files/{set}{name}.pem");
     std::fs::read_to_string(path).unwrap()
+}
+
+fn der(name: &str) -> CertificateDer<'static> {
+    CertificateDer::from_pem_slice(file(name).as_bytes()).unwrap()
 }
 
 fn list(name: &str) -> Value {
@@ -27,7 +32,13 @@ struct Bed {
 impl Bed {
     /// With the authority `ca` as 0.2.0 has stored it.
     fn new(version: u16, first: &str) -> Self {
-        let fields = json!({"certificate": file("ca"), LISTS: list(first)[LISTS]});
+        Self::with(
+            version,
+            &json!({"certificate": file("ca"), LISTS: list(first)[LISTS]}),
+        )
+    }
+
+    fn with(version: u16, fields: &Value) -> Self {
         let object = object(Kind::Authority, fields.as_object().unwrap().clone());
         let stored = [("ca".to_owned(), Item::Object(object))].into();
         Self {
@@ -84,10 +95,27 @@ impl Bed {
         let open = |name: &String| DeviceAuthority::open(&parse(&self.fields(name)).unwrap());
         let all: Vec<_> = self.stored.keys().map(|it| open(it).unwrap()).collect();
         let chosen = ["one", "two"].into_iter().filter(|name| {
-            let der = CertificateDer::from_pem_slice(file(name).as_bytes()).unwrap();
-            (all.iter()).any(|it| is_chosen(&it.revoked, &Issued::read(&der).unwrap()))
+            (all.iter()).any(|it| is_chosen(&it.revoked, &Issued::read(&der(name)).unwrap()))
         });
         chosen.collect()
+    }
+
+    /// Whether the authority `ca` revokes the devices 1 and 2 of an issuer.
+    fn revokes(&self, issuer: &str) -> [bool; 2] {
+        let own = DeviceAuthority::open(&parse(&self.fields("ca")).unwrap()).unwrap();
+        [1, 2].map(|number| {
+            let chain = [&format!("{issuer}-{number}"), issuer].map(der);
+            own.signer
+                .serials(&chain)
+                .iter()
+                .any(|it| own.revoked.is_withdrawn(it))
+        })
+    }
+
+    fn warnings(&self) -> BTreeMap<String, String> {
+        let all = self.stored.iter();
+        let all = all.map(|(name, it)| (name.clone(), it.object().unwrap().clone()));
+        crate::authority_warnings(&all.collect())
     }
 
     fn revoked(&self) -> Vec<&'static str> {
@@ -171,11 +199,7 @@ fn an_intermediate_authority_with_wider_rules_gets_a_warning() {
     let mut bed = Bed::new(5, "base");
     let root = json!({"certificate": file("root"), "publish": ["a/%u"]});
     bed.put("root", root).unwrap();
-    let warned = |bed: &Bed| {
-        let all = bed.stored.iter();
-        let all = all.map(|(name, it)| (name.clone(), it.object().unwrap().clone()));
-        Vec::from_iter(crate::takeover_warnings(&all.collect()).into_keys())
-    };
+    let warned = |bed: &Bed| Vec::from_iter(bed.warnings().into_keys());
     assert_eq!(warned(&bed), ["ca"]);
     bed.put("ca", json!({"publish": ["a/%u"]})).unwrap();
     assert!(warned(&bed).is_empty());
@@ -244,4 +268,56 @@ fn a_document_makes_no_authority_strict_that_was_not() {
         .unwrap();
     let is_strict = ["unfit", "renamed"].map(|it| bed.fields(it).contains_key(STRICT));
     assert_eq!(is_strict, [false, true]);
+}
+
+#[test]
+fn a_list_of_cfssl_revokes_whether_it_is_new_stored_or_kept() {
+    let issuers = ["cfssl/root", "cfssl/keyed", "cfssl/named"];
+    for (owner, issuer) in issuers
+        .into_iter()
+        .flat_map(|it| [(it, it), (issuers[0], it)])
+    {
+        let mut bed = Bed::with(5, &json!({"certificate": file(owner)}));
+        let stored = json!({"certificate": file(owner), LISTS: list(issuer)[LISTS]});
+        let check = |bed: &Bed| {
+            let expected = issuers.map(|it| [it == issuer, false]);
+            assert_eq!(
+                issuers.map(|it| bed.revokes(it)),
+                expected,
+                "{issuer} at {owner}"
+            );
+            assert_eq!(bed.stored["ca"].object().map(revocation_count), Some(1));
+        };
+        check(&Bed::with(5, &stored));
+        bed.put("ca", list(issuer)).unwrap();
+        check(&bed);
+        let mut bed = Bed::with(5, &json!({"certificate": file(issuers[0])}));
+        bed.put("deleted", stored).unwrap();
+        bed.put("deleted", Value::Null).unwrap();
+        check(&bed);
+    }
+}
+
+#[test]
+fn a_list_that_fits_no_registered_authority_gets_a_warning() {
+    for issuer in ["cfssl/keyed", "cfssl/named"] {
+        let mut bed = Bed::new(5, issuer);
+        assert!(bed.warnings()["ca"].contains("fits no registered authority"));
+        bed.put("issuer", json!({"certificate": file(issuer)}))
+            .unwrap();
+        assert!(bed.warnings().is_empty());
+    }
+    assert!(Bed::new(5, "root").warnings().is_empty());
+}
+
+#[test]
+fn revocations_that_were_kept_without_their_signer_get_a_warning() {
+    let lists = &list("cfssl/root")[LISTS];
+    let mut bed = Bed::with(
+        5,
+        &json!({"certificate": file("cfssl/root"), LISTS: lists, KEPT: "0".repeat(32)}),
+    );
+    assert!(bed.warnings()["ca"].contains("1 kept revocations have no effect if"));
+    bed.put("ca", json!({KEPT: null})).unwrap();
+    assert!(bed.warnings().is_empty());
 }
