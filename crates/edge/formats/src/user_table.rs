@@ -10,6 +10,8 @@
 mod columns;
 mod csv;
 mod encoding;
+mod flags;
+mod foreign;
 mod hashes;
 mod json;
 mod remarks;
@@ -23,8 +25,10 @@ mod tests;
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-use self::columns::Cells;
+use bifrust_model::DEFAULT_TENANT;
+
 pub use self::columns::LISTS;
+use self::columns::{Cells, Column};
 pub use self::hashes::HashOptions;
 pub use self::remarks::Remarks;
 pub use self::row::{Password, Row};
@@ -45,6 +49,46 @@ pub struct Table {
     pub rows: Vec<Row>,
     /// The errors and warnings.
     pub remarks: Remarks,
+    /// The namespace of the first user, which all users must have. Empty for EMQX's global namespace.
+    namespace: Option<String>,
+}
+
+impl Table {
+    /// Keeps the users of a namespace from joining the users of another one by accident.
+    pub fn check_tenant(&mut self, tenant: &str) {
+        let other = self
+            .namespace
+            .as_deref()
+            .filter(|it| !it.is_empty() && *it != tenant);
+        let Some(namespace) = other else {
+            return;
+        };
+        let namespace = namespace.escape_debug().to_string();
+        let what = format!(
+            "these users belong to the namespace \"{namespace:.64}\", and would share their topics with all users of the tenant {tenant}"
+        );
+        if tenant == DEFAULT_TENANT {
+            let why = format!(
+                "{what}; import them into their own tenant (--tenant), or remove the column"
+            );
+            self.remarks.error(None, &why);
+        } else {
+            self.remarks.warn(None, &what);
+        }
+    }
+
+    fn check_namespace(&mut self, cells: &Cells) -> Result<(), String> {
+        let cell = cells.iter().find(|it| it.0 == Column::Namespace);
+        let own = cell
+            .map(|it| row::text(it.0, it.1.clone()))
+            .transpose()?
+            .unwrap_or_default();
+        if *self.namespace.get_or_insert_with(|| own.clone()) != own {
+            return Err("this user has another namespace or tenant than the first user, but an import fills one tenant; \
+                 split the file, and import each part into its own tenant".to_owned());
+        }
+        Ok(())
+    }
 }
 
 /// Collects the users that the reader of a format finds.
@@ -63,6 +107,7 @@ pub fn read(bytes: Vec<u8>, options: &HashOptions) -> Table {
         table: Table {
             rows: Vec::new(),
             remarks: Remarks::default(),
+            namespace: None,
         },
         options,
         lines: HashMap::new(),
@@ -89,6 +134,7 @@ impl Collector<'_> {
 
     /// Takes the cells of one user, or the reason why they cannot be read. Breaks if the reader should stop.
     fn add(&mut self, line: u64, cells: Result<Cells, String>) -> ControlFlow<()> {
+        let cells = cells.and_then(|it| self.table.check_namespace(&it).map(|()| it));
         let remarks = &mut self.table.remarks;
         self.count += 1;
         if self.count > USERS_MAX {

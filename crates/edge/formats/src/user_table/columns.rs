@@ -5,6 +5,7 @@ use bifrust_registry::User;
 use serde_json::Value;
 
 use super::Remarks;
+use super::flags::Switch;
 use crate::fields::Rule;
 
 /// Maximum number of warnings up to which a further unknown column gets one, so that room stays for other warnings.
@@ -24,6 +25,8 @@ pub(super) enum Column {
     Salt,
     IsSuperuser,
     Scram,
+    Namespace,
+    Switch(Switch),
     /// The index in [`LISTS`].
     List(usize),
 }
@@ -75,14 +78,19 @@ impl Column {
     pub(super) fn named(heading: &str) -> Option<Self> {
         let is_letter = |it: &char| !it.is_whitespace() && !"_-\u{feff}".contains(*it);
         let letters: String = heading.chars().filter(is_letter).collect();
-        Some(match &letters.to_ascii_lowercase()[..] {
+        let letters = letters.to_ascii_lowercase();
+        if let Some(switch) = Switch::named(&letters) {
+            return Some(Self::Switch(switch));
+        }
+        Some(match &letters[..] {
             // EMQX's built-in database has `user_id`, and its tables for SQL databases have `username`.
             "userid" | "username" | "user" => Self::Name,
             "password" => Self::Password,
             "passwordhash" => Self::PasswordHash,
-            "salt" => Self::Salt,
+            "salt" | "passwordsalt" => Self::Salt,
             "issuperuser" => Self::IsSuperuser,
             "scram" => Self::Scram,
+            "namespace" | "tenant" | "tenantid" => Self::Namespace,
             other => Self::List(LISTS.iter().position(|list| list.name == other)?),
         })
     }
@@ -95,15 +103,17 @@ impl Column {
             Self::Salt => "salt",
             Self::IsSuperuser => "is_superuser",
             Self::Scram => "scram",
+            Self::Namespace => "namespace",
+            Self::Switch(switch) => switch.0,
             Self::List(index) => LISTS[index].name,
         }
     }
 }
 
-/// Fails if a column appears twice.
+/// Fails if a column appears twice. Switches may, as with `is_deleted` and `deleted_at`.
 pub(super) fn check_unique(columns: impl Iterator<Item = Column>) -> Result<(), String> {
     let mut seen = Vec::new();
-    for column in columns {
+    for column in columns.filter(|it| !matches!(it, Column::Switch(_))) {
         if seen.contains(&column) {
             return Err(format!("{} is given twice; keep only one", column.name()));
         }

@@ -169,7 +169,7 @@ fn content(column: Column, cell: &str) -> Result<&str, String> {
             "{name} contains a control character, such as a tab or a colour code; remove the character, or use JSON"
         )),
         // MySQL and PostgreSQL write these for a missing value.
-        Column::Salt | Column::IsSuperuser if ["NULL", "\\N"].contains(&trimmed) => Ok(""),
+        Column::Salt | Column::Namespace if ["NULL", "\\N"].contains(&trimmed) => Ok(""),
         _ => Ok(trimmed),
     }
 }

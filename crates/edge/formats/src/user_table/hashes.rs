@@ -9,11 +9,14 @@ use bifrust_providers::check_imported_hash;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Password, Remarks};
+use super::{Password, Remarks, foreign};
 
 const NO_SALT_POSITION: &str = "the file does not say whether the salt stands before or after the password; give the \
      salt position `prefix` or `suffix` (--salt-position), as in EMQX's `password_hash_algorithm.salt_position`. For PBKDF2, give the \
      algorithm and the iterations instead (--algorithm, --iterations)";
+
+const UNSUPPORTED: &str =
+    "this hash is damaged, or of a kind that cannot be imported; give this user a new password";
 
 const UNUSED_SALT: &str = "the file has salts, but the salt position `disable` ignores them; if EMQX uses the salts, the \
      passwords will not match";
@@ -111,6 +114,7 @@ impl HashOptions {
                 return Err("the algorithm `plain` has no salt, but this user has one; give the algorithm that EMQX uses".to_owned());
             }
             _ if hash.starts_with('$') => hash,
+            _ if foreign::is_hash(&hash) => foreign::convert(&hash).ok_or(UNSUPPORTED)?,
             Some(Algorithm::Bcrypt) => {
                 return Err("a hash of bcrypt begins with $2a$, $2b$ or $2y$; give the algorithm that EMQX uses".to_owned());
             }

@@ -4,9 +4,9 @@ use bifrust_providers::check_password_hash;
 use bifrust_registry::User;
 use serde_json::Value;
 
-use super::columns::{Cells, Column, LISTS};
-use super::hashes::from_hex;
-use super::{HashOptions, Remarks};
+use super::columns::{Cells, Column, LISTS, warn_of_unknown};
+use super::flags::is_true;
+use super::{HashOptions, Remarks, foreign};
 use crate::fields::{Scram, UserName};
 
 /// Maximum length of a password in CONNECT.
@@ -57,7 +57,10 @@ impl Row {
                 Column::Salt => salt = text(column, value)?,
                 Column::Scram => scram = text(column, value)?,
                 Column::IsSuperuser if is_true(&value) => remarks.warn(Some(line), SUPERUSER),
-                Column::IsSuperuser => {}
+                Column::Switch(switch) if !switch.check(&value)? => {
+                    warn_of_unknown(switch.0, remarks)
+                }
+                Column::IsSuperuser | Column::Namespace | Column::Switch(_) => {}
                 Column::List(index) => lists.push((index, checked_list(index, value)?)),
             }
         }
@@ -109,7 +112,7 @@ impl Row {
     }
 }
 
-fn text(column: Column, value: Value) -> Result<String, String> {
+pub(super) fn text(column: Column, value: Value) -> Result<String, String> {
     match value {
         Value::Null => Ok(String::new()),
         Value::String(text) => Ok(text),
@@ -117,15 +120,6 @@ fn text(column: Column, value: Value) -> Result<String, String> {
         Value::Number(number) if !number.is_f64() => Ok(number.to_string()),
         _ => Err(format!("{} must be a text in quotes", column.name())),
     }
-}
-
-/// Spreadsheets translate `true`, so only what is known to be false counts as false.
-fn is_true(value: &Value) -> bool {
-    const FALSE: [&str; 9] = ["", "null", "0", "f", "n", "no", "false", "falsch", "faux"];
-    let text = value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_lowercase);
-    !FALSE.contains(&text.trim())
 }
 
 /// A hash that is imported as a plain password would lock its user out, and would let anybody in who has the file.
@@ -136,13 +130,13 @@ fn plain_password(
     options: &HashOptions,
     remarks: &mut Remarks,
 ) -> Result<Password, String> {
-    // The lengths of MD5, SHA-1, SHA-256 and SHA-512.
-    let is_like_hash = [32, 40, 64, 128].contains(&text.len()) && from_hex(&text).is_some();
+    let is_like_hash = foreign::is_like_digest(&text);
     let is_hash = (is_like_hash && options.expects_hashes())
+        || foreign::is_hash(&text)
         || (text.starts_with('$') && check_password_hash(&text).is_ok());
     if !salt.is_empty() || is_hash {
         return Err("the column `password` is for plain passwords, but this user has a salt or a hash; name the \
-             column `password_hash`"
+             column `password_hash`. If the passwords only look like hashes, also give the algorithm `plain`"
             .to_owned());
     }
     if is_like_hash {

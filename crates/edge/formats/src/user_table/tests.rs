@@ -271,3 +271,97 @@ fn a_hash_in_the_column_of_plain_passwords_is_refused_if_the_options_name_hashes
     let remarks = read(file.into(), &HashOptions::default()).remarks;
     assert_eq!((remarks.errors.len(), remarks.warnings.len()), (0, 1));
 }
+
+#[test]
+fn the_hash_of_another_product_never_becomes_a_password() {
+    // Of `s3cret`, by Python's hashlib: EMQX 4, HiveMQ, mosquitto-go-auth, and two of Django.
+    let supported = [
+        "8J8Af2U0Y2YyNjE2MzlmMjM0ZWI2YTJkNTI0OWU1YTJhNTczOTA0Y2RmYTE0ZjI4OGRlZjY2NWRjMDRhYzE3ZWMwNDA=",
+        "8J8Af3NhbHRzYWx0:10:XF1WfQ36bCBWxpENxIeFafuFS5BMCjdHraU9SBiITInlp5ixO0jsaAMvX/bjw7MF/NRyRa+NaQp/2Uce/j683g==",
+        "PBKDF2$sha512$10$8J8Af3NhbHRzYWx0$XF1WfQ36bCBWxpENxIeFafuFS5BMCjdHraU9SBiITInlp5ixO0jsaAMvX/bjw7MF/NRyRa+NaQp/2Uce/j683g==",
+        "pbkdf2_sha256$10$saltsalt$RAyLy9BnZLUCe+fDLwK27nK+aJJo+X2ZYHn2StDGz5Q=",
+        "pbkdf2_sha1$10$saltsalt$pQPPISjckxgUnAy4TjVGhvZjkOw=",
+    ];
+    let emqx_md5 = "8J8AfzFmYjRlYTM3ZmI2ZTgwZjQxMDJiODRiODU0NDU0Yjg2".to_owned();
+    let prefixes = [
+        "argon2$",
+        "{SSHA}",
+        "$2b$15$",
+        "$5$",
+        "pbkdf2:sha256:9$",
+        "!",
+    ];
+    let others = prefixes.map(|it| format!("{it}{}", "x".repeat(40)));
+    for hash in supported
+        .map(str::to_owned)
+        .into_iter()
+        .chain(others)
+        .chain([emqx_md5])
+    {
+        assert_mistake(
+            format!("user,password\na,{hash}"),
+            "line 2: the column `password` is for plain passwords",
+        );
+        let file = format!("user,password_hash\na,{hash}");
+        let plain = users(with(&json!({"algorithm": "plain"}), file.clone()));
+        assert_eq!(plain[0].1, Some(Password::Plain(hash.clone())));
+        if !supported.contains(&hash.as_str()) {
+            assert_mistake(file, "line 2: ");
+            continue;
+        }
+        let [(_, Some(Password::Hash(stored)))] = &users(with(&json!({}), file))[..] else {
+            panic!("{hash}");
+        };
+        assert!(
+            is_password(b"s3cret", stored) && !is_password(hash.as_bytes(), stored),
+            "{hash}"
+        );
+    }
+    let file = "user,password\na,$5$\nb,abcd:1:abcd\nc,md5$x\nd,!secret";
+    assert_eq!(users(with_prefix(file)).len(), 4);
+}
+
+#[test]
+fn a_disabled_user_is_refused() {
+    for (column, enabled, disabled) in [
+        ("disabled", "FALSE", "1"),
+        ("Is Active", "t", "FALSO"),
+        ("enabled", "1.0", ""),
+        ("deleted_at", "\\N", "2024-01-01"),
+        ("status", "offline", "Blocked"),
+    ] {
+        assert_mistake(
+            format!("user,password,{column}\na,x,{enabled}\nb,s3cret,{disabled}"),
+            "line 3: the column ",
+        );
+    }
+    assert_mistake(
+        json!({"user": "a", "disabled": true}).to_string(),
+        "line 1: the column disabled marks",
+    );
+}
+
+#[test]
+fn the_users_of_several_namespaces_do_not_share_a_tenant() {
+    let file = "user_id,password,namespace\na,x,acme\n";
+    for other in ["globex", ""] {
+        assert_mistake(
+            format!("{file}b,s3cret,{other}"),
+            "line 3: this user has another namespace",
+        );
+    }
+    let of_acme = json!({"user": "a", "namespace": "acme"});
+    assert_mistake(
+        format!("{}\n{of_acme}", json!({"user": "b"})),
+        "line 2: this user has another namespace",
+    );
+    for (tenant, expected) in [("acme", (0, 0)), ("other", (0, 1)), ("default", (1, 0))] {
+        let mut table = with_prefix(file);
+        table.check_tenant(tenant);
+        assert_eq!(
+            (table.remarks.errors.len(), table.remarks.warnings.len()),
+            expected,
+            "{tenant}"
+        );
+    }
+}

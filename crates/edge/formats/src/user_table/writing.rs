@@ -61,7 +61,11 @@ impl Writer {
                 Column::PasswordHash => user.password_hash.as_str().into(),
                 Column::Scram => user.scram.as_deref().into(),
                 Column::List(index) => (LISTS[*index].get)(user).into(),
-                Column::Password | Column::Salt | Column::IsSuperuser => Value::Null,
+                Column::Password
+                | Column::Salt
+                | Column::IsSuperuser
+                | Column::Namespace
+                | Column::Switch(_) => Value::Null,
             };
             (*column, value)
         });

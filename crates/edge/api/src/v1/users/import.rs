@@ -83,7 +83,8 @@ async fn import_users(
         replaces: options.replace,
     };
     let checked = READING.run(Holder::of(&caller), move || {
-        let table = user_table::read(file.into(), &hashes);
+        let mut table = user_table::read(file.into(), &hashes);
+        table.check_tenant(plan.tenant.as_str());
         let report = plan.check(&table.rows, table.remarks);
         (plan, table.rows, report)
     });
