@@ -9,6 +9,7 @@
 
 mod clients;
 mod conversion;
+mod patterns;
 mod rules;
 mod terms;
 #[cfg(test)]
@@ -54,6 +55,9 @@ pub(crate) struct Arguments {
     /// What EMQX does if no rule matches: its authorization.no_match, or acl_nomatch in version 4
     #[arg(long, value_name = "EFFECT", default_value = "deny")]
     no_match: Effect,
+    /// EMQX_SECURITY_PROFILE, for rules that depend on it [default: allow only what both profiles allow]
+    #[arg(long, value_name = "PROFILE")]
+    security_profile: Option<Profile>,
     /// Replace roles.toml if it exists
     #[arg(long)]
     force: bool,
@@ -63,7 +67,7 @@ pub(crate) struct Arguments {
 enum Version {
     #[value(name = "4")]
     V4 = 4,
-    #[value(name = "5")]
+    #[value(name = "5", alias = "6")]
     V5 = 5,
 }
 
@@ -71,6 +75,12 @@ enum Version {
 enum Effect {
     Allow,
     Deny,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Profile {
+    Legacy,
+    Hardened,
 }
 
 /// A mistake in the file: its line, or 0 for the whole file, and what is wrong.
@@ -86,6 +96,7 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         &text,
         arguments.from_version,
         arguments.no_match,
+        arguments.security_profile,
         &mut report,
     )?;
     // The result is written even if the reader of the report has stopped early.
@@ -135,11 +146,12 @@ fn convert(
     text: &str,
     version: Option<Version>,
     no_match: Effect,
+    profile: Option<Profile>,
     report: &mut Report,
 ) -> Result<Converted, Problems> {
     let mut rules = Vec::new();
     for (line, term) in terms::parse(text).map_err(|mistake| located(file, mistake))? {
-        match rules::Rule::of(line, &term) {
+        match rules::Rule::of(line, &term, profile) {
             Ok(rule) => rules.push(rule),
             Err(why) => report.error(&Place::Line(file.to_owned(), line), "", why),
         }

@@ -3,6 +3,7 @@
 use bifrust_providers::{ROLE_RULES_MAX, RoleRule, quote_rule_word};
 
 use super::conversion::Notes;
+use super::patterns::{Rest, literals};
 use super::rules::Who;
 use super::{Effect, Version};
 use crate::import::report::{Level, quoted};
@@ -11,7 +12,6 @@ use crate::import::report::{Level, quoted};
 pub(super) type Alternatives = Vec<String>;
 
 pub(super) fn convert(who: &Who, notes: &mut Notes<'_>) -> Result<Alternatives, String> {
-    let condition = |name: &str, value: &str| format!(" {name}={}", quote_rule_word(value));
     Ok(match who {
         Who::All => vec![String::new()],
         Who::Name(_, name) if name.is_empty() => unknown("an empty name", notes),
@@ -30,18 +30,13 @@ pub(super) fn convert(who: &Who, notes: &mut Notes<'_>) -> Result<Alternatives, 
             )
         }
         Who::Name(field, name) => vec![condition(field, name)],
-        Who::Regex(field, regex) => match literal_of(regex) {
-            Some((prefix, false)) => vec![condition(&format!("{field}_prefix"), &prefix)],
-            // In EMQX, `$` also matches before a final line break.
-            Some((name, true)) if notes.effect == Effect::Deny => {
-                vec![
-                    condition(field, &name),
-                    condition(field, &format!("{name}\n")),
-                ]
-            }
-            Some((name, true)) => vec![condition(field, &name)],
-            None => unknown(&format!("the regular expression {}", quoted(regex)), notes),
-        },
+        Who::Regex(field, regex) => of_regex(field, regex, notes),
+        Who::UnknownProfile => {
+            let advice = "the rule depends on EMQX_SECURITY_PROFILE, so the role allows only what both profiles allow; \
+                          import again with --security-profile legacy (the default of EMQX 6) or hardened";
+            notes.add(Level::ToDo, advice);
+            Vec::from_iter((notes.effect == Effect::Deny).then(String::new))
+        }
         Who::Network(network) => {
             let condition = condition("network", network);
             format!("deny all #{condition}").parse::<RoleRule>()?;
@@ -72,6 +67,31 @@ pub(super) fn convert(who: &Who, notes: &mut Notes<'_>) -> Result<Alternatives, 
             product
         }
     })
+}
+
+fn condition(name: &str, value: &str) -> String {
+    format!(" {name}={}", quote_rule_word(value))
+}
+
+fn of_regex(field: &str, regex: &str, notes: &mut Notes<'_>) -> Alternatives {
+    let Some(literals) = literals(regex) else {
+        return unknown(&format!("the regular expression {}", quoted(regex)), notes);
+    };
+    let mut any = Alternatives::new();
+    for (text, rest) in literals {
+        let suffix = if rest == Rest::Nothing { "" } else { "_prefix" };
+        any.push(condition(&format!("{field}{suffix}"), &text));
+        match (rest, notes.effect) {
+            // In EMQX, `$` also matches before a final line break.
+            (Rest::Nothing, Effect::Deny) => any.push(condition(field, &format!("{text}\n"))),
+            (Rest::Line, Effect::Allow) => {
+                let why = "becomes a prefix, which also matches names with a line break";
+                notes.add(Level::Differs, format!("{} {why}", quoted(regex)));
+            }
+            _ => {}
+        }
+    }
+    any
 }
 
 fn check_count(count: usize) -> Result<(), String> {
@@ -106,17 +126,4 @@ fn unknown(what: &str, notes: &mut Notes<'_>) -> Alternatives {
         format!("{what} has no counterpart, so the rule {result}; {advice}"),
     );
     alternatives
-}
-
-/// The text of a regular expression such as `^pump-` or `^admin$`, and whether it has to be the whole name.
-fn literal_of(regex: &str) -> Option<(String, bool)> {
-    let (mut rest, mut literal) = (regex.strip_prefix('^')?.chars(), String::new());
-    while !matches!(rest.as_str(), "" | "$" | ".*") {
-        literal.push(match rest.next()? {
-            '\\' => rest.next().filter(char::is_ascii_punctuation)?,
-            plain if plain.is_ascii_alphanumeric() || "-_:@/ =,".contains(plain) => plain,
-            _ => return None,
-        });
-    }
-    (!literal.is_empty()).then(|| (literal, rest.as_str() == "$"))
 }

@@ -1,7 +1,8 @@
 //! Converts the rules of `acl.conf` into the ordered rules of one role.
 //!
 //! In both brokers the first rule that matches decides. So the role never allows more than EMQX as long as a converted
-//! rule that allows matches no more than its original, and one that denies matches no less. Each step keeps to that.
+//! rule that allows matches no more than its original, and one that denies matches no less. Each step keeps to that,
+//! except for names with a line break where an expression ends with `.*$`.
 
 use std::path::Path;
 
@@ -15,6 +16,9 @@ use crate::import::report::{Level, Report};
 
 /// Maximum size of the rules as JSON. A role has 128 KiB, of which its other fields need a little.
 const BYTES_MAX: usize = 127 << 10;
+
+const FORBIDDEN_PUBLISH: &str = "by default, EMQX ignores a forbidden publish, but BifRust disconnects an MQTT 3 client \
+     that sends one; to keep such clients connected, set the tenant's setting ForbiddenPublishV3 to ack";
 
 /// The ordered rules of the role.
 pub(super) struct Converted {
@@ -91,6 +95,7 @@ pub(super) fn convert(
             why,
         );
     }
+    report.add(Level::Differs, &place(0), "", FORBIDDEN_PUBLISH);
     Ok(Converted {
         version,
         rules: draft.rules,

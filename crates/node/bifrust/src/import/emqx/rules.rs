@@ -1,7 +1,9 @@
-//! The rules of `acl.conf`, as EMQX 4 and 5 write them.
+//! The rules of `acl.conf`, as EMQX 4 to 6 write them.
+
+use clap::ValueEnum as _;
 
 use super::terms::Term;
-use super::{Effect, Mistake, Version};
+use super::{Effect, Mistake, Profile, Version};
 use crate::import::report::quoted;
 
 pub(super) struct Rule {
@@ -24,6 +26,8 @@ pub(super) enum Who {
     Network(String),
     And(Vec<Self>),
     Or(Vec<Self>),
+    /// All clients or none, by a security profile that the operator has not given.
+    UnknownProfile,
     /// A property that BifRust's clients do not have.
     Foreign(String),
 }
@@ -44,7 +48,7 @@ pub(super) struct Topic {
 const FORM: &str = "a rule is {allow, WHO, ACTION, TOPICS} or {allow, all}, with allow or deny";
 
 impl Rule {
-    pub(super) fn of(line: usize, term: &Term) -> Result<Self, String> {
+    pub(super) fn of(line: usize, term: &Term, profile: Option<Profile>) -> Result<Self, String> {
         let Term::Tuple(items) = term else {
             return Err(FORM.to_owned());
         };
@@ -54,19 +58,25 @@ impl Rule {
             _ => return Err(FORM.to_owned()),
         };
         let mut dialect = None;
-        let (who, action, topics) = match &items[1..] {
-            [all] if all.atom() == "all" => (
-                Who::All,
-                Action::plain("all"),
-                vec![topic(&Term::Text("#".to_owned()))?],
-            ),
+        let all_topics = vec![topic(&Term::Text("#".to_owned()))?];
+        let (clients, action, topics) = match &items[1..] {
+            [clients]
+                if clients.atom() == "all"
+                    || matches!(clients.pair(), Some(("security_profile", _))) =>
+            {
+                (clients, Action::plain("all"), all_topics)
+            }
+            [clients, verb, topics] if topics.atom() == "all" => {
+                (clients, action(verb, &mut dialect)?, all_topics)
+            }
             [clients, verb, topics] => (
-                who(clients, &mut dialect)?,
+                clients,
                 action(verb, &mut dialect)?,
                 topics.items().iter().map(topic).collect::<Result<_, _>>()?,
             ),
             _ => return Err(FORM.to_owned()),
         };
+        let who = who(clients, profile, &mut dialect)?;
         Ok(Self {
             line,
             effect,
@@ -146,7 +156,11 @@ fn text(term: &Term) -> Result<String, String> {
     }
 }
 
-fn who(term: &Term, dialect: &mut Option<Version>) -> Result<Who, String> {
+fn who(
+    term: &Term,
+    profile: Option<Profile>,
+    dialect: &mut Option<Version>,
+) -> Result<Who, String> {
     const KINDS: &str =
         "write all, or a tuple with username, clientid, ipaddr, ipaddrs, 'and' or 'or'";
     let key = match term {
@@ -165,11 +179,19 @@ fn who(term: &Term, dialect: &mut Option<Version>) -> Result<Who, String> {
     let mut each = |list: &Term| {
         list.items()
             .iter()
-            .map(|it| who(it, dialect))
+            .map(|it| who(it, profile, dialect))
             .collect::<Result<Vec<_>, _>>()
     };
     Ok(match (key, value) {
         ("client_attr" | "zone" | "listener", _) => Who::Foreign(key.to_owned()),
+        ("security_profile", Some(value)) => {
+            match (Profile::from_str(value.atom(), false), profile) {
+                (Err(_), _) => return Err("a security profile is legacy or hardened".to_owned()),
+                (Ok(_), None) => Who::UnknownProfile,
+                (Ok(named), Some(given)) if named == given => Who::All,
+                (Ok(_), Some(_)) => Who::Or(Vec::new()),
+            }
+        }
         ("and", Some(list)) => Who::And(each(list)?),
         ("or", Some(list)) => Who::Or(each(list)?),
         ("user" | "username", Some(value)) => name("user", value, dialect)?,
@@ -196,6 +218,9 @@ fn name(field: &'static str, value: &Term, dialect: &mut Option<Version>) -> Res
         None if value.atom() == "all" => {
             *dialect = Some(Version::V4);
             Ok(Who::All)
+        }
+        None if matches!(value, Term::List(_)) => {
+            Err(r#"write several names as {re, "^(ann|bob)$"}, or with 'or'"#.to_owned())
         }
         _ => Ok(Who::Name(field, text(value)?)),
     }

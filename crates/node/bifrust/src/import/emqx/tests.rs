@@ -12,8 +12,24 @@ fn import(
     version: Option<Version>,
     no_match: Effect,
 ) -> Result<(Vec<String>, String), String> {
+    import_with(text, version, no_match, None)
+}
+
+fn import_with(
+    text: &str,
+    version: Option<Version>,
+    no_match: Effect,
+    profile: Option<Profile>,
+) -> Result<(Vec<String>, String), String> {
     let mut report = Report::default();
-    let converted = convert(Path::new("acl.conf"), text, version, no_match, &mut report);
+    let converted = convert(
+        Path::new("acl.conf"),
+        text,
+        version,
+        no_match,
+        profile,
+        &mut report,
+    );
     let converted = converted.map_err(|problems| problems.0[0].to_string())?;
     // As `bifrust apply` reads them.
     let document: toml::Table = document(&TenantName::new("a.b").unwrap(), &converted)
@@ -137,4 +153,60 @@ fn mistakes_are_named_with_their_line() {
         let error = import(text, None, Effect::Deny).unwrap_err();
         assert!(error.contains(words), "{words}: {error}");
     }
+}
+
+#[test]
+fn a_rule_for_a_security_profile_applies_only_with_that_profile() {
+    let text = r#"{deny, {'and', [{user, "a"}, {security_profile, hardened}]}, publish, ["x"]}.
+        {allow, {security_profile, legacy}}."#;
+    for (profile, expected) in [
+        (Some(Profile::Legacy), "allow all #"),
+        (Some(Profile::Hardened), "deny publish x user=a"),
+        (None, "deny publish x user=a"),
+    ] {
+        let (rules, report) = import_with(text, None, Effect::Deny, profile).unwrap();
+        assert_eq!(rules, [expected]);
+        assert_eq!(report.contains("--security-profile"), profile.is_none());
+    }
+}
+
+#[test]
+fn all_stands_for_every_topic() {
+    let text = r#"{allow, {user, "a"}, publish, all}. {deny, all, all, all}. {allow, all}."#;
+    assert_eq!(rules_of(text), ["allow publish # user=a"]);
+}
+
+#[test]
+fn expressions_for_prefixes_and_lists_of_names_are_converted() {
+    for (regex, expected) in [
+        ("^dev-.*$", "user_prefix=dev-"),
+        ("^(ann|bob)$", "user=ann user=bob"),
+        ("^ann$|^dev-(.*)$", "user=ann user_prefix=dev-"),
+        (r"^a\.(?:b|c)-", "user_prefix=a.b- user_prefix=a.c-"),
+        ("^ann|bob$", ""),
+        ("^(a.)*$", ""),
+        ("^(a|b)?c", ""),
+        ("^(a|)", ""),
+        ("^(a(b|c))$", ""),
+        (r"^a\(-b)", ""),
+        (&format!("^{}", "(a|b)".repeat(64)), ""),
+    ] {
+        let rules = rules_of(&format!(
+            "{{allow, {{user, {{re, {regex:?}}}}}, all, [\"t\"]}}."
+        ));
+        assert_eq!(
+            rules.join(" ").replace("allow all t ", ""),
+            expected,
+            "{regex}"
+        );
+    }
+}
+
+#[test]
+fn the_report_says_that_a_forbidden_publish_disconnects() {
+    let (_, report) = import("{deny, all}.", None, Effect::Deny).unwrap();
+    assert!(
+        report.contains("acl.conf: by default, EMQX ignores a forbidden publish"),
+        "{report}"
+    );
 }

@@ -33,6 +33,12 @@ const CLIENTS: &[Part] = &[
         matches!(it.user, "a" | "a\n")
     }),
     (r#"{username, {re, "b$"}}"#, |it| it.user.ends_with('b')),
+    (r#"{username, {re, "^(a|b)$"}}"#, |it| {
+        matches!(it.user, "a" | "a\n" | "b")
+    }),
+    (r#"{username, {re, "^a.*$"}}"#, |it| {
+        it.user.starts_with('a')
+    }),
     (r#"{ipaddr, "10.0.0.0/8"}"#, |it| it.is_inside),
     (r#"{ipaddrs, ["192.0.2.1", "192.0.2.2"]}"#, |it| {
         !it.is_inside
