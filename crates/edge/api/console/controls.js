@@ -125,6 +125,7 @@ export function dialog(title, content, size) {
   };
   document.body.append(element);
   element.showModal();
+  return element;
 }
 
 /**

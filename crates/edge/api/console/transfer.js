@@ -5,6 +5,7 @@ import { ask, button, dialog, field, form, input, select } from "./controls.js";
 import { download, fill, h } from "./dom.js";
 import { bytes, count, counted, reason, sentence } from "./format.js";
 import { facts, muted, note, row, table, withCode } from "./parts.js";
+import { confirmEffect, effectInWords } from "./rights.js";
 
 /** @import { Schemas, View } from "./types.js" */
 
@@ -84,6 +85,7 @@ const summary = (report) => [
       "Already as in the file": count(report.unchanged),
       "Kept as they are": count(report.kept),
     }),
+  effectInWords(report.effect),
   remarks("Error", report.errors),
   remarks("Warning", report.warnings),
 ];
@@ -162,12 +164,17 @@ async function importUsers(tenant, refresh) {
   async function check() {
     const report = await send(true);
     fill(result, summary(report));
-    return report.state === "valid";
+    return report;
   }
   const watch = (/** @type {Schemas["UserImport"]} */ report) => follow(tenant, report, result).finally(refresh);
   const showError = (/** @type {unknown} */ error) => fill(result, note("bad", withCode(reason(error))));
   // Only a dry run lists all mistakes of a file.
-  const run = async () => (await check()) && watch(await send(false));
+  async function run() {
+    const { state, effect } = await check();
+    if (state !== "valid") return;
+    await confirmEffect(effect);
+    await watch(await send(false));
+  }
   const fields = [field("CSV or JSON file", chooser), hashes.elements, checkbox(replace, "Replace users that exist")];
   const help =
     "The file has the columns `user_id`, and `password` or `password_hash` with `salt`. It may also have `publish` " +

@@ -70,6 +70,7 @@ const FILES: &[(&str, &str)] = files![
     "parts.css"
     "parts.js"
     "payload.js"
+    "rights.js"
     "roles.js"
     "routes.js"
     "shell.js"

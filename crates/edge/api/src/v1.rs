@@ -37,6 +37,7 @@ mod objects;
 mod other_node;
 mod placement;
 mod plans;
+mod preview;
 mod queue;
 mod recovery;
 pub(crate) mod restore;

@@ -5,6 +5,7 @@
 //!
 //! | Module | Subject |
 //! |---|---|
+//! | [`rights`] | the resulting topic rights of users, and the effect of a change on them |
 //! | [`clients`], [`dashboard`] | connections, sessions and subscriptions on all nodes; the figures of each node |
 //! | [`cluster`] | membership, health, maintenance, checks, splits and recovery |
 //! | [`metrics`] | the metrics of the node and of tenants |
@@ -29,3 +30,4 @@ pub mod nodes;
 pub mod outage;
 pub mod parse;
 pub mod registry;
+pub mod rights;

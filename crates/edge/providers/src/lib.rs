@@ -35,8 +35,9 @@ pub use methods::{
     Surroundings, TenantJwt, TenantKeys, TenantShare, TokenRules,
 };
 pub use password::{
-    ListedUser, PasswordAuth, PasswordConfig, UserChange, WeakPassword, WeakPasswords, check_acl,
-    check_file_hash, check_imported_hash, check_password_hash, hash_password, is_password,
+    ListedUser, PasswordAuth, PasswordConfig, TrialUser, UserChange, WeakPassword, WeakPasswords,
+    check_acl, check_file_hash, check_imported_hash, check_password_hash, hash_password,
+    is_password,
 };
 pub use roles::{
     Decision, Held, ROLE_RULES_MAX, RoleChange, RoleRule, Roles, TenantRoles, TopicRole,

@@ -17,6 +17,7 @@ mod listing;
 mod pool;
 mod queue;
 mod table;
+mod trial;
 mod watch;
 mod weak;
 
@@ -45,6 +46,7 @@ use self::job::{Job, Owner, Subject};
 pub use self::listing::ListedUser;
 use self::pool::Pool;
 use self::table::Account;
+pub use self::trial::TrialUser;
 pub use self::weak::{WeakPassword, WeakPasswords};
 use crate::roles::RoleChange;
 use crate::tenant_of;

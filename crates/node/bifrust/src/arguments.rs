@@ -14,7 +14,7 @@ use clap::{Args, Parser, Subcommand};
 
 pub(crate) use self::cluster::{ClusterArguments, ClusterCommand};
 pub(crate) use self::group::{Group, KINDS_OF_DATA, NODES_MAX};
-pub(crate) use self::user::{UserAdd, UserCommand, UserList, UserName};
+pub(crate) use self::user::{UserAdd, UserCommand, UserList, UserName, UserRemove};
 use crate::manage::{self, Remote};
 use crate::{bench, publish, subscribe};
 

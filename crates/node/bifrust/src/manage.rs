@@ -21,6 +21,7 @@ pub(crate) mod key;
 pub(crate) mod object;
 mod output;
 pub(crate) mod plan;
+pub(crate) mod preview;
 mod remote;
 pub(crate) mod retained;
 pub(crate) mod state;
@@ -116,4 +117,10 @@ fn warn_of_missing(client: &Client, nodes: &[MissingNode]) -> bool {
         eprintln!("warning: the output is incomplete: node {node} {reason}");
     }
     !nodes.is_empty()
+}
+
+/// The entries of `first`, and then those that only `second` has.
+fn united<T: Clone + PartialEq>(first: &[T], second: &[T]) -> Vec<T> {
+    let further = second.iter().filter(|it| !first.contains(it));
+    first.iter().chain(further).cloned().collect()
 }

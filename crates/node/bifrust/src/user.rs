@@ -12,7 +12,7 @@ use bifrust_providers::{
 use bifrust_text::search::Search;
 use serde_json::{Value, json};
 
-use crate::arguments::{UserAdd, UserCommand, UserList, UserName};
+use crate::arguments::{UserAdd, UserCommand, UserList, UserName, UserRemove};
 use crate::escape;
 use crate::manage::{self, Common, Output};
 use crate::password;
@@ -20,7 +20,15 @@ use crate::password;
 pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<ExitCode> {
     let output = &common.output;
     let file = match command {
-        UserCommand::Add(UserAdd { name, .. }) | UserCommand::Remove(name) => &name.file,
+        UserCommand::Add(UserAdd { name, preview, .. })
+        | UserCommand::Remove(UserRemove { name, preview }) => {
+            anyhow::ensure!(
+                name.file.is_none() || !preview.dry_run,
+                "--dry-run asks the running node; leave out either it or --file"
+            );
+            &name.file
+        }
+        UserCommand::Rights(name) => &name.file,
         UserCommand::List(list) => &list.file,
         UserCommand::Import(_) | UserCommand::Export(_) => &None,
     };
@@ -31,7 +39,10 @@ pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<Exit
         );
         match command {
             UserCommand::Add(add) => self::add(file, output, add),
-            UserCommand::Remove(name) => remove(file, output, name),
+            UserCommand::Remove(it) => remove(file, output, &it.name),
+            UserCommand::Rights(_) => {
+                anyhow::bail!("only a running node knows the roles of a user; leave out --file")
+            }
             UserCommand::List(list) => self::list(file, output, list),
             UserCommand::Import(_) | UserCommand::Export(_) => unreachable!("they have no --file"),
         }?;
@@ -39,7 +50,8 @@ pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<Exit
         let client = common.remote.client()?;
         match command {
             UserCommand::Add(add) => manage::user::add(&client, output, add),
-            UserCommand::Remove(name) => manage::user::remove(&client, output, name),
+            UserCommand::Remove(it) => manage::user::remove(&client, output, it),
+            UserCommand::Rights(name) => manage::user::show_rights(&client, output, name),
             UserCommand::List(list) => manage::user::list(&client, output, list),
             UserCommand::Import(it) => manage::user_import::import(&client, output, it),
             UserCommand::Export(it) => manage::user_import::export(&client, output, it),
@@ -49,6 +61,7 @@ pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<Exit
 }
 
 fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
+    ask_before_all_topics(file, add)?;
     let password = (!add.no_password).then(|| password::read(add.password_file.as_deref()));
     let password = password.transpose()?;
     let file = UserFile::new(file);
@@ -98,6 +111,24 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A misspelt name in a command for a new password would add a user without rules.
+fn ask_before_all_topics(file: &Path, add: &UserAdd) -> anyhow::Result<()> {
+    let has_rules = rules(&add.publish, add.publish_nothing).is_some()
+        || rules(&add.subscribe, add.subscribe_nothing).is_some();
+    let (confirm, (tenant, name)) = (&add.preview.confirm, add.name.named());
+    if has_rules
+        || !confirm.is_needed()
+        || !file.exists()
+        || find(&UserFile::new(file), tenant, name)?.is_some()
+    {
+        return Ok(());
+    }
+    let name = escape::printable(&format!("{tenant}/{name}"));
+    confirm.ask(&format!(
+        "{name} is new, and has no rules that limit its topics. Add it?"
+    ))
+}
+
 /// A user of the file. The file does not know the settings of tenants, so the user is shown as with their defaults.
 fn find(file: &UserFile, tenant: &str, name: &str) -> anyhow::Result<Option<types::User>> {
     let users = file.read()?;
@@ -117,7 +148,8 @@ pub(crate) fn print_rights(user: &types::User) {
     let acl = user.acl.as_ref().map(|acl| format!("  acl: {acl:?}"));
     eprintln!("{}", escape::printable(&(line + &acl.unwrap_or_default())));
     let unnamed = user.unnamed_direction.and_then(UnnamedDirection::warning);
-    for warning in unnamed.into_iter().chain(user.placeholder_warning()) {
+    let doubts = user.warning.clone().or_else(|| user.placeholder_warning());
+    for warning in unnamed.into_iter().chain(doubts) {
         eprintln!(
             "warning: {}",
             escape::printable(&format!("{name}: {warning}"))

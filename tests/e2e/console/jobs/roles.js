@@ -65,8 +65,21 @@ export default function (shared) {
     assert.equal(await mayPublish(pump, "up/pump-7"), false);
     await tab.visit("t/fleet/roles", "users: 1, CAs: 0");
     await submit(tab, "Edit the role sensors", { "May publish to": "up/%c" });
+    await tab.sees("1 user of fleet would gain the right to publish to up/%c", "dialog li");
+    await inspect(tab, "roles-effect");
+    assert.equal(await mayPublish(pump, "up/pump-7"), false);
+    await tab.click("Change rights", "dialog");
     await until("the client may publish", () => mayPublish(pump, "up/pump-7"));
     await tab.visit("t/fleet/why?topic=firmware/new&from=pump-7&to=pump-7", "the role sensors denies it");
+  });
+
+  it("shows the rights of a user with their sources", async () => {
+    const { tab } = shared;
+    await tab.visit("t/fleet/users", "role sensors");
+    await tab.click("Rights");
+    await tab.sees("role sensors: deny publish firmware/#", "dialog");
+    await inspect(tab, "roles-rights");
+    await tab.click("Close", "dialog");
   });
 
   it("refuses to delete a role in use", async () => {

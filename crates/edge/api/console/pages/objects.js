@@ -1,6 +1,6 @@
 // Lists, creates, edits and deletes the objects of any kind in kinds.js.
 
-import { unlessMissing } from "../api.js";
+import { call, unlessMissing } from "../api.js";
 import { ask, button, buttonFor, field, input, select, toast } from "../controls.js";
 import { fill, h } from "../dom.js";
 import { unlessTurnedOn } from "../features.js";
@@ -9,6 +9,7 @@ import { count, cut, time } from "../format.js";
 import { KINDS } from "../kinds.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, muted, name, note, pager, table, withCode } from "../parts.js";
+import { confirmEffect } from "../rights.js";
 import { byRoles } from "../roles.js";
 
 /** @import { Child, Column, Form, Item, Kind, View } from "../types.js" */
@@ -69,6 +70,10 @@ function edit(view, kind, item, refresh) {
     if (item && (!present || present.fields.kind !== item.fields.kind))
       throw new Error(`this ${kind.noun} was deleted or replaced meanwhile`);
     const body = { ...(kind.isReplaced && present?.fields), ...changes };
+    if (kind === KINDS.roles)
+      await confirmEffect(
+        await unlessMissing(call("post", "/v1/tenants/{tenant}/roles/{name}/preview", { path, body })),
+      );
     const { ended_sessions, warning } = await kind.store.put(path, body, { end_sessions: ending.checked || undefined });
     refresh();
     const ended = typeof ended_sessions === "number" ? ` Sessions ended: ${count(ended_sessions)}.` : "";

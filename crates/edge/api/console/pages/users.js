@@ -6,6 +6,7 @@ import { denied, ruleField, rules, unnamedInWords } from "../fields.js";
 import { searchForm } from "../filters.js";
 import { live } from "../live.js";
 import { badge, card, empty, facts, header, incomplete, link, muted, name, note, pager, row, table } from "../parts.js";
+import { confirmEffect, effectInWords, showRights } from "../rights.js";
 import { byRoles } from "../roles.js";
 import { snippets } from "../snippets.js";
 import { transferButtons } from "../transfer.js";
@@ -118,6 +119,10 @@ function edit(view, user, refresh) {
       subscribe: subscribe.read(),
       roles: roles.read(),
     };
+    if (user && [body.publish, body.subscribe, body.roles].some((it) => it !== undefined))
+      await confirmEffect(
+        await unlessMissing(call("post", "/v1/tenants/{tenant}/users/{user}/preview", { path, body })),
+      );
     const saved = await call("put", "/v1/tenants/{tenant}/users/{user}", { path, body });
     refresh();
     // After this dialog has closed and given the focus back.
@@ -128,18 +133,25 @@ function edit(view, user, refresh) {
   });
 }
 
+/** A preview that fails must not keep an admin from locking a user out. @param {{tenant: string, user: string}} path */
+const removalEffect = (path) =>
+  call("get", "/v1/tenants/{tenant}/users/{user}/removal-preview", { path }).then(effectInWords, () =>
+    note("warning", "Its persistent sessions end. Their queued messages could not be counted."),
+  );
+
 /** @param {View} view */
 export function render(view) {
   const tenant = view.tenant;
   const query = { search: view.get("search") || undefined, after: view.get("after") || undefined };
   const load = () => unlessMissing(call("get", "/v1/tenants/{tenant}/users", { path: { tenant }, query }));
-  const remove = (/** @type {Schemas["User"]} */ { name: user, hides_file_user }) =>
+  const remove = async (/** @type {Schemas["User"]} */ { name: user, hides_file_user }) =>
     ask(
       {
         title: `Remove ${user}?`,
         text: hides_file_user
           ? "Its clients are disconnected. The user of the same name in the users file applies again, with its old password and rules."
           : "Its clients are disconnected, and cannot log in again.",
+        fields: await removalEffect({ tenant, user }),
         label: "Remove",
         kind: "danger",
       },
@@ -147,6 +159,7 @@ export function render(view) {
     );
   const actions = (/** @type {Schemas["User"]} */ it) => [
     link(view.href("clients", { user: it.name }), "Clients"),
+    button("Rights", () => showRights({ tenant, user: it.name })),
     view.may("admin") && [
       button("Edit", () => edit(view, it, list.refresh)),
       it.source !== "file" && button("Remove", () => remove(it), "danger"),

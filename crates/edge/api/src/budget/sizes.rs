@@ -44,6 +44,7 @@ const READS: &[(&str, usize)] = &[
     ("/v1/tenants/{tenant}/traces/{id}/entries", MIB),
     ("/v1/users", MIB),
     ("/v1/tenants/{tenant}/users", MIB),
+    ("/v1/tenants/{tenant}/users/{user}/rights", MIB),
     ("/v1/tenants/{tenant}/hosts", MIB),
     ("/v1/tenants/{tenant}/authorities", MIB),
     ("/v1/tenants/{tenant}/methods", MIB),

@@ -20,7 +20,7 @@ use utoipa::IntoParams;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
-use crate::types::{Page, ProofName, Reencrypted, TenantObject};
+use crate::types::{Page, ProofName, Reencrypted, RightsEffect, TenantObject};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -38,6 +38,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(get_global_ban, put_global_ban, delete_global_ban))
         .routes(routes!(list_roles))
         .routes(routes!(get_role, put_role, delete_role))
+        .routes(routes!(preview_role))
         .routes(routes!(get_chain, put_chain, delete_chain))
         .routes(routes!(get_proof_name))
         .routes(routes!(reencrypt_secrets))
@@ -234,6 +235,25 @@ operations! {
     ///
     /// A role that a user or an authority names, or that is a default role, cannot be deleted.
     delete_role ["admin"]
+}
+
+/// Show what creating or changing a topic role would do to the rights of users
+///
+/// Changes nothing. The body is that of the change.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/roles/{name}/preview", tag = "objects", security(("key" = ["admin"])),
+    params(("name" = String, Path, description = "The name of the role.", example = "sensors")), request_body = TopicRoleFields,
+    responses((status = 200, description = "The effect", body = RightsEffect)))]
+async fn preview_role(
+    Running(broker): Running,
+    caller: Caller,
+    owner: Owner,
+    Path(named): Path<Named>,
+    Json(fields): Json<Fields>,
+) -> Result<Json<RightsEffect>, Problem> {
+    let target = named.target(owner, Kind::Role)?;
+    changing::preview(&broker, &caller, target, fields)
+        .await
+        .map(Json)
 }
 
 fn chain_of(OfTenant(tenant): OfTenant) -> Target {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_management::broker::Broker;
+use bifrust_management::rights::{closed_directions_warning, role_warnings, user_warnings};
 use bifrust_model::TenantName;
 use bifrust_objects::{Fields, Objects, is_default_role, stored_fields};
 use bifrust_providers::placeholder_warning;
@@ -271,5 +272,22 @@ pub(crate) fn placeholder_warning_of(item: &Item) -> Option<String> {
         }
         Item::Object(object) => placeholder_warning_in(&stored_fields(object)),
         _ => None,
+    }
+}
+
+/// Several warnings as one text.
+pub(super) fn joined(warnings: impl Iterator<Item = String>) -> Option<String> {
+    warnings.reduce(|all, next| format!("{all}. Also, {next}"))
+}
+
+/// The warnings for a changed user or role whose rules cannot mean what they seem to say.
+pub(super) fn doubts(change: &Change) -> Vec<String> {
+    match (&change.target.tenant, &change.after) {
+        (_, Some(Item::User(user))) => user_warnings(user).into_iter().map(str::to_owned).collect(),
+        (Some(tenant), Some(item)) => closed_directions_warning(item)
+            .into_iter()
+            .chain(role_warnings(tenant, item))
+            .collect(),
+        _ => Vec::new(),
     }
 }

@@ -12,6 +12,7 @@ use bifrust_formats::fields::Time;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::broker::Broker;
 use bifrust_management::registry;
+use bifrust_management::rights::Users;
 use bifrust_registry::{Change, Kind, steps};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -20,10 +21,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
 
 use self::rights::Namesakes;
+use super::preview::unless_empty;
 use crate::extract::{Body, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
-use crate::types::DifferenceList;
+use crate::types::{DifferenceList, RightsEffect};
 
 /// Maximum number of changed URLs in a document whose addresses are looked up.
 const CHECKED_URLS_MAX: usize = 256;
@@ -74,7 +76,17 @@ async fn diff_state(
     let _permit = permit().await?;
     let Body(body) = Body::from_request(request, &api).await?;
     let (changes, namesakes) = changes(&broker, body, options).await?;
-    differences(&broker, changes, namesakes).await
+    let (users, registry) = (Users::of(&broker), broker.services.registry.clone());
+    let compared = aside(move || {
+        (
+            namesakes.preview(&changes, &registry, &users),
+            changes,
+            namesakes,
+        )
+    });
+    let (preview, changes, namesakes) = compared.await?;
+    let effect = unless_empty(preview.with_clients(&broker).await);
+    differences(&broker, changes, namesakes, effect).await
 }
 
 /// Apply a document to the registry
@@ -119,7 +131,7 @@ async fn apply_state(
         }
         made += some.len();
     }
-    differences(&broker, changes, namesakes).await
+    differences(&broker, changes, namesakes, None).await
 }
 
 /// The changes that make the registry as the document says.
@@ -177,6 +189,7 @@ async fn differences(
     broker: &Broker,
     changes: Vec<Change>,
     namesakes: Namesakes,
+    effect: Option<RightsEffect>,
 ) -> Result<impl IntoResponse + use<>, Problem> {
     let registry = broker.services.registry.clone();
     json(move || {
@@ -184,6 +197,7 @@ async fn differences(
         let items = all.map(|(change, warnings)| difference_of(change, warnings));
         DifferenceList {
             items: items.collect(),
+            effect,
         }
     })
     .await

@@ -3,6 +3,7 @@
 mod export;
 pub(super) mod files;
 mod import;
+mod rights;
 mod showing;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -41,6 +42,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(get_user, put_user, delete_user))
         .merge(import::routes())
         .merge(export::routes())
+        .merge(rights::routes())
 }
 
 /// The hashes of a password.
@@ -76,6 +78,13 @@ fn rule_bytes(given: &Option<Option<Vec<Rule>>>) -> usize {
         .flatten()
         .map(|rule| rule.0.len())
         .sum()
+}
+
+fn check_size(changes: &UserChanges, target: &Target) -> Result<(), Problem> {
+    if rule_bytes(&changes.publish) + rule_bytes(&changes.subscribe) > ITEM_BYTES_MAX {
+        return Err(ChangeError::TooLarge(target.clone()).into());
+    }
+    Ok(())
 }
 
 fn has_scram_after(
@@ -274,9 +283,7 @@ async fn put_user(
         Target::user(&tenant, &named.user.0),
     );
     // Before a password is hashed, and before the rules are copied.
-    if rule_bytes(&changes.publish) + rule_bytes(&changes.subscribe) > ITEM_BYTES_MAX {
-        return Err(ChangeError::TooLarge(target).into());
-    }
+    check_size(&changes, &target)?;
     let password = password_of(&changes)?;
     let hidden = in_files(&broker, &target).await?;
     let (hidden, mut hashes) = (hidden.as_ref(), None);

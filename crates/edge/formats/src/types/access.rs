@@ -96,7 +96,7 @@ pub struct User {
     /// list for that direction is empty. Null in `publish` or `subscribe` then allows no further topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub default_roles: Vec<String>,
-    /// Present if a rule has `${clientid}` or `${username}`, which are no placeholders here.
+    /// Present if a rule cannot mean what it seems to say, such as one with `${clientid}`, which is no placeholder here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     /// Present if the user has rules for only one direction.
@@ -186,7 +186,7 @@ impl User {
             .filter(|_| self.acl.is_none() && self.roles.is_none())
     }
 
-    /// The value of [`Self::warning`] for the user's rules.
+    /// The part of [`Self::warning`] that is about placeholders.
     pub fn placeholder_warning(&self) -> Option<String> {
         let lists = [&self.publish, &self.subscribe, &self.acl];
         bifrust_providers::placeholder_warning(

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::WrittenLimit;
+use super::{RightsEffect, WrittenLimit};
 use crate::fields::{self, Labels, PlanName, Quotas, Settings, Table, Weight};
 
 /// A tenant.
@@ -222,6 +222,9 @@ pub struct UsageRecord {
 pub struct DifferenceList {
     /// In the order in which they are applied.
     pub items: Vec<Difference>,
+    /// What the changes would do to existing users. Only a diff has it, and only if rights change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effect: Option<RightsEffect>,
 }
 
 /// An item that differs between the registry and a document, or that a request has changed.

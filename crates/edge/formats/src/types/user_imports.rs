@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::RightsEffect;
+
 /// Where an import stands. A dry run is `valid` or `invalid`. A real import is `running`, and then `done`, `cancelled` or
 /// `failed`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -35,6 +37,9 @@ pub struct UserImport {
     pub warnings: Vec<FileRemark>,
     /// Why the import has failed.
     pub failure: Option<String>,
+    /// What the import would do to existing users. Only a dry run has it, and only if rights change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effect: Option<RightsEffect>,
 }
 
 /// What became of the users of a file. When an import is done, the sum is the number of its users.

@@ -14,6 +14,10 @@ impl Pattern {
         Self(rule.into())
     }
 
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// Whether some topic matches both the pattern and `asked`. Unlike in a subscription, a wildcard at the start of the
     /// pattern also matches topics that begin with `$`.
     pub(super) fn overlaps(&self, client: &ClientInfo, asked: &str) -> bool {

@@ -33,8 +33,48 @@ pub struct RoleRule {
 }
 
 impl RoleRule {
-    pub(super) fn allows(&self) -> bool {
+    /// Whether the rule allows its topics. Otherwise it denies them.
+    pub fn allows(&self) -> bool {
         self.allows
+    }
+
+    /// The topic filter, with its placeholders.
+    pub fn filter(&self) -> &str {
+        self.pattern.as_str()
+    }
+
+    /// Whether the rule is about publishing, and whether it is about subscribing.
+    pub fn directions(&self) -> [bool; 2] {
+        [self.scope != Scope::Subscribe, self.scope != Scope::Publish]
+    }
+
+    /// Whether the conditions about users hold for this one.
+    pub fn is_for_user(&self, user: &str) -> bool {
+        self.conditions.iter().all(|condition| match condition {
+            Condition::User(name) => user == &**name,
+            Condition::UserPrefix(prefix) => user.starts_with(&**prefix),
+            _ => true,
+        })
+    }
+
+    /// Whether the rule depends on more than the user and the topic.
+    pub fn is_conditional(&self) -> bool {
+        self.is_exact || self.named_users().count() < self.conditions.len()
+    }
+
+    /// The values of the conditions `user` and `user_prefix`.
+    pub fn named_users(&self) -> impl Iterator<Item = &str> {
+        self.conditions
+            .iter()
+            .filter_map(|condition| match condition {
+                Condition::User(name) | Condition::UserPrefix(name) => Some(&**name),
+                _ => None,
+            })
+    }
+
+    /// Whether the rule's filter has all topics of `filter`.
+    pub fn covers(&self, client: &ClientInfo, filter: &str) -> bool {
+        self.filter.allows_filter(client, filter)
     }
 
     /// Whether the rule decides the action. A rule that allows must cover all topics of a subscription, but a rule that

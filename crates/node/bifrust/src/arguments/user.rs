@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::manage::preview::Preview;
 use crate::manage::user_import::{ExportArguments, IMPORT_HELP, ImportArguments};
 
 #[derive(Subcommand, Debug)]
@@ -30,8 +31,11 @@ one. Rules for both directions replace them all, also an acl.")]
     Add(UserAdd),
     /// Remove a user
     ///
-    /// Without --file, a user of the same name in the users file applies again.
-    Remove(UserName),
+    /// Without --file, its persistent sessions end with their queued messages, and a user of the same name in the users
+    /// file applies again.
+    Remove(UserRemove),
+    /// Show which topics a user may use, and the rule or role that decides each
+    Rights(UserName),
     /// List users with their rules and their source
     List(UserList),
     /// Add the users of a CSV or JSON file, with passwords or hashes
@@ -108,6 +112,19 @@ pub(crate) struct UserAdd {
     /// Remove the list of topic roles; without rules and default roles, the user may then use all topics
     #[arg(long, conflicts_with_all = ["file", "roles", "no_roles"])]
     pub(crate) reset_roles: bool,
+    /// Add the given topic filters and roles to the user's lists, instead of replacing the lists
+    #[arg(long, conflicts_with = "file")]
+    pub(crate) append: bool,
+    #[command(flatten)]
+    pub(crate) preview: Preview,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct UserRemove {
+    #[command(flatten)]
+    pub(crate) name: UserName,
+    #[command(flatten)]
+    pub(crate) preview: Preview,
 }
 
 #[derive(Args, Debug)]

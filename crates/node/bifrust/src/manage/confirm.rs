@@ -1,4 +1,4 @@
-//! Asks a person before a command deletes data.
+//! Asks a person before a command deletes data or changes rights.
 
 use std::io::{self, IsTerminal as _};
 
@@ -7,7 +7,7 @@ use clap::Args;
 /// The flag `--yes`.
 #[derive(Args, Debug)]
 pub(crate) struct Confirm {
-    /// Do not ask before data is deleted. Without a terminal, the command never asks
+    /// Do not ask for confirmation. Without a terminal, the command never asks
     #[arg(long, short)]
     yes: bool,
 }

@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 use self::flags::Ban;
 pub(crate) use self::flags::{Authority, Host, Method, Sink, TopicRole};
 use super::output::{Column, aligned, cell};
+use super::preview::Preview;
 use super::{Answer, Client, Common, InTenant, Output, Unread, segment};
 use crate::escape::printable;
 
@@ -32,6 +33,14 @@ pub(crate) trait Flags: Args + Serialize {
     fn ends_sessions(&self) -> bool {
         false
     }
+
+    /// The flags for a preview, if `set` has one.
+    fn preview(&self) -> Option<&Preview> {
+        None
+    }
+
+    /// Adds those of the stored entries to the given lists that should stay.
+    fn keep_entries(&self, _given: &mut Map<String, Value>, _stored: &TenantObject) {}
 }
 
 #[derive(Args, Debug)]
@@ -135,6 +144,15 @@ impl<F: Flags> Arguments<F> {
                 let query = [("end_sessions", flags.ends_sessions().then_some("true"))];
                 let before = (F::REPORTS_CHANGES.then(|| client.find::<TenantObject>(&path(name))))
                     .transpose()?;
+                if let Some(Some(stored)) = &before {
+                    flags.keep_entries(&mut fields, stored);
+                }
+                let effect = || client.post(&format!("{}/preview", path(name)), &fields);
+                if let Some(preview) = flags.preview()
+                    && !preview.permits(output, &format!("Store the {one}?"), effect)?
+                {
+                    return Ok(ExitCode::SUCCESS);
+                }
                 let object: Answer<TenantObject> =
                     client.send(hyper::Method::PUT, &path(name), &query, &fields)?;
                 warn(&object);

@@ -12,7 +12,7 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use super::confirm::Confirm;
-use super::{Client, Common, Output, Refusal, Remote};
+use super::{Client, Common, Output, Refusal, Remote, preview};
 use crate::escape::{self, printable};
 
 /// Maximum size of a file, as in the API.
@@ -74,6 +74,7 @@ pub(crate) fn diff(arguments: &Diff) -> anyhow::Result<ExitCode> {
     let (client, wanted) = (arguments.common.remote.client()?, &arguments.wanted);
     let differences = wanted.send(&client, "diff", &wanted.read()?)?;
     print(&arguments.common.output, &differences, "no differences")?;
+    differences.effect.iter().for_each(preview::show);
     let fails = arguments.exit_code && !differences.items.is_empty();
     Ok(ExitCode::from(u8::from(fails)))
 }
@@ -81,7 +82,7 @@ pub(crate) fn diff(arguments: &Diff) -> anyhow::Result<ExitCode> {
 pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
     let (client, wanted) = (arguments.common.remote.client()?, &arguments.wanted);
     let text = wanted.read()?;
-    if wanted.prune && arguments.confirm.is_needed() {
+    if arguments.confirm.is_needed() {
         let all = wanted.send(&client, "diff", &text)?;
         let deleted = (all.items.iter()).filter(|it| it.kind == "tenant" && it.action == "delete");
         let deleted: Vec<_> = deleted.map(|it| printable(&it.name)).collect();
@@ -91,6 +92,10 @@ pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
                 "Delete these tenants with all their users, sessions and messages: {names}?"
             );
             arguments.confirm.ask(&question)?;
+        }
+        if let Some(effect) = all.effect.as_ref().filter(|it| it.needs_confirmation) {
+            warn(&all.items);
+            preview::ask(&arguments.confirm, "Apply the file?", effect)?;
         }
     }
     let changes = wanted.send(&client, "apply", &text)?;
@@ -169,11 +174,7 @@ fn title(item: &Difference) -> String {
 /// Prints a line per item, and below it a line per field.
 fn print(output: &Output, list: &DifferenceList, none: &str) -> anyhow::Result<()> {
     let differences = &list.items;
-    for item in differences {
-        for warning in &item.warnings {
-            eprintln!("warning: {}: {}", title(item), printable(warning));
-        }
-    }
+    warn(differences);
     if output.is_json() || differences.is_empty() {
         return output.table::<Difference>(differences, &[], none);
     }
@@ -200,4 +201,12 @@ fn print(output: &Output, list: &DifferenceList, none: &str) -> anyhow::Result<(
         }
     }
     Ok(out.flush()?)
+}
+
+fn warn(differences: &[Difference]) {
+    for item in differences {
+        for warning in &item.warnings {
+            eprintln!("warning: {}: {}", title(item), printable(warning));
+        }
+    }
 }

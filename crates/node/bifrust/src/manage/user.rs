@@ -3,12 +3,14 @@
 use std::io::Write as _;
 
 use base64::Engine as _;
-use bifrust_api::types::{Direction, Rule, User, UserChanges, UserSource};
+use bifrust_api::types::{
+    Direction, RightsEffect, Rule, TopicRight, User, UserChanges, UserRights, UserSource,
+};
 use bifrust_providers::OTHER_USERS;
 use hyper::Method;
 
-use super::{Answer, Client, Output, Unread, checked, columns, segment, warn_of_missing};
-use crate::arguments::{UserAdd, UserList, UserName};
+use super::{Answer, Client, Output, Unread, checked, columns, segment, united, warn_of_missing};
+use crate::arguments::{UserAdd, UserList, UserName, UserRemove};
 use crate::escape::printable;
 use crate::password;
 use crate::user::{json_line, print_fallback, print_rights, rights, rules};
@@ -35,46 +37,21 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
     // Asked first, so that nobody types a password for a node that does not answer.
     let before = client.find::<User>(&path)?;
     let is_new = (before.as_ref()).is_none_or(|it| it.source == UserSource::File);
-    let password = if add.no_password {
-        // Nodes of older versions read users of the registry too, and need a hash. So the user gets a password that
-        // nobody knows.
-        let mut unknown = vec![0; UNKNOWN_PASSWORD_BYTES];
-        getrandom::fill(&mut unknown)
-            .map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
-        Some(unknown)
+    let mut changes = changes_of(add, before.as_ref())?;
+    let verb = if before.is_some() {
+        "Change the user"
     } else {
-        let hint = if is_new {
-            ""
-        } else {
-            "; to change only the rules or roles of this user, add --keep-password"
-        };
-        (!add.keep_password)
-            .then(|| password::read_with_hint(add.password_file.as_deref(), hint))
-            .transpose()?
+        "Add the new user"
     };
-    let changed = |given, nothing| {
-        let all = |rules: Vec<String>| {
-            rules
-                .iter()
-                .map(|it| checked::<Rule>(it))
-                .collect::<Result<_, _>>()
-        };
-        rules(given, nothing)
-            .map(|rules| all(rules).map(Some))
-            .transpose()
-    };
-    let changes = UserChanges {
-        password: None,
-        password_base64: password.map(|it| base64::engine::general_purpose::STANDARD.encode(it)),
-        scram: (add.scram || add.no_scram || add.no_password).then_some(add.scram),
-        publish: changed(&add.publish, add.publish_nothing)?,
-        subscribe: changed(&add.subscribe, add.subscribe_nothing)?,
-        roles: if add.reset_roles {
-            Some(None)
-        } else {
-            rules(&add.roles, add.no_roles).map(Some)
-        },
-    };
+    let effect = || client.post(&format!("{path}/preview"), &changes);
+    if !add
+        .preview
+        .permits(output, &format!("{verb} {}?", printable(&name)), effect)?
+    {
+        return Ok(());
+    }
+    changes.password_base64 =
+        password_of(add, is_new)?.map(|it| base64::engine::general_purpose::STANDARD.encode(it));
     let user: Answer<User> = client.send(Method::PUT, &path, &[], &changes)?;
     let what = if is_new { "added" } else { "changed" };
     output.done(&user, &format!("{what} {name}"))?;
@@ -105,6 +82,91 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
     Ok(())
 }
 
+fn password_of(add: &UserAdd, is_new: bool) -> anyhow::Result<Option<Vec<u8>>> {
+    Ok(if add.no_password {
+        // Nodes of older versions read users of the registry too, and need a hash. So the user gets a password that
+        // nobody knows.
+        let mut unknown = vec![0; UNKNOWN_PASSWORD_BYTES];
+        getrandom::fill(&mut unknown)
+            .map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
+        Some(unknown)
+    } else {
+        let hint = if is_new {
+            ""
+        } else {
+            "; to change only the rules or roles of this user, add --keep-password"
+        };
+        (!add.keep_password)
+            .then(|| password::read_with_hint(add.password_file.as_deref(), hint))
+            .transpose()?
+    })
+}
+
+/// The request without its password.
+fn changes_of(add: &UserAdd, before: Option<&User>) -> anyhow::Result<UserChanges> {
+    let kept = before.filter(|_| add.append);
+    let list = |given: &[String], nothing, old: fn(&User) -> Option<&[String]>| match kept
+        .and_then(old)
+        .filter(|_| !given.is_empty())
+    {
+        Some(old) => Some(united(old, given)),
+        None => rules(given, nothing),
+    };
+    let all_checked = |texts: Vec<String>| {
+        let rules: Result<Vec<_>, _> = texts.iter().map(|it| checked::<Rule>(it)).collect();
+        rules.map(Some)
+    };
+    let publish = list(&add.publish, add.publish_nothing, |it| {
+        it.publish.as_deref()
+    });
+    let subscribe = list(&add.subscribe, add.subscribe_nothing, |it| {
+        it.subscribe.as_deref()
+    });
+    anyhow::ensure!(
+        publish.is_none() || subscribe.is_none() || kept.is_none_or(|it| it.acl.is_none()),
+        "rules for both directions would replace the user's acl; append to one direction at a time"
+    );
+    Ok(UserChanges {
+        password: None,
+        password_base64: None,
+        scram: (add.scram || add.no_scram || add.no_password).then_some(add.scram),
+        publish: publish.map(all_checked).transpose()?,
+        subscribe: subscribe.map(all_checked).transpose()?,
+        roles: if add.reset_roles {
+            Some(None)
+        } else {
+            list(&add.roles, add.no_roles, |it| it.roles.as_deref()).map(Some)
+        },
+    })
+}
+
+pub(crate) fn show_rights(client: &Client, output: &Output, name: &UserName) -> anyhow::Result<()> {
+    let (_, path) = locate(client, name)?;
+    let rights: Answer<UserRights> = client.get(&format!("{path}/rights"), &[])?;
+    for warning in &rights.warnings {
+        eprintln!("warning: {}", printable(warning));
+    }
+    if output.is_json() {
+        return output.done(&rights, "");
+    }
+    let columns = columns!(|it: TopicRight|
+        "ACTION" => it.direction,
+        "TOPICS" => it.filter,
+        "RESULT" => result_of(it),
+        "SOURCE" => it.source,
+    );
+    output.table(&rights.items, columns, "")
+}
+
+fn result_of(right: &TopicRight) -> String {
+    let result = if right.allowed { "allowed" } else { "denied" };
+    match (right.conditional, right.overridden) {
+        (true, _) => format!("{result} on conditions"),
+        (_, true) => format!("{result} despite"),
+        _ => result.to_owned(),
+    }
+}
+
 /// A flag replaces its whole list, which surprises somebody who wanted to add one entry.
 fn note_removed(name: &str, before: &User, after: &User) {
     let lists = [
@@ -124,12 +186,27 @@ fn note_removed(name: &str, before: &User, after: &User) {
     }
 }
 
-pub(crate) fn remove(client: &Client, output: &Output, name: &UserName) -> anyhow::Result<()> {
-    let (name, path) = locate(client, name)?;
+pub(crate) fn remove(client: &Client, output: &Output, remove: &UserRemove) -> anyhow::Result<()> {
+    let (name, path) = locate(client, &remove.name)?;
+    // A script is not asked, but its log should say what the removal has deleted.
+    let effect = client.get::<Answer<RightsEffect>>(&format!("{path}/removal-preview"), &[]);
+    let lost = (effect.as_ref().ok()).map(|it| (it.ended_sessions, it.deleted_messages));
+    if !remove.preview.permits(
+        output,
+        &format!("Remove the user {}?", printable(&name)),
+        || effect,
+    )? {
+        return Ok(());
+    }
     output.done(
         &client.delete::<Unread>(&path, &[])?,
         &format!("removed {name}"),
     )?;
+    if let Some((sessions @ 1.., messages)) = lost {
+        eprintln!(
+            "note: persistent sessions that end with this user: {sessions}; their queued messages: {messages}"
+        );
+    }
     let in_file = |path: &str| match client.find::<User>(path) {
         Ok(user) => user.filter(|it| it.source == UserSource::File),
         // The user is removed, so the command must not fail.

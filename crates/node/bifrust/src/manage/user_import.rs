@@ -10,7 +10,8 @@ use bifrust_api::types::{TenantObject, UserImport, UserImportState};
 use clap::Args;
 use hyper::{Method, StatusCode};
 
-use super::{Answer, Client, InTenant, Output, Refusal};
+use super::confirm::Confirm;
+use super::{Answer, Client, InTenant, Output, Refusal, preview};
 use crate::escape::printable;
 
 /// The size of a file that a node accepts.
@@ -60,6 +61,8 @@ pub(crate) struct ImportArguments {
     /// Also change users that exist
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    confirm: Confirm,
     /// The algorithm of hashes in hex [default: sha256 or sha512, by their length]
     #[arg(long, value_name = "NAME", value_parser = ALGORITHMS)]
     algorithm: Option<String>,
@@ -118,7 +121,11 @@ pub(crate) fn import(
         eprintln!("error: {}", printable(&error.to_string()));
     }
     if arguments.dry_run || checked.state == UserImportState::Invalid {
+        checked.effect.iter().for_each(preview::show);
         return conclude(output, &tenant, &checked, false);
+    }
+    if let Some(effect) = &checked.effect {
+        preview::ask(&arguments.confirm, "Import the file?", effect)?;
     }
     conclude(
         output,

@@ -8,6 +8,7 @@ mod conformance;
 mod init;
 mod readme;
 mod restarts;
+mod rights;
 mod subscribe;
 mod text;
 mod transports;

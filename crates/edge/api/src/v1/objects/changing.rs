@@ -21,7 +21,8 @@ use super::{key_files, revoking, showing};
 use crate::budget::Turns;
 use crate::extract::Json;
 use crate::problem::Problem;
-use crate::types::{Reencrypted, TenantObject};
+use crate::types::{Reencrypted, RightsEffect, TenantObject};
+use crate::v1::preview::effect_of;
 use crate::v1::roles;
 use crate::v1::state::rights::lifted_limits;
 
@@ -73,6 +74,7 @@ pub(super) async fn put(
             after: Some(Item::Object(object)),
         };
         roles::check_one(registry, &change)?;
+        let doubts = roles::doubts(&change);
         changes.extend(revoking::complete(registry, change, drops_revocations(&fields)).await?);
         let own = changes.last().filter(|it| it.target == target);
         let warnings =
@@ -89,7 +91,12 @@ pub(super) async fn put(
                     entry.confirm().await;
                 }
                 let Json(mut shown) = answer(broker, target, stored, ends_sessions).await?;
-                shown.warning = showing::joined(warnings.into_iter().chain(shown.warning.take()));
+                shown.warning = roles::joined(
+                    warnings
+                        .into_iter()
+                        .chain(doubts)
+                        .chain(shown.warning.take()),
+                );
                 return Ok((status, Json(shown)));
             }
             Err(ChangeError::Conflict(_)) => {}
@@ -97,6 +104,31 @@ pub(super) async fn put(
         }
     }
     Err(ChangeError::Conflict(target).into())
+}
+
+/// What [`put`] would do to the rights of users, for a role.
+pub(super) async fn preview(
+    broker: &Broker,
+    caller: &Caller,
+    target: Target,
+    fields: Fields,
+) -> Result<RightsEffect, Problem> {
+    let registry = &broker.services.registry;
+    registry::catch_up(registry).await?;
+    let before = registry.get(&target);
+    let after = Some(Item::Object(
+        enter(broker, &target, fields, before.clone()).await?,
+    ));
+    let change = Change {
+        target,
+        before,
+        after,
+    };
+    roles::check_one(registry, &change)?;
+    let doubts = roles::doubts(&change);
+    let mut effect = effect_of(broker, caller, vec![change]).await?;
+    effect.warnings.extend(doubts);
+    Ok(effect)
 }
 
 /// Shows an object that was just stored, after the sessions that it refuses have ended if the request asks for that.

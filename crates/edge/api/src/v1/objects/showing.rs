@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::problem::Problem;
 use crate::types::{Direction, Page, TenantObject, UnnamedDirection};
-use crate::v1::roles::{Uses, placeholder_warning_in};
+use crate::v1::roles::{Uses, joined, placeholder_warning_in};
 
 /// Asks a node how the objects of a tenant fare.
 #[derive(Serialize, Deserialize)]
@@ -120,11 +120,6 @@ pub(super) async fn with_reports(broker: &Broker, target: Target, object: &Objec
 
 fn uses_of<'a>(broker: &'a Broker, owner: Option<&'a TenantName>, kind: Kind) -> Option<Uses<'a>> {
     (owner.filter(|_| kind == Kind::Role)).map(|it| Uses::of(&broker.services.registry, it))
-}
-
-/// Several warnings as one text.
-pub(super) fn joined(warnings: impl Iterator<Item = String>) -> Option<String> {
-    warnings.reduce(|all, next| format!("{all}. Also, {next}"))
 }
 
 fn shown(

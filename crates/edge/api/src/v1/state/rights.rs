@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use bifrust_formats::declared_state::Mistake;
 use bifrust_formats::plans;
 use bifrust_management::nodes::Nodes;
+use bifrust_management::rights::{Preview, Users};
 use bifrust_model::TenantName;
 use bifrust_objects::{authority_warnings, is_default_role, lost_revocation_count, stored_fields};
 use bifrust_registry::{
@@ -15,7 +16,7 @@ use super::comparison::mistake;
 use crate::problem::Problem;
 use crate::types::{Direction, UnnamedDirection};
 use crate::v1::objects::revoking::{dropped_count, last_deletions};
-use crate::v1::roles::{ends_default, has_default, placeholder_warning_of};
+use crate::v1::roles::{doubts, ends_default, has_default, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
 
 /// The users of the users files that changes hide or reveal.
@@ -52,15 +53,24 @@ impl Namesakes {
         Ok(())
     }
 
+    /// What the changes would do to existing users.
+    pub(super) fn preview(
+        &self,
+        changes: &[Change],
+        registry: &Registry,
+        users: &Users,
+    ) -> Preview {
+        let is_new_user = |it: &Change| {
+            it.target.kind == Kind::User && it.before.is_none() && self.get(&it.target).is_none()
+        };
+        let after = owners_after(changes, registry);
+        let changes = changes.iter().filter(|it| !is_new_user(it)).cloned();
+        Preview::new(users, changes, |tenant| denies(tenant, &after))
+    }
+
     /// The warnings for each change.
     pub(super) fn warnings(&self, changes: &[Change], registry: &Registry) -> Vec<Vec<String>> {
-        let owners = changes
-            .iter()
-            .filter(|it| matches!(it.target.kind, Kind::Tenant | Kind::Plan));
-        let changed: BTreeMap<_, _> = owners.map(|it| (&it.target, &it.after)).collect();
-        let after = |target: Target| {
-            (changed.get(&target)).map_or_else(|| registry.get(&target), |item| (*item).clone())
-        };
+        let after = &owners_after(changes, registry);
         let originals = changes.iter().filter(|it| it.target.kind == Kind::Plan);
         let originals: BTreeMap<_, _> = originals.map(|it| (&it.target, &it.before)).collect();
         let before = |target: Target| {
@@ -103,11 +113,23 @@ impl Namesakes {
                 .chain(dropped)
                 .chain(change.after.as_ref().and_then(placeholder_warning_of))
                 .chain(lifted_limits(change, true))
+                .chain(doubts(change))
                 .chain(lifted_denial(change, before, after))
                 .chain(takeovers.remove(&change.target))
                 .collect()
         };
         changes.iter().map(of_change).collect()
+    }
+}
+
+/// Looks up tenants and plans as they will be after the changes.
+fn owners_after(changes: &[Change], registry: &Registry) -> impl Fn(Target) -> Option<Item> {
+    let owners = changes
+        .iter()
+        .filter(|it| matches!(it.target.kind, Kind::Tenant | Kind::Plan));
+    let changed: BTreeMap<_, _> = owners.map(|it| (&it.target, &it.after)).collect();
+    move |target: Target| {
+        (changed.get(&target)).map_or_else(|| registry.get(&target), |item| (*item).clone())
     }
 }
 

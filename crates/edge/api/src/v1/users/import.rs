@@ -31,6 +31,7 @@ use crate::extract::{Body, Json, OfTenant, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
 use crate::types::{UserImport, UserImportOutcomes, UserImportState};
+use crate::v1::preview::{effect_of, unless_empty};
 
 /// One file is read at a time, because that takes a core and several times the size of the file.
 static READING: Turns = Turns::new("read a file of users");
@@ -86,13 +87,19 @@ async fn import_users(
         let mut table = user_table::read(file.into(), &hashes);
         table.check_tenant(plan.tenant.as_str());
         let report = plan.check(&table.rows, table.remarks);
-        (plan, table.rows, report)
+        let has_preview = options.dry_run && report.outcomes.replaced > 0;
+        let changes = has_preview.then(|| plan.changes_of_rights(&table.rows));
+        (plan, table.rows, report, changes)
     });
-    let (plan, rows, mut report) = checked.await?;
+    let (plan, rows, mut report, changes) = checked.await?;
     if !report.errors.is_empty() {
         notes::note_result("result", "file rejected".into());
     }
     if options.dry_run {
+        drop(rows);
+        if let Some(changes) = changes {
+            report.effect = unless_empty(effect_of(&broker, &caller, changes).await?);
+        }
         return Ok((StatusCode::OK, Json(report)));
     }
     if let Some((first, others)) = report.errors.split_first() {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bifrust_formats::paging::Paging;
 use bifrust_management::broker::Broker;
 use bifrust_management::registry;
+use bifrust_management::rights::user_warnings;
 use bifrust_model::TenantName;
 use bifrust_registry::{Item, Kind, Registry, Target};
 use bifrust_text::search::Search;
@@ -12,7 +13,7 @@ use bifrust_text::search::Search;
 use super::files::{self, FileUser, Key, ReadFile};
 use crate::problem::Problem;
 use crate::types::{ClusterPage, UnnamedDirection, User, UserSource};
-use crate::v1::roles;
+use crate::v1::roles::{self, joined};
 
 pub(super) fn of_registry(
     registry: &Registry,
@@ -21,6 +22,7 @@ pub(super) fn of_registry(
     hides_file_user: bool,
 ) -> User {
     let (tenant, name) = files::key_of(target);
+    let doubts = user_warnings(&user).into_iter().map(str::to_owned);
     let user = User {
         tenant,
         name,
@@ -30,7 +32,7 @@ pub(super) fn of_registry(
         acl: user.acl,
         roles: user.roles,
         default_roles: Vec::new(),
-        warning: None,
+        warning: joined(doubts),
         unnamed_direction: None,
         source: UserSource::Registry,
         hides_file_user,
@@ -48,7 +50,11 @@ pub(super) fn of_file(registry: &Registry, found: FileUser) -> User {
 }
 
 fn with_setting(registry: &Registry, mut user: User) -> User {
-    user.warning = user.placeholder_warning();
+    user.warning = joined(
+        user.placeholder_warning()
+            .into_iter()
+            .chain(user.warning.take()),
+    );
     user.unnamed_direction = user
         .direction_without_rules()
         .map(|direction| UnnamedDirection {

@@ -9,10 +9,12 @@ use bifrust_providers::decode_text;
 use clap::Args;
 use serde::ser::Error;
 use serde::{Serialize, Serializer};
+use serde_json::{Map, Value};
 
 use super::Flags;
 use crate::manage::output::Column;
-use crate::manage::{columns, whole_seconds};
+use crate::manage::preview::Preview;
+use crate::manage::{columns, united, whole_seconds};
 
 /// Maximum size of a file. The node has a lower limit for each kind of object.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -121,6 +123,17 @@ pub(crate) struct TopicRole {
     /// Whether the role applies to all users and CAs, in addition to their own rules [default: false]
     #[arg(long, value_name = "BOOL")]
     default: Option<bool>,
+    /// Add the given entries at the end of their lists, instead of replacing the lists
+    #[arg(long)]
+    #[serde(skip)]
+    append: bool,
+    /// Add them at the beginning, where a denial belongs
+    #[arg(long, conflicts_with = "append")]
+    #[serde(skip)]
+    prepend: bool,
+    #[command(flatten)]
+    #[serde(skip)]
+    preview: Preview,
 }
 
 impl Flags for TopicRole {
@@ -139,9 +152,28 @@ impl Flags for TopicRole {
         "A flag replaces its whole list, and what is left out stays as it is. Examples:
   bifrust role set sensors --publish 'devices/%c/up' --subscribe 'devices/%c/down/#'
   bifrust role set no-firmware --rule 'deny publish firmware/#'
+  bifrust role set sensors --append --subscribe 'news/#' --dry-run
   bifrust user add --user pump-7 --role sensors --role no-firmware
 
 A topic role is for MQTT clients. The role of an API key is set by `bifrust key create`.";
+
+    fn preview(&self) -> Option<&Preview> {
+        Some(&self.preview)
+    }
+
+    fn keep_entries(&self, given: &mut Map<String, Value>, stored: &TenantObject) {
+        for (field, value) in given {
+            match (value, stored.fields.get(field)) {
+                (Value::Array(new), Some(Value::Array(old))) if self.append => {
+                    *new = united(old, new)
+                }
+                (Value::Array(new), Some(Value::Array(old))) if self.prepend => {
+                    *new = united(new, old)
+                }
+                _ => {}
+            }
+        }
+    }
 }
 
 #[derive(Args, Debug, Serialize)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bifrust_formats::user_table::{LISTS, Password, Remarks, Row};
+use bifrust_management::rights::{CHANGES_MAX, may_change_rights, user_warnings};
 use bifrust_model::{DEFAULT_TENANT, TenantName};
 use bifrust_registry::{Change, Item, Kind, Quota, Registry, Target, TenantState, User};
 
@@ -98,10 +99,7 @@ impl Plan {
     /// The report of a dry run. `remarks` are those from reading the file.
     pub(super) fn check(&self, rows: &[Row], mut remarks: Remarks) -> UserImport {
         let (mut report, mut new_rows) = (UserImport::default(), 0);
-        let unknown = Hashes {
-            password: UNKNOWN_HASH.to_owned(),
-            scram: None,
-        };
+        let unknown = unknown_hashes();
         let has_default_role = roles::has_default(&self.registry, &self.tenant);
         for row in rows {
             let hashes = self.password_to_hash(row).map(|_| &unknown);
@@ -141,6 +139,18 @@ impl Plan {
         }
     }
 
+    /// The changes of the rules of existing users. One more than a preview takes shows it that there are too many.
+    pub(super) fn changes_of_rights(&self, rows: &[Row]) -> Vec<Change> {
+        let unknown = unknown_hashes();
+        let changes = rows
+            .iter()
+            .filter_map(|row| match self.outcome(row, Some(&unknown)) {
+                Ok(Outcome::Replaced(change)) if may_change_rights(&change) => Some(change),
+                _ => None,
+            });
+        changes.take(CHANGES_MAX + 1).collect()
+    }
+
     /// Fails if the registry would refuse the change, and warns of what its author may not expect.
     fn check_change(
         &self,
@@ -158,6 +168,7 @@ impl Plan {
         }
         roles::check(&self.registry, std::slice::from_ref(change)).map_err(|(_, why)| why)?;
         let mut warn = |message: &str| remarks.warn(Some(line), message);
+        user_warnings(user).into_iter().for_each(&mut warn);
         if roles::placeholder_warning_of(item).is_some() {
             warn(PLACEHOLDERS);
         }
@@ -207,6 +218,13 @@ impl Plan {
             )),
             _ => Ok(()),
         }
+    }
+}
+
+fn unknown_hashes() -> Hashes {
+    Hashes {
+        password: UNKNOWN_HASH.to_owned(),
+        scram: None,
     }
 }
 

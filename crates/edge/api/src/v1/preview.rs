@@ -1,0 +1,34 @@
+//! What the operations share that show the effect of a change on rights.
+
+use bifrust_management::access::caller::Caller;
+use bifrust_management::access::holder::Holder;
+use bifrust_management::broker::Broker;
+use bifrust_management::rights::{Preview, Users};
+use bifrust_registry::Change;
+
+use super::search;
+use crate::budget::Turns;
+use crate::problem::Problem;
+use crate::types::RightsEffect;
+
+/// The rights of all users of a tenant can take a core for seconds.
+pub(super) static COMPARING: Turns = Turns::new("compare rights");
+
+/// The effect of changes of users and roles.
+pub(super) async fn effect_of(
+    broker: &Broker,
+    caller: &Caller,
+    changes: Vec<Change>,
+) -> Result<RightsEffect, Problem> {
+    let _turn = search::turn(caller, true).await?;
+    let (users, registry) = (Users::of(broker), broker.services.registry.clone());
+    let preview = COMPARING.run(Holder::of(caller), move || {
+        Preview::new(&users, changes, |it| registry.denies_unnamed_direction(it))
+    });
+    Ok(preview.await?.with_clients(broker).await)
+}
+
+/// `None` if there is nothing to tell.
+pub(super) fn unless_empty(effect: RightsEffect) -> Option<RightsEffect> {
+    (effect != RightsEffect::default()).then_some(effect)
+}

@@ -1,0 +1,111 @@
+//! Lists the rules that apply to a user, each with its source and its result.
+
+use bifrust_formats::types::{Direction, TopicRight, UserRights};
+use bifrust_model::TenantName;
+use bifrust_registry::{Registry, User};
+
+use super::policy::{DIRECTIONS, Policy, Source, Subject, stored_roles};
+use super::warnings::{role_warnings, user_warnings};
+
+/// Maximum number of rules that are listed for one direction. Each is checked against all others.
+const RULES_MAX: usize = 500;
+
+/// The rights of a user under the tenant's present roles. With large roles this takes too long for an async task.
+pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: User) -> UserRights {
+    let roles = stored_roles(registry, tenant);
+    let policy = Policy::new(tenant, &roles, registry.denies_unnamed_direction(tenant));
+    let mut warnings = Vec::from_iter(user_warnings(&user).into_iter().map(str::to_owned));
+    for role in user
+        .roles
+        .iter()
+        .flatten()
+        .filter(|it| !roles.contains_key(*it))
+    {
+        warnings.push(format!(
+            "the role {role} does not exist, so everything is denied"
+        ));
+    }
+    let (subject, mut items) = (policy.subject(name, Some(user)), Vec::new());
+    for role in subject.roles() {
+        let own = role_warnings(tenant, &roles[role]).into_iter();
+        warnings.extend(own.map(|it| format!("role {role}: {it}")));
+    }
+    for direction in DIRECTIONS {
+        let rules = subject.rules(direction);
+        if rules.len() > RULES_MAX {
+            let (count, verb) = (rules.len(), direction.name());
+            warnings.push(format!(
+                "only {RULES_MAX} of {count} {verb} rules are listed"
+            ));
+        }
+        let rules = rules.into_iter().take(RULES_MAX);
+        items.extend(rules.map(|rule| right_of(&policy, &subject, direction, rule)));
+        let names_all =
+            |it: &TopicRight| it.direction == direction && it.filter == "#" && !it.conditional;
+        if !items.iter().any(names_all) {
+            items.push(other_topics(&subject, direction));
+        }
+    }
+    UserRights { items, warnings }
+}
+
+fn right_of(
+    policy: &Policy,
+    subject: &Subject<'_>,
+    direction: Direction,
+    (filter, source): (&str, Source<'_>),
+) -> TopicRight {
+    let role = |name: &str| {
+        let kind = if policy.by_name[name].0.default {
+            "default role"
+        } else {
+            "role"
+        };
+        format!("{kind} {name}")
+    };
+    let (source, allows, conditional) = match source {
+        Source::OwnList => ("the user's own list".to_owned(), true, false),
+        Source::Acl(text) => (
+            format!("the user's acl: {text}"),
+            !text.starts_with("deny"),
+            false,
+        ),
+        Source::RoleList(name) => (role(name), true, false),
+        Source::RoleRule(name, rule) => (
+            format!("{}: {rule}", role(name)),
+            rule.allows(),
+            rule.is_conditional(),
+        ),
+    };
+    let overridden = !conditional && subject.allows_sample(direction, filter) != allows;
+    TopicRight {
+        direction,
+        filter: filter.to_owned(),
+        allowed: allows != overridden,
+        source,
+        overridden,
+        conditional,
+    }
+}
+
+fn other_topics(subject: &Subject<'_>, direction: Direction) -> TopicRight {
+    let (allowed, user) = (subject.allows_sample(direction, "#"), &subject.user);
+    let own = [&user.publish, &user.subscribe][direction as usize];
+    let has_rules = [own, &user.acl, &user.roles]
+        .into_iter()
+        .any(Option::is_some);
+    let source = match (allowed, has_rules, subject.roles().next()) {
+        (true, ..) => "no rule limits this direction",
+        (false, true, _) => "no rule allows other topics",
+        (false, false, Some(_)) => "with a default role, only what a rule allows is allowed",
+        (false, false, None) => "the setting DenyUnnamedDirection",
+    };
+    TopicRight {
+        direction,
+        filter: "#".to_owned(),
+        allowed,
+        source: source.to_owned(),
+        overridden: false,
+        conditional: false,
+    }
+}

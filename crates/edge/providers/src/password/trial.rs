@@ -1,0 +1,49 @@
+//! Tries the rules of a user that need not exist, with the code that checks real clients.
+
+use bifrust_model::ClientInfo;
+use bifrust_plugin_api::Action;
+
+use super::listing::ListedUser;
+use super::table::Account;
+use crate::roles::Roles;
+use crate::user_file::{NO_PASSWORD, User};
+
+/// The compiled rules of a user.
+#[derive(Debug)]
+pub struct TrialUser {
+    account: Account,
+    denies_unnamed: bool,
+}
+
+impl TrialUser {
+    /// `denies_unnamed` is the tenant's setting `DenyUnnamedDirection`. Returns `None` if a rule is invalid.
+    pub fn new(user: ListedUser, roles: Option<&[String]>, denies_unnamed: bool) -> Option<Self> {
+        let user = User {
+            tenant: user.tenant,
+            name: user.name,
+            password: NO_PASSWORD.to_owned(),
+            scram: None,
+            publish: user.publish,
+            subscribe: user.subscribe,
+            acl: user.acl,
+        };
+        let account = Account::new(&user, roles, None, 0)?;
+        Some(Self {
+            account,
+            denies_unnamed,
+        })
+    }
+
+    /// Whether a client of the user may perform the action.
+    pub fn allows(&self, roles: &Roles, client: &ClientInfo, action: Action<'_>) -> bool {
+        let is_closed = self.denies_unnamed
+            && self.account.is_unnamed(action)
+            && roles.with(&client.tenant, |it| it.defaults().is_empty());
+        !is_closed && self.account.allows(roles, client, action)
+    }
+
+    /// Whether the user's `acl` lets a message with this topic pass to a client.
+    pub fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool {
+        self.account.may_receive(client, topic)
+    }
+}
