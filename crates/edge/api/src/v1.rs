@@ -29,6 +29,7 @@ mod entry;
 mod explain;
 mod features;
 mod keys;
+mod lifted_limits;
 mod listeners;
 mod login;
 mod messages;

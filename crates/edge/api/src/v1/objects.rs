@@ -17,10 +17,14 @@ use bifrust_registry::{Kind, Target};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use crate::budget::Turns;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{Page, ProofName, Reencrypted, RightsEffect, TenantObject};
+
+/// One object is checked at a time, so that tenants cannot take more than one core from the connections.
+static CHECKING: Turns = Turns::new("check an object");
 
 pub(super) fn routes() -> Routes {
     Routes::new()

@@ -1,7 +1,7 @@
 //! The registry as one document: read it, compare it with a file, make it equal to the file.
 
 mod comparison;
-pub(super) mod rights;
+mod rights;
 
 use axum::extract::{FromRequest as _, Request, State};
 use axum::http::header;

@@ -17,17 +17,13 @@ use bifrust_registry::{
 };
 use serde_json::Value;
 
-use super::{key_files, revoking, showing};
-use crate::budget::Turns;
+use super::{CHECKING, key_files, revoking, showing};
 use crate::extract::Json;
 use crate::problem::Problem;
 use crate::types::{Reencrypted, RightsEffect, TenantObject};
+use crate::v1::lifted_limits::lifted_limits;
 use crate::v1::preview::effect_of;
 use crate::v1::roles;
-use crate::v1::state::rights::lifted_limits;
-
-/// One object is checked at a time, so that tenants cannot take more than one core from the connections.
-pub(super) static CHECKING: Turns = Turns::new("check an object");
 
 /// Maximum size of a tenant's ban as JSON, without its subject: a reason of 1 KiB, an expiry and the names of the fields.
 const BAN_BYTES_MAX: usize = 1536;

@@ -14,7 +14,7 @@ use bifrust_objects::{Fields, StoredAuthorities, revocation_count};
 use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target};
 use serde_json::Value;
 
-use super::changing::CHECKING;
+use super::CHECKING;
 use crate::problem::Problem;
 
 pub(crate) fn stored_authorities(

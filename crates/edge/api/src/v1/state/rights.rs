@@ -7,7 +7,7 @@ use bifrust_formats::plans;
 use bifrust_management::nodes::Nodes;
 use bifrust_management::rights::{Preview, Users};
 use bifrust_model::TenantName;
-use bifrust_objects::{authority_warnings, is_default_role, lost_revocation_count, stored_fields};
+use bifrust_objects::{authority_warnings, is_default_role, stored_fields};
 use bifrust_registry::{
     Change, DEFAULT_PLAN, Item, Kind, Registry, Switch, Target, TenantState, User,
 };
@@ -15,6 +15,7 @@ use bifrust_registry::{
 use super::comparison::mistake;
 use crate::problem::Problem;
 use crate::types::{Direction, UnnamedDirection};
+use crate::v1::lifted_limits::lifted_limits;
 use crate::v1::objects::revoking::{dropped_count, last_deletions};
 use crate::v1::roles::{doubts, ends_default, has_default, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
@@ -141,61 +142,6 @@ fn has_default_after(changes: &[Change], registry: &Registry, tenant: &TenantNam
     own.clone()
         .any(|it| it.after.as_ref().is_some_and(is_default_role))
         || (has_default(registry, tenant) && !own.any(ends_default))
-}
-
-/// The warnings for a change that makes or ends a default role, removes the last topic rules of a user or an object, or
-/// ends revocations. Revocations are only counted if the request `may_drop` them.
-pub(crate) fn lifted_limits(change: &Change, may_drop: bool) -> Vec<String> {
-    let is_default = |item: &Option<Item>| item.as_ref().is_some_and(is_default_role);
-    if is_default(&change.after) && !is_default(&change.before) {
-        let warning = "a default role applies to all users and CAs of the tenant: they lose what it denies, and gain what it \
-                       allows even if their own rules are narrower; a user with --no-roles gains nothing";
-        return vec![warning.to_owned()];
-    }
-    let (Some(before), Some(after)) = (&change.before, &change.after) else {
-        return Vec::new();
-    };
-    let opened = (has_rules(before) && !has_rules(after)).then(|| {
-        "it has no topic rules any more, so its clients may publish and subscribe to every topic of the tenant, even \
-         with the setting DenyUnnamedDirection; an empty list allows no topic. Only a default role still limits them"
-            .to_owned()
-    });
-    let no_default = ends_default(change).then(|| {
-        "it is no longer a default role, so its denials end; unless the tenant has another one, its users and authorities \
-         without roles may use every topic in each direction for which they have no rules"
-            .to_owned()
-    });
-    let objects = before.object().zip(after.object());
-    let objects = objects.filter(|_| may_drop && change.target.kind == Kind::Authority);
-    let count = objects.map_or(0, |(before, after)| lost_revocation_count(before, after));
-    let dropped = (count > 0).then(|| format!("revocations that end with this change: {count}"));
-    opened
-        .into_iter()
-        .chain(no_default)
-        .chain(dropped)
-        .collect()
-}
-
-fn has_rules(item: &Item) -> bool {
-    match item {
-        Item::User(user) => [&user.acl, &user.publish, &user.subscribe, &user.roles]
-            .iter()
-            .any(|it| it.is_some()),
-        Item::Object(object) if matches!(object.kind, Kind::Authority | Kind::Method) => {
-            let fields = stored_fields(object);
-            let lists = [
-                "publish",
-                "subscribe",
-                "publish_claim",
-                "subscribe_claim",
-                "roles",
-            ];
-            // An HTTP method has no lists: its server decides.
-            lists.iter().any(|it| fields.contains_key(*it))
-                || fields.get("kind").is_some_and(|it| it == "http")
-        }
-        _ => false,
-    }
 }
 
 /// The warning for a change of a tenant or a plan that turns `DenyUnnamedDirection` off.
