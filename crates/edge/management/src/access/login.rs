@@ -202,7 +202,7 @@ impl Logins {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn login() -> Login {
