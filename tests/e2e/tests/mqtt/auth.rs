@@ -188,7 +188,7 @@ fn changed_users_and_rules_apply_to_connected_clients() {
         client.expect_disconnect(0x87);
     }
     let deadline = Instant::now() + PATIENCE;
-    while broker.numbers().event("SUB_ACTION_DISALLOW") < 4.0 {
+    while broker.numbers().event("SUB_ACTION_DISALLOW") < (ruled.len() + 1) as f64 {
         assert!(Instant::now() < deadline, "the old rules are still served");
     }
     same.publish(&Publish::new("old", "x").qos(1));
