@@ -1,4 +1,5 @@
 //! Checks the order of imports in the MQTT layer: a module names only lower levels, and its own without a circle.
+//! In other crates, it looks only for circles.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -67,6 +68,27 @@ pub(super) fn problems(code: &Crate) -> Vec<String> {
     }
     problems.extend(circles(&peers));
     problems
+}
+
+/// The circles among the modules of each folder. What a submodule names counts for its parents too.
+pub(super) fn circles_of_siblings(code: &Crate) -> Vec<String> {
+    let mut by_parent = BTreeMap::<_, Peers<'_>>::new();
+    for (path, module) in &code.modules {
+        for mention in &module.mentions {
+            let target = resolve(code, path, &mention.path).path;
+            let fork = path
+                .iter()
+                .zip(&target)
+                .position(|(own, other)| own != other);
+            if let Some(at) = fork.filter(|at| code.modules.contains_key(&target[..=*at])) {
+                let peers = by_parent.entry(&path[..at]).or_default();
+                let named = peers.entry(&path[at]).or_default();
+                let place = format!("{}:{}", module.file.display(), mention.line);
+                named.entry(target[at].clone()).or_insert(place);
+            }
+        }
+    }
+    by_parent.values().flat_map(circles).collect()
 }
 
 /// The shortest circle through each module, once.
@@ -161,6 +183,24 @@ mod tests {
         let found = with(&[a, b, ("c.rs", "use super::a::A;")]);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("c names a (crates/a/src/c.rs:1)"));
+    }
+
+    #[test]
+    fn a_circle_is_found_within_a_folder_and_between_folders() {
+        for (text, expected) in [
+            ("use super::A;", 0),
+            ("use super::x::X;", 1),
+            ("use crate::b::B;", 1),
+        ] {
+            let code = Crate::of(&[
+                ("lib.rs", "mod a; mod b;"),
+                ("a.rs", "mod x; mod y; use self::y::Y; struct A;"),
+                ("a/x.rs", "use super::y::Y;"),
+                ("a/y.rs", text),
+                ("b.rs", "use crate::a::x::X;"),
+            ]);
+            assert_eq!(circles_of_siblings(&code).len(), expected, "{text}");
+        }
     }
 
     #[test]
