@@ -31,7 +31,7 @@ pub use self::columns::LISTS;
 use self::columns::{Cells, Column};
 pub use self::hashes::HashOptions;
 pub use self::remarks::Remarks;
-pub use self::row::{Password, Row};
+pub use self::row::Row;
 pub use self::writing::{Format, Writer};
 
 /// Maximum number of users in a file. That is more than the registry has room for in one tenant.
@@ -89,6 +89,16 @@ impl Table {
         }
         Ok(())
     }
+}
+
+/// A password as a file gives it.
+#[derive(Clone, PartialEq, Eq)]
+#[cfg_attr(test, derive(Debug))]
+pub enum Password {
+    /// The password itself.
+    Plain(String),
+    /// As the registry stores it.
+    Hash(String),
 }
 
 /// Collects the users that the reader of a format finds.

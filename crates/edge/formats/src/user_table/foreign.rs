@@ -10,8 +10,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use super::hashes::from_hex;
-
 /// The lengths of MD5, SHA-1, SHA-256 and SHA-512.
 const DIGEST_BYTES: [usize; 4] = [16, 20, 32, 64];
 
@@ -88,4 +86,11 @@ fn parts_of_emqx_4(text: &str) -> Option<[Vec<u8>; 2]> {
 
 fn decode(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
+}
+
+pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    let byte = |[high, low]: &[u8; 2]| u8::try_from(digit(*high)? * 16 + digit(*low)?).ok();
+    rest.is_empty().then(|| pairs.iter().map(byte).collect())?
 }

@@ -125,7 +125,7 @@ impl HashOptions {
     }
 
     fn of_hex(&self, hash: &str, salt: &str, remarks: &mut Remarks) -> Result<String, String> {
-        let output = from_hex(hash).ok_or(
+        let output = foreign::from_hex(hash).ok_or(
             "password_hash is neither a whole hash in hex nor one that begins with $; for plain passwords, name the \
              column `password`",
         )?;
@@ -171,11 +171,4 @@ fn wrong_length(digits: usize) -> String {
         _ => "check the algorithm, and that the hash is complete",
     };
     format!("this hash has {digits} hex digits, but sha256 has 64 and sha512 has 128; {advice}")
-}
-
-pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let byte = |[high, low]: &[u8; 2]| u8::try_from(digit(*high)? * 16 + digit(*low)?).ok();
-    rest.is_empty().then(|| pairs.iter().map(byte).collect())?
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::columns::{Cells, Column, LISTS, warn_of_unknown};
 use super::flags::is_true;
-use super::{HashOptions, Remarks, foreign};
+use super::{HashOptions, Password, Remarks, foreign};
 use crate::fields::{Scram, UserName};
 
 /// Maximum length of a password in CONNECT.
@@ -14,16 +14,6 @@ const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
 
 const SUPERUSER: &str = "`is_superuser` is not imported: these users follow their topic rules like all others, and get \
      no access to the API";
-
-/// A password as a file gives it.
-#[derive(Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(Debug))]
-pub enum Password {
-    /// The password itself.
-    Plain(String),
-    /// As the registry stores it.
-    Hash(String),
-}
 
 /// One user of a file.
 pub struct Row {
