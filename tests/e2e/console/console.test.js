@@ -251,7 +251,7 @@ describe("the console", () => {
 
   it("shows a tenant's viewer nothing else, lets it change nothing, and ends its login with its key", async () => {
     const viewer = await logIn(await newKey("guest", "viewer", "acme"), cluster.nodes[1].tenantUrl);
-    const harmless = ["Search", "Explain", "Open", "Connect", "Export", "Export CSV", "Refresh"];
+    const harmless = ["Search", "Explain", "Open", "Connect", "Export", "Export CSV", "Refresh", "Rights"];
     for (const [page, text] of PAGES.filter(([page]) => page.startsWith("t/") && !page.includes("trace"))) {
       await viewer.visit(page, text);
       const buttons = await viewer.locator("main button:not(.tree *, th *)").allInnerTexts();

@@ -28,6 +28,15 @@ pub(super) async fn effect_of(
     Ok(preview.await?.with_clients(broker).await)
 }
 
+/// Stands in for an effect that the node was too busy to compute.
+pub(super) fn unknown_effect() -> RightsEffect {
+    RightsEffect {
+        warnings: vec!["the effect on rights is unknown, because the node is busy".to_owned()],
+        needs_confirmation: true,
+        ..RightsEffect::default()
+    }
+}
+
 /// `None` if there is nothing to tell.
 pub(super) fn unless_empty(effect: RightsEffect) -> Option<RightsEffect> {
     (effect != RightsEffect::default()).then_some(effect)

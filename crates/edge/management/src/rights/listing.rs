@@ -1,10 +1,13 @@
 //! Lists the rules that apply to a user, each with its source and its result.
 
+use std::time::Instant;
+
 use bifrust_formats::types::{Direction, TopicRight, UserRights};
 use bifrust_model::TenantName;
 use bifrust_registry::{Registry, User};
 
 use super::policy::{DIRECTIONS, Policy, Source, Subject, stored_roles};
+use super::preview::STEP_WITHIN;
 use super::warnings::{role_warnings, user_warnings};
 
 /// Maximum number of rules that are listed for one direction. Each is checked against all others.
@@ -12,6 +15,9 @@ const RULES_MAX: usize = 500;
 
 /// The rights of a user under the tenant's present roles. With large roles this takes too long for an async task.
 pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: User) -> UserRights {
+    // Other tenants wait for their turn meanwhile.
+    let until = Instant::now() + STEP_WITHIN;
+    let is_in_time = || Instant::now() < until;
     let roles = stored_roles(registry, tenant);
     let policy = Policy::new(tenant, &roles, registry.denies_unnamed_direction(tenant));
     let mut warnings = Vec::from_iter(user_warnings(&user).into_iter().map(str::to_owned));
@@ -26,7 +32,7 @@ pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: Use
         ));
     }
     let (subject, mut items) = (policy.subject(name, Some(user)), Vec::new());
-    for role in subject.roles() {
+    for role in subject.roles().take_while(|_| is_in_time()) {
         let own = role_warnings(tenant, &roles[role]).into_iter();
         warnings.extend(own.map(|it| format!("role {role}: {it}")));
     }
@@ -38,13 +44,19 @@ pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: Use
                 "only {RULES_MAX} of {count} {verb} rules are listed"
             ));
         }
-        let rules = rules.into_iter().take(RULES_MAX);
+        let rules = rules
+            .into_iter()
+            .take(RULES_MAX)
+            .take_while(|_| is_in_time());
         items.extend(rules.map(|rule| right_of(&policy, &subject, direction, rule)));
         let names_all =
             |it: &TopicRight| it.direction == direction && it.filter == "#" && !it.conditional;
         if !items.iter().any(names_all) {
             items.push(other_topics(&subject, direction));
         }
+    }
+    if !is_in_time() {
+        warnings.push("the list is incomplete, because the user has too many rules".to_owned());
     }
     UserRights { items, warnings }
 }

@@ -191,6 +191,10 @@ impl Subject<'_> {
 
     /// Whether the user may use a rule's filter as a whole.
     pub(super) fn allows_whole(&self, direction: Direction, filter: &str) -> bool {
+        // No topic is this long, and checking it would be costly.
+        if filter.matches("%u").count() * self.name.len() > usize::from(u16::MAX) {
+            return false;
+        }
         let parts = filter.split("%%").map(|it| it.replace("%u", self.name));
         let (asked, qos) = (parts.collect::<Vec<_>>().join("%"), Qos::AtLeastOnce);
         let client = &self.client;

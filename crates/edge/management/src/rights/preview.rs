@@ -17,7 +17,7 @@ use crate::broker::Broker;
 pub const CHANGES_MAX: usize = 20_000;
 
 /// Maximum time for comparing users, and then for counting their clients.
-const STEP_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const STEP_WITHIN: Duration = Duration::from_secs(5);
 
 /// Maximum number of different filters that are counted, and that are shown.
 const COUNTED_MAX: usize = 10_000;

@@ -31,7 +31,7 @@ use crate::extract::{Body, Json, OfTenant, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
 use crate::types::{UserImport, UserImportOutcomes, UserImportState};
-use crate::v1::preview::{effect_of, unless_empty};
+use crate::v1::preview::{effect_of, unknown_effect, unless_empty};
 
 /// One file is read at a time, because that takes a core and several times the size of the file.
 static READING: Turns = Turns::new("read a file of users");
@@ -98,7 +98,9 @@ async fn import_users(
     if options.dry_run {
         drop(rows);
         if let Some(changes) = changes {
-            report.effect = unless_empty(effect_of(&broker, &caller, changes).await?);
+            // Each import begins with a dry run, which must not fail only because other previews are running.
+            let effect = effect_of(&broker, &caller, changes).await;
+            report.effect = unless_empty(effect.unwrap_or_else(|_| unknown_effect()));
         }
         return Ok((StatusCode::OK, Json(report)));
     }
