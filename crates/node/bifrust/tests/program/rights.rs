@@ -232,3 +232,13 @@ fn rights_have_their_sources_and_doubtful_rules_get_warnings() {
     assert!(pump.publish(&Publish::new("plant/1", "").qos(1)) < 0x80);
     assert_eq!(pump.publish(&Publish::new("plant/safety", "").qos(1)), 0x87);
 }
+
+#[test]
+fn appending_takes_no_topics_from_a_user_without_rules() {
+    let (_broker, api) = start_with_consumer();
+    run(&api, "user add --user open --no-password", "");
+    let command = "user add --user open --keep-password --append --subscribe news";
+    let output = api.cli(&Vec::from_iter(command.split(' ')), "");
+    assert_has(&output.stderr, &["leave out --append"]);
+    assert!(api.get(&format!("{TENANT}/users/open")).ok()["subscribe"].is_null());
+}
