@@ -139,7 +139,7 @@ impl List {
                 issuers: [Issuer::of(name, &[]), issuer],
             }),
             edition: Edition {
-                series: u128::from_be_bytes(hash(name.as_raw(), &series.concat())),
+                series: u128::from_be_bytes(hash(written.as_raw(), &series.concat())),
                 number: number.cloned(),
                 made_at: list.last_update().timestamp(),
             },
