@@ -39,7 +39,8 @@ impl Switch {
     pub(super) fn check(self, value: &Value) -> Result<bool, String> {
         let (name, word) = (self.0, word_of(value));
         let is_enabled = match (name, word.as_str()) {
-            (_, word) if ENABLING.contains(&word) => true,
+            (_, word) if ENABLING.contains(&word) => !DISABLING.contains(&name),
+            ("status", "0" | "false") => false,
             ("status", word) if !DISABLING.contains(&word) => return Ok(false),
             (_, word) if ENABLING.contains(&name) => TRUE.contains(&word),
             (_, word) => FALSE.contains(&word),

@@ -329,6 +329,8 @@ fn a_disabled_user_is_refused() {
         ("enabled", "1.0", ""),
         ("deleted_at", "\\N", "2024-01-01"),
         ("status", "offline", "Blocked"),
+        ("status", "active", "0"),
+        ("locked", "no", "active"),
     ] {
         assert_mistake(
             format!("user,password,{column}\na,x,{enabled}\nb,s3cret,{disabled}"),
