@@ -16,7 +16,7 @@ use bifrust_kv::fitness::{Fitness, Symptom};
 use bifrust_management::cluster::readiness::Readiness;
 use bifrust_management::metrics::scrape::scrape;
 use bifrust_management::metrics::text;
-use bifrust_threads::{Thread, supervised};
+use bifrust_threads::{Supervisor, Thread, supervised};
 use bytes::Bytes;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -129,7 +129,7 @@ impl Server {
                 stopped,
             ));
             if let Err(error) = served {
-                tracing::error!(%error, "the API port cannot be set up, so it does not answer");
+                Supervisor::current().fail(format!("failure to set up the HTTP port: {error}"));
             }
             runtime.shutdown_timeout(STOP_WITHIN);
         })

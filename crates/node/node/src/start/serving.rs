@@ -56,6 +56,7 @@ pub(super) fn start(
         rule_book: ranges.rule_book(),
     };
     if !storage.shares {
+        crate::waiting::check()?;
         version::raise_alone(&storage.store, &services.registry)
             .map_err(StartError::service("storage"))?;
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bifrust_model::NodeId;
 use bifrust_rpc::HeldCredit;
 use bifrust_storage::{Done, Read, StorageError, Store};
-use bifrust_threads::Thread;
+use bifrust_threads::{Supervisor, Thread};
 
 use crate::shell::event_log::EventLog;
 use crate::shell::hasher::Hasher;
@@ -277,7 +277,7 @@ impl<L: Links> Shell<L> {
             if core.has_work()
                 && let Err(error) = self.turn(&mut core)
             {
-                tracing::error!(%error, "all replicas on this node stop: their rows could not be written to disk");
+                Supervisor::current().fail(format!("storage failure: {error}"));
                 return core.close();
             }
         }
