@@ -36,12 +36,12 @@ fn expect(client: &mut Client, words: &str) {
     client.expect_nothing();
 }
 
-fn forbid(node: &Node) {
+pub(crate) fn forbid(node: &Node) {
     node.provider.forbid("a");
     node.pass(TICK_MS);
 }
 
-fn allow(node: &Node) {
+pub(crate) fn allow(node: &Node) {
     node.provider.allow("a");
     node.pass(TICK_MS);
 }

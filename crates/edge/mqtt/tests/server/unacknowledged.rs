@@ -3,16 +3,23 @@
 use bifrust_mqtt_codec::{Packet, Qos, ReasonCode};
 
 use crate::client::{ack, numbered};
-use crate::dormant::resume;
+use crate::dormant::{allow, forbid, resume};
 use crate::node::{Client, Node};
 
 /// The client leaves its first message unacknowledged, and acknowledges those with all other packet identifiers. Then one
 /// more message is published. Each rollback saves a persistent session 20,000 of these messages.
 fn use_all_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
     client.subscribe("t", Qos::AtLeastOnce);
-    let (mut publisher, inbox) = (node.client("p"), &node.services.inbox);
-    publisher.publish_acked("t", Qos::AtLeastOnce, 1, "ignored");
+    node.client("p")
+        .publish_acked("t", Qos::AtLeastOnce, 1, "ignored");
     client.read_publish();
+    use_other_identifiers(node, client, rollbacks);
+    node.client("p")
+        .publish_acked("t", Qos::AtLeastOnce, 1, "next");
+}
+
+fn use_other_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
+    let (mut publisher, inbox) = (node.client("p"), &node.services.inbox);
     for rollback in 1..=rollbacks {
         inbox.reconcile(
             &node.services.dist,
@@ -31,7 +38,6 @@ fn use_all_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
         client.send_all(&acks);
         left -= count;
     }
-    publisher.publish_acked("t", Qos::AtLeastOnce, 1, "next");
 }
 
 #[test]
@@ -61,4 +67,45 @@ fn a_queued_message_that_needs_its_packet_identifier_ends_the_connection() {
     let mut client = resume(&node, 1);
     assert!(client.expect("t", "ignored").dup);
     client.expect("t", "next");
+}
+
+/// The client still holds the identifier of "first", and would take "second" for a repetition.
+#[test]
+fn a_message_waits_for_the_packet_identifier_of_a_dormant_one() {
+    let node = Node::start();
+    let mut client = resume(&node, 1_000);
+    client.subscribe("a", Qos::ExactlyOnce);
+    client.subscribe("t", Qos::ExactlyOnce);
+    node.client("p")
+        .publish_acked("a", Qos::ExactlyOnce, 1, "first");
+    let id = client.read_publish().packet_id;
+    use_other_identifiers(&node, &mut client, 3);
+    node.client("p")
+        .publish_acked("t", Qos::ExactlyOnce, 1, "second");
+    client.reset();
+    let node = node.upgraded(&[]);
+    forbid(&node);
+    let mut client = resume(&node, 9);
+    client.expect_nothing();
+    node.pass(61_000);
+    client.expect_nothing();
+    allow(&node);
+    assert_eq!(client.expect("a", "first").packet_id, id);
+    assert_eq!(client.expect("t", "second").packet_id, id);
+}
+
+#[test]
+fn the_packet_identifier_of_an_expired_dormant_message_is_free() {
+    let node = Node::start().upgraded(&[("DefaultQueuedExpirySeconds", 5)]);
+    let mut client = resume(&node, 1_000);
+    client.subscribe("a", Qos::ExactlyOnce);
+    client.subscribe("t", Qos::ExactlyOnce);
+    forbid(&node);
+    node.client("p")
+        .publish_acked("a", Qos::ExactlyOnce, 1, "held");
+    node.pass(40_000);
+    use_other_identifiers(&node, &mut client, 3);
+    node.client("p")
+        .publish_acked("t", Qos::ExactlyOnce, 1, "next");
+    assert_eq!(client.expect("t", "next").packet_id.unwrap().get(), 1);
 }

@@ -101,12 +101,16 @@ impl Client<'_, Connected> {
                 continue;
             }
             let (seq, window) = (front.seq, &self.state.window);
+            if persistent.has_passed_id_of(front) {
+                // The passed entry may have expired or been dropped, which only the queue can tell.
+                if persistent.note_reread(Some(seq)) {
+                    return self.rewind();
+                }
+                return self.wait_for_id(seq);
+            }
             if front.qos > Qos::AtMostOnce && !window.has_room(seq) {
-                if persistent.blocked.is_none() && window.lacks_id(seq) {
-                    persistent.blocked = NonZeroU64::new(seq);
-                    self.cx
-                        .wheel
-                        .arm(self.cx.now_ms + BLOCKED_MS, self.id, Timer::Blocked);
+                if window.lacks_id(seq) {
+                    self.wait_for_id(seq);
                 }
                 return;
             }
@@ -126,8 +130,17 @@ impl Client<'_, Connected> {
         }
     }
 
+    fn wait_for_id(&mut self, seq: u64) {
+        if let Some(persistent) = self.persistent().filter(|it| it.blocked.is_none()) {
+            persistent.blocked = NonZeroU64::new(seq);
+            self.cx
+                .wheel
+                .arm(self.cx.now_ms + BLOCKED_MS, self.id, Timer::Blocked);
+        }
+    }
+
     /// Ends a connection whose next entry still waits for its packet identifier, which only happens in a long queue.
-    /// The next connection gets the unacknowledged message again.
+    /// The next connection gets the unacknowledged message again. An entry that waits for a passed one is checked again.
     pub(crate) fn check_blocked(&mut self) -> Result<(), Ending> {
         if let Some(persistent) = &mut self.state.persistent
             && let Some(seq) = persistent.blocked.take().map(NonZeroU64::get)
@@ -143,6 +156,9 @@ impl Client<'_, Connected> {
                 ReasonCode::QUOTA_EXCEEDED,
                 why,
             ));
+        }
+        if let Some(persistent) = self.persistent() {
+            persistent.note_reread(None);
         }
         self.mark_dirty();
         Ok(())

@@ -1,16 +1,22 @@
 //! Passes over the entries of dormant subscriptions, and returns to them later. They keep their places in the queue, so
 //! reading the queue again sends them in order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_inbox::Delivery;
+use bifrust_model::Qos;
 
 use super::Persistent;
+use crate::session::window::packet_id;
 
 #[derive(Default)]
 pub(super) struct Passing {
     /// The first entry that was passed over since the last rewind.
     first: Option<u64>,
+    /// The packet identifiers of the entries passed since then, each with its highest QoS.
+    ids: BTreeMap<u16, Qos>,
+    /// The waiting entry for which `ids` were last read again.
+    reread_for: Option<u64>,
     /// Passed entries without the mark "held": an earlier connection may have sent them, or they were just released.
     pub(super) unheld: BTreeSet<u64>,
     /// The marks that are being stored, in ascending order.
@@ -22,7 +28,7 @@ pub(super) struct Passing {
 impl Passing {
     /// Estimated memory in bytes.
     pub(super) fn bytes(&self) -> usize {
-        (self.unheld.len() + self.marks.len()) * 16
+        (self.unheld.len() + self.marks.len() + self.ids.len()) * 16
     }
 }
 
@@ -32,10 +38,36 @@ impl Persistent {
         if let Some(delivery) = self.pop() {
             let passing = self.passing.get_or_insert_default();
             passing.first.get_or_insert(delivery.seq);
+            if delivery.qos > Qos::AtMostOnce {
+                let qos = passing
+                    .ids
+                    .entry(packet_id(delivery.seq))
+                    .or_insert(delivery.qos);
+                *qos = delivery.qos.max(*qos);
+            }
             passing
                 .unheld
                 .extend((!delivery.is_held).then_some(delivery.seq));
         }
+    }
+
+    /// Whether an entry has to wait because a passed one has its packet identifier. A client keeps the identifier of a
+    /// QoS 2 message across connections, so it could take either message for a repetition of the other.
+    pub(crate) fn has_passed_id_of(&self, delivery: &Delivery) -> bool {
+        let passed = self
+            .passing
+            .as_ref()
+            .and_then(|it| it.ids.get(&packet_id(delivery.seq)));
+        passed.is_some_and(|qos| {
+            delivery.qos > Qos::AtMostOnce && delivery.qos.max(*qos) == Qos::ExactlyOnce
+        })
+    }
+
+    /// Records the entry for which the passed ones are read again. Returns false if it was already recorded.
+    pub(crate) fn note_reread(&mut self, seq: Option<u64>) -> bool {
+        self.passing
+            .as_mut()
+            .is_some_and(|it| std::mem::replace(&mut it.reread_for, seq) != seq)
     }
 
     /// Reads the queue again from the first entry that was passed over. Returns false if there is none.
@@ -46,6 +78,7 @@ impl Persistent {
         let Some(first) = passing.first.take() else {
             return false;
         };
+        passing.ids.clear();
         passing.is_fetch_stale = self.is_fetching;
         for delivery in self.ready.drain(..) {
             self.loan.give_back(&delivery.message);
