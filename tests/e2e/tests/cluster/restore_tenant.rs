@@ -408,7 +408,7 @@ mod timed {
             while started() <= round && running.try_wait().expect("our child").is_none() {
                 thread::sleep(Duration::from_millis(1));
             }
-            thread::sleep(Duration::from_millis(round * 5));
+            thread::sleep(Duration::from_millis(round * round));
             let is_running = running.try_wait().expect("our child").is_none();
             let mut worker = broker.connect(&kept("acme", "worker"));
             if worker.is_present {
