@@ -192,10 +192,11 @@ fn impossible_rows_are_refused_even_with_valid_checksums() {
     let error = restored(&bytes).unwrap_err();
     assert!(matches!(error, RestoreError::UnknownKeyspace(name) if name == "raft_log"));
     let mut newer = small().0;
-    newer[15] += 1;
+    let format = bifrust_versions::backup_format(CURRENT + 1);
+    newer[14..16].copy_from_slice(&format.to_be_bytes());
     let error = restored(&newer).unwrap_err().to_string();
     assert!(
-        error.contains("version 2") && error.contains("newer"),
+        error.contains(&format!("version {format}")) && error.contains("newer"),
         "{error}"
     );
 }
