@@ -46,7 +46,8 @@ pub use loss::{Loss, LossObserver, Lost};
 pub use server::{Move, Moved, OtherNodes, WillClaim};
 
 pub use session::{
-    Cause, Detach, InboundId, ListedSubscription, Open, Opened, SessionRef, Settle, Subscribed,
+    Cause, Detach, DormantMark, InboundId, ListedSubscription, Open, Opened, SessionRef, Settle,
+    Subscribed,
 };
 pub use session_ranges::SessionRanges;
 pub use stored::{

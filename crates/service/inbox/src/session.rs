@@ -61,26 +61,35 @@ pub struct Opened {
     pub queue_end: u64,
 }
 
+/// Marks a subscription as dormant, and counts how often connections have found it forbidden.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DormantMark {
+    /// The time of the latest counted refusal, in milliseconds of the node's time.
+    pub counted_ms: u64,
+    /// The number of counted refusals after the first one.
+    pub repeats: u32,
+}
+
 /// A subscription of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedSubscription {
     /// The filter with its options.
     pub subscription: Subscription,
-    /// Since when the client's rules forbid the subscription, in milliseconds of the node's time.
-    pub dormant_since_ms: Option<u64>,
+    /// Set if the client's rules forbade the subscription at their last check.
+    pub dormant: Option<DormantMark>,
 }
 
 impl ListedSubscription {
-    /// Combines subscriptions with the times of the dormant ones, which are in the same order.
+    /// Combines subscriptions with the marks of the dormant ones, which are in the same order.
     pub(crate) fn join(
         all: Vec<Subscription>,
-        dormant: Vec<(TopicFilter, u64)>,
+        dormant: Vec<(TopicFilter, DormantMark)>,
     ) -> impl Iterator<Item = Self> {
         let mut dormant = dormant.into_iter().peekable();
         all.into_iter().map(move |subscription| Self {
-            dormant_since_ms: dormant
+            dormant: dormant
                 .next_if(|(filter, _)| *filter == subscription.filter)
-                .map(|(_, at_ms)| at_ms),
+                .map(|(_, mark)| mark),
             subscription,
         })
     }
@@ -90,7 +99,7 @@ impl From<Subscription> for ListedSubscription {
     fn from(subscription: Subscription) -> Self {
         Self {
             subscription,
-            dormant_since_ms: None,
+            dormant: None,
         }
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn subscription_of(
         retain_handling: options.retain_handling as u8,
         subscription_id: origin::subscription_id(options),
         origin: origin::is_asked(options),
-        dormant: listed.dormant_since_ms.is_some(),
+        dormant: listed.dormant.is_some(),
     }
 }
 

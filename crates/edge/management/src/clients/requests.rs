@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_inbox::ListedSubscription;
+use bifrust_inbox::{DormantMark, ListedSubscription};
 use bifrust_kv::Clock;
 use bifrust_model::{
     ClientId, Incarnation, NodeId, NodeRef, Protocol, Qos, SessionKey, Subscription,
@@ -148,7 +148,7 @@ pub fn scheme(kind: ListenerKind) -> &'static str {
     }
 }
 
-/// A [`ListedSubscription`]: the filter, the options as in SUBSCRIBE, the identifier, and since when it is dormant.
+/// A [`ListedSubscription`]: the filter, the options as in SUBSCRIBE, the identifier, and the time of its [`DormantMark`].
 /// Nodes of version 0.3.0 cannot read the last field, but no subscription is dormant while they run.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Encoded(
@@ -165,7 +165,7 @@ impl Encoded {
             filter.to_string(),
             options.flags(),
             options.id,
-            listed.dormant_since_ms,
+            listed.dormant.map(|it| it.counted_ms),
         )
     }
 
@@ -176,7 +176,10 @@ impl Encoded {
         };
         Some(ListedSubscription {
             subscription,
-            dormant_since_ms: self.3,
+            dormant: self.3.map(|counted_ms| DormantMark {
+                counted_ms,
+                repeats: 0,
+            }),
         })
     }
 }

@@ -1,8 +1,17 @@
-//! The subscriptions of a connected session that its rules forbid at present.
+//! The subscriptions of a connected session that its rules forbid at present, and when they end.
+//!
+//! Only a connection can check a right. The right may have returned while the client was offline, the broker was stopped,
+//! or checks failed, so the length of such a gap proves nothing. With the period `DormantSubscriptionSeconds`, a
+//! subscription ends in two cases:
+//!
+//! - One connection has found it forbidden for a whole period without a gap.
+//! - It was refused [`REPEATS_MAX`] more times, at least a period apart, and never allowed in between. This ends the
+//!   subscriptions of clients with short connections. A mistake that lasts less than a period counts at most once, and so
+//!   does a gap of any length.
 
 use std::collections::BTreeMap;
 
-use bifrust_inbox::ListedSubscription;
+use bifrust_inbox::{DormantMark, ListedSubscription};
 use bifrust_model::{Subscription, SubscriptionOptions, Topic, TopicFilter};
 use smallvec::SmallVec;
 
@@ -10,12 +19,36 @@ use super::Session;
 use crate::subscriptions::filter_bytes;
 use crate::subscriptions::trie::Trie;
 
+/// Milliseconds between two checks of dormant subscriptions. An HTTP service does not announce that a right is back.
+pub(crate) const CHECK_EVERY_MS: u64 = 60_000;
+
+/// More milliseconds than these between two refusals are a gap.
+const GAP_MS: u64 = 2 * CHECK_EVERY_MS;
+
+/// A week with the default period.
+const REPEATS_MAX: u32 = 7;
+
+struct DormantSubscription {
+    options: SubscriptionOptions,
+    mark: DormantMark,
+    /// The first and the latest refusal since the last gap, on the shard's clock.
+    refused_ms: Option<(u64, u64)>,
+}
+
+/// What a refusal means for a subscription.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Unchanged,
+    /// The subscription is dormant, and has this new mark.
+    Marked(DormantMark),
+    Overdue,
+}
+
 /// Dormant subscriptions. This value outlives the last of them by a minute or two, so that messages which were on their
 /// way to an ended subscription are still checked.
 #[derive(Default)]
 pub(crate) struct Dormancy {
-    /// The options of each filter, and the node's time at which it became dormant.
-    filters: BTreeMap<TopicFilter, (SubscriptionOptions, u64)>,
+    filters: BTreeMap<TopicFilter, DormantSubscription>,
     /// Built for the first message after a change.
     trie: Option<Trie>,
     bytes: usize,
@@ -28,11 +61,57 @@ pub(crate) struct Dormancy {
 }
 
 impl Dormancy {
-    pub(crate) fn insert(&mut self, Subscription { filter, options }: Subscription, since_ms: u64) {
+    /// A subscription that is already dormant keeps the times of its refusals.
+    pub(crate) fn insert(
+        &mut self,
+        Subscription { filter, options }: Subscription,
+        mark: DormantMark,
+    ) {
+        let refused_ms = self.filters.get(&filter).and_then(|it| it.refused_ms);
         self.remove(&filter);
         self.bytes += filter_bytes(&filter);
-        self.filters.insert(filter, (options, since_ms));
+        self.filters.insert(
+            filter,
+            DormantSubscription {
+                options,
+                mark,
+                refused_ms,
+            },
+        );
         (self.trie, self.is_idle) = (None, false);
+    }
+
+    /// Records that a dormant subscription is forbidden at this time of the shard's clock and of the node's clock. Also
+    /// returns when its period is over, on the shard's clock.
+    pub(crate) fn refuse(
+        &mut self,
+        filter: &TopicFilter,
+        (shard_ms, node_ms): (u64, u64),
+        period_ms: u64,
+    ) -> Option<(Outcome, u64)> {
+        let DormantSubscription {
+            mark, refused_ms, ..
+        } = self.filters.get_mut(filter)?;
+        let first_ms = match *refused_ms {
+            Some((first_ms, latest_ms)) if shard_ms <= latest_ms + GAP_MS => first_ms,
+            _ => shard_ms,
+        };
+        *refused_ms = Some((first_ms, shard_ms));
+        // A mark from a clock that was far ahead must not keep the subscription for ever.
+        let is_counted = node_ms.abs_diff(mark.counted_ms) >= period_ms;
+        if is_counted {
+            mark.counted_ms = node_ms;
+            mark.repeats = mark.repeats.saturating_add(1);
+        }
+        let end_ms = first_ms + period_ms;
+        let outcome = if shard_ms >= end_ms || mark.repeats >= REPEATS_MAX {
+            Outcome::Overdue
+        } else if is_counted {
+            Outcome::Marked(*mark)
+        } else {
+            Outcome::Unchanged
+        };
+        Some((outcome, end_ms))
     }
 
     /// Returns whether the subscription was dormant.
@@ -87,8 +166,9 @@ impl Session {
         &mut self.authenticated.get_or_insert_default().dormancy
     }
 
-    pub(crate) fn dormant_since_ms(&self, filter: &TopicFilter) -> Option<u64> {
-        Some(self.dormancy()?.filters.get(filter)?.1)
+    pub(crate) fn is_dormant(&self, filter: &TopicFilter) -> bool {
+        self.dormancy()
+            .is_some_and(|it| it.filters.contains_key(filter))
     }
 
     /// Returns whether the subscription was dormant.
@@ -98,12 +178,12 @@ impl Session {
 
     pub(crate) fn dormant_subscriptions(&self) -> impl Iterator<Item = ListedSubscription> {
         let filters = self.dormancy().into_iter().flat_map(|it| &it.filters);
-        filters.map(|(filter, &(options, since_ms))| ListedSubscription {
+        filters.map(|(filter, it)| ListedSubscription {
             subscription: Subscription {
                 filter: filter.clone(),
-                options,
+                options: it.options,
             },
-            dormant_since_ms: Some(since_ms),
+            dormant: Some(it.mark),
         })
     }
 

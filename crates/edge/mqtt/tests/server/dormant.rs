@@ -117,21 +117,81 @@ fn held_messages_are_dropped_first_from_a_full_queue() {
 }
 
 #[test]
-fn dormancy_ends_after_its_time_also_across_connections() {
+fn dormancy_ends_after_its_time_also_if_other_rules_change() {
     let node = Node::start().upgraded(&[("DormantSubscriptionSeconds", 4)]);
-    let [client, mut transient] = [resume(&node, 9), node.client("t")].map(subscribed);
+    let [mut client, mut transient] = [resume(&node, 9), node.client("t")].map(subscribed);
     forbid(&node);
     publish(&node, "a1 a2");
     node.pass(3_000);
-    client.close();
-    let mut client = resume(&node, 9);
+    node.provider.forbid("other");
+    node.pass(TICK_MS);
     assert_eq!(node.count(EventKind::Qos1Dropped), 0);
-    node.pass(1_500);
+    node.pass(1_250);
     assert_eq!(node.count(EventKind::Qos1Dropped), 2);
     allow(&node);
     transient.publish("a", Qos::AtLeastOnce, 1, "x");
     assert_eq!(transient.read(), Packet::Puback(unmatched(1)));
     client.expect_nothing();
+}
+
+/// A node with this period, and a client whose subscription has just become dormant and holds the message `a1`.
+fn holding(seconds: u32) -> (Node, Client) {
+    let node = Node::start().upgraded(&[("DormantSubscriptionSeconds", seconds)]);
+    let client = subscribed(resume(&node, 9));
+    forbid(&node);
+    publish(&node, "a1");
+    (node, client)
+}
+
+#[test]
+fn two_mistakes_do_not_add_up_if_the_client_has_missed_the_correction() {
+    for offline_ms in [0, 20_000] {
+        let (node, client) = holding(2);
+        node.pass(1_500);
+        client.close();
+        allow(&node);
+        node.pass(offline_ms);
+        forbid(&node);
+        let mut client = resume(&node, 9);
+        node.pass(1_500);
+        allow(&node);
+        expect(&mut client, "a1");
+    }
+}
+
+/// To a session, a late restore and a restart look like a jump of the clock while its client is offline.
+#[test]
+fn time_in_which_the_broker_does_not_run_ends_no_dormancy() {
+    for stays_connected in [false, true] {
+        let (node, client) = holding(4);
+        let mut client = Some(client);
+        if let Some(client) = client.take_if(|_| !stays_connected) {
+            client.close();
+        }
+        node.stand_still(200_000);
+        node.pass(1_000);
+        let mut client = client.unwrap_or_else(|| resume(&node, 9));
+        node.pass(2_000);
+        allow(&node);
+        expect(&mut client, "a1");
+    }
+}
+
+#[test]
+fn dormancy_ends_for_clients_that_connect_often_or_rarely() {
+    for (offline_ms, connections) in [(500, 14), (10_000, 7)] {
+        let (node, mut client) = holding(1);
+        for _ in 0..connections {
+            assert_eq!(node.count(EventKind::Qos1Dropped), 0);
+            client.close();
+            node.pass(offline_ms);
+            client = resume(&node, 9);
+        }
+        assert_eq!(node.count(EventKind::Qos1Dropped), 1);
+        allow(&node);
+        publish(&node, "a2");
+        client.expect_nothing();
+    }
 }
 
 #[test]

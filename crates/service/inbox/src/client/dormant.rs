@@ -6,15 +6,15 @@ use bifrust_model::TopicFilter;
 
 use super::{Inbox, refusal};
 use crate::store::{Command, Hold, Reply, SetDormant};
-use crate::{InboxError, SessionRef};
+use crate::{DormantMark, InboxError, SessionRef};
 
 impl Inbox {
-    /// Makes subscriptions dormant from `since_ms` on; `None` wakes them. They go on collecting messages in both states.
+    /// Gives subscriptions this mark; `None` wakes them. They go on collecting messages in both states.
     pub fn set_dormant(
         &self,
         session: &SessionRef,
         mut filters: Vec<TopicFilter>,
-        since_ms: Option<u64>,
+        mark: Option<DormantMark>,
         done: Then<Result<(), InboxError>>,
     ) {
         let window = bifrust_kv::admission_window(&self.inner.weights);
@@ -22,12 +22,12 @@ impl Inbox {
             session: session.key(),
             epoch: session.epoch,
             filters: filters.split_off(filters.len().saturating_sub(window)),
-            since_ms,
+            mark,
         });
         let (inbox, again) = (self.clone(), session.clone());
         let replied = move |result: Result<Reply, ExecuteError>| match result {
             Ok(Reply::Done) if filters.is_empty() => done(Ok(())),
-            Ok(Reply::Done) => inbox.set_dormant(&again, filters, since_ms, done),
+            Ok(Reply::Done) => inbox.set_dormant(&again, filters, mark, done),
             Ok(reply) => done(Err(refusal(&reply))),
             Err(error) => done(Err(error.into())),
         };

@@ -6,6 +6,8 @@ use bifrust_model::SubscriptionOptions;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
+use crate::DormantMark;
+
 const VERSION: u8 = 1;
 
 /// A subscription, or one that has ended and may still have a route.
@@ -17,8 +19,8 @@ pub(crate) struct SubscriptionRow {
     /// Stamp of the SUBSCRIBE if its retained messages may not all be in the queue yet; otherwise
     /// 0.
     pub(crate) owed_since: u64,
-    /// When a connection found the subscription forbidden, in milliseconds since 1970. `None` before cluster version 6.
-    pub(crate) dormant_since_ms: Option<u64>,
+    /// `None` before cluster version 6.
+    pub(crate) dormant: Option<DormantMark>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -32,7 +34,9 @@ struct Record {
     #[prost(uint64, tag = "4")]
     owed_since: u64,
     #[prost(uint64, optional, tag = "5")]
-    dormant_since_ms: Option<u64>,
+    dormant_counted_ms: Option<u64>,
+    #[prost(uint32, tag = "6")]
+    dormant_repeats: u32,
 }
 
 impl SubscriptionRow {
@@ -42,7 +46,8 @@ impl SubscriptionRow {
             id: self.options.id.map_or(0, NonZeroU32::get),
             is_leaving: self.is_leaving,
             owed_since: self.owed_since,
-            dormant_since_ms: self.dormant_since_ms,
+            dormant_counted_ms: self.dormant.map(|it| it.counted_ms),
+            dormant_repeats: self.dormant.map_or(0, |it| it.repeats),
         };
         record::encode(VERSION, &record)
     }
@@ -56,7 +61,10 @@ impl SubscriptionRow {
             options,
             is_leaving: record.is_leaving,
             owed_since: record.owed_since,
-            dormant_since_ms: record.dormant_since_ms,
+            dormant: record.dormant_counted_ms.map(|counted_ms| DormantMark {
+                counted_ms,
+                repeats: record.dormant_repeats,
+            }),
         })
     }
 }
@@ -71,8 +79,8 @@ mod tests {
         #[test]
         fn it_survives_its_row(flags in 0u8..0x40, id: u32, is_leaving: bool, owed_since: u64) {
             if let Some(options) = SubscriptionOptions::from_flags(flags, NonZeroU32::new(id)) {
-                let dormant_since_ms = owed_since.checked_mul(2);
-                let row = SubscriptionRow { options, is_leaving, owed_since, dormant_since_ms };
+                let dormant = owed_since.checked_mul(2).map(|counted_ms| DormantMark { counted_ms, repeats: id });
+                let row = SubscriptionRow { options, is_leaving, owed_since, dormant };
                 prop_assert_eq!(SubscriptionRow::decode(row.encode()).unwrap(), row);
             }
         }

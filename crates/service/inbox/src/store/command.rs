@@ -11,7 +11,7 @@ use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
 use crate::schema::{EntryHeader, Prefix};
-use crate::{Cause, EarlierWill, EndReport, SessionLimits, Subscribed, Will};
+use crate::{Cause, DormantMark, EarlierWill, EndReport, SessionLimits, Subscribed, Will};
 
 /// An entry of the range's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -390,8 +390,8 @@ pub(crate) struct SetDormant {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
     pub(crate) filters: Vec<TopicFilter>,
-    /// `None` wakes the subscriptions. A subscription that is already dormant keeps its time.
-    pub(crate) since_ms: Option<u64>,
+    /// `None` wakes the subscriptions.
+    pub(crate) mark: Option<DormantMark>,
 }
 
 /// Holds unsent entries for dormant subscriptions, or releases them.

@@ -27,11 +27,11 @@ pub(super) fn set(heads: &mut Heads, rows: &mut Rows<'_>, command: &SetDormant) 
     for filter in &command.filters {
         if let Some(mut row) = subscribe::find(head, rows, filter)
             && !row.is_leaving
-            && row.dormant_since_ms.is_some() != command.since_ms.is_some()
+            && row.dormant != command.mark
         {
-            row.dormant_since_ms = command.since_ms;
+            change += i32::from(command.mark.is_some()) - i32::from(row.dormant.is_some());
+            row.dormant = command.mark;
             subscribe::put(head, rows, filter, row);
-            change += if command.since_ms.is_some() { 1 } else { -1 };
         }
     }
     head.note_subscriptions(rows, change);
@@ -104,7 +104,7 @@ fn read_filters(rows: &Rows<'_>, prefix: &Prefix, incarnation: u64) -> Vec<(Topi
         let row = readable(SubscriptionRow::decode(value));
         // A copy, because a slice would keep the engine's whole block in memory.
         let filter = prefix.filter_of(&Bytes::copy_from_slice(&key))?;
-        (!row.is_leaving).then_some((filter, row.dormant_since_ms.is_some()))
+        (!row.is_leaving).then_some((filter, row.dormant.is_some()))
     });
     let filters: Vec<_> = filters.take(COMPARED_MAX + 1).collect();
     if filters.len() > COMPARED_MAX {

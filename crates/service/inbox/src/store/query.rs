@@ -115,8 +115,8 @@ pub(crate) enum Answer {
         leaving: Vec<TopicFilter>,
         /// The filter after which to continue; `None` after the last page.
         last: Option<TopicFilter>,
-        /// The dormant ones among `subscriptions`, each with the time since when. Empty before cluster version 6.
-        dormant: AtEnd<Vec<(TopicFilter, u64)>>,
+        /// The dormant ones among `subscriptions`, each with its mark. Empty before cluster version 6.
+        dormant: AtEnd<Vec<(TopicFilter, crate::DormantMark)>>,
     },
     RouteChange(Option<RouteChange>),
     Entries {
@@ -293,7 +293,7 @@ fn subscriptions(
             leaving.push(filter);
         } else {
             let options = row.options;
-            dormant.extend(row.dormant_since_ms.map(|at_ms| (filter.clone(), at_ms)));
+            dormant.extend(row.dormant.map(|mark| (filter.clone(), mark)));
             let subscription = Subscription { filter, options };
             if row.owed_since > 0 {
                 owed.push(subscription.clone());

@@ -42,7 +42,7 @@ pub(super) fn add(
             Subscribed::New
         };
         if result != Subscribed::QuotaExceeded {
-            dormant -= i32::from(row.is_some_and(|row| row.dormant_since_ms.is_some()));
+            dormant -= i32::from(row.is_some_and(|row| row.dormant.is_some()));
             let is_owed = match subscription.options.retain_handling {
                 RetainHandling::Send => true,
                 RetainHandling::SendIfNew => result == Subscribed::New,
@@ -51,7 +51,7 @@ pub(super) fn add(
             let row = SubscriptionRow {
                 options: subscription.options,
                 is_leaving: false,
-                dormant_since_ms: None,
+                dormant: None,
                 owed_since: if is_owed && !subscription.filter.is_shared() {
                     command.stamp.0
                 } else {
@@ -110,7 +110,7 @@ pub(super) fn remove(
             };
             put(head, rows, filter, row);
             count = count.saturating_sub(1);
-            dormant -= i32::from(row.dormant_since_ms.is_some());
+            dormant -= i32::from(row.dormant.is_some());
             change.subscription(filter, -1);
         }
     }

@@ -36,7 +36,7 @@ impl From<Findings> for Explanation {
 impl Findings {
     /// Reports a subscription if it is dormant.
     pub(super) fn add_dormant(&mut self, level: Level, it: &bifrust_inbox::ListedSubscription) {
-        if it.dormant_since_ms.is_some() {
+        if it.dormant.is_some() {
             let filter = it.filter.as_str();
             let text = format!(
                 "The subscription {filter:?} is dormant: at their last check, the topic rules forbade it."

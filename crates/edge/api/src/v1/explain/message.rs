@@ -361,7 +361,7 @@ impl Way<'_> {
             }
         }
         if !matching.is_empty() {
-            if matching.iter().all(|it| it.dormant_since_ms.is_some()) {
+            if matching.iter().all(|it| it.dormant.is_some()) {
                 self.all.add_dormant(Level::Problem, &matching[0]);
             }
             let granted = self.check_matching(matching);

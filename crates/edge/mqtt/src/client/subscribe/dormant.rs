@@ -1,10 +1,11 @@
-//! A forbidden subscription is dormant until its right returns, or until `DormantSubscriptionSeconds` have passed.
+//! A forbidden subscription is dormant until its right returns, or until it is [overdue](crate::session::dormancy).
 //!
 //! A transient session gives up the subscription's route, and subscribes again later. A persistent session keeps the
-//! route, and its queue holds the messages. Only a connection can tell that a right is still missing, so no dormancy
-//! ends while the client is offline.
+//! route, and its queue holds the messages.
 
-use bifrust_inbox::ListedSubscription;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bifrust_inbox::{DormantMark, ListedSubscription};
 use bifrust_model::{EventKind, Subscription, TopicFilter};
 use bifrust_plugin_api::{Access, Answer};
 
@@ -13,10 +14,8 @@ use crate::connection::ending::Ending;
 use crate::context::scheduler::FILTER_WORK;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
+use crate::session::dormancy::{CHECK_EVERY_MS, Outcome};
 use crate::session::request::{Asker, Item, Operation};
-
-/// Milliseconds between two checks of dormant subscriptions. An HTTP service does not announce that a right is back.
-const CHECK_EVERY_MS: u64 = 60_000;
 
 impl Client<'_, Connected> {
     /// How long a subscription stays dormant, in milliseconds.
@@ -25,45 +24,54 @@ impl Client<'_, Connected> {
         u64::from(registry.dormancy_seconds(self.state.tenant.number)) * 1000
     }
 
-    /// Whether a subscription has to end if it is forbidden now.
-    fn is_overdue(&self, filter: &TopicFilter) -> bool {
-        let services = &self.cx.edge.services;
-        match self.state.dormant_since_ms(filter) {
-            Some(since_ms) => services.clock.now_ms() >= since_ms + self.dormancy_ms(),
-            None => {
-                self.dormancy_ms() == 0
-                    || services.registry.cluster_version() < bifrust_versions::QUEUE_INDEX
-            }
+    /// Records that a dormant subscription is still forbidden; `None` if it is not dormant.
+    fn note_refusal(&mut self, filter: &TopicFilter, node_ms: u64) -> Option<Outcome> {
+        let now = (self.cx.now_ms, node_ms);
+        let period_ms = self.dormancy_ms();
+        let (outcome, end_ms) = self.state.dormancy_mut()?.refuse(filter, now, period_ms)?;
+        self.plan_check((outcome != Outcome::Overdue).then_some(end_ms));
+        Some(outcome)
+    }
+
+    /// Makes a forbidden subscription dormant at this time of the node, unless it has to end at once.
+    fn begin_dormancy(&mut self, subscription: &Subscription, counted_ms: u64) -> Outcome {
+        let version = self.cx.edge.services.registry.cluster_version();
+        if self.dormancy_ms() == 0 || version < bifrust_versions::QUEUE_INDEX {
+            return Outcome::Overdue;
         }
+        let mark = DormantMark {
+            counted_ms,
+            repeats: 0,
+        };
+        self.add_dormant(subscription.clone(), mark);
+        self.note_refusal(&subscription.filter, counted_ms);
+        Outcome::Marked(mark)
     }
 
     /// Takes the dormant subscriptions of a persistent session from its rows.
     pub(crate) fn load_dormant(&mut self, stored: &[ListedSubscription]) {
-        let known: Vec<_> = self.state.dormant_subscriptions().collect();
-        for it in &known {
-            self.state.remove_dormant(&it.filter);
-        }
+        let known = self.state.dormant_subscriptions();
+        let mut gone: BTreeSet<_> = known.map(|it| it.subscription.filter).collect();
         for it in stored {
-            if let Some(since_ms) = it.dormant_since_ms {
-                self.add_dormant(it.subscription.clone(), since_ms);
+            if let Some(mark) = it.dormant {
+                gone.remove(&it.filter);
+                self.add_dormant(it.subscription.clone(), mark);
             }
         }
         // A request that has failed may still have changed the rows.
-        if known
-            .iter()
-            .any(|it| self.state.dormant_since_ms(&it.filter).is_none())
-        {
+        for filter in gone {
+            self.state.remove_dormant(&filter);
             self.rewind();
         }
         self.update_groups();
     }
 
-    fn add_dormant(&mut self, subscription: Subscription, since_ms: u64) {
+    fn add_dormant(&mut self, subscription: Subscription, mark: DormantMark) {
         self.state
             .dormancy_slot()
             .get_or_insert_default()
-            .insert(subscription, since_ms);
-        self.plan_check(Some(since_ms));
+            .insert(subscription, mark);
+        self.plan_check(None);
     }
 
     fn end_dormant(&mut self, filter: &TopicFilter) {
@@ -90,11 +98,8 @@ impl Client<'_, Connected> {
             if let Some((at, step)) = self.remove_filter(self.state.tenant.number, filter) {
                 self.cx.step_route(at, step);
             }
-            if existed
-                && !self.is_overdue(filter)
-                && self.state.dormancy().is_none_or(|it| it.count() < max)
-            {
-                self.add_dormant(subscription, now_ms);
+            if existed && self.state.dormancy().is_none_or(|it| it.count() < max) {
+                self.begin_dormancy(&subscription, now_ms);
             }
         }
     }
@@ -121,18 +126,20 @@ impl Client<'_, Connected> {
     /// Makes forbidden subscriptions dormant, and ends the overdue ones.
     pub(super) fn suspend_persistent(&mut self, refused: Vec<Subscription>) {
         let now_ms = self.cx.edge.services.clock.now_ms();
-        let (mut new, mut ended) = (Vec::new(), Vec::new());
+        let (mut marked, mut ended) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for subscription in refused {
-            if self.is_overdue(&subscription.filter) {
-                self.end_dormant(&subscription.filter);
-                ended.push(subscription.filter);
-            } else if self.state.dormant_since_ms(&subscription.filter).is_none() {
-                new.push(subscription.filter.clone());
-                self.add_dormant(subscription, now_ms);
+            let outcome = self.note_refusal(&subscription.filter, now_ms);
+            match outcome.unwrap_or_else(|| self.begin_dormancy(&subscription, now_ms)) {
+                Outcome::Unchanged => {}
+                Outcome::Marked(mark) => marked.entry(mark).or_default().push(subscription.filter),
+                Outcome::Overdue => {
+                    self.end_dormant(&subscription.filter);
+                    ended.push(subscription.filter);
+                }
             }
         }
-        if !new.is_empty() {
-            self.store_dormant(new, Some(now_ms));
+        for (mark, filters) in marked {
+            self.store_dormant(filters, Some(mark));
         }
         if !ended.is_empty() {
             self.rewind();
@@ -163,14 +170,14 @@ impl Client<'_, Connected> {
         self.update_groups();
     }
 
-    fn store_dormant(&mut self, filters: Vec<TopicFilter>, since_ms: Option<u64>) {
+    fn store_dormant(&mut self, filters: Vec<TopicFilter>, mark: Option<DormantMark>) {
         self.await_for_recheck(|_| {});
         let done = self.cx.reply(self.id, Completion::ReviewStored);
         self.cx
             .edge
             .services
             .inbox
-            .set_dormant(&self.state.reference(), filters, since_ms, done);
+            .set_dormant(&self.state.reference(), filters, mark, done);
     }
 
     /// A persistent member with a dormant shared subscription counts as absent, so that its group prefers the members
@@ -211,11 +218,9 @@ impl Client<'_, Connected> {
         self.mark_dirty();
     }
 
-    /// Sets the timer for the next check, or for the end of a subscription that is dormant since this time.
-    fn plan_check(&mut self, since_ms: Option<u64>) {
-        let now_ms = self.cx.edge.services.clock.now_ms();
-        let left_ms = since_ms.and_then(|it| (it + self.dormancy_ms()).checked_sub(now_ms));
-        let due_ms = self.cx.now_ms + left_ms.unwrap_or(CHECK_EVERY_MS).min(CHECK_EVERY_MS);
+    /// Sets the timer for the next check, or for the end of a period if that comes first.
+    fn plan_check(&mut self, end_ms: Option<u64>) {
+        let due_ms = (self.cx.now_ms + CHECK_EVERY_MS).min(end_ms.unwrap_or(u64::MAX));
         if let Some(dormancy) = self.state.dormancy_mut()
             && dormancy.check_ms.is_none_or(|it| due_ms < it)
         {
@@ -250,7 +255,6 @@ impl Client<'_, Connected> {
             (self.state.dormant_subscriptions().collect(), Vec::new());
         for it in dormant {
             self.cx.work += FILTER_WORK;
-            self.plan_check(it.dormant_since_ms);
             match (self.ask_about(&it), it.subscription.filter) {
                 (Answer::Now(access), filter) => answers.push((filter, access)),
                 (Answer::Later(answer), filter) => {
@@ -268,11 +272,18 @@ impl Client<'_, Connected> {
         answers: Vec<(TopicFilter, Access)>,
     ) -> Result<(), Ending> {
         let (is_persistent, mut needs_review) = (self.state.persistent.is_some(), false);
+        let now_ms = self.cx.edge.services.clock.now_ms();
         for (filter, access) in answers {
             match access {
-                Ok(false) if !self.is_overdue(&filter) => {}
-                Ok(false) if !is_persistent => self.end_dormant(&filter),
-                Ok(_) => needs_review |= self.state.dormant_since_ms(&filter).is_some(),
+                Ok(false) => match self.note_refusal(&filter, now_ms) {
+                    // The review starts from the stored mark, reaches this outcome again, and stores it.
+                    Some(Outcome::Marked(_) | Outcome::Overdue) if is_persistent => {
+                        needs_review = true
+                    }
+                    Some(Outcome::Overdue) => self.end_dormant(&filter),
+                    _ => {}
+                },
+                Ok(true) => needs_review |= self.state.is_dormant(&filter),
                 Err(_) => {}
             }
         }

@@ -152,7 +152,7 @@ impl Client<'_, Connected> {
     ) -> Result<(), Ending> {
         let (mut woken, mut refused, mut failure) = (Vec::new(), Vec::new(), None);
         for (subscription, access) in answers {
-            let is_dormant = self.state.dormant_since_ms(&subscription.filter).is_some();
+            let is_dormant = self.state.is_dormant(&subscription.filter);
             match access {
                 Ok(false) => refused.push(subscription),
                 Ok(true) if is_dormant => woken.push(subscription.filter),
@@ -194,7 +194,7 @@ impl Client<'_, Connected> {
             return;
         }
         for Subscription { filter, .. } in &refused {
-            if self.state.dormant_since_ms(filter).is_none() {
+            if !self.state.is_dormant(filter) {
                 self.emit(EventKind::SubActionDisallow, |event| {
                     event.detail(format!("{filter} is no longer allowed"))
                 });

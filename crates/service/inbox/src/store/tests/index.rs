@@ -178,7 +178,7 @@ fn held_entries_are_dropped_first_and_end_with_their_session() {
         session: session(),
         epoch,
         filters: filters[..1].to_vec(),
-        since_ms: Some(1_000),
+        mark: Some(crate::DormantMark::default()),
     }));
     test.detach();
     for topic in ["a/open", "a/1", "a/2", "a/3", "b/open"] {

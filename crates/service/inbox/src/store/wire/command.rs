@@ -13,7 +13,7 @@ use crate::store::command::{
     PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle,
     StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
-use crate::{EndReport, SessionLimits};
+use crate::{DormantMark, EndReport, SessionLimits};
 
 const VERSION: u8 = 1;
 
@@ -131,7 +131,8 @@ in_order! {
     SetLimits { session, incarnation, limits }
     CheckRoom { session, incarnation, bounds }
     Purge { session, now_ms }
-    SetDormant { session, epoch, filters, since_ms }
+    SetDormant { session, epoch, filters, mark }
+    DormantMark { counted_ms, repeats }
     Hold { session, epoch, sent_before, marks }
     Forget { session, incarnation, records }
     PublisherRecord { publisher, is_of_wills, value }

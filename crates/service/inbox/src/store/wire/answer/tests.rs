@@ -24,8 +24,12 @@ fn any_subscriptions() -> impl Strategy<Value = Answer> {
                     .map(|filter| Subscription { filter, options })
                     .collect()
             };
+            let mark = crate::DormantMark {
+                counted_ms: 7,
+                repeats: 2,
+            };
             Answer::Subscriptions {
-                dormant: AtEnd(filters.iter().cloned().zip(7..8).collect()),
+                dormant: AtEnd(filters.iter().cloned().zip([mark]).collect()),
                 subscriptions: subscribed(filters),
                 owed: subscribed(owed),
                 last: leaving.pop(),
