@@ -6,6 +6,7 @@
 //! publisher's node picks the member: the result of [`Group::pick`] depends only on the members, their [`Load`] and a
 //! random number.
 
+mod group_set;
 mod load;
 pub(crate) mod online_members;
 pub(crate) mod pick;
@@ -17,6 +18,7 @@ use bifrust_model::{ClientId, FilterScope, NodeRef, SubscriptionOptions, TopicFi
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::group_set::GroupSet;
 use crate::Matched;
 
 pub(crate) use load::Loads;
@@ -110,6 +112,8 @@ pub struct Group {
     pub filter: TopicFilter,
     /// The members, at least one, in the order of their routes' keys.
     pub members: Vec<Member>,
+    /// The set of this group alone.
+    set: GroupSet,
     is_ordered: bool,
     has_persistent_member: bool,
     /// Set if `members` has only a picked member: [`Self::has_reserve`] of the whole group.
@@ -121,6 +125,7 @@ impl Group {
     pub fn new(filter: TopicFilter, members: Vec<Member>) -> Self {
         let is_ordered = matches!(filter.scope(), FilterScope::OrderedShare(_));
         Self {
+            set: GroupSet::of([&filter]),
             filter,
             has_persistent_member: members.iter().any(|it| it.id.node().is_none()),
             members,
@@ -153,7 +158,10 @@ impl Group {
     /// Whether the queue of a picked member may take a message beyond its limits. What a node knows about members is
     /// always a little old, and must not make it drop a message for which the group has room or is making room.
     pub fn has_reserve(&self) -> bool {
-        let has_room = |member: &Member| !member.load.is_full() || member.load.is_working();
+        let has_room = |member: &Member| {
+            !member.load.is_full()
+                || member.load.is_working() && member.load.readiness_in(self.set).is_some()
+        };
         self.had_reserve
             || !self.is_ordered && self.members.len() > 1 && self.members.iter().any(has_room)
     }

@@ -56,8 +56,6 @@ pub(crate) struct Dormancy {
     pub(crate) check_ms: Option<u64>,
     /// Whether no subscription has been dormant since the last check.
     pub(crate) is_idle: bool,
-    /// Whether the session was reported as absent from its groups.
-    pub(crate) has_left_groups: bool,
 }
 
 impl Dormancy {
@@ -128,10 +126,6 @@ impl Dormancy {
         self.filters.len()
     }
 
-    pub(crate) fn has_shared(&self) -> bool {
-        self.filters.keys().any(TopicFilter::is_shared)
-    }
-
     /// Whether a dormant subscription matches the topic, and the steps that it took to find out.
     pub(crate) fn covers(&mut self, topic: &Topic) -> (bool, usize) {
         let trie = self.trie.get_or_insert_with(|| {
@@ -185,6 +179,17 @@ impl Session {
             },
             dormant: Some(it.mark),
         })
+    }
+
+    /// Lets the groups of a persistent member's dormant subscriptions prefer the members that still have the right.
+    pub(crate) fn report_dormant_groups(&mut self) {
+        let dormancy = self
+            .authenticated
+            .as_ref()
+            .and_then(|it| it.dormancy.as_ref());
+        if let (Some(shares), Some(dormancy)) = (&mut self.shares, dormancy) {
+            shares.online.set_dormant(dormancy.filters.keys());
+        }
     }
 
     /// The active and the dormant subscriptions of a transient session.

@@ -49,7 +49,7 @@ impl Shared {
 /// The state of a session that is a member of groups.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    online: OnlineGuard,
+    pub(super) online: OnlineGuard,
     pub(crate) balance: Balance,
     /// Messages of groups that were sent and not acknowledged, by sequence number. Those of a
     /// persistent session are in its queue.

@@ -256,6 +256,41 @@ fn a_group_prefers_other_members_to_a_dormant_one() {
     expect(&mut dormant, "a0");
 }
 
+#[test]
+fn a_member_that_is_dormant_in_one_group_stays_online_in_its_others() {
+    for (kind, reconnects) in [("$share", false), ("$share", true), ("$oshare", true)] {
+        let node = Node::start().upgraded(&[]);
+        let [a, b] = ["a", "b"].map(|topic| format!("{kind}/g/{topic}"));
+        for id in ["x", "y", "z"] {
+            let mut absent = node.connect(staying(Version::V5, id)).0;
+            absent.subscribe(&b, Qos::AtLeastOnce);
+            absent.close();
+        }
+        let mut member = resume(&node, 9);
+        member.subscribe(&a, Qos::AtLeastOnce);
+        member.subscribe(&b, Qos::AtLeastOnce);
+        forbid(&node);
+        publish(&node, "a0");
+        if reconnects {
+            member.close();
+            member = resume(&node, 9);
+        }
+        node.provider.allow_unannounced("a");
+        let mut other = node.client("other");
+        other.subscribe(&a, Qos::AtLeastOnce);
+        publish(&node, "a1 b1 a2 b2 a3 b3 a4 b4");
+        expect(&mut member, "b1 b2 b3 b4");
+        expect(&mut other, "a1 a2 a3 a4");
+        other.close();
+        let mut absent = node.connect(staying(Version::V5, "w")).0;
+        absent.subscribe(&a, Qos::AtLeastOnce);
+        absent.close();
+        allow(&node);
+        publish(&node, "a5 a6 a7 a8");
+        expect(&mut member, "a0 a5 a6 a7 a8");
+    }
+}
+
 /// Reads what has arrived, and notes the identifiers to acknowledge.
 fn read_all(client: &mut Client, got: &mut Vec<String>, ids: &mut Vec<u16>, is_allowed: bool) {
     client.send(&Packet::Pingreq);

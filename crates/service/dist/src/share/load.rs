@@ -1,15 +1,15 @@
 //! What a node knows about the members of groups: whether they are online, whether they keep up, and how many
 //! messages wait for them.
 
-use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use ahash::RandomState;
-use bifrust_model::{NodeRef, TenantNumber};
+use bifrust_model::{NodeRef, TenantNumber, TopicFilter};
 use hashbrown::HashMap;
 
-use super::MemberId;
 use super::online_members::{Here, OnlineMembers};
+use super::{GroupSet, MemberId};
 
 /// Number of known members below which unused entries are not cleaned up.
 const TIDY_MIN: usize = 1024;
@@ -36,6 +36,14 @@ impl Readiness {
     }
 }
 
+/// What the connection of a member tells all nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Status {
+    pub(super) readiness: Readiness,
+    /// The groups in which a persistent member counts as absent, because its subscription is dormant.
+    pub(super) dormant: GroupSet,
+}
+
 /// How busy a member is. Publishers count the messages that they send to it. Its session regularly
 /// sets the true number, which corrects errors.
 #[derive(Debug, Default)]
@@ -47,6 +55,8 @@ pub struct Load {
     elsewhere: AtomicU32,
     /// A [`Readiness`], which counts only while the member is online.
     readiness: AtomicU8,
+    /// [`Status::dormant`].
+    dormant: AtomicU64,
     /// Number of [`FullGuard`]s.
     full: AtomicU32,
     /// Whether it is a live member on another node. If it is not online, that node is out of reach.
@@ -85,12 +95,19 @@ impl Load {
             .then(|| Readiness::of_number(number.into()))
     }
 
+    /// Like [`Self::readiness`], but also `None` if the member's subscription to this group is dormant.
+    pub(super) fn readiness_in(&self, group: GroupSet) -> Option<Readiness> {
+        let dormant = GroupSet(self.dormant.load(Ordering::Relaxed));
+        self.readiness().filter(|_| !dormant.contains(group))
+    }
+
     /// Whether the member is connected and not stalled.
     pub(super) fn is_working(&self) -> bool {
         self.readiness().is_some_and(|it| it != Readiness::Stalled)
     }
 
-    pub(super) fn set_readiness(&self, readiness: Readiness) {
+    fn set_status(&self, Status { readiness, dormant }: Status) {
+        self.dormant.store(dormant.0, Ordering::Relaxed);
         self.readiness.store(readiness as u8, Ordering::Relaxed);
     }
 
@@ -113,12 +130,12 @@ impl Load {
 pub(super) struct Elsewhere(Arc<Load>);
 
 impl Elsewhere {
-    pub(super) fn new(load: Arc<Load>, readiness: Readiness) -> Self {
+    pub(super) fn new(load: Arc<Load>, status: Status) -> Self {
         // A live member on another node counts as online without being told.
         if !load.is_remote {
             load.elsewhere.fetch_add(1, Ordering::Release);
         }
-        load.set_readiness(readiness);
+        load.set_status(status);
         Self(load)
     }
 }
@@ -159,14 +176,25 @@ impl Drop for FullGuard {
 pub struct OnlineGuard {
     load: Arc<Load>,
     here: Option<Here>,
+    dormant: GroupSet,
 }
 
 impl OnlineGuard {
     /// Tells the publishers on all nodes whether the member keeps up. Call this only for a change.
     pub fn set_readiness(&self, readiness: Readiness) {
-        self.load.set_readiness(readiness);
+        let dormant = self.dormant;
+        let status = Status { readiness, dormant };
+        self.load.set_status(status);
         if let Some(here) = &self.here {
-            here.tell(readiness);
+            here.tell(status);
+        }
+    }
+
+    /// Lets a persistent member count as absent in the groups among these filters, and as online in its other groups.
+    pub fn set_dormant<'a>(&mut self, filters: impl IntoIterator<Item = &'a TopicFilter>) {
+        let dormant = GroupSet::of(filters.into_iter().filter(|it| it.is_shared()));
+        if std::mem::replace(&mut self.dormant, dormant) != dormant {
+            self.set_readiness(self.load.readiness().unwrap_or_default());
         }
     }
 
@@ -253,10 +281,11 @@ impl Loads {
     ) -> OnlineGuard {
         let load = self.of(tenant, id);
         load.connections.fetch_add(1, Ordering::Release);
-        load.set_readiness(Readiness::Ready);
+        load.set_status(Status::default());
         OnlineGuard {
             load,
             here: all.mark_online(tenant, id),
+            dormant: GroupSet::default(),
         }
     }
 

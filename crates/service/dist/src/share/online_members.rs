@@ -10,8 +10,8 @@ use bifrust_model::{ClientId, NodeRef, TenantNumber};
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use super::load::{Elsewhere, Loads, Readiness};
-use super::{LiveMember, MemberId};
+use super::load::{Elsewhere, Loads, Readiness, Status};
+use super::{GroupSet, LiveMember, MemberId};
 use crate::OtherNodes;
 
 const VERSION: u8 = 1;
@@ -40,7 +40,7 @@ struct State {
 struct Served {
     /// Number of connections on this node that serve the member.
     connections: u32,
-    readiness: Readiness,
+    status: Status,
 }
 
 /// A connection of a member to this node, until dropped.
@@ -56,15 +56,15 @@ impl std::fmt::Debug for Here {
 }
 
 impl Here {
-    /// Tells the other nodes whether the member keeps up.
-    pub(super) fn tell(&self, readiness: Readiness) {
+    /// Tells the other nodes the member's status.
+    pub(super) fn tell(&self, status: Status) {
         let mut state = self.all.lock();
         let served = state.here.entry(self.key.clone()).or_insert(Served {
             connections: 1,
-            readiness,
+            status,
         });
-        served.readiness = readiness;
-        self.all.tell_all(&self.key, Some(readiness));
+        served.status = status;
+        self.all.tell_all(&self.key, Some(status));
     }
 }
 
@@ -101,8 +101,8 @@ impl OnlineMembers {
             let mut state = self.lock();
             let served = state.here.entry(key.clone()).or_default();
             served.connections += 1;
-            served.readiness = Readiness::Ready;
-            self.tell_all(&key, Some(Readiness::Ready));
+            served.status = Status::default();
+            self.tell_all(&key, Some(Status::default()));
         }
         Some(Here {
             all: self.clone(),
@@ -110,18 +110,18 @@ impl OnlineMembers {
         })
     }
 
-    /// `readiness` is `None` for a member that has left.
-    fn tell_all(&self, key: &Key, readiness: Option<Readiness>) {
+    /// `status` is `None` for a member that has left.
+    fn tell_all(&self, key: &Key, status: Option<Status>) {
         if let Some(others) = self.others.get() {
-            let member = (key, readiness.unwrap_or_default());
-            others.tell_all(encode([member], readiness.is_some()));
+            let member = (key, status.unwrap_or_default());
+            others.tell_all(encode([member], status.is_some()));
         }
     }
 
     /// Passes all members that this node serves to `tell`, for a node that has just started.
     pub(crate) fn tell_again(&self, mut tell: impl FnMut(Bytes)) {
         let state = self.lock();
-        let here = state.here.iter().map(|(key, it)| (key, it.readiness));
+        let here = state.here.iter().map(|(key, it)| (key, it.status));
         for some in here.collect::<Vec<_>>().chunks(MEMBERS_MAX) {
             tell(encode(some.iter().copied(), true));
         }
@@ -137,10 +137,10 @@ impl OnlineMembers {
         };
         let mut state = self.lock();
         let known = state.elsewhere.entry(from).or_default();
-        for (key, readiness) in members {
+        for (key, status) in members {
             if is_online {
                 let load = loads.of(key.0, &key.1);
-                known.insert(key, Elsewhere::new(load, readiness));
+                known.insert(key, Elsewhere::new(load, status));
             } else {
                 known.remove(&key);
             }
@@ -179,6 +179,9 @@ struct MemberRecord {
     incarnation: u64,
     #[prost(uint32, tag = "4")]
     readiness: u32,
+    /// 0 before cluster version 6.
+    #[prost(fixed64, tag = "5")]
+    dormant: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -195,13 +198,13 @@ struct LiveRecord {
     readiness: u32,
 }
 
-fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Readiness)>, is_online: bool) -> Bytes {
+fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Status)>, is_online: bool) -> Bytes {
     let mut all = Record {
         is_online,
         ..Record::default()
     };
-    for ((TenantNumber(tenant), id), readiness) in members {
-        let (tenant, readiness) = (*tenant, readiness as u32);
+    for ((TenantNumber(tenant), id), status) in members {
+        let (tenant, readiness) = (*tenant, status.readiness as u32);
         match id {
             MemberId::Inbox {
                 client,
@@ -211,6 +214,7 @@ fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Readiness)>, is_online
                 client: client.to_string(),
                 incarnation: *incarnation,
                 readiness,
+                dormant: status.dormant.0,
             }),
             MemberId::Live(live) => all.live.push(LiveRecord {
                 tenant,
@@ -225,7 +229,7 @@ fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Readiness)>, is_online
 }
 
 /// Members, and whether they are online.
-type Told = (Vec<(Key, Readiness)>, bool);
+type Told = (Vec<(Key, Status)>, bool);
 
 fn decode(bytes: Bytes, node: NodeRef) -> Result<Told, RecordError> {
     let all: Record = record::decode(bytes, VERSION)?;
@@ -235,8 +239,11 @@ fn decode(bytes: Bytes, node: NodeRef) -> Result<Told, RecordError> {
             client: ClientId::new(&record.client).map_err(|_| RecordError::Invalid("client"))?,
             incarnation: record.incarnation,
         };
-        let readiness = Readiness::of_number(record.readiness);
-        members.push(((TenantNumber(record.tenant), id), readiness));
+        let status = Status {
+            readiness: Readiness::of_number(record.readiness),
+            dormant: GroupSet(record.dormant),
+        };
+        members.push(((TenantNumber(record.tenant), id), status));
     }
     for record in all.live {
         let id = MemberId::Live(LiveMember {
@@ -245,8 +252,11 @@ fn decode(bytes: Bytes, node: NodeRef) -> Result<Told, RecordError> {
             slot: record.slot,
             generation: record.generation,
         });
-        let readiness = Readiness::of_number(record.readiness);
-        members.push(((TenantNumber(record.tenant), id), readiness));
+        let status = Status {
+            readiness: Readiness::of_number(record.readiness),
+            dormant: GroupSet::default(),
+        };
+        members.push(((TenantNumber(record.tenant), id), status));
     }
     Ok((members, all.is_online))
 }
@@ -266,7 +276,7 @@ pub(crate) fn check(bytes: &Bytes) {
 
 #[cfg(test)]
 mod tests {
-    use bifrust_model::{Incarnation, NodeId};
+    use bifrust_model::{Incarnation, NodeId, TopicFilter};
 
     use super::*;
 
@@ -330,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn other_nodes_learn_whether_a_member_of_either_kind_keeps_up() {
+    fn other_nodes_learn_the_status_of_a_member_of_either_kind() {
         let node = |id| NodeRef {
             id: NodeId(id),
             incarnation: Incarnation(1),
@@ -349,6 +359,16 @@ mod tests {
             slot: 2,
             generation: 3,
         });
+        let groups = ["$share/g/a", "$share/g/b"].map(|it| TopicFilter::new(it.into()).unwrap());
+        let mut online = here
+            .loads
+            .mark_online(TENANT, &persistent, &here.online_members);
+        online.set_dormant(&groups[..1]);
+        online.set_readiness(Readiness::Behind);
+        let load = there.loads.of(TENANT, &persistent);
+        let seen = groups.map(|it| load.readiness_in(GroupSet::of([&it])));
+        assert_eq!(seen, [None, Some(Readiness::Behind)]);
+        drop(online);
         for id in [persistent, live] {
             let online = here.loads.mark_online(TENANT, &id, &here.online_members);
             for readiness in [Readiness::Stalled, Readiness::Behind, Readiness::Ready] {

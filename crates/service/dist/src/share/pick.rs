@@ -4,7 +4,7 @@ use bifrust_model::{ClientId, Qos};
 use bifrust_planted::{planted, ranges::Fault};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Group, Member, MemberId, Pick, Readiness};
+use super::{Group, GroupSet, Member, MemberId, Pick, Readiness};
 
 /// Random members checked before all members are checked in order.
 const PROBES: usize = 4;
@@ -33,11 +33,11 @@ const BEST: Rank = Rank::Connected(Readiness::Ready);
 
 impl Member {
     /// `None` for a live session of this node that has ended, and whose route is about to be removed.
-    fn rank(&self, qos: Qos) -> Option<Rank> {
+    fn rank(&self, group: GroupSet, qos: Qos) -> Option<Rank> {
         let is_full = self.load.is_full();
         // A message of QoS 0 bypasses the queue of a connected member, and is usually dropped for an absent one.
         let is_queued = qos.min(self.options.qos) > Qos::AtMostOnce;
-        match (self.load.readiness(), &self.id) {
+        match (self.load.readiness_in(group), &self.id) {
             (Some(readiness), _) if is_full && is_queued => Some(Rank::Full(readiness)),
             (Some(readiness), _) => Some(Rank::Connected(readiness)),
             (None, MemberId::Inbox { .. }) if is_queued && !is_full => Some(Rank::Absent),
@@ -61,12 +61,13 @@ impl Group {
         may: impl Fn(&Member) -> bool,
     ) -> Option<usize> {
         if self.is_ordered && !planted(Fault::OrderedGroupsMixed) {
+            let is_online = |member: &Member| member.load.readiness_in(self.set).is_some();
             let can_wait = |member: &Member| matches!(member.id, MemberId::Inbox { .. });
-            return (self.weightiest(publisher, |it| it.load.is_online() && may(it)))
+            return (self.weightiest(publisher, |it| is_online(it) && may(it)))
                 .or_else(|| self.weightiest(publisher, |it| can_wait(it) && may(it)))
                 .or_else(|| self.weightiest(publisher, |it| it.load.is_remote && may(it)));
         }
-        let rank = |member: &Member| member.rank(qos).filter(|_| may(member));
+        let rank = |member: &Member| member.rank(self.set, qos).filter(|_| may(member));
         self.less_busy(seed, |it| rank(it) == Some(BEST))
             .or_else(|| {
                 let ranks = self.members.iter().enumerate();
@@ -82,7 +83,7 @@ impl Group {
         if self.is_ordered {
             return None;
         }
-        let is_ready = |it: &Member| it.rank(Qos::AtLeastOnce) == Some(BEST) && may(it);
+        let is_ready = |it: &Member| it.rank(self.set, Qos::AtLeastOnce) == Some(BEST) && may(it);
         self.members.get(self.less_busy(seed, is_ready)?)
     }
 

@@ -63,7 +63,7 @@ impl Client<'_, Connected> {
             self.state.remove_dormant(&filter);
             self.rewind();
         }
-        self.update_groups();
+        self.state.report_dormant_groups();
     }
 
     fn add_dormant(&mut self, subscription: Subscription, mark: DormantMark) {
@@ -153,7 +153,7 @@ impl Client<'_, Connected> {
                 .unsubscribe(&self.state.reference(), ended, done);
         }
         self.plan_check(None);
-        self.update_groups();
+        self.state.report_dormant_groups();
         self.end_awaiting();
     }
 
@@ -167,7 +167,7 @@ impl Client<'_, Connected> {
         }
         self.store_dormant(filters, None);
         self.rewind();
-        self.update_groups();
+        self.state.report_dormant_groups();
     }
 
     fn store_dormant(&mut self, filters: Vec<TopicFilter>, mark: Option<DormantMark>) {
@@ -178,21 +178,6 @@ impl Client<'_, Connected> {
             .services
             .inbox
             .set_dormant(&self.state.reference(), filters, mark, done);
-    }
-
-    /// A persistent member with a dormant shared subscription counts as absent, so that its group prefers the members
-    /// that still have the right.
-    fn update_groups(&mut self) {
-        let Some(dormancy) = self.state.dormancy_mut() else {
-            return;
-        };
-        let is_absent = dormancy.has_shared();
-        let was_absent = std::mem::replace(&mut dormancy.has_left_groups, is_absent);
-        if is_absent {
-            self.state.shares = None;
-        } else if was_absent {
-            self.mark_persistent_online();
-        }
     }
 
     /// Takes the result of a SUBSCRIBE or UNSUBSCRIBE, which replaces or removes dormant subscriptions.

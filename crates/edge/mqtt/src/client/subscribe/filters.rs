@@ -33,9 +33,6 @@ impl Client<'_, Connected> {
 
     /// Reports a persistent session as connected, so that publishers prefer it.
     pub(crate) fn mark_persistent_online(&mut self) {
-        if self.state.dormancy().is_some_and(|it| it.has_left_groups) {
-            return;
-        }
         let Some(persistent) = &self.state.persistent else {
             return;
         };
@@ -44,6 +41,7 @@ impl Client<'_, Connected> {
             incarnation: persistent.incarnation,
         };
         self.mark_online(&id);
+        self.state.report_dormant_groups();
     }
 
     fn mark_online(&mut self, id: &MemberId) {
