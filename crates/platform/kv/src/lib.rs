@@ -132,7 +132,7 @@ pub use timekeeper::Timekeeper;
 pub use wire::Wire;
 
 use bifrust_model::TenantNumber;
-use bifrust_storage::Keyspace;
+use bifrust_storage::{Keyspace, Read};
 
 /// Commands that were applied, by range and index.
 pub(crate) const RAFT_LOG: Keyspace = Keyspace("raft_log");
@@ -142,6 +142,12 @@ pub(crate) const KV_META: Keyspace = Keyspace("kv_meta");
 
 /// Rows of snapshots until all have come, by range.
 pub(crate) const KV_STAGING: Keyspace = Keyspace("kv_staging");
+
+/// Prepares a snapshot for a long read of these keyspaces and of [`KV_META`]. See [`Read::detach`].
+pub(crate) fn detached(mut snapshot: Box<dyn Read>, keyspaces: &[Keyspace]) -> Box<dyn Read> {
+    snapshot.detach(&[keyspaces, &[KV_META]].concat());
+    snapshot
+}
 
 /// The longest command that several replicas agree on. Its entry, and the row that it may become, fit into one
 /// message between nodes.

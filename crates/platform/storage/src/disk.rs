@@ -30,6 +30,7 @@ use crate::{
 };
 
 mod checksums;
+mod detached;
 mod garbage;
 mod journal;
 mod mark;
@@ -50,14 +51,15 @@ pub(crate) mod damage_tests;
 
 use checksums::Suspicion;
 pub(crate) use checksums::request_check;
+use detached::Pins;
 use journal::JournalSync;
 use mark::MarkFile;
 pub(crate) use mark::{drop_outdated_mark, note_start};
 use memtables::Memtables;
 use reclaim::{Fingerprint, Policy, Schedule};
-use retired::RetiredMemtables;
+use retired::Retired;
 pub(crate) use salvage::salvage;
-use snapshots::Snapshots;
+use snapshots::{DiskSnapshot, Snapshots};
 #[cfg(feature = "testing")]
 pub(crate) use tail::whole_batches;
 use tombstones::Tombstones;
@@ -105,7 +107,7 @@ fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(
 struct Disk {
     /// The first field, so that its thread releases the engine before the engine is closed.
     trickle: Trickle,
-    /// Each open read holds a clone, so that the reference count shows whether there are any.
+    /// Each open read holds a clone until it is detached, so that the reference count shows whether there are any.
     tables: Arc<Tables>,
     snapshots: Snapshots,
     db: Database,
@@ -125,7 +127,7 @@ struct Disk {
 /// map.
 struct Tables {
     all: Vec<Table>,
-    suspicion: Suspicion,
+    suspicion: Arc<Suspicion>,
 }
 
 /// An opened keyspace.
@@ -137,7 +139,8 @@ struct Table {
     /// Held while a memtable is sealed.
     sealing: Mutex<()>,
     /// Shared by all keyspaces.
-    retired: RetiredMemtables,
+    retired: Retired,
+    pins: Pins,
     /// Whether the memtable has to be flushed so that old journals can be removed.
     keeps_journals: AtomicBool,
     /// Size from which a compaction begins another table.
@@ -197,7 +200,7 @@ impl Disk {
         // The engine creates a folder for each keyspace and syncs its content, but not its name.
         let names = path.join("keyspaces");
         sync_folder(&names).map_err(|error| OpenError::from_io(names, error))?;
-        let retired = RetiredMemtables::default();
+        let retired = Retired::default();
         let tables = opened.into_iter().map(|(keyspace, rows)| {
             let is_counted = config.scanned.contains(&keyspace);
             let tombstones = is_counted.then(|| Tombstones::count_existing(&rows));
@@ -207,6 +210,7 @@ impl Disk {
                 tombstones,
                 sealing: Mutex::default(),
                 retired: retired.clone(),
+                pins: Pins::default(),
                 keeps_journals: AtomicBool::new(false),
                 table_bytes: table_bytes(keyspace, config),
                 found_tidy: Mutex::default(),
@@ -218,7 +222,7 @@ impl Disk {
             trickle: Trickle::start(path, db.clone(), written, mark, retired).map_err(io_error)?,
             tables: Arc::new(Tables {
                 all: tables,
-                suspicion: Suspicion::new(path),
+                suspicion: Arc::new(Suspicion::new(path)),
             }),
             snapshots: Snapshots::new(db.clone()),
             db,
@@ -453,10 +457,7 @@ impl Engine for Disk {
 
     fn snapshot(&self) -> Box<dyn Read> {
         let tables = self.tables.clone(); // first, so that `reclaim` misses no open read
-        Box::new(DiskSnapshot {
-            snapshot: self.snapshots.open(),
-            tables,
-        })
+        Box::new(DiskSnapshot::Attached(self.snapshots.open(), tables))
     }
 
     fn check(&self) -> Result<(), StorageError> {
@@ -495,47 +496,5 @@ impl Engine for Disk {
 
     fn disk_bytes(&self) -> u64 {
         self.db.disk_space().unwrap_or_default()
-    }
-}
-
-struct DiskSnapshot {
-    snapshot: fjall::Snapshot,
-    tables: Arc<Tables>,
-}
-
-impl Read for DiskSnapshot {
-    fn get(&self, ks: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let table = self.tables.rows(ks)?;
-        if !is_possible_key(key) {
-            return Ok(None);
-        }
-        let value = self.snapshot.get(table, key);
-        let value = value.map_err(|error| self.tables.suspicion.note(error))?;
-        Ok(value.map(Bytes::from))
-    }
-
-    fn range<'a>(
-        &'a self,
-        ks: Keyspace,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
-        direction: Direction,
-    ) -> Rows<'a> {
-        let table = match self.tables.rows(ks) {
-            Ok(table) => table,
-            Err(error) => return Box::new(std::iter::once(Err(error))),
-        };
-        match clamp_bounds(start, end) {
-            Some(bounds) => rows(
-                self.snapshot.range::<&[u8], _>(table, bounds),
-                direction,
-                self.tables.clone(),
-            ),
-            None => Box::new(std::iter::empty()),
-        }
-    }
-
-    fn removed(&self, ks: Keyspace) -> u64 {
-        self.tables.tombstones(ks)
     }
 }

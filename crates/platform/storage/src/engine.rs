@@ -57,6 +57,11 @@ pub trait Read: Send + Sync {
         (&[], None)
     }
 
+    /// Prepares a snapshot for a read that takes longer than a query. The snapshot then shows only these keyspaces, and
+    /// keeps only their present tables and memtables. Without this call, it keeps all later writes in memory and all
+    /// replaced tables on disk. Afterwards `get` costs as much as a `range`. Other readers ignore the call.
+    fn detach(&mut self, _keyspaces: &[Keyspace]) {}
+
     /// The first row at or after `key` and before `end`. A skip scan uses it for each step.
     fn seek(
         &self,
@@ -80,7 +85,7 @@ pub trait Engine: Read {
     /// writes, which contains at least the synced ones.
     fn sync(&self) -> Result<(), StorageError>;
 
-    /// The current rows, unaffected by later writes.
+    /// The current rows, unaffected by later writes. A long read must call [`Read::detach`].
     fn snapshot(&self) -> Box<dyn Read>;
 
     /// Reports whether background work has failed. Such an error is permanent.

@@ -180,7 +180,9 @@ fn run(engine: &dyn Engine, steps: &[Step]) {
         }
     }
     check_same(engine, &model);
-    for (snapshot, model) in snapshots {
+    for (mut snapshot, model) in snapshots {
+        check_same(&*snapshot, &model);
+        snapshot.detach(&BOTH);
         check_same(&*snapshot, &model);
     }
 }

@@ -133,6 +133,12 @@ impl Read for MemorySnapshot {
             Err(error) => Box::new(std::iter::once(Err(error))),
         }
     }
+
+    fn detach(&mut self, keyspaces: &[Keyspace]) {
+        let all = self.keyspaces.iter().copied().zip(self.tables.drain(..));
+        let (kept, tables): (Vec<_>, _) = all.filter(|(ks, _)| keyspaces.contains(ks)).unzip();
+        (self.keyspaces, self.tables) = (kept.into(), tables);
+    }
 }
 
 fn position(keyspaces: &[Keyspace], ks: Keyspace) -> Result<usize, StorageError> {

@@ -193,7 +193,7 @@ impl Store {
         &*self.owner.inner.engine
     }
 
-    /// The current rows, unaffected by later writes.
+    /// The current rows, unaffected by later writes. A long read must call [`Read::detach`].
     pub fn snapshot(&self) -> Box<dyn Read> {
         self.owner.inner.engine.snapshot()
     }

@@ -341,7 +341,8 @@ impl Coprocessor for Store {
     }
 
     fn lead(&mut self, read: &dyn Read, effects: &mut Vec<Effect>) -> Result<(), StorageError> {
-        let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
+        let rows =
+            (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read, Self::KEYSPACES));
         effects.extend(rows.map(Effect::Uncounted));
         let keys = self.keys.clone().filter(|_| self.is_replicated);
         effects.extend(keys.map(Effect::Led));

@@ -232,7 +232,8 @@ impl Coprocessor for Last {
         if self.prefixes.is_some() {
             self.keys = KeyFilter::counted();
         }
-        let rows = (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read));
+        let rows =
+            (self.counted.as_ref()).map(|storage| RangeRows::new(storage, read, Self::KEYSPACES));
         effects.extend(rows.map(Effect::Uncounted));
         Ok(())
     }

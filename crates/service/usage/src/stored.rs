@@ -35,9 +35,10 @@ struct Snapshot {
 }
 
 impl RangeRows {
-    /// Takes a snapshot. Call this in `Coprocessor::lead`, whose `read` has the bounds of the range.
-    pub fn new(store: &Store, read: &dyn Read) -> Self {
-        let ((start, end), read) = (read.span(), store.snapshot());
+    /// Takes a snapshot of `keyspaces`. Call this in `Coprocessor::lead`, whose `read` has the bounds of the range.
+    pub fn new(store: &Store, read: &dyn Read, keyspaces: &[Keyspace]) -> Self {
+        let ((start, end), mut read) = (read.span(), store.snapshot());
+        read.detach(keyspaces);
         let (start, end) = (start.to_vec(), end.map(<[u8]>::to_vec));
         Self(Arc::new(Snapshot { read, start, end }))
     }

@@ -177,7 +177,7 @@ fn a_range_counts_only_while_this_node_leads_it() {
     });
     let lead = |range| {
         let store = Store::memory(&[]);
-        stored.lead(RangeId(range), RangeRows::new(&store, store.read()));
+        stored.lead(RangeId(range), RangeRows::new(&store, store.read(), &[]));
     };
     let wait_for = |count| {
         let deadline = Instant::now() + Duration::from_secs(60);

@@ -97,7 +97,8 @@ impl LocalPart {
         rows: Box<dyn Read>,
         services: &[Service],
     ) -> Result<Vec<Box<dyn Part>>, OpenError> {
-        let rows = Arc::<dyn Read>::from(rows);
+        let keyspaces: Vec<_> = services.iter().map(|service| service.keyspaces).collect();
+        let rows = Arc::<dyn Read>::from(crate::detached(rows, &keyspaces.concat()));
         let mut parts: Vec<Box<dyn Part>> = Vec::new();
         for service in services {
             for range in meta::all_ranges(&*rows, service.name)? {

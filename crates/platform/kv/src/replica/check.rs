@@ -20,7 +20,7 @@ impl<C: Coprocessor> Replica<C> {
                 index, self.applied.index,
                 "entries behind a check are applied"
             );
-            let rows = disk.snapshot();
+            let rows = crate::detached(disk.snapshot(), C::KEYSPACES);
             out.hashing = Some(Hashing::new::<C>(&self.descriptor, (index, check), rows));
         }
     }

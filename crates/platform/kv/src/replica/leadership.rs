@@ -27,7 +27,9 @@ impl<C: Coprocessor> Replica<C> {
             self.coprocessor.handle_position(self.applied.index, bounds);
             (self.coprocessor).lead(&Within { read, bounds }, &mut effects)?;
             self.led_term = term;
-            self.leadership = Leadership::Counting(InitialScan::default(), disk.snapshot());
+            let mut rows = disk.snapshot();
+            rows.detach(C::COUNTED);
+            self.leadership = Leadership::Counting(InitialScan::default(), rows);
         }
         if let Leadership::Counting(initial_scan, rows) = &mut self.leadership {
             let read = &**rows;

@@ -156,7 +156,7 @@ impl<C: Coprocessor> Replica<C> {
                 }
                 sources += usize::from(outgoing.source.is_none());
                 outgoing.source = Some(Source {
-                    rows: disk.snapshot(),
+                    rows: crate::detached(disk.snapshot(), C::KEYSPACES),
                     applied: self.applied,
                     descriptor: self.descriptor.clone(),
                     snapshot: fetch.snapshot,

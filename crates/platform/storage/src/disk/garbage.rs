@@ -11,6 +11,8 @@ use std::fs::File;
 use fjall::{AbstractTree as _, SeqNo, UserKey};
 use lsm_tree::table::{Block, BlockHandle, IndexBlock};
 
+use super::Table;
+
 /// Number of bytes that are picked. The typical error is then below a tenth of the keyspace.
 const SAMPLES: u64 = 32;
 
@@ -24,7 +26,7 @@ const JITTER_STEPS: u64 = 1_024;
 pub(super) struct Garbage {
     /// Bytes that a compaction would drop.
     pub(super) free: u64,
-    /// Bytes of deleted or replaced rows that a compaction would copy because of an open read.
+    /// Bytes of deleted or replaced rows that a compaction cannot free because of an open read.
     pub(super) held: u64,
     /// Bytes of all tables.
     pub(super) total: u64,
@@ -39,7 +41,8 @@ struct Indexed {
 
 impl Garbage {
     /// Estimates the garbage, if compactions can drop the old versions below `horizon`.
-    pub(super) fn estimate(rows: &fjall::Keyspace, horizon: SeqNo) -> lsm_tree::Result<Self> {
+    pub(super) fn estimate(keyspace: &Table, horizon: SeqNo) -> lsm_tree::Result<Self> {
+        let (rows, first_unpinned) = (&keyspace.rows, keyspace.pins.first_unpinned());
         // The version keeps the files of its tables.
         let version = rows.tree.current_version();
         let total: u64 = version.iter_tables().map(|it| it.metadata.file_size).sum();
@@ -67,7 +70,7 @@ impl Garbage {
                 if current.is_some_and(|row| row.key.seqno == last_row.seqno) {
                     continue;
                 }
-                if last_row.seqno < horizon {
+                if last_row.seqno < horizon && table.id() >= first_unpinned {
                     garbage.free += share;
                 } else {
                     garbage.held += share;

@@ -15,6 +15,7 @@ mod schedule;
 use std::sync::Arc;
 
 use fjall::{AbstractTree as _, SeqNo};
+use lsm_tree::Guard as _;
 
 pub(super) use self::{policy::Policy, schedule::Schedule};
 use super::{Disk, Table, engine_error, garbage::Garbage, journal::NEW_JOURNAL_BYTES};
@@ -124,7 +125,7 @@ impl Pass<'_> {
     /// Compacts a keyspace if that frees enough.
     fn compact(&mut self, table: &Table) -> Result<(), StorageError> {
         let (rows, examined) = (&table.rows, fingerprint(table));
-        let garbage = Garbage::estimate(rows, self.horizon).map_err(tree_error)?;
+        let garbage = Garbage::estimate(table, self.horizon).map_err(tree_error)?;
         if !self.policy.compacts(garbage) {
             if !self.policy.without_load().compacts(garbage.released()) {
                 *table.found_tidy() = Some((examined, self.policy.without_load()));
@@ -227,7 +228,7 @@ fn watermark(disk: &Disk) -> SeqNo {
 
 /// Whether an open read may need old versions.
 fn has_reads(disk: &Disk) -> bool {
-    // Each snapshot and each open range holds a clone, and the engine holds one.
+    // Each attached snapshot and each open range holds a clone, and the engine holds one.
     Arc::strong_count(&disk.tables) > 1
 }
 
@@ -248,8 +249,9 @@ fn flushed_bytes(rows: &fjall::Keyspace, watermark: SeqNo) -> u64 {
 /// Whether the remaining rows need at most `bound` bytes. Stops reading above that.
 fn live_fits(rows: &fjall::Keyspace, bound: u64) -> Result<bool, StorageError> {
     let mut bytes = 0_u64;
-    for guard in rows.iter() {
-        let (key, value) = guard.into_inner().map_err(engine_error)?;
+    // Unlike `rows.iter()`, this opens no snapshot of the engine.
+    for guard in rows.tree.iter(SeqNo::MAX, None) {
+        let (key, value) = guard.into_inner().map_err(tree_error)?;
         bytes += key.len() as u64 + value.len() as u64 + ROW_BYTES;
         if bytes > bound {
             return Ok(false);

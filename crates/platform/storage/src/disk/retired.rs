@@ -2,20 +2,26 @@
 //!
 //! Freeing the rows of a full memtable takes up to 100 ms. The engine would do that while it holds the lock that every
 //! read and write of the keyspace needs, and mostly on the writer's thread that seals the next memtable.
+//! The same thread drops the versions of detached snapshots, which may delete gigabytes of replaced tables.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lsm_tree::Memtable;
 
+use super::detached::VersionReader;
+
 /// If released memtables of this size wait to be freed, the background thread is behind, and the engine frees further
 /// ones itself.
 const RELEASED_BYTES_MAX: u64 = 64 << 20;
 
-/// The memtables that take no more writes. Clones share them.
+/// The memtables that take no more writes, and the versions that are no longer read. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct RetiredMemtables(Arc<Mutex<Vec<Arc<Memtable>>>>);
+pub(super) struct Retired {
+    memtables: Arc<Mutex<Vec<Arc<Memtable>>>>,
+    versions: Arc<Mutex<Vec<VersionReader>>>,
+}
 
-impl RetiredMemtables {
+impl Retired {
     /// Adds a memtable that has just been sealed.
     pub(super) fn add(&self, memtable: Arc<Memtable>) {
         let mut all = self.lock();
@@ -25,14 +31,27 @@ impl RetiredMemtables {
         }
     }
 
-    /// Frees the memtables that neither the engine nor a reader uses any more.
+    /// Adds a version of a detached snapshot that was closed.
+    pub(super) fn add_version(&self, version: VersionReader) {
+        self.versions().push(version);
+    }
+
+    /// Frees the versions, and the memtables that neither the engine nor a reader uses any more.
     pub(super) fn free_released(&self) {
+        let versions = std::mem::take(&mut *self.versions());
+        drop(versions);
         let released: Vec<_> = self.lock().extract_if(.., |it| is_released(it)).collect();
         drop(released); // Without the lock, which writers need.
     }
 
+    fn versions(&self) -> MutexGuard<'_, Vec<VersionReader>> {
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Memtable>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memtables
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -86,7 +105,7 @@ mod tests {
             0,
             ValueType::Value,
         ));
-        let retired = RetiredMemtables::default();
+        let retired = Retired::default();
         let add_empty = || {
             retired.add(Arc::new(Memtable::new(1)));
             retired.lock().len()

@@ -4,9 +4,15 @@
 //! is only partly in the memtables. So no snapshot is opened during a write. Readers get a copy of the snapshot from
 //! before the write instead, and never wait for the write, which may itself wait for the disk.
 
-use std::sync::{Mutex, PoisonError, RwLock};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use fjall::{Database, OwnedWriteBatch, Snapshot};
+use bytes::Bytes;
+use fjall::{Database, OwnedWriteBatch, Readable as _, Snapshot};
+
+use super::{Tables, detached::Detached, rows};
+use crate::engine::{clamp_bounds, is_possible_key};
+use crate::{Direction, Keyspace, Read, Rows, StorageError};
 
 pub(super) struct Snapshots {
     db: Database,
@@ -43,6 +49,65 @@ impl Snapshots {
     }
 }
 
+/// A snapshot before and after [`Read::detach`].
+pub(super) enum DiskSnapshot {
+    Attached(Snapshot, Arc<Tables>),
+    Detached(Detached),
+}
+
+impl Read for DiskSnapshot {
+    fn get(&self, ks: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let Self::Attached(snapshot, tables) = self else {
+            let row = self.seek(ks, key, Bound::Included(key))?;
+            return Ok(row.map(|(_, value)| value));
+        };
+        let table = tables.rows(ks)?;
+        if !is_possible_key(key) {
+            return Ok(None);
+        }
+        let value = snapshot.get(table, key);
+        let value = value.map_err(|error| tables.suspicion.note(error))?;
+        Ok(value.map(Bytes::from))
+    }
+
+    fn range<'a>(
+        &'a self,
+        ks: Keyspace,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+        direction: Direction,
+    ) -> Rows<'a> {
+        let bounds = clamp_bounds(start, end);
+        let found = match self {
+            Self::Attached(snapshot, tables) => tables.rows(ks).map(|table| {
+                let found = snapshot.range::<&[u8], _>(table, bounds?);
+                Some(rows(found, direction, tables.clone()))
+            }),
+            Self::Detached(detached) => {
+                (detached.find(ks)).map(|version| Some(version.range(bounds?, direction)))
+            }
+        };
+        match found {
+            Ok(Some(rows)) => rows,
+            Ok(None) => Box::new(std::iter::empty()),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+
+    fn removed(&self, ks: Keyspace) -> u64 {
+        match self {
+            Self::Attached(_, tables) => tables.tombstones(ks),
+            Self::Detached(_) => 0,
+        }
+    }
+
+    fn detach(&mut self, keyspaces: &[Keyspace]) {
+        if let Self::Attached(snapshot, tables) = self {
+            *self = Self::Detached(Detached::new(snapshot, tables, keyspaces));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::ops::Bound::Unbounded;
@@ -73,7 +138,7 @@ mod tests {
             disk.write(batch).unwrap();
         };
         write(&[OTHER]);
-        let during = thread::scope(|scope| {
+        let mut during = thread::scope(|scope| {
             // Halts the write between its two rows.
             let _halt = tree(SECOND).get_version_history_lock();
             scope.spawn(|| write(&[FIRST, SECOND]));
@@ -84,6 +149,8 @@ mod tests {
             assert!(!has_row(&disk, FIRST), "a scan sees half a batch");
             disk.snapshot()
         });
+        assert_eq!(all.map(|it| has_row(&*during, it)), [false, false, true]);
+        during.detach(&all);
         assert_eq!(all.map(|it| has_row(&*during, it)), [false, false, true]);
         assert_eq!(all.map(|it| has_row(&*disk.snapshot(), it)), [true; 3]);
     }

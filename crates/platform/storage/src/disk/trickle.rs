@@ -24,7 +24,7 @@ use bifrust_threads::{Stop, Thread};
 use fjall::{Database, Keyspace};
 
 use self::{removed::Removable, tables::Tables};
-use super::{mark::MarkFile, numbered::Numbered, retired::RetiredMemtables};
+use super::{mark::MarkFile, numbered::Numbered, retired::Retired};
 
 /// Time between two checks of the files.
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
@@ -57,7 +57,7 @@ impl Trickle {
         db: Database,
         keyspaces: Vec<Keyspace>,
         mark: Arc<MarkFile>,
-        retired: RetiredMemtables,
+        retired: Retired,
     ) -> io::Result<Self> {
         let signals = Arc::new(Signals::default());
         let files = Files::of(path, db, keyspaces)?;
@@ -110,13 +110,7 @@ impl Files {
         })
     }
 
-    fn watch(
-        mut self,
-        stop: &Stop,
-        signals: &Signals,
-        mark: &MarkFile,
-        retired: &RetiredMemtables,
-    ) {
+    fn watch(mut self, stop: &Stop, signals: &Signals, mark: &MarkFile, retired: &Retired) {
         let (mut busy_at, mut marked_at) = (Instant::now(), Instant::now());
         let mut are_tables_due = true;
         while !stop.is_requested() {

@@ -72,7 +72,7 @@ impl<C: Coprocessor> Server<C> {
 
 impl<C: Coprocessor> Inner<C> {
     fn snapshot_of(&self, range: RangeId) -> Result<LocalPart, OpenError> {
-        let rows = self.store.snapshot();
+        let rows = crate::detached(self.store.snapshot(), C::KEYSPACES);
         let range = meta::descriptor(&*rows, range)?;
         LocalPart::new(rows.into(), Service::of::<C>(), range)
     }

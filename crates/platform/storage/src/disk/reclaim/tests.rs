@@ -155,9 +155,9 @@ fn garbage_is_estimated_from_deleted_and_replaced_rows() {
     for keyspace in [QUEUES, ROUTES] {
         node.put(keyspace, 0..4_000, 512);
         node.flush(keyspace);
-        let rows = node.disk.tables.rows(keyspace).unwrap();
+        let table = node.disk.tables.find(keyspace).unwrap();
         let percent = |horizon| {
-            let garbage = Garbage::estimate(rows, horizon).unwrap();
+            let garbage = Garbage::estimate(table, horizon).unwrap();
             [garbage.free, garbage.held].map(|bytes| bytes * 100 / garbage.total)
         };
         assert_eq!(percent(SeqNo::MAX), [0, 0]);
@@ -191,6 +191,54 @@ fn space_comes_back_after_the_snapshots_that_hold_it_are_closed() {
     drop(with_rows);
     node.two_minutes(|_| ());
     assert_eq!(node.table_mib(), 0);
+}
+
+#[test]
+fn a_detached_snapshot_keeps_its_rows_and_nothing_that_is_written_later() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::open(folder.path());
+    node.put(QUEUES, 0..1, 16);
+    node.flush(QUEUES);
+    node.put(QUEUES, 1..2, 16);
+    let mut snapshot = node.disk.snapshot();
+    snapshot.detach(&[QUEUES]);
+    node.delete(QUEUES, 0..1);
+    let rows = node.disk.tables.rows(QUEUES).unwrap();
+    let mut memtables = Vec::new();
+    for _ in 0..12 {
+        memtables.push(Arc::downgrade(&rows.tree.active_memtable()));
+        node.put(QUEUES, 1..3, 256 << 10);
+        node.flush(QUEUES);
+        rows.major_compact().unwrap();
+    }
+    node.disk.tables.all[0].retired.free_released();
+    let held = memtables.iter().filter(|it| it.strong_count() > 0).count();
+    assert!(held <= 4, "{held} memtables");
+    assert!(node.table_mib() <= 3, "{} MiB", node.table_mib());
+    let found = [0_u64, 1, 2].map(|row| snapshot.get(QUEUES, &row.to_be_bytes()).unwrap());
+    let value = |row| Some(Bytes::from(noise(row, 16)));
+    assert_eq!(found, [value(0), value(1), None]);
+    assert!(snapshot.get(ROUTES, b"key").is_err());
+}
+
+#[test]
+fn a_detached_snapshot_delays_only_the_compaction_of_its_own_tables() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = Node::open(folder.path());
+    for keyspace in [QUEUES, ROUTES] {
+        node.put(keyspace, 0..4, 1 << 20);
+        node.flush(keyspace);
+    }
+    let mut snapshot = node.disk.snapshot();
+    snapshot.detach(&[QUEUES]);
+    node.delete(QUEUES, 0..3);
+    node.delete(ROUTES, 0..4);
+    node.two_minutes(|_| ());
+    assert_eq!(node.table_mib(), 4);
+    drop(snapshot);
+    node.disk.tables.all[0].retired.free_released();
+    node.two_minutes(|_| ());
+    assert_eq!(node.table_mib(), 1);
 }
 
 #[test]
