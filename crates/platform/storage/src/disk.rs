@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use fjall::{
-    CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable,
+    CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable, SeqNo,
     compaction::Leveled,
     config::{CompressionPolicy, PartitioningPolicy},
 };
@@ -42,6 +42,8 @@ mod salvage;
 mod scan;
 mod sealing;
 mod snapshots;
+mod stalls;
+mod stored_options;
 mod tail;
 mod tombstones;
 mod trickle;
@@ -59,7 +61,9 @@ use memtables::Memtables;
 use reclaim::{Fingerprint, Policy, Schedule};
 use retired::Retired;
 pub(crate) use salvage::salvage;
+use sealing::Seals;
 use snapshots::{DiskSnapshot, Snapshots};
+use stalls::Stalls;
 #[cfg(feature = "testing")]
 pub(crate) use tail::whole_batches;
 use tombstones::Tombstones;
@@ -105,7 +109,8 @@ fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(
 }
 
 struct Disk {
-    /// The first field, so that its thread releases the engine before the engine is closed.
+    /// The first two fields, so that their threads release the engine before the engine is closed.
+    stalls: Stalls,
     trickle: Trickle,
     /// Each open read holds a clone until it is detached, so that the reference count shows whether there are any.
     tables: Arc<Tables>,
@@ -137,7 +142,11 @@ struct Table {
     /// Counts tombstones, in keyspaces that are scanned.
     tombstones: Option<Tombstones>,
     /// Held while a memtable is sealed.
-    sealing: Mutex<()>,
+    seals: Mutex<Seals>,
+    /// Held during a major compaction that may take long, and during a compaction of [`Stalls`].
+    compacting: Arc<Mutex<()>>,
+    /// Bytes of all memtables that were sealed since the start.
+    sealed_bytes: AtomicU64,
     /// Shared by all keyspaces.
     retired: Retired,
     pins: Pins,
@@ -206,9 +215,11 @@ impl Disk {
             let tombstones = is_counted.then(|| Tombstones::count_existing(&rows));
             Table {
                 keyspace,
+                seals: Mutex::new(Seals::at_start(&rows)),
                 rows,
                 tombstones,
-                sealing: Mutex::default(),
+                compacting: Arc::default(),
+                sealed_bytes: AtomicU64::new(0),
                 retired: retired.clone(),
                 pins: Pins::default(),
                 keeps_journals: AtomicBool::new(false),
@@ -219,6 +230,7 @@ impl Disk {
         let tables: Vec<_> = tables.collect();
         let written = tables.iter().map(|table| table.rows.clone()).collect();
         Ok(Self {
+            stalls: Stalls::default(),
             trickle: Trickle::start(path, db.clone(), written, mark, retired).map_err(io_error)?,
             tables: Arc::new(Tables {
                 all: tables,
@@ -235,6 +247,11 @@ impl Disk {
             memtables: Memtables::within(config),
             has_tombstones: AtomicBool::new(false),
         })
+    }
+
+    /// The sequence number below which the engine knows that no read needs old versions.
+    fn watermark(&self) -> SeqNo {
+        self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
     }
 
     /// Hands the buffer of the journal to the operating system.
@@ -272,7 +289,7 @@ fn try_open_database(
     keyspaces: &[Keyspace],
     config: &FjallConfig,
 ) -> fjall::Result<(Database, OpenedTables)> {
-    sealing::lift_stored_limits(path)?;
+    stored_options::update(path)?;
     let db = Database::builder(path)
         .cache_size(config.cache_bytes)
         // The buffer of the journal is written in `sync`, not after each batch.
@@ -293,6 +310,11 @@ fn try_open_database(
             // whole block, in memory. A partitioned index releases them part by part, which matters
             // for large rows.
             options.index_block_partitioning_policy = PartitioningPolicy::all(true);
+        }
+        if config.messages.contains(ks) {
+            // A whole filter stays in memory until its table is rewritten, which never happens to a lone queue: 2.4 bytes
+            // for each message. Partitions go through the cache.
+            options.filter_block_partitioning_policy = PartitioningPolicy::all(true);
         }
         options
     };
@@ -405,6 +427,7 @@ impl Engine for Disk {
             check_limits(op)?;
         }
         let (bytes, is_bulk) = (batch.bytes() as u64, batch.is_bulk());
+        let in_memory = bytes + batch.len() as u64 * memtables::ENTRY_BYTES;
         let mut changes = fjall::OwnedWriteBatch::with_capacity(self.db.clone(), batch.len());
         for op in batch.into_ops() {
             let Table {
@@ -437,6 +460,8 @@ impl Engine for Disk {
             self.next_seqno.fetch_max(seqno + 1, Ordering::Release);
         }
         self.reclaiming.note_write(bytes);
+        self.stalls
+            .delay(self, in_memory as f64 / self.memtables.bytes_max() as f64);
         self.memtables.note_write(bytes, is_bulk, self)
     }
 
@@ -462,6 +487,7 @@ impl Engine for Disk {
 
     fn check(&self) -> Result<(), StorageError> {
         self.tables.suspicion.check()?;
+        self.stalls.check(self);
         // `fjall` has no other public function that reports a failed flush or compaction.
         self.write_buffer()
     }
@@ -469,7 +495,7 @@ impl Engine for Disk {
     fn reclaim(&self, room: u64) -> Result<(), StorageError> {
         self.journal.close_removed();
         self.trickle.free_at_once();
-        reclaim::reclaim(self, room, Policy::NearlyFull)
+        reclaim::reclaim(self, room, Policy::NearlyFull, &[])
             .inspect_err(|_| self.tables.suspicion.raise())
     }
 

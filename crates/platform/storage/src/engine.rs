@@ -108,7 +108,7 @@ pub trait Engine: Read {
     }
 
     /// Removes tombstones that slow down scans, and frees the disk space of removed rows as far as
-    /// the load allows, with at most `room` bytes of temporary files. It may take seconds but
+    /// the load allows, with at most `room` bytes of temporary files. It may take minutes but
     /// blocks neither writes nor syncs.
     fn tidy(&self, _room: u64, _now: Instant) -> Result<(), StorageError> {
         Ok(())

@@ -19,11 +19,12 @@ use bifrust_versions::FolderFormat;
 use crate::{
     Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
     StorageError, WriteBatch, damage,
-    folder::{self, FolderLock},
+    folder::FolderLock,
     restoring,
     space::{self, SpaceProbe},
 };
 
+mod abandoned;
 mod loss;
 mod writer;
 
@@ -121,7 +122,7 @@ impl Store {
             on_fatal,
             on_damage,
         } = config;
-        let lock = folder::lock(&data_dir)?;
+        let lock = abandoned::lock_folder(&data_dir)?;
         restoring::check_finished(&data_dir)?;
         let engine_path = data_dir.join(ENGINE_FOLDER);
         let has_data = engine_path

@@ -26,7 +26,7 @@ pub(super) const REQUEST_FILE: &str = "check-tables";
 /// Watches the errors of an open engine for signs of damage.
 pub(super) struct Suspicion {
     folder: PathBuf,
-    /// The first error that showed damage.
+    /// The first error that showed damage or ended a compaction.
     damage: OnceLock<String>,
 }
 
@@ -52,6 +52,13 @@ impl Suspicion {
         engine_error(error)
     }
 
+    /// Handles an error after which the engine cannot continue.
+    pub(super) fn fail(&self, error: fjall::Error) {
+        let error = self.note(error);
+        self.raise();
+        self.damage.get_or_init(|| error.to_string());
+    }
+
     /// Makes the next start check all tables.
     pub(super) fn raise(&self) {
         if let Err(error) = request_check(&self.folder) {
@@ -59,7 +66,7 @@ impl Suspicion {
         }
     }
 
-    /// Fails if a read has met damage.
+    /// Fails if a read has met damage, or a compaction has failed.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         match self.damage.get() {
             Some(advice) => Err(StorageError::Engine(advice.clone())),

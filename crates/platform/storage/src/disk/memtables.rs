@@ -33,6 +33,9 @@ const FLUSH_WAIT: Duration = Duration::from_secs(60);
 /// during which syncs wait. Smaller flushes leave gaps for them.
 const BULK_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
+/// Bytes that the engine counts for an entry of a memtable beside its key and value.
+pub(super) const ENTRY_BYTES: u64 = size_of::<lsm_tree::InternalValue>() as u64;
+
 /// Limits for memtables that accept writes. Those being flushed may use as much again.
 #[derive(Debug)]
 pub(super) struct Memtables {
@@ -52,6 +55,11 @@ impl Memtables {
             unchecked: AtomicU64::new(0),
             journal_at_excess: AtomicU64::new(0),
         }
+    }
+
+    /// The size at which a memtable is flushed at the latest.
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.bytes_of_one.min(self.bytes_of_all).max(1)
     }
 
     /// Handles a write of `bytes`. Flushes the memtables that are due, and waits if flushes are too
@@ -97,6 +105,9 @@ impl Memtables {
             && self.journal_at_excess.fetch_max(newest, Ordering::Relaxed) < newest
         {
             for table in &disk.tables.all {
+                if table.looks_unflushed() {
+                    table.write_marker()?;
+                }
                 table.keeps_journals.store(true, Ordering::Relaxed);
             }
         }
@@ -224,13 +235,14 @@ mod tests {
     #[test]
     fn a_keyspace_with_few_writes_is_flushed_when_it_keeps_too_many_journals() {
         const QUIET: Keyspace = Keyspace("test.quiet");
+        const EMPTIED: Keyspace = Keyspace("test.emptied");
         let folder = tempfile::tempdir().unwrap();
         let config = FjallConfig {
             memtable_bytes: 4 << 20,
             journal_bytes_max: 64 << 20,
             ..FjallConfig::default()
         };
-        let disk = Disk::open(folder.path(), &[ROWS, QUIET], &config).unwrap();
+        let disk = Disk::open(folder.path(), &[ROWS, QUIET, EMPTIED], &config).unwrap();
         let write = |keyspace, rows| {
             let mut batch = WriteBatch::new();
             // The journal does not compress values as short as these.
@@ -239,6 +251,12 @@ mod tests {
             disk.write(batch).unwrap();
         };
         write(QUIET, 1);
+        // A keyspace that a compaction has emptied needs a new table, or the engine may keep all journals.
+        let emptied = disk.tables.find(EMPTIED).unwrap();
+        emptied.write_marker().unwrap();
+        while !emptied.flush().unwrap() {}
+        emptied.rows.major_compact().unwrap();
+        assert_eq!(emptied.rows.tree.get_highest_seqno(), None);
         let quiet = &disk.tables.rows(QUIET).unwrap().tree;
         let mut written_mb = 0;
         while !quiet.active_memtable().is_empty() {
@@ -247,6 +265,8 @@ mod tests {
             written_mb += 1;
         }
         assert!(written_mb > 64, "{written_mb}");
+        assert!(emptied.rows.tree.active_memtable().is_empty());
+        assert!(emptied.rows.tree.get_highest_seqno().is_some());
     }
 
     #[test]

@@ -7,12 +7,14 @@
 //!
 //! A pass does these steps for all keyspaces, as far as the [`Policy`] finds them worthwhile. They
 //! need temporary space, and a flush that runs out of space is fatal. So each step runs only if its
-//! whole output certainly fits.
+//! whole output fits.
 
 mod policy;
 mod schedule;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+use std::{iter, thread};
 
 use fjall::{AbstractTree as _, SeqNo};
 use lsm_tree::Guard as _;
@@ -28,26 +30,47 @@ const ROW_BYTES: u64 = 64;
 const TABLE_BYTES: u64 = 64 * 1024;
 
 /// Upper estimate of the bytes for [`Table::write_marker`]: the journal has its key, and so have the
-/// data, both levels of the index and the bounds of a table.
-const MARKER_BYTES: u64 = 6 * KEY_BYTES_MAX as u64;
+/// data, both levels of the index, the index of the filter and the bounds of a table.
+const MARKER_BYTES: u64 = 7 * KEY_BYTES_MAX as u64;
 
 /// Closed snapshots after which the engine checks which old versions are still readable.
 const SNAPSHOTS_PER_CHECK: usize = 10_000;
+
+/// The estimate of the garbage is wrong by less than this fraction of a keyspace, with rare exceptions. For these, a
+/// healthy disk has as much space again.
+const ESTIMATE_ERROR: u64 = 4;
+
+/// The compaction of a keyspace from this size on waits for the engine's threads before, and for readers afterwards.
+const LARGE_BYTES: u64 = 128 << 20;
+const WAIT_POLL: Duration = Duration::from_millis(50);
+const WAIT_POLLS: usize = 20;
+
+/// Replaced tables are deleted at this speed, which leaves the disk time for syncs.
+const DELETED_BYTES_PER_MS: u64 = 2 << 20;
 
 /// The highest sequence number of a keyspace, and the bytes of its tables. While both stay as they
 /// are, the keyspace gets no more garbage.
 pub(super) type Fingerprint = (Option<SeqNo>, u64);
 
 /// Whether a pass may find something to do. Reads no files.
-fn has_work(disk: &Disk, policy: Policy) -> bool {
+fn has_work(disk: &Disk, policy: Policy, flush_gaps: &[Duration]) -> bool {
     let has_old_tables = |table: &Table| table.rows.tree.version_free_list_len() > 0;
-    let may_shrink = |table| has_old_tables(table) || may_have_garbage(table, policy);
+    let may_shrink = |(table, gap): (&Table, &Duration)| {
+        has_old_tables(table) || may_have_garbage(table, policy, *gap)
+    };
     // If the size of the journals is unknown, the pass reports the error.
-    disk.tables.all.iter().any(may_shrink) || are_journals_due(disk, policy).unwrap_or(true)
+    disk.tables.all.iter().zip(flush_gaps).any(may_shrink)
+        || are_journals_due(disk, policy).unwrap_or(true)
 }
 
-/// Runs one pass, with at most `room` bytes of temporary files.
-pub(super) fn reclaim(disk: &Disk, room: u64, policy: Policy) -> Result<(), StorageError> {
+/// Runs one pass, with at most `room` bytes of temporary files. `flush_gaps` has the time between two flushes of each
+/// keyspace, if the policy needs it.
+pub(super) fn reclaim(
+    disk: &Disk,
+    room: u64,
+    policy: Policy,
+    flush_gaps: &[Duration],
+) -> Result<(), StorageError> {
     // Reads that start later see all tombstones that exist now.
     let visible = disk.snapshots.open().seqno();
     let is_read = has_reads(disk);
@@ -58,12 +81,16 @@ pub(super) fn reclaim(disk: &Disk, room: u64, policy: Policy) -> Result<(), Stor
         policy,
         room,
         is_read,
-        horizon: if is_read { watermark(disk) } else { visible },
+        horizon: if is_read { disk.watermark() } else { visible },
     };
     pass.free_journals()?;
-    for table in &disk.tables.all {
-        if may_have_garbage(table, policy) {
-            pass.compact(table)?;
+    let flush_gaps = flush_gaps
+        .iter()
+        .copied()
+        .chain(iter::repeat(Duration::MAX));
+    for (table, flush_gap) in disk.tables.all.iter().zip(flush_gaps) {
+        if may_have_garbage(table, policy, flush_gap) {
+            pass.compact(table, flush_gap)?;
         }
     }
     drop_old_tables(disk)
@@ -75,7 +102,7 @@ pub(super) fn drop_old_tables(disk: &Disk) -> Result<(), StorageError> {
     // All reads that start from here on see at least this sequence number.
     let visible = disk.snapshots.open().seqno();
     let oldest_read = if has_reads(disk) {
-        watermark(disk)
+        disk.watermark()
     } else {
         visible
     };
@@ -123,11 +150,11 @@ impl Pass<'_> {
     }
 
     /// Compacts a keyspace if that frees enough.
-    fn compact(&mut self, table: &Table) -> Result<(), StorageError> {
+    fn compact(&mut self, table: &Table, flush_gap: Duration) -> Result<(), StorageError> {
         let (rows, examined) = (&table.rows, fingerprint(table));
         let garbage = Garbage::estimate(table, self.horizon).map_err(tree_error)?;
-        if !self.policy.compacts(garbage) {
-            if !self.policy.without_load().compacts(garbage.released()) {
+        if !self.policy.compacts(garbage, flush_gap) {
+            if !(self.policy.without_load()).compacts(garbage.released(), Duration::MAX) {
                 *table.found_tidy() = Some((examined, self.policy.without_load()));
             }
             return Ok(());
@@ -138,11 +165,16 @@ impl Pass<'_> {
         }
         let (before, newest) = (rows.disk_space(), rows.tree.get_highest_persisted_seqno());
         let bound = self.room.saturating_sub(TABLE_BYTES);
-        if before > bound && (self.is_read || !live_fits(rows, bound)?) {
+        let needed = match self.policy {
+            Policy::NearlyFull => before,
+            Policy::Healthy { .. } => {
+                before.saturating_sub(garbage.free.saturating_sub(garbage.total / ESTIMATE_ERROR))
+            }
+        };
+        if needed > bound && (self.is_read || !live_fits(rows, bound)?) {
             return Ok(());
         }
-        let compact = || (rows.tree).major_compact(table.table_bytes, watermark(self.disk));
-        (self.disk.trickle.while_compacting(compact)).map_err(tree_error)?;
+        (self.disk.trickle).while_compacting(|| major_compact(self.disk, table))?;
         let after = rows.disk_space();
         self.room = self.room.saturating_sub(after);
         if self.policy == Policy::NearlyFull {
@@ -172,7 +204,7 @@ impl Pass<'_> {
         if rows.sealed_memtable_count() == 0 && rows.tree.active_memtable().is_empty() {
             return Ok(true);
         }
-        let needed = flushed_bytes(rows, watermark(self.disk)) + TABLE_BYTES;
+        let needed = flushed_bytes(rows, self.disk.watermark()) + TABLE_BYTES;
         Ok(self.take_room(needed) && self.disk.trickle.while_compacting(|| table.flush())?)
     }
 
@@ -194,12 +226,46 @@ impl Pass<'_> {
     }
 }
 
+/// Rewrites all tables of a keyspace, and deletes the old ones.
+fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
+    let tree = &table.rows.tree;
+    let polls = if tree.disk_space() >= LARGE_BYTES {
+        WAIT_POLLS
+    } else {
+        0
+    };
+    // After a flush, the engine's threads look for a compaction. They would wait for this one, and one of them would spin.
+    for _ in 0..polls {
+        thread::sleep(WAIT_POLL);
+        if disk.db.active_compactions() == 0 {
+            break;
+        }
+    }
+    let compacting = (table.compacting.lock()).unwrap_or_else(PoisonError::into_inner);
+    // The last owner of a table deletes its file. The engine would do so under the lock that reads and writes need.
+    let replaced: Vec<_> = tree.current_version().iter_tables().cloned().collect();
+    (tree.major_compact(table.table_bytes, disk.watermark())).map_err(tree_error)?;
+    drop(compacting);
+    drop_old_tables(disk)?;
+    for _ in (0..polls).take_while(|_| tree.version_free_list_len() > 0) {
+        thread::sleep(WAIT_POLL);
+        check_snapshots(disk);
+        drop_old_tables(disk)?;
+    }
+    for old in replaced {
+        thread::sleep(Duration::from_millis(
+            old.metadata.file_size / DELETED_BYTES_PER_MS,
+        ));
+    }
+    Ok(())
+}
+
 fn fingerprint(table: &Table) -> Fingerprint {
     (table.rows.tree.get_highest_seqno(), table.rows.disk_space())
 }
 
-fn may_have_garbage(table: &Table, policy: Policy) -> bool {
-    policy.examines(table.rows.disk_space())
+fn may_have_garbage(table: &Table, policy: Policy, flush_gap: Duration) -> bool {
+    policy.examines(table.rows.disk_space(), flush_gap)
         && *table.found_tidy() != Some((fingerprint(table), policy.without_load()))
 }
 
@@ -214,16 +280,11 @@ fn can_journals_shrink(disk: &Disk) -> Result<bool, StorageError> {
     Ok(disk.db.journal_count() > 1 || bytes > NEW_JOURNAL_BYTES)
 }
 
-/// Makes the engine update its [`watermark`]. Otherwise it does so only when it seals a memtable.
+/// Makes the engine update its [`Disk::watermark`]. Otherwise it does so only when it seals a memtable.
 fn check_snapshots(disk: &Disk) {
     for _ in 0..SNAPSHOTS_PER_CHECK {
         drop(disk.db.snapshot());
     }
-}
-
-/// The sequence number below which the engine knows that no read needs old versions.
-fn watermark(disk: &Disk) -> SeqNo {
-    disk.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
 }
 
 /// Whether an open read may need old versions.

@@ -37,6 +37,8 @@ fn row(n: u64) -> WriteBatch {
 struct Reluctant {
     inner: Box<dyn Engine>,
     sync: Mutex<mpsc::Receiver<Result<(), StorageError>>>,
+    /// Ends the first call of `reclaim`.
+    compaction: Mutex<Option<mpsc::Receiver<()>>>,
 }
 
 impl Read for Reluctant {
@@ -72,6 +74,15 @@ impl Engine for Reluctant {
         Ok(())
     }
 
+    fn reclaim(&self, _room: u64) -> Result<(), StorageError> {
+        if let Some(end) = self.compaction.lock().unwrap().take() {
+            let _ = end.recv_timeout(Duration::from_secs(60));
+            // The folder is still locked when the test opens it again.
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        Ok(())
+    }
+
     fn disk_bytes(&self) -> u64 {
         0
     }
@@ -84,6 +95,7 @@ fn reluctant(unsynced_max: usize, on_fatal: FatalHandler) -> (Store, Permit) {
     let engine = Reluctant {
         inner: Box::new(crate::open_memory(&[ROWS])),
         sync: Mutex::new(sync),
+        compaction: Mutex::default(),
     };
     let inner = Inner::new(Box::new(engine), unsynced_max, on_fatal);
     (

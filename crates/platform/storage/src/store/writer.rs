@@ -9,7 +9,7 @@ use std::{
 
 use bifrust_threads::Thread;
 
-use super::{Done, FreeSpaceFloor, Inner, SpaceProbe};
+use super::{Done, FreeSpaceFloor, Inner, SpaceProbe, abandoned};
 use crate::{Engine, StorageError};
 
 /// Time between checks of the free space under load, and while it is too low.
@@ -42,8 +42,7 @@ pub(super) struct Writer {
     synced_at: Option<Instant>,
     floor: Option<FloorWatch>,
     checked_at: Option<Instant>,
-    /// The last maintenance thread. At most one runs at a time. The end of the writer joins it, so that the folder can
-    /// be opened again.
+    /// The last maintenance thread. At most one runs at a time.
     maintenance: Option<Thread>,
     reclaimed_at: Option<Instant>,
     /// The empty list of the last round, to reuse its memory.
@@ -74,6 +73,9 @@ impl Writer {
 
     pub(super) fn run(mut self) {
         while self.round() {}
+        if let Some(maintenance) = self.maintenance.take() {
+            abandoned::join_or_abandon(maintenance);
+        }
     }
 
     /// Runs one round. Returns false after the last one.

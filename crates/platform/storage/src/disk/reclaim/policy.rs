@@ -1,5 +1,7 @@
 //! Decides which steps of a pass are worth their cost.
 
+use std::time::Duration;
+
 use super::super::{garbage::Garbage, journal::NEW_JOURNAL_BYTES};
 
 const MIB: u64 = 1024 * 1024;
@@ -22,13 +24,13 @@ const CHEAP_COPY_BYTES: u64 = 32 * MIB;
 const READ_SPEED: u64 = 256 * MIB;
 const WRITE_SPEED: u64 = 64 * MIB;
 
-/// Longest estimated time for a compaction. The engine's own compactions wait meanwhile, and so does
-/// a stop of the node.
-const COMPACTION_SECONDS_MAX: u64 = 10;
+/// This much garbage is freed despite the pause and [`REFILL_SECONDS`], if it is three quarters of a keyspace. Such a
+/// compaction costs less than the flushes that wrote the garbage. The engine would leave it in its last level.
+const URGENT_BYTES: u64 = 256 * MIB;
 
-/// Bytes that may be written during a compaction. The engine slows writes down when 20 flushed
-/// memtables of a keyspace wait for its compaction.
-const WRITTEN_MEANWHILE_MAX: u64 = 64 * MIB;
+/// Flushes of a keyspace that may pile up during its compaction, or twice as many if that is urgent. Writes are
+/// [delayed](super::super::stalls) from 20.
+const FLUSHES_MEANWHILE_MAX: u32 = 5;
 
 /// Bytes per second up to which journals are removed early. It then takes a minute to fill one.
 const QUIET_LOAD: u64 = MIB;
@@ -74,26 +76,28 @@ impl Policy {
     }
 
     /// Whether tables of `total` bytes would be compacted if they had nothing but garbage.
-    pub(super) fn examines(self, total: u64) -> bool {
-        self.compacts(Garbage {
+    pub(super) fn examines(self, total: u64, flush_gap: Duration) -> bool {
+        let garbage = Garbage {
             free: total,
             held: 0,
             total,
-        })
+        };
+        self.compacts(garbage, flush_gap)
     }
 
-    /// Whether to compact a keyspace.
-    pub(super) fn compacts(self, garbage: Garbage) -> bool {
+    /// Whether to compact a keyspace, which is flushed once per `flush_gap`.
+    pub(super) fn compacts(self, garbage: Garbage, flush_gap: Duration) -> bool {
         let (free, kept) = (garbage.free, garbage.kept());
         let Self::Healthy { load, is_paused } = self else {
             return free >= FULL_FREED_MIN.max(garbage.total / FULL_FREED_SHARE);
         };
         let seconds = garbage.total.div_ceil(READ_SPEED) + kept / WRITE_SPEED;
-        !is_paused
+        let is_urgent = free >= URGENT_BYTES.max(3 * kept);
+        let is_worthwhile = !is_paused
             && free >= FREED_MIN.max(load.saturating_mul(REFILL_SECONDS))
-            && kept <= free.max(CHEAP_COPY_BYTES)
-            && seconds <= COMPACTION_SECONDS_MAX
-            && load.saturating_mul(seconds) <= WRITTEN_MEANWHILE_MAX
+            && kept <= free.max(CHEAP_COPY_BYTES);
+        let flushes = FLUSHES_MEANWHILE_MAX * if is_urgent { 2 } else { 1 };
+        (is_urgent || is_worthwhile) && Duration::from_secs(seconds) / flushes <= flush_gap
     }
 }
 
@@ -117,17 +121,24 @@ mod tests {
             (0, 8, 16, true),
             (0, 100, 200, false),
             (0, 400, 350, true),
-            (0, 1_000, 900, false),
+            (0, 1_000, 900, true),
+            (0, 100_000, 0, true),
+            (1, 15_000, 100, true),
+            (5, 2_100, 1_900, false),
             (10, 400, 0, true),
             (10, 200, 0, false),
-            (10, 4_000, 0, false),
+            (10, 4_000, 0, true),
+            (10, 15_000, 0, false),
+            (50, 700, 50, true),
+            (50, 300, 200, false),
         ] {
             let garbage = Garbage {
                 free: free * MIB,
                 held: 0,
                 total: (free + kept) * MIB,
             };
-            let compacts = healthy(load).compacts(garbage);
+            let flush_gap = Duration::from_secs(32).checked_div(load as u32);
+            let compacts = healthy(load).compacts(garbage, flush_gap.unwrap_or(Duration::MAX));
             assert_eq!(compacts, expected, "{load}, {free}, {kept}");
         }
     }

@@ -14,7 +14,7 @@ use crate::StorageError;
 /// Time between two checks for work, over which the load is measured.
 pub(super) const PERIOD: Duration = Duration::from_secs(15);
 
-/// Time after a pass in which no keyspace is examined or compacted, as a multiple of its duration.
+/// Time after a pass in which only urgent compactions run, as a multiple of its duration.
 const PAUSE: u32 = 20;
 
 /// Longest pause, so that a slow pass in the middle of a delivery does not delay the one after it.
@@ -30,8 +30,34 @@ pub(in crate::disk) struct Schedule {
 struct State {
     period_began: Instant,
     paused_until: Instant,
+    /// The bytes that were written to each keyspace before the current period.
+    written_before: Vec<u64>,
+    /// The time between two flushes of each keyspace, at the load of the last period.
+    flush_gaps: Vec<Duration>,
     /// The policy for a pass that is due.
     due: Option<Policy>,
+}
+
+impl State {
+    /// Handles a period in which the node has written `of_node` bytes. A keyspace is flushed when its memtable is full,
+    /// and when the journals are.
+    fn measure_flushes(&mut self, disk: &Disk, of_node: u64, period: Duration) {
+        let gap = |limit: u64, written: u64| {
+            let seconds = period.as_secs_f64() * limit as f64 / written as f64;
+            Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+        };
+        let of_journals = gap(disk.journal_bytes_max, of_node);
+        self.written_before.resize(disk.tables.all.len(), 0);
+        self.flush_gaps.clear();
+        for (table, before) in disk.tables.all.iter().zip(&mut self.written_before) {
+            let total = table.written_bytes();
+            self.flush_gaps.push(match total.saturating_sub(*before) {
+                0 => Duration::MAX,
+                written => gap(disk.memtables.bytes_max(), written).min(of_journals),
+            });
+            *before = total;
+        }
+    }
 }
 
 impl Schedule {
@@ -41,6 +67,8 @@ impl Schedule {
             state: Mutex::new(State {
                 period_began: now,
                 paused_until: now,
+                written_before: Vec::new(),
+                flush_gaps: Vec::new(),
                 due: None,
             }),
         }
@@ -57,11 +85,13 @@ impl Schedule {
         let elapsed = now.saturating_duration_since(state.period_began);
         if elapsed >= PERIOD {
             state.period_began = now;
+            let written = self.written.swap(0, Ordering::Relaxed);
+            state.measure_flushes(disk, written, elapsed);
             let policy = Policy::Healthy {
-                load: self.written.swap(0, Ordering::Relaxed) / elapsed.as_secs(),
+                load: written / elapsed.as_secs(),
                 is_paused: now < state.paused_until,
             };
-            state.due = has_work(disk, policy).then_some(policy);
+            state.due = has_work(disk, policy, &state.flush_gaps).then_some(policy);
         }
         state.due.is_some()
     }
@@ -77,7 +107,8 @@ impl Schedule {
             return Ok(());
         };
         let begun = Instant::now();
-        let result = reclaim(disk, room, policy);
+        let flush_gaps = self.state().flush_gaps.clone();
+        let result = reclaim(disk, room, policy, &flush_gaps);
         let took = begun.elapsed();
         let mut state = self.state();
         state.paused_until = (now + took + (took * PAUSE).min(PAUSE_MAX)).max(state.paused_until);

@@ -255,6 +255,24 @@ fn a_busy_engine_is_left_alone() {
 }
 
 #[test]
+fn a_flood_delays_only_the_compaction_of_the_flooded_keyspace() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = Node::open(folder.path());
+    for keyspace in [QUEUES, ROUTES] {
+        node.put(keyspace, 0..4, 1 << 20);
+        node.flush(keyspace);
+        node.delete(keyspace, 0..4);
+    }
+    node.two_minutes(|node| {
+        let sealed = &node.disk.tables.find(QUEUES).unwrap().sealed_bytes;
+        sealed.fetch_add(10_000 * MIB, std::sync::atomic::Ordering::Relaxed);
+    });
+    assert_eq!(node.table_mib(), 4);
+    node.two_minutes(|_| ());
+    assert_eq!(node.table_mib(), 0);
+}
+
+#[test]
 fn a_quiet_engine_removes_full_journals() {
     for is_stuck in [false, true] {
         let folder = tempfile::tempdir().unwrap();

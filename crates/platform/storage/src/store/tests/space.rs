@@ -135,3 +135,23 @@ fn standard_free_space_limit_is_a_share_with_bounds() {
     assert_eq!(FreeSpaceFloor::Standard.bytes(64 << 20), 32 << 20);
     assert_eq!(FreeSpaceFloor::Standard.bytes(1 << 40), 512 << 20);
 }
+
+#[test]
+fn a_stop_does_not_wait_for_a_long_compaction_but_the_next_start_does() {
+    let folder = tempfile::tempdir().unwrap();
+    let (end, compaction) = mpsc::channel();
+    let engine = Reluctant {
+        inner: Box::new(crate::open_memory(&[ROWS])),
+        sync: Mutex::new(mpsc::channel().1),
+        compaction: Mutex::new(Some(compaction)),
+    };
+    let inner = Inner {
+        _lock: Some(crate::folder::lock(folder.path()).unwrap()),
+        ..Inner::new(Box::new(engine), 1 << 20, no_fatal())
+    };
+    let full = Box::new(|| Ok(Space { total: 1, free: 0 }));
+    let floor = Some(FloorWatch::new(full, FreeSpaceFloor::Bytes(1)));
+    drop(Store::start(inner, Manifest::ephemeral(), None, Duration::ZERO, floor).unwrap());
+    end.send(()).expect("the compaction is still running");
+    Store::open(config(folder.path()), &[ROWS]).unwrap();
+}
