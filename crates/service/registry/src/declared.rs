@@ -235,18 +235,22 @@ impl Item {
 
     /// The lowest cluster version whose programs can all read it.
     pub fn protocol(&self) -> u16 {
-        let settings: Vec<&str> = match self {
-            Self::Tenant(state) => state.settings.names().chain(state.chosen.names()).collect(),
+        let of_settings = match self {
+            Self::Tenant(state) => state
+                .settings
+                .versions()
+                .chain(state.chosen.versions())
+                .max(),
             Self::Plan(plan) => {
                 let adjustable = plan.adjustable.keys().map(String::as_str);
-                plan.settings.names().chain(adjustable).collect()
+                adjustable
+                    .filter_map(crate::overrides::version_of_setting)
+                    .chain(plan.settings.versions())
+                    .max()
             }
-            _ => Vec::new(),
+            _ => None,
         };
-        settings
-            .into_iter()
-            .filter_map(crate::overrides::version_of_setting)
-            .fold(self.protocol_of_fields(), u16::max)
+        self.protocol_of_fields().max(of_settings.unwrap_or(0))
     }
 
     /// The cluster version that the item needs apart from its settings.

@@ -83,6 +83,16 @@ pub(crate) fn version_of_setting(name: &str) -> Option<u16> {
     Switch::named(name).map(Switch::protocol).or_else(period)
 }
 
+/// The cluster version that a number needs, if earlier programs would refuse it for this setting.
+fn version_of_number(name: &str, number: u64) -> Option<u16> {
+    let earlier_max = match name {
+        "SessionInboxSize" => 10_000_000,
+        "SessionInboxBytes" => 16 << 30,
+        _ => return None,
+    };
+    (number > earlier_max).then_some(bifrust_versions::QUEUE_INDEX)
+}
+
 /// The value of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SettingValue {
@@ -147,8 +157,14 @@ impl Overrides {
             .any(|(name, value)| name == switch.name() && *value == SettingValue::Switch(true))
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(name, _)| *name)
+    /// The cluster versions that these settings and their values need.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = u16> {
+        self.values().filter_map(|(name, value)| {
+            version_of_setting(name).or_else(|| match value {
+                SettingValue::Number(number) => version_of_number(name, *number),
+                _ => None,
+            })
+        })
     }
 
     /// Whether no setting is set.
@@ -252,6 +268,21 @@ mod tests {
                 let settings = overrides.over(&Settings::default());
                 assert_eq!(serde_json::to_value(settings).unwrap()[known.name], value);
             }
+        }
+    }
+
+    #[test]
+    fn queue_limits_above_the_earlier_maxima_wait_for_the_cluster_version() {
+        for (name, earlier_max) in [
+            ("SessionInboxSize", 10_000_000),
+            ("SessionInboxBytes", 16 << 30),
+        ] {
+            let versions = [earlier_max, earlier_max + 1].map(|number| {
+                Overrides(vec![(name, SettingValue::Number(number))])
+                    .versions()
+                    .max()
+            });
+            assert_eq!(versions, [None, Some(bifrust_versions::QUEUE_INDEX)]);
         }
     }
 
