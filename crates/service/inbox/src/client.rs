@@ -18,7 +18,7 @@ pub use listing::SubscriptionPage;
 pub use reconcile::Reconciliation;
 pub use restore::Lookup;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 
 use bifrust_dist::{Deliverer, Dist};
@@ -35,10 +35,10 @@ use crate::gather::{Start, gather};
 use crate::metrics::Metrics;
 use crate::schema::Prefix;
 use crate::server::{
-    Hub, Leads, Online, Presence, Reporting, RouteEnd, RouteLimit, RouteLocks, RouteRepair, Routes,
-    Task, Tasks, Tenants, Timer, count_effects,
+    Hub, Reporting, RouteEnd, RouteLimit, RouteLocks, RouteRepair, Routes, Task, Tasks, Tenants,
+    count_effects,
 };
-use crate::store::{Bounds, Command, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store};
+use crate::store::{Bounds, Command, HeadMemory, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store};
 use crate::{Config, InboxError, OtherNodes, Owner, SessionLimits, SessionRanges, WillSender};
 
 /// Longest client identifier of a persistent session, in bytes. The tenants' setting allows at most
@@ -123,33 +123,17 @@ impl Inbox {
         reporting: Reporting,
         config: Config,
     ) -> Result<(Self, Tasks), OpenError> {
-        let hub = Arc::new(Hub {
-            losses: OnceLock::new(),
-            online: Online::new(),
-            full: Default::default(),
-            full_members: Default::default(),
-            absent_members: Default::default(),
-            led: Leads::new(node.is_replicated()),
-            routes: Arc::downgrade(&routes),
-            passing_on: Default::default(),
-            presence: Presence::new(node.is_replicated()),
-            awaited: Mutex::default(),
-            timer: Timer::new(clock.clone(), &config),
-            clock,
-            reporting,
-            tenants,
-            owner: OnceLock::new(),
-            node: OnceLock::new(),
-            others: OnceLock::new(),
-            leads: AtomicBool::new(false),
-        });
+        let hub = Arc::new(Hub::new(node, &routes, tenants, clock, reporting, &config));
         let handler = hub.clone();
-        let (is_replicated, heads_bytes_max) = (node.is_replicated(), config.heads_bytes_max);
+        let (is_replicated, memory) = (
+            node.is_replicated(),
+            HeadMemory::new(config.heads_bytes_max),
+        );
         let stored =
             (hub.reporting.usage.clone()).map(|usage| Stored::new(usage, crate::store::count));
         let counted = stored.as_ref().map(|_| node.store().clone());
         let make = move || {
-            let store = Store::within(heads_bytes_max).counted(counted.clone());
+            let store = Store::within(memory.clone()).counted(counted.clone());
             if is_replicated {
                 store.replicated()
             } else {
@@ -273,6 +257,7 @@ impl Inbox {
         let hub = &self.inner.hub;
         if hub.others.get().is_none() {
             hub.timer.add_now(Task::SCAN);
+            hub.timer.add_now(Task::SURVEY);
         }
         hub.timer.start();
     }
@@ -403,6 +388,7 @@ pub(crate) fn bounds(settings: &Settings) -> Bounds {
         drops_oldest_qos0: settings.qos0_drop_oldest,
         drops_held: false,
         now_ms: None,
+        long_from: None,
     }
 }
 

@@ -6,9 +6,12 @@ use std::time::Duration;
 /// Bounds of the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Memory for the state of sessions in use, 8 MiB to 4 GiB. A session takes about 0.5 KiB, plus
-    /// 4 bytes per queued message. With less memory, sessions are read from disk again more often.
+    /// Memory for the state of sessions in use, in all ranges of the node, 8 MiB to 4 GiB. A session takes about
+    /// 0.5 KiB, plus 4 bytes per message of a short queue. With less memory, sessions are read from disk again more often.
     pub heads_bytes_max: usize,
+    /// A queue is long from this many messages on, or from 512 times as many bytes; 1 to 16,384. A long queue is
+    /// never read as a whole, but costs a few more writes.
+    pub long_queue_min: u32,
     /// Maximum number of sessions per insert command, 16 to 4,096. Large commands delay others;
     /// small ones store more copies of the message in the log.
     pub targets_max: NonZeroUsize,
@@ -30,6 +33,7 @@ impl Default for Config {
         let positive = |n| NonZeroUsize::new(n).expect("the literals are above 0");
         Self {
             heads_bytes_max: 64 << 20,
+            long_queue_min: 4_096,
             targets_max: positive(512),
             insert_bytes_max: 8 << 20,
             shared_payload_min: 4 << 10,

@@ -6,9 +6,9 @@ use bifrust_model::fuzz::check_record;
 use bytes::Bytes;
 
 use crate::schema::{
-    Block, Cursor, DeadlineKey, Entry, EntryRow, Holders, Inbound, IndexRoot, Meta, Prefix, Seen,
-    SeenWills, SessionDeadline, SubscriptionRow, WillDeadline, WillRow, align_split,
-    decode_holder_keys, encode_holder_keys, member_of, number_at_end, parse_deadline,
+    Block, Cursor, DeadlineKey, Entry, EntryRow, Holders, Inbound, IndexRoot, Meta, Prefix,
+    QueuePage, Seen, SeenWills, SessionDeadline, SubscriptionRow, TreeNode, WillDeadline, WillRow,
+    align_split, decode_holder_keys, encode_holder_keys, member_of, number_at_end, parse_deadline,
 };
 use crate::store::{Answer, Command, Pushed, Query, Reply, decode_pushes, encode_pushes};
 
@@ -39,6 +39,8 @@ pub fn check_records(bytes: &[u8]) {
     check_record(&bytes, decode_holder_keys, |keys| encode_holder_keys(keys));
     check_record(&bytes, Cursor::decode, Cursor::encode);
     check_record(&bytes, Block::decode, Block::encode);
+    check_record(&bytes, QueuePage::decode, QueuePage::encode);
+    check_record(&bytes, TreeNode::decode, TreeNode::encode);
     check_record(&bytes, IndexRoot::decode, IndexRoot::encode);
     check_record(&bytes, Inbound::decode, Inbound::encode);
     check_record(&bytes, Meta::decode, Meta::encode);

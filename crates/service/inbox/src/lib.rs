@@ -57,7 +57,7 @@ pub use will::{EarlierWill, Will, WillSender};
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.
 pub fn coprocessor() -> impl bifrust_kv::Coprocessor {
-    store::Store::within(Config::default().heads_bytes_max)
+    store::Store::default()
 }
 
 /// The key at which a range begins that has the sessions of `tenant` from the client id `first` on. No client needs to

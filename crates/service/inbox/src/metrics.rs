@@ -25,6 +25,12 @@ impl Drops {
 pub(crate) struct Metrics {
     /// Durable sessions with a connection.
     pub(crate) online: Gauge,
+    /// Long queues that this node leads.
+    pub(crate) long_queues: Gauge,
+    /// The age of their oldest message, in seconds.
+    pub(crate) long_queue_age: Gauge,
+    /// How full the fullest one is, in per cent.
+    pub(crate) long_queue_fill: Gauge,
     /// Messages refused by full queues or removed from them, by QoS.
     overflowed: [Counter; 3],
     /// Of those, the ones that were refused.
@@ -75,14 +81,28 @@ impl Metrics {
         };
         let drops =
             |reason, name, help| Drops([dropped(reason), meters.counter(Meter::new(name, help))]);
+        let gauge = |name, help| meters.gauge(Meter::new(name, help));
         Self {
-            online: meters.gauge(Meter::new(
+            online: gauge(
                 "bifrust_inbox_sessions_online",
                 "Persistent sessions with a connection.",
-            )),
+            ),
+            long_queues: gauge(
+                "bifrust_inbox_long_queues",
+                "Session queues led by this node that have grown to 4,096 messages or 2 MiB.",
+            ),
+            long_queue_age: gauge(
+                "bifrust_inbox_long_queue_age_seconds",
+                "Age of the oldest message in the long queues led by this node.",
+            ),
+            long_queue_fill: gauge(
+                "bifrust_inbox_long_queue_fill_percent",
+                "Used share of the message or byte limit of the fullest long queue led by this node.",
+            ),
             overflowed: [overflowed("0"), overflowed("1"), overflowed("2")],
             refused: dropped("persistent_full"),
-            removed: dropped("persistent_oldest"),withheld: dropped("withheld"),
+            removed: dropped("persistent_oldest"),
+            withheld: dropped("withheld"),
             fanout_throttled: drops(
                 "persistent_fanout",
                 "bifrust_inbox_fanout_throttled",

@@ -12,7 +12,8 @@
 //! | `inbox_meta` | 5, incarnation, publisher | [`Seen`]: QoS 2 publishes already accepted from this publisher |
 //! | `inbox_meta` | 5, incarnation, publisher, 0 | [`SeenWills`]: wills already accepted from this publisher |
 //! | `inbox_meta` | 6, epoch | [`WillRow`]: the will of a connection |
-//! | `inbox_meta` | 7, incarnation, block | [`Block`]: which of 64 entries are held, and when the first one expires |
+//! | `inbox_meta` | 7, incarnation, block | [`Block`]: which of 64 entries are held, and when the first one expires. In a long queue, a [`QueuePage`] |
+//! | `inbox_meta` | 7, incarnation, block, level | [`TreeNode`]: a summary of the pages up to this block |
 //! | `inbox_sub` | incarnation, filter | [`SubscriptionRow`] |
 //! | `inbox_body` | incarnation, seq | [`EntryRow`]: a queued message |
 //! | `inbox_payload` | incarnation, seq | the [payload](encode_payload) that the entry with this key shares with others |
@@ -21,7 +22,7 @@
 //! | `inbox_deadline` | 1 | [`SessionDeadline`] |
 //! | `inbox_deadline` | 2, epoch | [`WillDeadline`] |
 //! | `inbox_deadline` | 3, incarnation | an ended session whose rows have to be deleted |
-//! | `inbox_deadline` | 4 | [`IndexRoot`] |
+//! | `inbox_deadline` | 4 | [`IndexRoot`], with the [`Totals`] of a long queue |
 
 mod body;
 mod connection;
@@ -34,6 +35,7 @@ mod inbound;
 mod index;
 mod key;
 mod meta;
+mod pages;
 mod payload;
 mod seen;
 mod seen_wills;
@@ -55,6 +57,7 @@ pub(crate) use key::{
     client_of_meta, member_of, number_at_end, parse_deadline, tenant_prefix,
 };
 pub(crate) use meta::Meta;
+pub(crate) use pages::{Branch, QueuePage, Totals, TreeNode};
 pub(crate) use payload::{
     Holders, decode_holder_keys, decode_payload, encode_holder_keys, encode_payload,
     holder_keys_row,

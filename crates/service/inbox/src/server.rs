@@ -10,6 +10,7 @@ mod forget;
 mod full;
 mod full_members;
 mod leads;
+mod long_queues;
 mod losses;
 mod moves;
 mod online;

@@ -67,7 +67,7 @@ impl Published {
 
 impl Simulated for Store {
     fn begin() -> Self {
-        Self::within(crate::Config::default().heads_bytes_max)
+        Self::default()
     }
 
     /// The epoch and the incarnation of a session that was given to a connection.
@@ -171,6 +171,7 @@ pub fn insert(to: Session, message: Published, stamp: Hlc) -> Bytes {
             drops_oldest_qos0: false,
             drops_held: true,
             now_ms: Some(stamp.millis()),
+            long_from: Some(4),
         },
         targets: vec![Target {
             client: name(to.client),

@@ -6,6 +6,7 @@ mod command;
 mod detach;
 mod dormant;
 mod end;
+mod entries;
 mod entry_values;
 mod expire;
 mod head;
@@ -16,6 +17,8 @@ mod insert;
 mod limits;
 mod listing;
 mod movable;
+mod old_queues;
+mod pages;
 mod payloads;
 mod purge;
 mod query;
@@ -26,6 +29,7 @@ mod subscribe;
 mod sweep;
 mod take_over;
 mod tidy;
+mod tree;
 mod usage_counters;
 mod will;
 mod wire;
@@ -49,7 +53,7 @@ use crate::{Delivery, EndedConnection};
 
 pub(crate) use command::{
     AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
-    ConfirmRoutes, Detach, End, EndRetained, Expire, Forget, Hold, Insert, InsertMoved,
+    ConfirmRoutes, Detach, End, EndRetained, Expire, Forget, Hold, IndexQueue, Insert, InsertMoved,
     InsertRetained, Keyed, PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill, Reply,
     SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe,
     WillFate, WillSent,
@@ -64,7 +68,7 @@ pub(crate) use query::{Answer, Due, MovablePage, Page, Query, RouteChange, has_r
 pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
 
 use heads::Heads;
-pub(crate) use heads::Named;
+pub(crate) use heads::{HeadMemory, Named};
 pub(crate) use usage_counters::{Change, count};
 
 /// The sessions of a range.
@@ -109,6 +113,10 @@ pub(crate) enum Effect {
     Expired { session: SessionKey, messages: u64 },
     /// A queued message expires at `at_ms`.
     PurgeDue { session: SessionKey, at_ms: u64 },
+    /// A queue has got its first paged entries.
+    BecameLong(SessionKey),
+    /// A queue cannot be paged before it is indexed.
+    IndexDue(SessionKey),
     /// Copies of QoS 0 messages were not queued, because their sessions are offline.
     Unqueued { tenant: TenantNumber, copies: u64 },
     /// A message for a member of a group was not queued, because the member's session has ended.
@@ -206,18 +214,17 @@ pub(crate) struct Ownership {
     pub(crate) floor: u64,
 }
 
-#[cfg(test)]
 impl Default for Store {
     fn default() -> Self {
-        Self::within(crate::Config::default().heads_bytes_max)
+        Self::within(HeadMemory::new(crate::Config::default().heads_bytes_max))
     }
 }
 
 impl Store {
-    /// Creates a store that uses about this much memory for the state of sessions, in bytes.
-    pub(crate) fn within(heads_bytes_max: usize) -> Self {
+    /// Creates a store that keeps the state of sessions in this memory.
+    pub(crate) fn within(memory: Arc<HeadMemory>) -> Self {
         Self {
-            heads: Heads::within(heads_bytes_max),
+            heads: Heads::within(memory),
             is_replicated: false,
             counted: None,
             keys: None,
@@ -301,7 +308,9 @@ impl Coprocessor for Store {
             Command::ReleaseWill(command) => {
                 will::release(&mut self.heads, rows, &command, effects)
             }
-            Command::Sweep(command) => sweep::apply(heads, rows, &command, effects),
+            Command::Sweep(command) => sweep::apply(heads, rows, &command, false, effects),
+            Command::ResumeSweep(command) => sweep::apply(heads, rows, &command, true, effects),
+            Command::IndexQueue(command) => old_queues::index(heads, rows, &command, effects),
             Command::Tidy(command) => tidy::apply(heads, rows, &command),
             Command::SetLimits(command) => limits::set(heads, rows, &command),
             Command::CheckRoom(command) => limits::check_room(heads, rows, command, effects),
@@ -467,7 +476,7 @@ impl Coprocessor for Store {
             Command::ConfirmRoutes(confirm) => confirm.gone.len(),
             Command::SetDormant(set) => set.filters.len(),
             Command::Forget(forget) => forget.records.len(),
-            Command::Purge(_) => crate::schema::Block::ENTRIES as usize,
+            Command::Purge(_) | Command::IndexQueue(_) => crate::schema::Block::ENTRIES as usize,
             Command::SettleExpired { settle, .. } => settle.done.len().div_ceil(4),
             // Removing a row costs less than writing one.
             Command::Settle(settle) | Command::SettleStored(settle) => {
@@ -509,6 +518,8 @@ impl Coprocessor for Store {
             | Command::ClaimWillLasting(_)
             | Command::ReleaseWill(_)
             | Command::Sweep(_)
+            | Command::ResumeSweep(_)
+            | Command::IndexQueue(_)
             | Command::SetLimits(_)
             | Command::CheckRoom(_)
             | Command::Reconcile(_)

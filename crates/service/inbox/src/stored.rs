@@ -90,6 +90,8 @@ pub struct QueueSize {
     pub qos0_messages: u64,
     /// Their stored size in bytes.
     pub bytes: u64,
+    /// When the first one was published, in milliseconds of the node's time. A leader of version 0.3.0 does not tell.
+    pub oldest_ms: Option<u64>,
 }
 
 /// What becomes of the wills that wait when sessions are ended.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -52,13 +52,31 @@ impl RangeRows {
     pub fn each(
         &self,
         ks: Keyspace,
+        visit: impl FnMut(TenantNumber, Bytes, Bytes) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        self.each_except(ks, Vec::new(), visit)
+    }
+
+    /// Like [`Self::each`], but does not read the rows with the `skipped` keys. These spans must not overlap.
+    pub fn each_except(
+        &self,
+        ks: Keyspace,
+        mut skipped: Vec<Range<Bytes>>,
         mut visit: impl FnMut(TenantNumber, Bytes, Bytes) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
+        skipped.sort_unstable_by(|one, other| one.start.cmp(&other.start));
         let Snapshot { read, start, end } = &*self.0;
         let start = Some(&start[..]).filter(|start| !start.is_empty());
         let start = start.map_or(Bound::Unbounded, Bound::Included);
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        for row in read.range(ks, start, end, Direction::Forward) {
+        let starts =
+            std::iter::once(start).chain(skipped.iter().map(|it| Bound::Included(&it.end[..])));
+        let ends = skipped
+            .iter()
+            .map(|it| Bound::Excluded(&it.start[..]))
+            .chain([end]);
+        let spans = starts.zip(ends);
+        for row in spans.flat_map(|(start, end)| read.range(ks, start, end, Direction::Forward)) {
             if Arc::strong_count(&self.0) == 1 {
                 break; // The leadership has ended, and the result will be ignored.
             }

@@ -154,7 +154,12 @@ impl Inbox {
         });
     }
 
-    /// Counts the messages in a session's queue. Reads all of them.
+    /// The age of a queue's oldest message in seconds.
+    pub fn oldest_age(&self, size: &QueueSize) -> Option<u64> {
+        self.hub().oldest_age(size)
+    }
+
+    /// Counts the messages in a session's queue. Of a long queue, this reads only the oldest message and the tail.
     pub fn queue_size(&self, session: &StoredSession, done: Then<Result<QueueSize, InboxError>>) {
         let query = Query::QueueSize {
             session: session.key.clone(),

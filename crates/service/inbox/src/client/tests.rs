@@ -1,6 +1,7 @@
 mod delivery;
 mod ends;
 mod groups;
+mod long_queues;
 mod sessions;
 mod stored;
 mod subscriptions;

@@ -24,6 +24,12 @@ pub(crate) struct Cursor {
     /// For each reconciliation since the oldest entry, the first of the [`Self::SKIPPED`] entry numbers that it left out.
     #[prost(uint64, repeated, tag = "5")]
     pub(crate) skipped_from: Vec<u64>,
+    /// Whether the index covers all entries. Only then are new entries paged. False before cluster version 6.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_indexed: bool,
+    /// Like `first_seq`, for the rows of the index. 0 before cluster version 6.
+    #[prost(uint64, tag = "7")]
+    pub(crate) first_block: u64,
 }
 
 impl Cursor {
@@ -39,6 +45,8 @@ impl Cursor {
             next_generation: 1,
             rollback: 0,
             skipped_from: Vec::new(),
+            is_indexed: false,
+            first_block: 0,
         }
     }
 
@@ -59,8 +67,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_survives_its_row(first_seq: u64, next_seq: u64, next_generation: u64, rollback: u64, skipped_from: Vec<u64>) {
-            let cursor = Cursor { first_seq, next_seq, next_generation, rollback, skipped_from };
+        fn it_survives_its_row(first_seq: u64, next_seq: u64, next_generation: u64, rollback: u64, skipped_from: Vec<u64>, is_indexed: bool, first_block: u64) {
+            let cursor = Cursor { first_seq, next_seq, next_generation, rollback, skipped_from, is_indexed, first_block };
             prop_assert_eq!(Cursor::decode(cursor.encode()).unwrap(), cursor);
         }
     }

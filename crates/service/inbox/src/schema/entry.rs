@@ -251,6 +251,12 @@ impl Entry {
         value.get(1).is_some_and(|flags| flags & GROUP != 0)
     }
 
+    /// See [`EntryHeader::is_movable`]. Decodes at most the header.
+    pub(crate) fn peek_movable(value: &Bytes) -> bool {
+        Self::peek_group(value)
+            && EntryHeader::take(&mut Reader::new(value.slice(1..))).is_ok_and(|it| it.is_movable())
+    }
+
     /// QoS of the delivery. Decodes only the flags.
     pub(crate) fn peek_qos(value: &[u8]) -> Option<Qos> {
         Qos::from_level(value.get(1)? & 3)
@@ -284,6 +290,7 @@ mod tests {
             prop_assert_eq!(value.len(), header.value_len(&message));
             prop_assert_eq!(Entry::peek_qos(&value), Some(header.qos));
             prop_assert_eq!(Entry::peek_group(&value), header.group.is_some());
+            prop_assert_eq!(Entry::peek_movable(&value), header.is_movable());
             let shared = SharedPayload { key: "key".into(), entry_len: value.len() as u32 };
             let bare = Message { payload: Bytes::new(), ..message.clone() };
             let sharing = EntryRow::sharing(&header, &bare, &shared);

@@ -3,6 +3,8 @@
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
+use super::Totals;
+
 const VERSION: u8 = 1;
 
 /// A summary of the entries with [`Block::ENTRIES`] consecutive numbers. A block without held or expiring entries has no row.
@@ -16,7 +18,7 @@ pub(crate) struct Block {
     pub(crate) held: u64,
 }
 
-/// The root of the index. It exists while the session has blocks or dormant subscriptions.
+/// The root of the index. It exists while the session has blocks, pages or dormant subscriptions.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct IndexRoot {
     /// No block is due before this time.
@@ -25,6 +27,9 @@ pub(crate) struct IndexRoot {
     /// Number of dormant subscriptions.
     #[prost(uint32, tag = "2")]
     pub(crate) dormant: u32,
+    /// Set while the queue is long.
+    #[prost(message, optional, tag = "3")]
+    pub(crate) totals: Option<Totals>,
 }
 
 impl Block {
@@ -77,7 +82,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_index_survives_its_rows(due_ms: Option<u64>, held: u64, dormant: u32) {
-            let (block, root) = (Block { due_ms, held }, IndexRoot { due_ms, dormant });
+            let totals = due_ms.map(|end| Totals { end, bytes: held, ..Totals::default() });
+            let (block, root) = (Block { due_ms, held }, IndexRoot { due_ms, dormant, totals });
             prop_assert_eq!(Block::decode(block.encode()).unwrap(), block);
             prop_assert_eq!(IndexRoot::decode(root.encode()).unwrap(), root);
         }

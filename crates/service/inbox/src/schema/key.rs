@@ -166,8 +166,25 @@ impl Prefix {
         key.into()
     }
 
-    pub(crate) fn all_blocks(&self, incarnation: u64) -> KeyRange {
-        KeyRange::of(self.numbered(kind::BLOCK, incarnation, 0))
+    /// Follows the key of the node's last block, so that the deleted rows of the index come before all others.
+    pub(crate) fn tree_node(&self, incarnation: u64, last_block: u64, level: u8) -> Bytes {
+        let mut key = self.numbered(kind::BLOCK, incarnation, 9);
+        key.put_u64(last_block);
+        key.put_u8(level);
+        key.into()
+    }
+
+    /// The block number in a key from [`Self::block`] or [`Self::tree_node`], and whether the key belongs to a node.
+    pub(crate) fn block_of(&self, key: &[u8]) -> Option<(u64, bool)> {
+        let (number, level) = key.get(self.0.len() + 9..)?.split_first_chunk()?;
+        Some((u64::from_be_bytes(*number), !level.is_empty()))
+    }
+
+    /// Blocks with this number or higher, and the nodes above them.
+    pub(crate) fn blocks_from(&self, incarnation: u64, number: u64) -> KeyRange {
+        let mut range = KeyRange::of(self.numbered(kind::BLOCK, incarnation, 8));
+        range.start.put_u64(number);
+        range
     }
 
     pub(crate) fn will(&self, epoch: u64) -> Bytes {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use ahash::RandomState;
-use bifrust_kv::{Bounds, Clock, RangeId};
+use bifrust_kv::{Bounds, Clock, Node, RangeId};
 use bifrust_model::{NodeRef, SessionKey};
 use bifrust_plugin_api::Events;
 use bifrust_session_dict::ConnectionRef;
@@ -14,12 +14,13 @@ use hashbrown::HashMap;
 use super::absent_members::AbsentMembers;
 use super::full::FullSessions;
 use super::full_members::FullMembers;
+use super::long_queues::LongQueues;
 use super::moves::PassingOn;
 use super::others::{Away, OtherNodes};
 use super::{Awaited, Leads, Online, Presence, RouteEnd, Routes, Task, Tenants, Timer};
 use crate::metrics::Metrics;
 use crate::store::{AtEnd, Effect};
-use crate::{Delivery, EndReport, LossObserver, Owner, Push, SessionRanges};
+use crate::{Config, Delivery, EndReport, LossObserver, Owner, Push, SessionRanges};
 
 /// Where events and metrics are reported.
 pub(crate) struct Reporting {
@@ -35,6 +36,9 @@ pub(crate) struct Hub {
     pub(crate) full: FullSessions,
     pub(crate) full_members: FullMembers,
     pub(crate) led: Leads,
+    pub(crate) long_queues: LongQueues,
+    /// See [`Config::long_queue_min`].
+    pub(crate) long_queue_min: u32,
     pub(crate) absent_members: AbsentMembers,
     /// Weak, because the routes refer to this service as their deliverer.
     pub(crate) routes: Weak<dyn Routes>,
@@ -58,6 +62,38 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
+    pub(crate) fn new(
+        node: &Node,
+        routes: &Arc<dyn Routes>,
+        tenants: Arc<dyn Tenants>,
+        clock: Clock,
+        reporting: Reporting,
+        config: &Config,
+    ) -> Self {
+        Self {
+            losses: OnceLock::new(),
+            online: Online::new(),
+            full: Default::default(),
+            full_members: Default::default(),
+            absent_members: Default::default(),
+            led: Leads::new(node.is_replicated()),
+            long_queues: Default::default(),
+            long_queue_min: config.long_queue_min,
+            routes: Arc::downgrade(routes),
+            passing_on: Default::default(),
+            presence: Presence::new(node.is_replicated()),
+            awaited: Mutex::default(),
+            timer: Timer::new(clock.clone(), config),
+            clock,
+            reporting,
+            tenants,
+            owner: OnceLock::new(),
+            node: OnceLock::new(),
+            others: OnceLock::new(),
+            leads: AtomicBool::new(false),
+        }
+    }
+
     /// Whether all nodes know the commands and rows of a feature in [`bifrust_versions`].
     pub(crate) fn cluster_has(&self, feature: u16) -> bool {
         self.tenants.cluster_version() >= feature
@@ -78,7 +114,11 @@ impl Hub {
         if let Some(others) = self.others.get() {
             others.lead(SessionRanges(vec![keys]));
         }
-        self.timer.add_now(Task::Scan { from, until });
+        self.timer.add_now(Task::Scan {
+            from: from.clone(),
+            until: until.clone(),
+        });
+        self.timer.add_now(Task::Survey { from, until });
     }
 
     fn resign(&self, range: RangeId) {
@@ -181,6 +221,8 @@ impl Hub {
                     incarnation,
                 } => self.plan_tidying(session, incarnation),
                 Effect::Expired { session, messages } => self.expired(&session, messages),
+                Effect::BecameLong(session) => self.watch_queue(session),
+                Effect::IndexDue(session) => self.plan_indexing(&session),
                 Effect::PurgeDue { session, at_ms } => self.plan_purge(session, at_ms),
             }
         }

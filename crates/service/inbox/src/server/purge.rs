@@ -20,6 +20,7 @@ impl Hub {
         Bounds {
             now_ms,
             drops_held: now_ms.is_some(),
+            long_from: now_ms.map(|_| self.long_queue_min),
             ..bounds
         }
     }

@@ -48,6 +48,10 @@ pub(crate) enum Task {
         session: SessionKey,
         incarnation: u64,
     },
+    /// Find the long queues between two keys, and index queues from before cluster version 6.
+    Survey { from: Bytes, until: Option<Bytes> },
+    /// Set the metrics of long queues.
+    MeasureQueues,
     /// Delete expired messages from a queue.
     Purge { session: SessionKey },
     /// Repair the routes of a session, so that they agree with its subscriptions.
@@ -81,11 +85,19 @@ impl Task {
         until: None,
     };
 
+    /// The survey of all keys.
+    pub(crate) const SURVEY: Self = Self::Survey {
+        from: Bytes::new(),
+        until: None,
+    };
+
     /// Whether a later scan finds the task again.
     fn is_found_again(&self) -> bool {
         !matches!(
             self,
             Self::Scan { .. }
+                | Self::Survey { .. }
+                | Self::MeasureQueues
                 | Self::ForgetWill { .. }
                 | Self::CallRoutes { .. }
                 | Self::CheckRoom { .. }

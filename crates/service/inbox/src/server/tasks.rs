@@ -91,6 +91,8 @@ impl Tasks {
                 session,
                 incarnation,
             } => self.forget(session, incarnation, None, self.reporting(task)),
+            Task::Survey { from, until } => self.survey(from, until, self.reporting(task)),
+            Task::MeasureQueues => self.measure_queues(self.reporting(task)),
             Task::Purge { session } => self.purge(session, self.reporting(task)),
             Task::CallRoutes { tenant } => {
                 self.route_repair.routes.wake(tenant);
@@ -283,7 +285,12 @@ impl Tasks {
         filters: Vec<TopicFilter>,
         done: Then<Outcome>,
     ) {
-        let command = Command::Sweep(Sweep {
+        let kind = if self.hub.has_queue_index() {
+            Command::ResumeSweep
+        } else {
+            Command::Sweep
+        };
+        let command = kind(Sweep {
             session: session.clone(),
             incarnation,
             filters,

@@ -188,7 +188,7 @@ fn end_before(meta: &Meta, command: &Attach) -> Option<EndedConnection> {
 
 /// Replaces the previous connection by the new one.
 fn resume(head: &mut Head, rows: &mut Rows<'_>, command: &Attach, effects: &mut Vec<Effect>) {
-    head.meta.sent_before = head.sent_before();
+    head.meta.sent_before = head.sent_before(rows);
     let meta = &mut head.meta;
     if meta.has_will {
         cancel_or_release(&head.prefix, meta, rows, command, effects);
@@ -266,7 +266,7 @@ fn finish(
         incarnation: head.meta.incarnation,
         epoch: head.meta.epoch,
         owner: command.owner,
-        next_seq: head.queue.next_seq(),
+        next_seq: head.tail.next_seq(),
         sent_before: head.meta.sent_before,
         floor: head.floor(),
     };
@@ -286,8 +286,8 @@ fn attached(head: &Head) -> Attached {
             .map(|(id, inbound)| (*id, inbound.generation, inbound.is_routed))
             .collect(),
         released: head.received.iter().copied().collect(),
-        first_seq: head.queue.first_seq(),
-        next_seq: head.queue.next_seq(),
+        first_seq: head.first_seq(),
+        next_seq: head.tail.next_seq(),
         sent_before: head.meta.sent_before,
         floor: head.floor(),
     }

@@ -69,6 +69,9 @@ pub(crate) enum Command {
     SetDormant(SetDormant),
     Hold(Hold),
     Forget(Forget),
+    IndexQueue(IndexQueue),
+    /// Like `Sweep`, and continues where the previous step has ended.
+    ResumeSweep(Sweep),
 }
 
 /// Gives a session to a connection.
@@ -203,6 +206,8 @@ pub(crate) struct Bounds {
     /// The time by which entries expire. `None` before cluster version 6: the command then neither indexes nor deletes
     /// expiring entries, and skips no packet identifier.
     pub(crate) now_ms: Option<u64>,
+    /// The number of entries from which a queue is [long](super::pages). `None` before cluster version 6.
+    pub(crate) long_from: Option<u32>,
 }
 
 /// A session that gets the message.
@@ -382,6 +387,14 @@ impl PublisherRecord {
 pub(crate) struct Purge {
     pub(crate) session: SessionKey,
     pub(crate) now_ms: u64,
+}
+
+/// Indexes a limited number of entries from before cluster version 6, and pages them if the queue is long.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct IndexQueue {
+    pub(crate) session: SessionKey,
+    /// See [`Bounds::long_from`]. Also the number of entries in one step.
+    pub(crate) long_from: u32,
 }
 
 /// Makes subscriptions dormant, or wakes them. Their routes stay.

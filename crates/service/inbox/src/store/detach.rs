@@ -47,7 +47,7 @@ pub(super) fn apply(
         end(heads, rows, &command.session, command.stamp, cause, effects);
         return Reply::Done;
     }
-    note_sent(head, command.sent_before);
+    note_sent(head, rows, command.sent_before);
     note_routed(head, rows, &command.routed);
     let expiry_ms = u64::from(head.meta.expiry_seconds) * 1000;
     head.meta.owner = None;
@@ -58,9 +58,9 @@ pub(super) fn apply(
     head.write_meta(rows);
     head.write_deadline(rows);
     head.write_cursor(rows);
-    head.may_have_group_entries &= head.queue.len() > 0;
+    head.may_have_group_entries &= head.messages() > 0;
     head.is_absence_reported = false;
-    if head.may_have_group_entries {
+    if head.may_have_group_entries || head.totals().is_some_and(|it| it.movable > 0) {
         effects.push(Effect::MemberAbsent {
             session: command.session.clone(),
             incarnation: head.meta.incarnation,
@@ -137,9 +137,11 @@ fn note_end(meta: &mut Meta, command: &Detach) {
     meta.address = None;
 }
 
-fn note_sent(head: &mut Head, sent_before: Option<u64>) {
-    let sent_before =
-        sent_before.map_or_else(|| head.sent_before(), |seq| seq.min(head.queue.next_seq()));
+fn note_sent(head: &mut Head, rows: &Rows<'_>, sent_before: Option<u64>) {
+    let sent_before = sent_before.map_or_else(
+        || head.sent_before(rows),
+        |seq| seq.min(head.tail.next_seq()),
+    );
     head.meta.sent_before = head.meta.sent_before.max(sent_before);
 }
 

@@ -46,7 +46,7 @@ pub(super) fn hold(heads: &mut Heads, rows: &mut Rows<'_>, command: &Hold) -> Re
     head.raise_sent_before(rows, command.sent_before);
     let mut gone = Vec::new();
     for &(seq, is_held) in &command.marks {
-        match head.queue.get(seq) {
+        match head.entry(rows, seq) {
             Some(_) => head.change_block(rows, Block::of(seq), |it| it.set_held(seq, is_held)),
             None => gone.push(seq),
         }
@@ -66,7 +66,7 @@ impl Head {
         let count = self.dormant_count().saturating_add_signed(dormant);
         if count == 0 {
             // The next estimate no longer allows for entries that the connection has passed over.
-            self.raise_sent_before(rows, self.sent_before());
+            self.raise_sent_before(rows, self.sent_before(rows));
         }
         self.change_root(rows, |root| root.dormant = count);
     }

@@ -50,7 +50,7 @@ pub(super) fn end(
         effects.push(Effect::Ended {
             session: session.clone(),
             cause,
-            queued: head.queue.len(),
+            queued: head.messages(),
             last_end: head.meta.last_end.map(Box::new),
         });
     }

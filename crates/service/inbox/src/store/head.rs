@@ -12,8 +12,8 @@ use bytes::Bytes;
 use super::index::Index;
 use super::queue::{Queue, Summary};
 use crate::schema::{
-    BODY, Cursor, DEADLINE, Entry, EntryRow, Inbound, META, Meta, Prefix, SUB, SessionDeadline,
-    SubscriptionRow, number_at_end,
+    BODY, Block, Cursor, DEADLINE, Entry, EntryRow, Inbound, META, Meta, Prefix, SUB,
+    SessionDeadline, SubscriptionRow, number_at_end,
 };
 
 /// Number of settled entries after which the cursor is written again, so that scans skip their
@@ -26,7 +26,8 @@ pub(crate) struct Head {
     pub(crate) prefix: Prefix,
     pub(crate) meta: Meta,
     pub(crate) deadline: SessionDeadline,
-    pub(crate) queue: Queue,
+    /// The entries that are not [paged](super::pages). A short queue has no others.
+    pub(crate) tail: Queue,
     pub(super) index: Option<Box<Index>>,
     /// Entries with a received PUBREC that still wait for PUBCOMP.
     pub(crate) received: BTreeSet<u64>,
@@ -53,7 +54,7 @@ impl Head {
             prefix,
             meta,
             deadline,
-            queue: Queue::starting_at(cursor.next_seq),
+            tail: Queue::starting_at(cursor.next_seq),
             index: None,
             received: BTreeSet::new(),
             inbound: BTreeMap::new(),
@@ -68,6 +69,14 @@ impl Head {
 
     /// Reads the state from the session's rows; `None` if there is no such session.
     pub(crate) fn load(rows: &Rows<'_>, session: &SessionKey) -> Option<Self> {
+        let mut head = Self::load_without_tail(rows, session)?;
+        head.load_tail(rows);
+        head.load_inbound(rows);
+        Some(head)
+    }
+
+    /// Reads only what changes of the index need.
+    pub(super) fn load_without_tail(rows: &Rows<'_>, session: &SessionKey) -> Option<Self> {
         let prefix = Prefix::new(session);
         let meta = readable(Meta::decode(rows.get(META, &prefix.meta())?));
         let deadline = rows.get(DEADLINE, &prefix.due_session()).map_or_else(
@@ -82,25 +91,27 @@ impl Head {
             subscriptions: None,
             ..Self::new(prefix, meta, deadline)
         };
-        head.load_queue(rows);
-        head.load_inbound(rows);
-        head.index = Index::load(rows, &head.prefix, head.meta.incarnation);
+        head.index = Index::load(
+            rows,
+            &head.prefix,
+            head.meta.incarnation,
+            head.cursor.first_block,
+        );
         Some(head)
     }
 
-    fn load_queue(&mut self, rows: &Rows<'_>) {
+    /// No entry of the tail has a lower number.
+    pub(super) fn tail_start(&self) -> u64 {
+        self.totals().map_or(self.cursor.first_seq, |it| it.end)
+    }
+
+    fn load_tail(&mut self, rows: &Rows<'_>) {
         let incarnation = self.meta.incarnation;
-        self.queue = Queue::starting_at(self.cursor.first_seq);
-        let range = self.prefix.entries_from(incarnation, self.cursor.first_seq);
+        self.tail = Queue::starting_at(self.tail_start());
+        let range = self.prefix.entries_from(incarnation, self.tail_start());
         for (key, value) in rows.range(BODY, range.start(), range.end(), Direction::Forward) {
-            let seq = number_at_end(&key).unwrap_or_else(|| damaged("entry key"));
-            let qos = Entry::peek_qos(&value).unwrap_or_else(|| damaged("entry"));
-            let entry = Summary {
-                qos,
-                weight: EntryRow::peek_len(&value) as u64,
-                is_shared: EntryRow::peek_shared(&value).is_some(),
-            };
-            self.queue.restore(seq, entry);
+            let (seq, entry) = entry_of_row(&key, &value);
+            self.tail.restore(seq, entry);
             self.may_have_group_entries |= Entry::peek_group(&value);
         }
         let range = self.prefix.all_received(incarnation);
@@ -109,7 +120,7 @@ impl Head {
                 .insert(number_at_end(&key).unwrap_or_else(|| damaged("received key")));
         }
         let after_received = self.received.last().map_or(0, |seq| seq + 1);
-        self.queue.skip_to(self.cursor.next_seq.max(after_received));
+        self.tail.skip_to(self.cursor.next_seq.max(after_received));
     }
 
     fn load_inbound(&mut self, rows: &Rows<'_>) {
@@ -147,25 +158,21 @@ impl Head {
         open.min().unwrap_or(self.next_generation)
     }
 
-    /// The number after the last entry that the session's connections may have sent, unless the entry is held.
-    pub(super) fn sent_before(&self) -> u64 {
-        let (window, known) = (self.meta.window, self.meta.sent_before);
-        if self.meta.owner.is_none() {
-            return known;
-        }
-        // The connection also passes over entries that were sent before their subscription became dormant.
-        let from = if self.dormant_count() > 0 { known } else { 0 };
-        known.max(
-            self.queue
-                .sent_before(window, &self.received, from, |seq| self.is_held(seq)),
-        )
+    /// See [`Cursor::is_indexed`].
+    pub(super) fn is_indexed(&self) -> bool {
+        self.cursor.is_indexed
     }
 
-    /// Deletes the entry with this number and key. The caller releases its shared payload.
-    pub(super) fn delete_entry(&mut self, rows: &mut Rows<'_>, seq: u64, key: Bytes) {
-        self.queue.remove(seq);
-        self.unindex_entry(rows, seq);
-        rows.delete(BODY, key);
+    pub(super) fn set_indexed(&mut self, rows: &mut Rows<'_>, is_indexed: bool) {
+        if is_indexed != self.cursor.is_indexed {
+            self.put_cursor(
+                rows,
+                Cursor {
+                    is_indexed,
+                    ..self.cursor.clone()
+                },
+            );
+        }
     }
 
     pub(crate) fn write_meta(&self, rows: &mut Rows<'_>) {
@@ -179,9 +186,9 @@ impl Head {
     /// Writes the cursor if the next numbers can no longer be derived from other rows, or if scans
     /// would meet many deleted entries.
     pub(crate) fn note_progress(&mut self, rows: &mut Rows<'_>) {
-        let next_seq = self.queue.next_seq();
+        let next_seq = self.tail.next_seq();
         let newest = next_seq.saturating_sub(1);
-        let newest_has_row = self.queue.get(newest).is_some() || self.received.contains(&newest);
+        let newest_has_row = self.tail.get(newest).is_some() || self.received.contains(&newest);
         let says_seq = newest_has_row || self.cursor.next_seq == next_seq;
         let newest_generation = self.next_generation.saturating_sub(1);
         let says_generation = self.cursor.next_generation == self.next_generation
@@ -189,7 +196,7 @@ impl Head {
                 .inbound
                 .values()
                 .any(|inbound| inbound.generation == newest_generation);
-        let lags = self.queue.first_seq().saturating_sub(self.cursor.first_seq) >= CURSOR_LAG;
+        let lags = self.first_seq().saturating_sub(self.cursor.first_seq) >= CURSOR_LAG;
         if !says_seq || !says_generation || lags {
             self.write_cursor(rows);
         }
@@ -197,9 +204,15 @@ impl Head {
 
     /// Writes the cursor if it has changed.
     pub(crate) fn write_cursor(&mut self, rows: &mut Rows<'_>) {
+        let mut first_block = self.cursor.first_block;
+        if self.cursor.is_indexed {
+            let lowest = self.index.as_ref().and_then(|it| it.first_block());
+            first_block = Block::of(self.first_seq()).min(lowest.unwrap_or(u64::MAX));
+        }
         let cursor = Cursor {
-            first_seq: self.queue.first_seq(),
-            next_seq: self.queue.next_seq(),
+            first_block,
+            first_seq: self.first_seq(),
+            next_seq: self.tail.next_seq(),
             next_generation: self.next_generation,
             ..self.cursor.clone()
         };
@@ -216,15 +229,16 @@ impl Head {
     /// The subscriptions do not tell whether it does, because a QoS 2 subscription may be lost too.
     pub(crate) fn note_rollback(&mut self, rows: &mut Rows<'_>, rollback: u64) {
         let mut skipped_from = self.cursor.skipped_from.clone();
-        skipped_from.push(self.queue.next_seq());
-        self.queue.skip_to(self.queue.next_seq() + Cursor::SKIPPED);
-        skipped_from.retain(|from| *from > self.queue.first_seq());
+        skipped_from.push(self.tail.next_seq());
+        self.tail.skip_to(self.tail.next_seq() + Cursor::SKIPPED);
+        skipped_from.retain(|from| *from > self.first_seq());
         let cursor = Cursor {
-            first_seq: self.queue.first_seq(),
-            next_seq: self.queue.next_seq(),
+            first_seq: self.first_seq(),
+            next_seq: self.tail.next_seq(),
             next_generation: self.next_generation,
             rollback,
             skipped_from,
+            ..self.cursor
         };
         self.put_cursor(rows, cursor);
     }
@@ -246,10 +260,24 @@ impl Head {
         size_of::<Self>()
             + 2 * self.prefix.as_bytes().len()
             + size_of_val(&self.meta.certificates[..])
-            + self.queue.slots() * 4
+            + self.tail.slots() * 4
             + self.index.as_ref().map_or(0, |it| it.weight())
             + (self.received.len() + self.inbound.len()) * IN_A_TREE
     }
+}
+
+/// The number and the summary of the entry in a row.
+pub(super) fn entry_of_row(key: &[u8], value: &Bytes) -> (u64, Summary) {
+    let entry = Summary {
+        qos: Entry::peek_qos(value).unwrap_or_else(|| damaged("entry")),
+        weight: EntryRow::peek_len(value) as u64,
+        is_shared: EntryRow::peek_shared(value).is_some(),
+        is_movable: Entry::peek_movable(value),
+    };
+    (
+        number_at_end(key).unwrap_or_else(|| damaged("entry key")),
+        entry,
+    )
 }
 
 /// Returns the decoded row. Panics if the row is damaged, which stops the range: continuing would

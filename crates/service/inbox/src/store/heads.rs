@@ -1,6 +1,8 @@
 //! The states of sessions in use, within a memory bound.
 
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ahash::RandomState;
 use bifrust_kv::Rows;
@@ -11,12 +13,40 @@ use hashbrown::{Equivalent, HashMap};
 use super::head::Head;
 use super::usage_counters::Change;
 
-/// Number of uses between checks of the memory bound. With more frequent checks, states in constant
-/// use could be evicted and read again for each command.
-const USES_BETWEEN_LOOKS: u32 = 4096;
+/// Number of uses between checks of the memory bound. A check keeps the states that were used since the previous one.
+const USES_BETWEEN_LOOKS: u32 = 512;
+
+/// A tail of this many entries takes long to read again. Only queues that are not indexed yet have one.
+const COSTLY_TAIL: u32 = 65_536;
+
+/// A state with such a tail stays until other states were used this many times.
+const COSTLY_KEPT_USES: u64 = 1 << 20;
 
 /// An eviction removes one in this many states.
 const PART_GIVEN_UP: usize = 4;
+
+/// The memory for the caches of all ranges of a node. While it is exceeded, ranges with more than an equal share evict.
+#[derive(Debug)]
+pub(crate) struct HeadMemory {
+    bytes_max: usize,
+    bytes: AtomicUsize,
+    ranges: AtomicUsize,
+}
+
+impl HeadMemory {
+    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            bytes_max,
+            bytes: AtomicUsize::new(0),
+            ranges: AtomicUsize::new(0),
+        })
+    }
+
+    fn is_exceeded_by(&self, own_bytes: usize) -> bool {
+        self.bytes.load(Ordering::Relaxed) > self.bytes_max
+            && own_bytes > self.bytes_max / self.ranges.load(Ordering::Relaxed).max(1)
+    }
+}
 
 /// A cache of session states. Evicted ones are read from their rows again.
 #[derive(Debug)]
@@ -28,7 +58,9 @@ pub(crate) struct Heads {
     /// Memory of all states in bytes, each as measured at its latest use. Measuring all of them
     /// anew would take longer the more sessions there are.
     bytes: usize,
-    bytes_max: usize,
+    memory: Arc<HeadMemory>,
+    /// The bytes that `memory` counts for this cache.
+    reported: usize,
     /// What the command that is being applied has changed, and of which tenant.
     pub(super) changed: Option<(TenantNumber, Change)>,
 }
@@ -63,15 +95,26 @@ impl Equivalent<SessionKey> for Named<'_> {
     }
 }
 
+impl Drop for Heads {
+    fn drop(&mut self) {
+        self.memory
+            .bytes
+            .fetch_sub(self.reported, Ordering::Relaxed);
+        self.memory.ranges.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Heads {
-    /// Creates an empty cache with this memory bound, in bytes.
-    pub(crate) fn within(bytes_max: usize) -> Self {
+    /// Creates an empty cache.
+    pub(crate) fn within(memory: Arc<HeadMemory>) -> Self {
+        memory.ranges.fetch_add(1, Ordering::Relaxed);
         Self {
             map: HashMap::default(),
             tick: 0,
             uses_until_look: USES_BETWEEN_LOOKS,
             bytes: 0,
-            bytes_max,
+            memory,
+            reported: 0,
             changed: None,
         }
     }
@@ -138,6 +181,11 @@ impl Heads {
         self.find(rows, named)
     }
 
+    /// Whether the state of a session is in memory.
+    pub(super) fn contains(&self, session: &SessionKey) -> bool {
+        self.map.contains_key(session)
+    }
+
     /// Adds the state of a new session.
     pub(crate) fn insert(&mut self, session: SessionKey, head: Head) {
         let (tick, weight) = (self.tick, head.weight());
@@ -175,7 +223,8 @@ impl Heads {
             return;
         }
         self.uses_until_look = USES_BETWEEN_LOOKS;
-        if self.bytes <= self.bytes_max {
+        self.report();
+        if !self.memory.is_exceeded_by(self.bytes) {
             return;
         }
         let mut ticks: Vec<u64> = self.map.values().map(|used| used.tick).collect();
@@ -184,10 +233,21 @@ impl Heads {
         let oldest_kept = *oldest_kept;
         let mut given_up = 0;
         self.map.retain(|_, used| {
-            let is_kept = used.tick > oldest_kept;
+            let unused = self.tick - used.tick;
+            let is_kept = used.tick > oldest_kept
+                || unused <= USES_BETWEEN_LOOKS.into()
+                || (unused <= COSTLY_KEPT_USES && used.head.tail_reaches(COSTLY_TAIL));
             given_up += if is_kept { 0 } else { used.weight };
             is_kept
         });
         self.bytes -= given_up;
+        self.report();
+    }
+
+    fn report(&mut self) {
+        let before = std::mem::replace(&mut self.reported, self.bytes);
+        self.memory
+            .bytes
+            .fetch_add(self.bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 }

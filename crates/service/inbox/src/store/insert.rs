@@ -14,7 +14,7 @@ use super::purge::Budget;
 use super::queue::Summary;
 use super::tidy::keep_waiting;
 use super::usage_counters::Queued;
-use super::{Effect, Overflow, Reply, limits};
+use super::{Effect, Overflow, Reply, limits, pages};
 use crate::Delivery;
 use crate::schema::{BODY, EntryHeader, EntryRow, META, Seen, SeenWills};
 
@@ -215,7 +215,7 @@ impl Place<'_> {
             self.insert(rows, header, None, values, effects);
             taken += 1;
         }
-        let end = self.head.queue.next_seq();
+        let end = self.head.tail.next_seq();
         (Reply::Taken { taken, end }, before, Queued::of(self.head))
     }
 
@@ -269,7 +269,7 @@ impl Place<'_> {
             self.note_taken(rows, publisher, keyed, taken);
         }
         if is_unqueued {
-            self.deliver(0, header, message, effects);
+            self.deliver((0, false), header, message, effects);
             return has_taken;
         }
         self.append(rows, (header, len), values, effects);
@@ -286,12 +286,16 @@ impl Place<'_> {
     ) {
         let (message, is_indexed) = (values.message, self.bounds.now_ms.is_some());
         if is_indexed {
-            self.head.queue.skip_used_ids(&self.head.received);
+            self.head.skip_used_ids(rows);
         }
-        let seq = self.head.queue.push(Summary {
+        let has_old_entries = !self.head.is_indexed() && self.head.messages() > 0;
+        self.head
+            .set_indexed(rows, self.bounds.long_from.is_some() && !has_old_entries);
+        let seq = self.head.tail.push(Summary {
             qos: header.qos,
             weight: len as u64,
             is_shared: values.is_sharing(),
+            is_movable: header.is_movable(),
         });
         let is_held = self.head.is_dormant_topic(rows, &message.topic);
         let expires_ms = message.expires_ms().filter(|_| is_indexed);
@@ -308,9 +312,27 @@ impl Place<'_> {
         if is_connected {
             // The numbers of a queue are never used again, so the row is new.
             rows.put_brief(BODY, row, value);
-            self.deliver(seq, header, message, effects);
+            self.deliver((seq, is_held), header, message, effects);
         } else {
             rows.put(BODY, row, value);
+        }
+        self.limit_tail(rows, seq, effects);
+    }
+
+    /// Keeps the tail short after it has got the entry `seq`.
+    fn limit_tail(&mut self, rows: &mut Rows<'_>, seq: u64, effects: &mut Vec<Effect>) {
+        let Some(long_from) = self.bounds.long_from else {
+            return;
+        };
+        if self.head.is_indexed() {
+            if self.head.shorten_tail(rows, long_from) {
+                effects.push(Effect::BecameLong(self.session()));
+            }
+        } else if self.head.tail_reaches(long_from)
+            && seq.is_multiple_of(pages::step_of(long_from).into())
+        {
+            // The leader's survey may have passed the session before the last insert of an earlier version arrived.
+            effects.push(Effect::IndexDue(self.session()));
         }
     }
 
@@ -409,8 +431,8 @@ impl Place<'_> {
     ) -> bool {
         let bounds = self.bounds;
         let is_full = |head: &Head| {
-            head.queue.len() >= bounds.messages
-                || head.queue.bytes().saturating_add(bytes as u64) > bounds.bytes
+            head.messages() >= bounds.messages
+                || head.bytes().saturating_add(bytes as u64) > bounds.bytes
         };
         if !is_full(self.head) {
             return true;
@@ -419,16 +441,22 @@ impl Place<'_> {
         self.budget.allow_step();
         let may_drop = bytes as u64 <= bounds.bytes
             && !self.head.is_dormant_topic(rows, &values.message.topic);
+        let bytes_before = self.head.bytes();
         while may_drop && is_full(self.head) {
             if bounds.drops_held
                 && self.budget.is_left()
-                && let Some(seq) = self.head.oldest_held()
+                && let Some(seq) = self.head.oldest_held(rows)
             {
                 self.drop_entry(rows, seq, Overflow::Held, values, effects);
             } else if qos == Qos::AtMostOnce
                 && bounds.drops_oldest_qos0
-                && let Some(seq) = self.head.queue.oldest_qos0()
+                && let Some(seq) = self.head.oldest_qos0(rows)
             {
+                // A queue far above a lowered limit shrinks by a limited step with each new message.
+                let has_shrunk = self.head.bytes() + bytes as u64 <= bytes_before;
+                if bounds.long_from.is_some() && has_shrunk && !self.budget.is_left() {
+                    return true;
+                }
                 self.drop_entry(rows, seq, Overflow::Oldest, values, effects);
             } else {
                 break;
@@ -452,13 +480,12 @@ impl Place<'_> {
         let topic = topic.map(|row| row.entry.message.topic.clone());
         let qos = self
             .head
-            .queue
-            .get(seq)
+            .entry(rows, seq)
             .map_or(Qos::AtMostOnce, |it| it.qos);
         self.budget.spend(value.len());
         values.release(rows, &row, value);
         self.head.delete_entry(rows, seq, row);
-        if lost == Overflow::Held {
+        if lost == Overflow::Held || self.bounds.long_from.is_some() {
             self.head.note_progress(rows);
         }
         self.overflow(qos, lost, topic, effects);
@@ -466,7 +493,7 @@ impl Place<'_> {
 
     fn deliver(
         &self,
-        seq: u64,
+        (seq, is_held): (u64, bool),
         header: EntryHeader,
         message: &Arc<Message>,
         effects: &mut Vec<Effect>,
@@ -486,7 +513,7 @@ impl Place<'_> {
                 subscription_ids: header.ids,
                 message: message.clone(),
                 possibly_sent: false,
-                is_held: self.head.is_held(seq),
+                is_held,
                 has_own_limits: self.head.meta.limits != Default::default(),
             },
         });

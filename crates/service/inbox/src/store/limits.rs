@@ -101,7 +101,7 @@ pub(super) fn refuses(head: &Head, tenants: Bounds) -> bool {
 #[inline]
 pub(super) fn is_full(head: &Head, tenants: Bounds) -> bool {
     let own = of_session(head, tenants);
-    head.queue.len() >= own.messages || head.queue.bytes() >= own.bytes
+    head.messages() >= own.messages || head.bytes() >= own.bytes
 }
 
 /// The bounds for a published message that the session gets with this QoS.

@@ -7,11 +7,12 @@ use bifrust_model::record::RecordError;
 use bifrust_model::{Qos, SessionKey};
 use bifrust_storage::{Direction, Read, StorageError};
 use bifrust_text::search::Search;
+use bytes::Bytes;
 
 use super::query::{Answer, readable, unreadable};
 use crate::schema::{
-    BODY, Cursor, DEADLINE, DeadlineKey, Entry, EntryRow, META, Meta, Prefix, number_at_end,
-    parse_deadline,
+    BODY, Cursor, DEADLINE, DeadlineKey, Entry, EntryRow, IndexRoot, META, Meta, Prefix, Totals,
+    number_at_end, parse_deadline,
 };
 use crate::{QueueSize, SessionLimits, SessionPage, StoredSession};
 
@@ -100,7 +101,11 @@ pub(super) fn first_seq(
     Ok(cursor(read, prefix, incarnation)?.first_seq)
 }
 
-fn cursor(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<Cursor, StorageError> {
+pub(super) fn cursor(
+    read: &dyn Read,
+    prefix: &Prefix,
+    incarnation: u64,
+) -> Result<Cursor, StorageError> {
     let cursor = read.get(META, &prefix.cursor(incarnation))?;
     let cursor = cursor.map(|row| readable(Cursor::decode(row)));
     Ok(cursor.transpose()?.unwrap_or_else(Cursor::start))
@@ -123,19 +128,70 @@ fn queue_span(read: &dyn Read, prefix: &Prefix, incarnation: u64) -> Result<u64,
     Ok(last.saturating_sub(first + skipped) + 1)
 }
 
+/// `None` for a short queue.
+pub(super) fn totals(read: &dyn Read, prefix: &Prefix) -> Result<Option<Totals>, StorageError> {
+    let root = read.get(DEADLINE, &prefix.due_purge())?;
+    Ok(readable(root.map(IndexRoot::decode).transpose())?.and_then(|root| root.totals))
+}
+
+fn published_ms(entry: Bytes) -> Option<u64> {
+    Some(EntryRow::decode(entry).ok()?.entry.message.stamp.millis())
+}
+
+fn paged_size(
+    read: &dyn Read,
+    prefix: &Prefix,
+    totals: &Totals,
+) -> Result<QueueSize, StorageError> {
+    let oldest = read.get(BODY, &prefix.entry(totals.incarnation, totals.first))?;
+    Ok(QueueSize {
+        messages: totals.messages.into(),
+        qos0_messages: totals.qos0.into(),
+        bytes: totals.bytes,
+        oldest_ms: oldest.and_then(published_ms),
+    })
+}
+
+pub(super) fn long_queue(
+    read: &dyn Read,
+    session: &SessionKey,
+) -> Result<Option<(SessionLimits, QueueSize)>, StorageError> {
+    let prefix = Prefix::new(session);
+    let Some(totals) = totals(read, &prefix)? else {
+        return Ok(None);
+    };
+    Ok(Some((
+        limits(read, session)?,
+        paged_size(read, &prefix, &totals)?,
+    )))
+}
+
 pub(super) fn queue_size(
     read: &dyn Read,
     session: &SessionKey,
     incarnation: u64,
 ) -> Result<QueueSize, StorageError> {
     let prefix = Prefix::new(session);
-    let range = prefix.entries_from(incarnation, first_seq(read, &prefix, incarnation)?);
-    let mut size = QueueSize::default();
+    let (tail_start, mut size) = match totals(read, &prefix)? {
+        Some(totals) if totals.incarnation == incarnation => {
+            (totals.end, paged_size(read, &prefix, &totals)?)
+        }
+        // The queue of a session that has just ended has no totals, however long it is.
+        _ if read
+            .get(DEADLINE, &prefix.due_sweep(incarnation))?
+            .is_some() =>
+        {
+            return Ok(QueueSize::default());
+        }
+        _ => (first_seq(read, &prefix, incarnation)?, QueueSize::default()),
+    };
+    let range = prefix.entries_from(incarnation, tail_start);
     for row in read.range(BODY, range.start(), range.end(), Direction::Forward) {
         let (_, entry) = row?;
         size.messages += 1;
         size.qos0_messages += u64::from(Entry::peek_qos(&entry) == Some(Qos::AtMostOnce));
         size.bytes += EntryRow::peek_len(&entry) as u64;
+        size.oldest_ms = size.oldest_ms.or_else(|| published_ms(entry));
     }
     Ok(size)
 }

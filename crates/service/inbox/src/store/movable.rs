@@ -32,6 +32,8 @@ pub(super) fn page(
     };
     page.absent_epoch = meta.owner.is_none().then_some(meta.epoch);
     let first = listing::first_seq(read, &prefix, incarnation)?.max(seqs.start);
+    let unmovable = listing::totals(read, &prefix)?.filter(|it| it.movable == 0);
+    let first = first.max(unmovable.map_or(0, |it| it.end));
     let start = prefix.entry(incarnation, first);
     let end = prefix.entry(incarnation, seqs.end.max(first));
     let (start, end) = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));

@@ -47,7 +47,7 @@ pub(super) fn apply(
     let Some(head) = heads.get(rows, session) else {
         return Reply::Swept { more: false };
     };
-    let due_ms = head.first_due().map(|(at_ms, _)| at_ms);
+    let due_ms = head.first_due_ms();
     head.change_root(rows, |root| root.due_ms = due_ms);
     if let Some(at_ms) = due_ms.filter(|at_ms| at_ms > now_ms) {
         let session = session.clone();
@@ -92,14 +92,14 @@ impl Head {
         mut release: impl FnMut(&mut Rows<'_>, &Bytes, Bytes),
     ) -> u64 {
         let (mut deleted, mut sent_before) = (0, None);
-        while let Some((_, number)) = self.first_due().filter(|(at_ms, _)| *at_ms <= now_ms)
+        while self.first_due_ms().is_some_and(|at_ms| at_ms <= now_ms)
             && budget.is_left()
             && is_needed(self)
         {
             budget.spend(0);
-            let mut due_ms = None;
+            let (number, mut due_ms) = (self.first_due_block(rows), None);
             for seq in Block::seqs(number) {
-                let Some(entry) = self.queue.get(seq) else {
+                let Some(entry) = self.entry(rows, seq) else {
                     continue;
                 };
                 let key = self.prefix.entry(self.meta.incarnation, seq);
@@ -110,8 +110,8 @@ impl Head {
                 if at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
                     // Only messages whose delivery has not started may expire (MQTT-3.3.2-5).
                     if entry.qos == Qos::AtMostOnce
-                        || self.is_held(seq)
-                        || seq >= *sent_before.get_or_insert_with(|| self.sent_before())
+                        || self.is_held(rows, seq)
+                        || seq >= *sent_before.get_or_insert_with(|| self.sent_before(rows))
                     {
                         release(rows, &key, value);
                         self.delete_entry(rows, seq, key);
@@ -124,6 +124,7 @@ impl Head {
                 due_ms = due_ms.into_iter().chain(at_ms).min();
             }
             self.change_block(rows, number, |block| block.due_ms = due_ms);
+            self.repair_tree(rows, number);
         }
         if deleted > 0 {
             self.note_progress(rows);

@@ -10,12 +10,16 @@ use bifrust_storage::{Direction, Read, StorageError};
 use bifrust_text::search::Search;
 use bytes::Bytes;
 
+use super::old_queues::{self, Survey};
 use super::{AtEnd, PublisherRecord, listing, movable};
 use crate::schema::{
     BODY, Block, DEADLINE, DeadlineKey, Entry, EntryRow, IndexRoot, META, PAYLOAD, Prefix, SUB,
     SessionDeadline, SubscriptionRow, WillDeadline, WillRow, number_at_end, parse_deadline,
 };
 use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Will};
+
+/// A page of a queue ends after this many expired entries, even if it has no others.
+const EXPIRED_MAX: usize = 1_024;
 
 /// Queries to the range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +80,10 @@ pub(crate) enum Query {
         session: SessionKey,
         incarnation: u64,
     },
+    /// Finds long queues, and queues that are not indexed, between two keys. Needs cluster version 6.
+    Survey { from: Bytes, until: Option<Bytes> },
+    /// Reads the limits of a long queue, and its size without the tail. Needs cluster version 6.
+    LongQueue(SessionKey),
     /// Reads the limits of a session. Needs cluster version 4.
     Limits(SessionKey),
     /// Reads entries from `from` and below `before` that may move to another member of their group. Needs cluster version 5.
@@ -139,6 +147,8 @@ pub(crate) enum Answer {
     QueueSize(QueueSize),
     Limits(SessionLimits),
     Movable(MovablePage),
+    Survey(Survey),
+    LongQueue(Option<(SessionLimits, QueueSize)>),
 }
 
 /// Entries that may move to another member of their group.
@@ -184,17 +194,11 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             limit,
         } => movable::page(read, &session, incarnation, from..before, limit).map(Answer::Movable),
         Query::HasRows(session) => has_rows(read, &session).map(Answer::Exists),
-        Query::RouteChange(session) => {
-            let row = read.get(DEADLINE, &Prefix::new(&session).due_session())?;
-            let row = row.map(|value| readable(SessionDeadline::decode(value)));
-            Ok(Answer::RouteChange(row.transpose()?.map(|row| {
-                RouteChange {
-                    incarnation: row.incarnation,
-                    changed_at: row.changed_at,
-                    epoch: row.epoch,
-                }
-            })))
+        Query::RouteChange(session) => route_change(read, &session).map(Answer::RouteChange),
+        Query::Survey { from, until } => {
+            old_queues::survey(read, &from, until.as_deref()).map(Answer::Survey)
         }
+        Query::LongQueue(session) => listing::long_queue(read, &session).map(Answer::LongQueue),
         Query::Subscriptions {
             session,
             incarnation,
@@ -236,6 +240,19 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             incarnation,
         } => listing::queue_size(read, &session, incarnation).map(Answer::QueueSize),
     }
+}
+
+fn route_change(
+    read: &dyn Read,
+    session: &SessionKey,
+) -> Result<Option<RouteChange>, StorageError> {
+    let row = read.get(DEADLINE, &Prefix::new(session).due_session())?;
+    let row = readable(row.map(SessionDeadline::decode).transpose())?;
+    Ok(row.map(|row| RouteChange {
+        incarnation: row.incarnation,
+        changed_at: row.changed_at,
+        epoch: row.epoch,
+    }))
 }
 
 fn will(read: &dyn Read, session: &SessionKey, epoch: u64) -> Result<Answer, StorageError> {
@@ -319,7 +336,8 @@ fn shared(
     incarnation: u64,
     limit: usize,
 ) -> Result<Answer, StorageError> {
-    let range = Prefix::new(session).all_entries(incarnation);
+    let prefix = Prefix::new(session);
+    let range = prefix.entries_from(incarnation, listing::first_seq(read, &prefix, incarnation)?);
     let rows = read.range(BODY, range.start(), range.end(), Direction::Forward);
     let mut entries = Vec::new();
     for row in rows.take(limit) {
@@ -426,7 +444,7 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
             number_at_end(&key).ok_or_else(|| unreadable(RecordError::Invalid("entry key")))?;
         end_of_queue = seq.saturating_add(1);
         let is_full = deliveries.len() >= page.limit.messages || bytes >= page.limit.bytes;
-        if is_full && !deliveries.is_empty() {
+        if (is_full && !deliveries.is_empty()) || expired.len() >= EXPIRED_MAX {
             return Ok(Answer::Entries {
                 deliveries,
                 expired,

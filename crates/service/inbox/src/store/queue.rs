@@ -1,5 +1,5 @@
 //! The numbers, QoS and sizes of a session's queue entries, without the messages. This is enough to
-//! number, limit and settle entries without reading rows.
+//! number, limit and settle entries without reading rows. Of a long queue, only the tail is kept like this.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -12,10 +12,7 @@ use crate::packet_id;
 const GAP_MIN: u64 = 1_024;
 
 /// Number of packet identifiers.
-const IDS: u64 = 65_535;
-
-/// A shorter queue gives each new entry a packet identifier that no other entry has. Commands depend on this number.
-const UNIQUE_IDS_BELOW: usize = 32_768;
+pub(super) const IDS: u64 = 65_535;
 
 /// A straggler takes the memory of about this many slots.
 const STRAGGLER_SLOTS: usize = 16;
@@ -25,9 +22,6 @@ const THINNED_MAX: usize = 64;
 
 /// With more gaps, the entries before them become stragglers, because each lookup visits the gaps.
 const GAPS_MAX: usize = 8;
-
-/// Maximum number of held entries that [`Queue::sent_before`] passes. Commands depend on this number.
-const PASSED_MAX: usize = 16_384;
 
 /// Uses four bytes for each number from the first queued entry to the last number assigned, except in gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +33,8 @@ pub(crate) struct Queue {
     gaps: Vec<Range<u64>>,
     live: u32,
     bytes: u64,
+    /// The part of `bytes` in entries without a shared payload.
+    unshared_bytes: u64,
     qos0: u32,
     /// There are no QoS 0 entries below this number.
     qos0_from: u64,
@@ -53,29 +49,35 @@ struct Stragglers {
     by_id: BTreeSet<(u16, u64)>,
 }
 
-/// 0 for a settled entry. Otherwise the two lowest bits are QoS + 1, the next one tells whether the payload is
-/// shared, and the high bits are the size in bytes.
+/// 0 for a settled entry. Otherwise the two lowest bits are QoS + 1, or 0 for a movable entry, which has QoS 1. The
+/// next bit tells whether the payload is shared, and the high bits are the size in bytes. Pages store this number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Slot(u32);
+pub(super) struct Slot(pub(super) u32);
 
 const SHARED: u32 = 1 << 2;
 const FLAG_BITS: u32 = 3;
 const GONE: Slot = Slot(0);
 
 impl Slot {
-    fn new(entry: Summary) -> Self {
+    pub(super) fn new(entry: Summary) -> Self {
         // Sizes always fit: the limit is 512 MiB, and MQTT packets have at most 256 MiB.
         let weight = u32::try_from(entry.weight).unwrap_or(u32::MAX) & (u32::MAX >> FLAG_BITS);
         let shared = if entry.is_shared { SHARED } else { 0 };
-        Self(weight << FLAG_BITS | shared | (u32::from(entry.qos.level()) + 1))
+        let kind = if entry.is_movable {
+            0
+        } else {
+            entry.qos.level() + 1
+        };
+        Self(weight << FLAG_BITS | shared | u32::from(kind))
     }
 
-    fn entry(self) -> Option<Summary> {
-        let level = (self.0 & 3).checked_sub(1)?;
-        Some(Summary {
-            qos: Qos::from_level(level as u8)?,
+    pub(super) fn entry(self) -> Option<Summary> {
+        let level = (self.0 & 3).checked_sub(1);
+        (self != GONE).then_some(Summary {
+            qos: Qos::from_level(level.unwrap_or(1) as u8)?,
             weight: u64::from(self.0 >> FLAG_BITS),
             is_shared: self.0 & SHARED != 0,
+            is_movable: level.is_none(),
         })
     }
 }
@@ -87,6 +89,8 @@ pub(crate) struct Summary {
     pub(crate) weight: u64,
     /// Whether the entry has a [shared payload](super::payloads).
     pub(crate) is_shared: bool,
+    /// Whether the entry may move to another member of its group.
+    pub(crate) is_movable: bool,
 }
 
 impl Queue {
@@ -98,6 +102,7 @@ impl Queue {
             gaps: Vec::new(),
             live: 0,
             bytes: 0,
+            unshared_bytes: 0,
             qos0: 0,
             qos0_from: next_seq,
             stragglers: None,
@@ -134,7 +139,9 @@ impl Queue {
         let slot = Slot::new(entry);
         self.slots.push_back(slot);
         self.live += 1;
-        self.bytes += slot.entry().map_or(0, |entry| entry.weight);
+        let weight = slot.entry().map_or(0, |entry| entry.weight);
+        self.bytes += weight;
+        self.unshared_bytes += if entry.is_shared { 0 } else { weight };
         self.qos0 += u32::from(entry.qos == Qos::AtMostOnce);
         if self.slots.len() > GAP_MIN as usize || !self.gaps.is_empty() {
             self.thin_out();
@@ -166,15 +173,14 @@ impl Queue {
         self.stragglers.as_ref().map_or(0, |it| it.by_seq.len())
     }
 
-    /// Leaves out the next numbers while queued or `received` entries have their packet identifiers. A new entry with
-    /// such an identifier could not be sent before the old entry is finished, and would block all later ones.
-    pub(crate) fn skip_used_ids(&mut self, received: &BTreeSet<u64>) {
-        let (first, mut next) = (self.first_seq(), self.next_seq());
-        let oldest = received.first().map_or(first, |seq| first.min(*seq));
-        if next - oldest < IDS || self.live as usize + received.len() >= UNIQUE_IDS_BELOW {
-            return;
-        }
-        while self.has_id_of(next) || has_id_of(received, next) {
+    /// Leaves out the next numbers while their packet identifiers belong to queued or `received` entries, or are among
+    /// the sorted `paged` ones.
+    pub(crate) fn skip_used_ids(&mut self, received: &BTreeSet<u64>, paged: &[u16]) {
+        let mut next = self.next_seq();
+        while self.has_id_of(next)
+            || has_id_of(received, next)
+            || paged.binary_search(&packet_id(next)).is_ok()
+        {
             next += 1;
         }
         self.skip_to(next);
@@ -194,6 +200,7 @@ impl Queue {
         let entry = self.get(seq)?;
         self.live -= 1;
         self.bytes -= entry.weight;
+        self.unshared_bytes -= if entry.is_shared { 0 } else { entry.weight };
         self.qos0 -= u32::from(entry.qos == Qos::AtMostOnce);
         if let Some(at) = self.position(seq) {
             self.slots[at] = GONE;
@@ -230,8 +237,8 @@ impl Queue {
         }
     }
 
-    /// The numbers of the entries from `from` on, each with its QoS.
-    fn entries_from(&self, from: u64) -> impl Iterator<Item = (u64, Qos)> {
+    /// The entries from `from` on, with their numbers.
+    pub(crate) fn entries_from(&self, from: u64) -> impl Iterator<Item = (u64, Summary)> {
         let stragglers = self
             .stragglers
             .iter()
@@ -239,7 +246,7 @@ impl Queue {
         let seqs = stragglers
             .map(|(seq, _)| *seq)
             .chain(from.max(self.base)..self.next_seq());
-        seqs.filter_map(|seq| Some((seq, self.get(seq)?.qos)))
+        seqs.filter_map(|seq| Some((seq, self.get(seq)?)))
     }
 
     /// Where the slot of a number is, or would be.
@@ -276,6 +283,10 @@ impl Queue {
         self.bytes
     }
 
+    pub(crate) fn unshared_bytes(&self) -> u64 {
+        self.unshared_bytes
+    }
+
     /// Allocated slots, including those of settled entries between queued ones.
     pub(crate) fn slots(&self) -> usize {
         self.slots.capacity() + self.straggler_count() * STRAGGLER_SLOTS
@@ -289,42 +300,9 @@ impl Queue {
         }
         let (seq, _) = self
             .entries_from(self.qos0_from)
-            .find(|(_, qos)| *qos == Qos::AtMostOnce)?;
+            .find(|(_, entry)| entry.qos == Qos::AtMostOnce)?;
         self.qos0_from = seq;
         Some(seq)
-    }
-
-    /// The number after the last entry that a connection with this Receive Maximum may have sent.
-    /// Connections send in order, and send more only after earlier entries are durably settled.
-    /// `received` are the entries for which PUBREC was received.
-    /// The connection may have passed over held entries and entries below `from`, so they take no place in its window.
-    pub(crate) fn sent_before(
-        &self,
-        window: u16,
-        received: &BTreeSet<u64>,
-        from: u64,
-        is_held: impl Fn(u64) -> bool,
-    ) -> u64 {
-        let from = from.max(self.first_seq());
-        let Some(last) = usize::from(window).checked_sub(received.range(..from).count() + 1) else {
-            return from;
-        };
-        let (mut in_flight, mut passed) = (Vec::new(), 0);
-        for (seq, qos) in self.entries_from(from) {
-            if in_flight.len() > last || passed > PASSED_MAX {
-                break;
-            }
-            if is_held(seq) {
-                passed += 1;
-            } else if qos > Qos::AtMostOnce {
-                in_flight.push(seq);
-            }
-        }
-        in_flight.extend(received.range(from..));
-        in_flight.sort_unstable();
-        in_flight
-            .get(last)
-            .map_or_else(|| self.next_seq(), |seq| seq + 1)
     }
 }
 
@@ -348,6 +326,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::store::entries::window_end;
 
     #[derive(Clone, Debug)]
     enum Step {
@@ -362,7 +341,20 @@ mod tests {
             qos,
             weight,
             is_shared,
+            is_movable: qos == Qos::AtLeastOnce && weight % 3 == 1,
         }
+    }
+
+    fn sent_before(
+        queue: &Queue,
+        window: u16,
+        received: &BTreeSet<u64>,
+        is_held: fn(u64) -> bool,
+    ) -> u64 {
+        let entries = queue
+            .entries_from(0)
+            .map(|(seq, it)| (seq, it.qos, is_held(seq)));
+        window_end(window, received, queue.first_seq(), entries).unwrap_or_else(|| queue.next_seq())
     }
 
     fn any_step() -> impl Strategy<Value = Step> {
@@ -379,10 +371,11 @@ mod tests {
             qos: Qos::AtLeastOnce,
             weight: 1,
             is_shared: false,
+            is_movable: false,
         };
         let (mut queue, mut staying) = (Queue::starting_at(1), BTreeMap::new());
         for n in 0..140_000 {
-            queue.skip_used_ids(&BTreeSet::new());
+            queue.skip_used_ids(&BTreeSet::new(), &[]);
             let seq = queue.push(entry);
             assert!(!staying.contains_key(&packet_id(seq)));
             if n % 5_000 == 0 {
@@ -393,7 +386,7 @@ mod tests {
         }
         assert!(queue.slots() < 3_000);
         assert_eq!(
-            queue.sent_before(2, &BTreeSet::new(), 0, |seq| seq == 1),
+            sent_before(&queue, 2, &BTreeSet::new(), |seq| seq == 1),
             10_002
         );
         for seq in BTreeSet::from_iter(staying.into_values()) {
@@ -459,7 +452,7 @@ mod tests {
             prop_assert_eq!(restored.next_seq(), next);
             prop_assert_eq!(restored.oldest_qos0(), queue.oldest_qos0());
             let none = BTreeSet::new();
-            let sent = queue.sent_before(window, &none, 0, |_| false);
+            let sent = sent_before(&queue, window, &none, |_| false);
             let counted = model.range(..sent).filter(|(_, entry)| entry.qos > Qos::AtMostOnce).count();
             prop_assert!(counted <= window.into());
             let all = model.values().filter(|entry| entry.qos > Qos::AtMostOnce).count();
@@ -476,8 +469,8 @@ mod tests {
         queue.remove(1);
         queue.remove(3);
         let received = BTreeSet::from([1, 3]);
-        assert_eq!(queue.sent_before(2, &received, 0, |_| false), 3);
-        assert_eq!(queue.sent_before(3, &received, 0, |_| false), 4);
-        assert_eq!(queue.sent_before(9, &received, 0, |_| false), 6);
+        assert_eq!(sent_before(&queue, 2, &received, |_| false), 3);
+        assert_eq!(sent_before(&queue, 3, &received, |_| false), 4);
+        assert_eq!(sent_before(&queue, 9, &received, |_| false), 6);
     }
 }

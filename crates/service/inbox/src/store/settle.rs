@@ -8,7 +8,7 @@ use super::head::Head;
 use super::heads::Heads;
 use super::usage_counters::Queued;
 use super::{Effect, Reply, payloads};
-use crate::schema::{BODY, MARK, META};
+use crate::schema::{BODY, Block, MARK, META};
 
 /// Settles entries for the connection that owns the session.
 pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) -> Reply {
@@ -29,7 +29,7 @@ pub(super) fn with_expired(
     effects: &mut Vec<Effect>,
 ) -> Reply {
     if let Some(head) = heads.owned(rows, &command.session, command.epoch) {
-        let queued = expired.iter().filter_map(|seq| head.queue.get(*seq));
+        let queued = expired.iter().filter_map(|seq| head.entry(rows, *seq));
         let (session, messages) = (command.session.clone(), queued.count() as u64);
         effects.extend((messages > 0).then_some(Effect::Expired { session, messages }));
     }
@@ -57,13 +57,22 @@ fn settle(head: &mut Head, rows: &mut Rows<'_>, command: &Settle) -> (Queued, Qu
     for seq in &command.done {
         finish(head, rows, *seq);
     }
+    // Once for each page is enough, and saves most commands a read.
+    if head.totals().is_some()
+        && let Some(seq) = command
+            .done
+            .iter()
+            .find(|seq| seq.is_multiple_of(Block::ENTRIES))
+    {
+        head.remove_lost(rows, *seq);
+    }
     head.note_progress(rows);
     (before, Queued::of(head))
 }
 
 /// Handles a PUBREC: the client has the message, so only its number is kept until PUBCOMP.
 fn receive(head: &mut Head, rows: &mut Rows<'_>, seq: u64) {
-    let queued = head.queue.get(seq);
+    let queued = head.entry(rows, seq);
     if queued.is_none_or(|queued| queued.qos != Qos::ExactlyOnce) {
         return;
     }
@@ -74,14 +83,24 @@ fn receive(head: &mut Head, rows: &mut Rows<'_>, seq: u64) {
 }
 
 fn finish(head: &mut Head, rows: &mut Rows<'_>, seq: u64) {
-    if !remove(head, rows, seq) && head.received.remove(&seq) {
+    if remove(head, rows, seq) {
+        return;
+    }
+    if head.received.remove(&seq) {
         rows.delete(META, head.prefix.received(head.meta.incarnation, seq));
+    } else if head.is_paged(seq) {
+        // The salvage of damaged data may have lost the entry's page.
+        let row = head.prefix.entry(head.meta.incarnation, seq);
+        if let Some(entry) = rows.get(BODY, &row) {
+            payloads::release(rows, entry);
+            head.delete_entry(rows, seq, row);
+        }
     }
 }
 
 /// Deletes an entry. Returns whether the queue had it.
 fn remove(head: &mut Head, rows: &mut Rows<'_>, seq: u64) -> bool {
-    let Some(queued) = head.queue.get(seq) else {
+    let Some(queued) = head.entry(rows, seq) else {
         return false;
     };
     let row = head.prefix.entry(head.meta.incarnation, seq);

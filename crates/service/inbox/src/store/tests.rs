@@ -1,4 +1,6 @@
 mod index;
+mod long_model;
+mod long_queues;
 mod members;
 mod model;
 mod ownership;
@@ -35,6 +37,7 @@ pub(super) const BOUNDS: Bounds = Bounds {
     drops_oldest_qos0: false,
     drops_held: false,
     now_ms: None,
+    long_from: None,
 };
 
 pub(super) const ALL: PageLimit = PageLimit {

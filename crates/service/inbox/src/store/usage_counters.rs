@@ -10,7 +10,7 @@ use bifrust_usage::{Counts, Level, Levels, RangeRows};
 
 use super::head::{Head, readable};
 use crate::schema::{
-    BODY, DEADLINE, DeadlineKey, EntryRow, Prefix, SUB, SubscriptionRow, parse_deadline,
+    BODY, DEADLINE, DeadlineKey, EntryRow, IndexRoot, Prefix, SUB, SubscriptionRow, parse_deadline,
 };
 
 /// What a command has changed of its tenant's levels. Smaller than [`Levels`], because each message has one.
@@ -19,7 +19,7 @@ pub(crate) struct Change {
     sessions: i32,
     subscriptions: i32,
     shared_subscriptions: i32,
-    messages: i32,
+    messages: i64,
     bytes: i64,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Queued(u32, u64);
 
 impl Queued {
     pub(super) fn of(head: &Head) -> Self {
-        Self(head.queue.len(), head.queue.bytes())
+        Self(head.messages(), head.bytes())
     }
 }
 
@@ -57,7 +57,7 @@ impl Change {
     }
 
     pub(super) fn queue(&mut self, before: Queued, after: Queued) {
-        self.messages += after.0.wrapping_sub(before.0).cast_signed();
+        self.messages += i64::from(after.0) - i64::from(before.0);
         self.bytes += after.1.wrapping_sub(before.1).cast_signed();
     }
 
@@ -74,23 +74,39 @@ impl Change {
         levels[Level::PersistentSessions] += i64::from(self.sessions);
         levels[Level::PersistentSubscriptions] += i64::from(self.subscriptions);
         levels[Level::SharedSubscriptions] += i64::from(self.shared_subscriptions);
-        levels[Level::QueuedMessages] += i64::from(self.messages);
+        levels[Level::QueuedMessages] += self.messages;
         levels[Level::QueuedBytes] += self.bytes;
     }
 }
 
-/// Counts all rows of a range.
+/// Counts the rows of a range. Paged entries and the entries of ended sessions are not read.
 pub(crate) fn count(rows: &RangeRows) -> Result<Counts, StorageError> {
     let mut counts = Counts::default();
-    // What the keys of entries and subscriptions begin with, for sessions that have ended.
+    // What the keys of subscriptions begin with, for sessions that have ended.
     let mut ended = HashSet::new();
-    rows.each(DEADLINE, |tenant, key, _| {
+    let mut skipped = Vec::new();
+    rows.each(DEADLINE, |tenant, key, value| {
         match parse_deadline(&key) {
             Some((_, DeadlineKey::Session)) => {
                 counts.entry(tenant).or_default()[Level::PersistentSessions] += 1;
             }
             Some((session, DeadlineKey::Sweep { incarnation })) => {
-                ended.insert(Prefix::new(&session).all_entries(incarnation).start);
+                let prefix = Prefix::new(&session);
+                ended.insert(prefix.all_subscriptions(incarnation).start);
+                skipped.push(prefix.entry(incarnation, 0)..prefix.entry(incarnation, u64::MAX));
+            }
+            Some((session, DeadlineKey::Purge)) => {
+                if let Ok(IndexRoot {
+                    totals: Some(totals),
+                    ..
+                }) = IndexRoot::decode(value)
+                {
+                    let levels = counts.entry(tenant).or_default();
+                    levels[Level::QueuedMessages] += i64::from(totals.messages);
+                    levels[Level::QueuedBytes] += totals.bytes.cast_signed();
+                    let key = |seq| Prefix::new(&session).entry(totals.incarnation, seq);
+                    skipped.push(key(0)..key(totals.end));
+                }
             }
             _ => {}
         }
@@ -113,12 +129,10 @@ pub(crate) fn count(rows: &RangeRows) -> Result<Counts, StorageError> {
         }
         Ok(())
     })?;
-    rows.each(BODY, |tenant, key, value| {
-        if alive(&key).is_some() {
-            let levels = counts.entry(tenant).or_default();
-            levels[Level::QueuedMessages] += 1;
-            levels[Level::QueuedBytes] += EntryRow::peek_len(&value) as i64;
-        }
+    rows.each_except(BODY, skipped, |tenant, _, value| {
+        let levels = counts.entry(tenant).or_default();
+        levels[Level::QueuedMessages] += 1;
+        levels[Level::QueuedBytes] += EntryRow::peek_len(&value) as i64;
         Ok(())
     })?;
     Ok(counts)

@@ -110,17 +110,19 @@ struct Test {
     /// Epoch of the latest connection, even if its session has ended.
     epoch: u64,
     published: u64,
+    long_from: Option<u32>,
     past: Vec<Command>,
 }
 
 impl Test {
-    fn run(steps: Vec<Step>) {
+    fn run(steps: Vec<Step>, long_from: Option<u32>) {
         let mut test = Self {
             bed: Bed::new(Store::default()),
             now_ms: 1_000,
             model: None,
             epoch: 1,
             published: 0,
+            long_from,
             past: Vec::new(),
         };
         for step in steps {
@@ -292,6 +294,7 @@ impl Test {
         self.published += 1;
         let text = self.published.to_string();
         let mut command = insert(session.incarnation, &text, qos);
+        command.bounds.long_from = self.long_from;
         let is_keyed = is_keyed && qos > Qos::AtMostOnce;
         if is_keyed {
             // For every third message, the publisher has released all earlier generations.
@@ -310,11 +313,12 @@ impl Test {
             session.next_seq += 1;
         }
         let is_pushed = session.is_attached && (is_online_qos0 || !is_full);
-        let effects = if is_keyed {
+        let mut effects = if is_keyed {
             self.bed.apply_twice(Command::Insert(command)).0.1
         } else {
             self.bed.apply(Command::Insert(command)).1
         };
+        effects.retain(|it| !matches!(it, Effect::BecameLong(_)));
         match &effects[..] {
             [Effect::Deliver { delivery, .. }] => {
                 assert!(is_pushed);
@@ -574,7 +578,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn a_session_is_what_the_contract_says(steps in proptest::collection::vec(any_step(), 1..60)) {
-        Test::run(steps);
+    fn a_session_is_what_the_contract_says(
+        steps in proptest::collection::vec(any_step(), 1..60), long_from in proptest::option::of(1u32..6),
+    ) {
+        Test::run(steps, long_from);
     }
 }

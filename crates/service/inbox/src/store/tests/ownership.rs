@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn heads_are_given_up_within_their_bound_and_read_again() {
-    let heads = Heads::within(100_000);
+    let heads = Heads::within(HeadMemory::new(100_000));
     let mut bed = Bed::new(Store {
         heads,
         is_replicated: false,

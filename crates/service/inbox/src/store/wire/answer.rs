@@ -10,6 +10,7 @@ use crate::schema::{
     Entry, Reader, SessionDeadline, WillDeadline, message_len, put_address, take_address,
 };
 use crate::store::AtEnd;
+use crate::store::old_queues::Survey;
 use crate::store::query::{Answer, Due, MovablePage, RouteChange};
 use crate::{QueueSize, SessionPage, StoredSession};
 
@@ -77,6 +78,8 @@ by_kind! {
         11 => Limits(limits)
         12 => Movable(page)
         13 => Records(records)
+        14 => Survey(survey)
+        15 => LongQueue(queue)
     }
     Due, "kind of deadline" {
         1 => Session(deadline)
@@ -91,7 +94,25 @@ in_order! {
     Entry { header, message }
     MovablePage { absent_epoch, entries, next }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
-    QueueSize { messages, qos0_messages, bytes }
+    Survey { long, unindexed, next }
+}
+
+/// Nodes of cluster version 5 neither send nor read `oldest_ms`, so the size must be the last part of an answer.
+impl Field for QueueSize {
+    fn put(&self, out: &mut BytesMut) {
+        (self.messages, self.qos0_messages, self.bytes).put(out);
+        AtEnd(self.oldest_ms).put(out);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        let ((messages, qos0_messages, bytes), AtEnd(oldest_ms)) = Field::take(from)?;
+        Ok(Self {
+            messages,
+            qos0_messages,
+            bytes,
+            oldest_ms,
+        })
+    }
 }
 
 /// The certificates of all sessions follow the page, and then their addresses and ended connections, because nodes of

@@ -9,9 +9,10 @@ use super::{decode, encode};
 use crate::schema::{Reader, message_len, put_address, put_reason, take_address, take_reason};
 use crate::store::command::{
     Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
-    Detach, End, EndRetained, Expire, Forget, Hold, Insert, InsertMoved, InsertRetained, Keyed,
-    PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle,
-    StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Detach, End, EndRetained, Expire, Forget, Hold, IndexQueue, Insert, InsertMoved,
+    InsertRetained, Keyed, PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill,
+    SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe,
+    WillFate, WillSent,
 };
 use crate::{DormantMark, EndReport, SessionLimits};
 
@@ -100,6 +101,8 @@ by_kind! {
         34 => SetDormant(set)
         35 => Hold(hold)
         36 => Forget(forget)
+        37 => IndexQueue(index)
+        38 => ResumeSweep(sweep)
     }
 }
 
@@ -133,6 +136,7 @@ in_order! {
     Purge { session, now_ms }
     SetDormant { session, epoch, filters, mark }
     DormantMark { counted_ms, repeats }
+    IndexQueue { session, long_from }
     Hold { session, epoch, sent_before, marks }
     Forget { session, incarnation, records }
     PublisherRecord { publisher, is_of_wills, value }
@@ -141,6 +145,7 @@ in_order! {
 const DROPS_OLDEST_QOS0: u8 = 1;
 const DROPS_HELD: u8 = 1 << 1;
 const HAS_TIME: u8 = 1 << 2;
+const HAS_LONG_FROM: u8 = 1 << 3;
 
 /// Before cluster version 6, the flags were the truth value `drops_oldest_qos0`.
 impl Field for Bounds {
@@ -150,17 +155,21 @@ impl Field for Bounds {
         out.put_u8(
             flag(self.drops_oldest_qos0, DROPS_OLDEST_QOS0)
                 | flag(self.drops_held, DROPS_HELD)
-                | flag(self.now_ms.is_some(), HAS_TIME),
+                | flag(self.now_ms.is_some(), HAS_TIME)
+                | flag(self.long_from.is_some(), HAS_LONG_FROM),
         );
         if let Some(now_ms) = self.now_ms {
             now_ms.put(out);
+        }
+        if let Some(long_from) = self.long_from {
+            long_from.put(out);
         }
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         let (messages, bytes, queues_qos0) = Field::take(from)?;
         let flags = from.u8()?;
-        if flags & !(DROPS_OLDEST_QOS0 | DROPS_HELD | HAS_TIME) != 0 {
+        if flags & !(DROPS_OLDEST_QOS0 | DROPS_HELD | HAS_TIME | HAS_LONG_FROM) != 0 {
             return Err(RecordError::Invalid("flags"));
         }
         Ok(Self {
@@ -170,6 +179,9 @@ impl Field for Bounds {
             drops_oldest_qos0: flags & DROPS_OLDEST_QOS0 != 0,
             drops_held: flags & DROPS_HELD != 0,
             now_ms: (flags & HAS_TIME != 0).then(|| from.varint()).transpose()?,
+            long_from: (flags & HAS_LONG_FROM != 0)
+                .then(|| u32::take(from))
+                .transpose()?,
         })
     }
 }

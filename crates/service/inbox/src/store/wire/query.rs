@@ -42,6 +42,8 @@ by_kind! {
         13 => Movable { session, incarnation, from, before, limit }
         14 => Search { prefix, from, limit, part }
         15 => Records { session, incarnation, after }
+        16 => Survey { from, until }
+        17 => LongQueue(session)
     }
 }
 

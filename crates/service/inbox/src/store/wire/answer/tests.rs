@@ -165,7 +165,7 @@ proptest! {
             any_small(),
             any_sessions(),
             any::<[u64; 3]>().prop_map(|[messages, qos0_messages, bytes]| {
-                Answer::QueueSize(QueueSize { messages, qos0_messages, bytes })
+                Answer::QueueSize(QueueSize { messages, qos0_messages, bytes, oldest_ms: bytes.checked_mul(2) })
             }),
             proptest::option::of(any_will())
                 .prop_map(|will| Answer::Will(will.map(|will| (will, None)))),

@@ -59,6 +59,7 @@ fn any_bounds() -> impl Strategy<Value = Bounds> {
             drops_oldest_qos0,
             drops_held: messages.is_multiple_of(2),
             now_ms: bytes.checked_mul(2),
+            long_from: messages.checked_mul(2),
         }
     })
 }

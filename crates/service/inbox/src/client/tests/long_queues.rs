@@ -1,0 +1,66 @@
+//! What the leader does with a long queue.
+
+use bifrust_usage::{Level, RangeRows};
+
+use super::*;
+use crate::schema::EntryHeader;
+use crate::store::{Insert, Target};
+
+/// The gauges are `bifrust_inbox_long_queues`, `bifrust_inbox_long_queue_age_seconds` and
+/// `bifrust_inbox_long_queue_fill_percent`.
+#[test]
+fn a_long_queue_of_an_earlier_version_is_indexed_measured_and_counted() {
+    let (bed, clocks) = Bed::with_set_clocks();
+    for (client, copies) in [("a", 1), ("b", 5_000), ("c", 2)] {
+        let (session, opened) = bed.attach(bed.open(client));
+        bed.detach(&session, Cause::Normal, Some(u32::MAX));
+        let message = Message {
+            stamp: bed.node.clock().stamp(),
+            ..message("m", 1)
+        };
+        let target = Target {
+            header: EntryHeader::of(&message, &session.client, &[options(1)]).unwrap(),
+            client: session.client.clone(),
+            incarnation: opened.incarnation,
+        };
+        let insert = Command::Insert(Insert {
+            tenant: bed.tenant.number,
+            message: Arc::new(message),
+            key: None,
+            bounds: bounds(&Settings::default()),
+            targets: vec![target; copies],
+            is_stored_once: Default::default(),
+        });
+        wait(|done| bed.inbox.execute(&session.key(), insert, done)).unwrap();
+    }
+    clocks.pass(100_000);
+    let bed = bed.restart();
+    let (hub, metrics) = (bed.inbox.hub(), &bed.inbox.hub().reporting.metrics);
+    let wait_for = |expected: [i64; 3]| {
+        let deadline = std::time::Instant::now() + Duration::from_secs(60);
+        let gauges = [
+            &metrics.long_queues,
+            &metrics.long_queue_age,
+            &metrics.long_queue_fill,
+        ];
+        while gauges.map(|it| it.value()) != expected {
+            assert!(std::time::Instant::now() < deadline, "{gauges:?}");
+            hub.timer.add_now(Task::MeasureQueues);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    };
+    let census = || {
+        let rows = RangeRows::new(&bed.store, bed.store.read(), crate::keyspaces());
+        // A count stops when it has the only reference to the rows.
+        let _leading = rows.clone();
+        crate::store::count(&rows).unwrap()[&bed.tenant.number][Level::QueuedMessages]
+    };
+    wait_for([1, 100, 50]);
+    assert_eq!(census(), 5_003);
+    bed.attach(Open {
+        clean_start: true,
+        ..bed.open("b")
+    });
+    assert_eq!(census(), 3);
+    wait_for([0; 3]);
+}

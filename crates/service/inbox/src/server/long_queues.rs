@@ -1,0 +1,185 @@
+//! The leader's work on long queues: has those of earlier versions indexed, and measures all for the metrics.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bifrust_kv::Then;
+use bifrust_model::SessionKey;
+use bytes::Bytes;
+
+use super::{Hub, Outcome, Task, Tasks};
+use crate::gather::{Start, gather};
+use crate::schema::Prefix;
+use crate::store::{Answer, Command, IndexQueue, Query, Reply};
+use crate::{QueueSize, SessionLimits};
+
+/// Milliseconds between two measurements.
+const MEASURE_EVERY_MS: u64 = 15_000;
+
+/// Milliseconds between checks whether the cluster version allows indexing.
+const VERSION_EVERY_MS: u64 = 2_000;
+
+/// Maximum number of queues that are measured.
+const MEASURED_MAX: usize = 65_536;
+
+/// The sessions whose queues the next measurement reads.
+#[derive(Default)]
+pub(crate) struct LongQueues(Mutex<BTreeSet<SessionKey>>);
+
+impl LongQueues {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<SessionKey>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Measurement {
+    age_seconds: u64,
+    fill_percent: u64,
+}
+
+impl Hub {
+    /// The age of a queue's oldest message in seconds.
+    pub(crate) fn oldest_age(&self, size: &QueueSize) -> Option<u64> {
+        Some(self.clock.now_ms().saturating_sub(size.oldest_ms?) / 1_000)
+    }
+
+    pub(super) fn watch_queue(&self, session: SessionKey) {
+        let mut sessions = self.long_queues.lock();
+        let is_first = sessions.is_empty();
+        if sessions.len() < MEASURED_MAX {
+            sessions.insert(session);
+        }
+        drop(sessions);
+        if is_first {
+            self.plan_measurement();
+        }
+    }
+
+    fn plan_measurement(&self) {
+        self.timer
+            .add(self.clock.now_ms() + MEASURE_EVERY_MS, Task::MeasureQueues);
+    }
+
+    pub(super) fn plan_indexing(&self, session: &SessionKey) {
+        let prefix = Prefix::new(session);
+        let (until, from) = (Some(prefix.after().into()), prefix.into_bytes());
+        self.timer.add_now(Task::Survey { from, until });
+    }
+
+    fn measurement(
+        &self,
+        session: &SessionKey,
+        size: &QueueSize,
+        own: SessionLimits,
+    ) -> Option<Measurement> {
+        let tenant = self.tenants.tenant(session.tenant)?;
+        let settings = tenant.settings.load();
+        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+        let messages = percent(
+            size.messages,
+            own.messages.unwrap_or(settings.session_inbox_size).into(),
+        );
+        let bytes = percent(
+            size.bytes,
+            own.bytes.unwrap_or(settings.session_inbox_bytes),
+        );
+        Some(Measurement {
+            age_seconds: self.oldest_age(size).unwrap_or(0),
+            fill_percent: messages.max(bytes),
+        })
+    }
+}
+
+impl Tasks {
+    /// Surveys some sessions, and schedules the next ones. Queues are indexed one at a time, so that clients hardly notice.
+    pub(super) fn survey(&self, from: Bytes, until: Option<Bytes>, done: Then<Outcome>) {
+        let hub = &self.hub;
+        if !hub.has_queue_index() {
+            done(Outcome::Done);
+            return hub
+                .timer
+                .add(hub.clock.now_ms() + VERSION_EVERY_MS, Task::SURVEY);
+        }
+        let key = hub.led.first_from(from);
+        let Some(key) = key.filter(|key| until.as_ref().is_none_or(|until| key < until)) else {
+            return done(Outcome::Done);
+        };
+        let query = Query::Survey {
+            from: key.clone(),
+            until: until.clone(),
+        };
+        let (tasks, hub) = (self.clone(), hub.clone());
+        let found = move |answer| {
+            let Ok((Answer::Survey(survey), end)) = answer else {
+                return done(Outcome::Failed);
+            };
+            survey.long.into_iter().for_each(|it| hub.watch_queue(it));
+            let next = survey.next.or(end);
+            let go_on = move |outcome| {
+                if let Some(from) = next.filter(|_| outcome == Outcome::Done) {
+                    hub.timer.add_now(Task::Survey { from, until });
+                }
+                done(outcome);
+            };
+            match survey.unindexed {
+                Some(session) => tasks.index_queue(session, Box::new(go_on)),
+                None => go_on(Outcome::Done),
+            }
+        };
+        self.client.query_range(&key, query, Box::new(found));
+    }
+
+    fn index_queue(&self, session: SessionKey, done: Then<Outcome>) {
+        let command = Command::IndexQueue(IndexQueue {
+            session: session.clone(),
+            long_from: self.hub.long_queue_min,
+        });
+        let (tasks, lane) = (self.clone(), session.clone());
+        let indexed = move |result| match result {
+            Ok(Reply::Swept { more: true }) => tasks.index_queue(session, done),
+            Ok(_) => done(Outcome::Done),
+            Err(_) => done(Outcome::Failed),
+        };
+        self.execute(&lane, command, Box::new(indexed));
+    }
+
+    /// Sets the gauges from the long queues that this node leads, and forgets all other queues.
+    pub(super) fn measure_queues(&self, done: Then<Outcome>) {
+        let (tasks, hub) = (self.clone(), self.hub.clone());
+        let mut sessions = Vec::from_iter(std::mem::take(&mut *hub.long_queues.lock()));
+        sessions.retain(|it| hub.led.contains(Prefix::new(it).as_bytes()));
+        let measure: Start<SessionKey, Option<Measurement>> =
+            Arc::new(move |session, done| tasks.measure(session, done));
+        let measured = move |all: Vec<Option<Measurement>>| {
+            let (all, metrics) = (all.iter().flatten(), &hub.reporting.metrics);
+            let most =
+                |of: fn(&Measurement) -> u64| all.clone().map(of).max().unwrap_or(0).cast_signed();
+            metrics.long_queue_age.set(most(|it| it.age_seconds));
+            metrics.long_queue_fill.set(most(|it| it.fill_percent));
+            metrics.long_queues.set(all.count() as i64);
+            // The schedule drops a task that becomes due while it is still running.
+            done(Outcome::Done);
+            if !hub.long_queues.lock().is_empty() {
+                hub.plan_measurement();
+            }
+        };
+        gather(sessions, measure, Box::new(measured));
+    }
+
+    fn measure(&self, session: SessionKey, done: Then<Option<Measurement>>) {
+        let (hub, key) = (self.hub.clone(), Prefix::new(&session));
+        let query = Query::LongQueue(session.clone());
+        let found = move |answer| {
+            let measurement = match answer {
+                Ok(Answer::LongQueue(None)) => return done(None),
+                Ok(Answer::LongQueue(Some((limits, size)))) => {
+                    hub.measurement(&session, &size, limits)
+                }
+                _ => None,
+            };
+            hub.watch_queue(session);
+            done(measurement);
+        };
+        self.client.query(key.as_bytes(), query, Box::new(found));
+    }
+}
