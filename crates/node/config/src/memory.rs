@@ -11,7 +11,7 @@
 //! | matches (`dist`) | 4/96 | | those not used lately are dropped, and matched again |
 //! | key ranges without routes (`dist`) | 1/96 | 64 MiB | some are dropped, and read again |
 //! | cached state of persistent sessions (`inbox`) | 8/96 | | those not used lately are dropped, and read again |
-//! | commands that wait (`kv`) | 25/96 | 128 MiB a range | refused: the client is told or sends again |
+//! | commands that wait (`kv`) | 25/96 | 128 MiB a service | refused: the client is told or sends again |
 //! | publishes on their way to stores (`mqtt`) | 1/96 | 32 MiB | publishers wait |
 //! | publishes between shards (`mqtt`) | 6/96 | 32 MiB a shard | publishers wait |
 //! | cached lookups from topics to sessions (`mqtt`) | 4/96 | 32 MiB a shard | all are dropped, and looked up again |
@@ -54,8 +54,8 @@ const HASH_PART: u64 = 16;
 
 const PARTS: u64 = 96;
 
-/// Ranges with command queues: registry, dist, retain, inbox.
-const RANGES: u64 = 4;
+/// Services with command queues: registry, dist, retain, inbox.
+const SERVICES: u64 = 4;
 
 /// The share of each part, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub struct Memory {
     pub gaps: u64,
     /// Cache of sessions in use.
     pub sessions: u64,
-    /// Queued commands, for each range.
+    /// Queued commands, for each service.
     pub commands: u64,
     /// Publishes on their way to stores, for each connection shard.
     pub stores: u64,
@@ -97,7 +97,7 @@ impl Memory {
             matches: part(9),
             gaps: part(1).min(64 * MIB),
             sessions: part(8),
-            commands: (part(25) / RANGES).min(128 * MIB),
+            commands: (part(25) / SERVICES).min(128 * MIB),
             // A third of a tenant's half of the commands, as each publisher may be ahead by one publish:
             // they wait before anything is refused.
             stores: part(1).min(32 * MIB) / shards,
@@ -215,7 +215,7 @@ mod tests {
                     + memory.matches
                     + memory.gaps
                     + memory.sessions
-                    + memory.commands * RANGES
+                    + memory.commands * SERVICES
                     + of_shards * shards as u64;
                 assert!(sum <= limit, "{sum} of {limit} with {shards} shards");
                 assert!(memory.stores * shards as u64 <= memory.commands / 2 / 2);

@@ -22,8 +22,8 @@ pub struct Config {
     /// long queue rides out long syncs, a short one limits delay and memory. Sane: 1,000 to
     /// 1,000,000.
     pub queue_commands_max: usize,
-    /// Bytes of commands that may wait in the queue of one range; a single tenant may fill half of
-    /// it.
+    /// Bytes of this node's commands that may wait for the ranges of one service; a single tenant may fill half of it.
+    /// In a cluster they wait in the router, and a leader only queues copies of those that are under way.
     pub queue_bytes_max: usize,
     /// Commands in one batch. Large batches cost less CPU under load, small ones are fairer to
     /// tenants with little traffic. Sane: 64 to 4,096.

@@ -236,7 +236,12 @@ impl Node {
         told.recv().map_err(|_| OpenError::Stopping)??;
         (others.rpc).register(C::LINK, 0, Arc::new(server.clone()));
         let peers = Arc::new(others.cluster.landscape().clone());
-        let router = Router::new(C::LINK, others.rpc.clone(), peers);
+        let router = Router::new(
+            C::LINK,
+            others.rpc.clone(),
+            peers,
+            owner.config.queue_bytes_max,
+        );
         others
             .runtime
             .spawn(supervised("exports", server.clone().expire_exports()));

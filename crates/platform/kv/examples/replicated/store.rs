@@ -93,7 +93,7 @@ async fn serve(node: NodeId, voters: u128, storage: bifrust_storage::Config) -> 
 
     println!("{address}");
     let mut node = Node {
-        router: Router::new(SERVICE, rpc.clone(), peers.clone()),
+        router: Router::new(SERVICE, rpc.clone(), peers.clone(), 128 << 20),
         peers,
         server,
         driver,

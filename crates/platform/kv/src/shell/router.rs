@@ -66,10 +66,11 @@ where
     C::Answer: Wire,
 {
     /// A router to the [`Server`](crate::Server)s that nodes have registered under the number
-    /// `service`. Has to be called in a `tokio` runtime.
-    pub fn new(service: u16, rpc: Rpc, peers: Arc<dyn Peers>) -> Self {
+    /// `service`. The commands that wait or are under way have at most `bytes_max` bytes, for all ranges
+    /// together. Has to be called in a `tokio` runtime.
+    pub fn new(service: u16, rpc: Rpc, peers: Arc<dyn Peers>, bytes_max: usize) -> Self {
         let divide = divide_commands_of::<C>();
-        let commands = Commands::new(service, rpc.clone(), peers.clone(), divide);
+        let commands = Commands::new(service, rpc.clone(), peers.clone(), divide, bytes_max);
         Self {
             requests: Requests::new(service, rpc, peers),
             commands,

@@ -17,9 +17,8 @@ use super::wire::{AnswerHeader, Method, RequestHeader};
 use crate::sender::{Answer, Command, Divide, Effect, Found, Frame, PATIENCE_MAX, Sender};
 use crate::{ExecuteError, Peers, Then, Wire, gather_wakes, wake};
 
-/// Commands that may wait or be under way, and their bytes; a single tenant may fill half of it.
+/// Commands that may wait or be under way; a single tenant may have half of them.
 const COMMANDS_MAX: usize = 65_536;
-const BYTES_MAX: usize = 128 << 20;
 
 /// How long a node may take to say which range has a key.
 const FIND_PATIENCE: Duration = Duration::from_secs(2);
@@ -72,7 +71,13 @@ impl<R: Wire> Wake for Commands<R> {
 
 impl<R: Wire> Commands<R> {
     /// Has to be called in a `tokio` runtime, whose timers it uses.
-    pub(super) fn new(service: u16, rpc: Rpc, peers: Arc<dyn Peers>, divide: Divide) -> Arc<Self> {
+    pub(super) fn new(
+        service: u16,
+        rpc: Rpc,
+        peers: Arc<dyn Peers>,
+        divide: Divide,
+        bytes_max: usize,
+    ) -> Arc<Self> {
         let weights = rpc.weights().clone();
         Arc::new_cyclic(|own| Self {
             own: own.clone(),
@@ -86,7 +91,7 @@ impl<R: Wire> Commands<R> {
                 sender: Sender::new(
                     RandomState::new().hash_one(service),
                     COMMANDS_MAX,
-                    BYTES_MAX,
+                    bytes_max,
                 )
                 .dividing(divide)
                 .merging(R::merge)

@@ -150,7 +150,7 @@ impl Member {
             store,
             links: RpcLinks::new(rpc.clone(), known.clone()),
             running: None,
-            router: Router::new(SERVICE, rpc.clone(), known.clone()),
+            router: Router::new(SERVICE, rpc.clone(), known.clone(), 128 << 20),
             rpc,
         }
     }
