@@ -226,9 +226,9 @@ settings! {
     /// Accepted and ignored: the client's Receive Maximum applies.
     "MinSendPerSec" min_send_per_sec: u32 = 8;
     /// Messages queued for one session.
-    "SessionInboxSize" session_inbox_size: u32 = 10_000, 1..=10_000_000;
+    "SessionInboxSize" session_inbox_size: u32 = 10_000, 1..=2_000_000_000;
     /// Bytes queued for one session.
-    "SessionInboxBytes" session_inbox_bytes: u64 = 64 << 20, 64 << 10..=16 << 30;
+    "SessionInboxBytes" session_inbox_bytes: u64 = 64 << 20, 64 << 10..=1 << 50;
     /// Queue QoS 0 messages for an offline persistent session.
     "QoS0OfflineQueue" qos0_offline_queue: bool = false;
     /// When the queue is full, drop the oldest QoS 0 message instead of the newest.

@@ -68,10 +68,10 @@ pub struct ClientDetails {
 #[serde(deny_unknown_fields)]
 pub struct SessionLimits {
     /// Replaces the tenant's `SessionInboxSize`. A key of one tenant cannot exceed that.
-    #[schema(minimum = 1, maximum = 10_000_000)]
+    #[schema(minimum = 1, maximum = 2_000_000_000)]
     pub queued_messages: Option<u32>,
     /// Replaces the tenant's `SessionInboxBytes`. A key of one tenant cannot exceed that.
-    #[schema(minimum = 65_536, maximum = 17_179_869_184_u64)]
+    #[schema(minimum = 65_536, maximum = 1_125_899_906_842_624_u64)]
     pub queued_bytes: Option<u64>,
     /// While the queue is full, publishers are refused (0x97). Otherwise their messages are dropped for this session.
     #[serde(default)]

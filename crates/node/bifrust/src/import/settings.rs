@@ -224,13 +224,13 @@ impl Writer<'_> {
                 "max_queued_messages",
                 "SessionInboxSize",
                 in_flight.unwrap_or(IN_FLIGHT),
-                (1, 10_000_000),
+                (1, 2_000_000_000),
             ),
             (
                 "max_queued_bytes",
                 "SessionInboxBytes",
                 0,
-                (64 << 10, 16 << 30),
+                (64 << 10, 1 << 50),
             ),
         ];
         for (name, key, more, range) in queues {
