@@ -168,6 +168,15 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustSlowAcknowledgements", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  # The warning comes while the queue still has room.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_inbox_long_queue_fill_percent{job="mqtt", instance="a"}', values: 30+1x60}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustQueueFilling", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustQueueFilling", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]
   # Stored messages of QoS 0 may be dropped.
   - interval: 1m
     input_series:

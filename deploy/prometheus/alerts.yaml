@@ -120,6 +120,13 @@ groups:
         annotations:
           summary: "Over 1 % of the publishes on {{ $labels.instance }} wait more than 500 ms for their acknowledgement."
           description: Check sync times and CPU of all nodes; add nodes, or set a quota for the tenant that causes the load.
+      - alert: BifrustQueueFilling
+        expr: max by (job) (bifrust_inbox_long_queue_fill_percent) >= 75
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A long queue of {{ $labels.job }} is at least 75 % full."
+          description: Find its client with `bifrust client list`; bring the consumer back, or raise the limit with `bifrust client limit`.
       - alert: BifrustQueuesOverflow
         expr: |
           sum by (job) (rate(bifrust_inbox_overflowed_total{qos!="0"}[5m])) > 0

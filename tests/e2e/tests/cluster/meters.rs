@@ -76,6 +76,18 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/mqtt/shared.rs",
     ),
     (
+        "bifrust_inbox_long_queue_age_seconds",
+        "crates/service/inbox/src/client/tests/long_queues.rs",
+    ),
+    (
+        "bifrust_inbox_long_queue_fill_percent",
+        "crates/service/inbox/src/client/tests/long_queues.rs",
+    ),
+    (
+        "bifrust_inbox_long_queues",
+        "crates/service/inbox/src/client/tests/long_queues.rs",
+    ),
+    (
         "bifrust_inbox_qos0_unqueued_total",
         "tests/e2e/tests/cluster/meters.rs",
     ),

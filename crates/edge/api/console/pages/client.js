@@ -13,7 +13,7 @@ import { decode, inLine } from "../payload.js";
 /** @import { Schemas, View } from "../types.js" */
 /** @typedef {{tenant: string, client_id: string}} Path */
 
-/** Each refresh asks all nodes, and reads the whole queue for its size. */
+/** Each refresh asks all nodes, and reads up to 2 MiB of the queue for its size. */
 const REFRESH_SECONDS = 15;
 
 const NEVER_EXPIRES = 0xffff_ffff;
@@ -21,6 +21,7 @@ const NEVER_EXPIRES = 0xffff_ffff;
 /** @param {Schemas["ClientDetails"]} client */
 function session(client) {
   const { will, session_expiry_seconds: expiry, keep_alive_seconds: keepAlive } = client;
+  const age = client.oldest_message_age_seconds;
   const kept = expiry === NEVER_EXPIRES ? "for ever" : `for ${duration(expiry)} without a connection`;
   return facts({
     State: presence(client),
@@ -35,6 +36,7 @@ function session(client) {
     Session: client.persistent ? `persistent, kept ${kept}` : "transient, ends with the connection",
     "Expires at": client.expires_at && time(client.expires_at),
     Queue: `${count(client.queued_messages)} waiting, ${count(client.in_flight_messages)} in flight, ${bytes(client.queued_bytes)}`,
+    "Oldest message": typeof age === "number" && `${duration(age)} old`,
     Will: will && [name(will.topic), ` with QoS ${will.qos}, ${bytes(will.payload_bytes)}`],
   });
 }

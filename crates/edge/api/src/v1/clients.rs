@@ -231,6 +231,7 @@ async fn get_client(
     let show = |subscription| subscription_of(&client.client_id, subscription);
     Ok(Json(ClientDetails {
         queued_bytes: stored.bytes + in_memory.unwrap_or(0),
+        oldest_message_age_seconds: details.oldest_age_seconds,
         will: details.will.map(|will| ClientWill {
             topic: will.message.topic.to_string(),
             qos: will.message.qos.level(),

@@ -51,6 +51,8 @@ pub struct ClientDetails {
     pub client: Client,
     /// The size of the queue. That of a persistent session includes its messages in flight.
     pub queued_bytes: u64,
+    /// Time since the first message in the queue of a persistent session was published. Null if there is none.
+    pub oldest_message_age_seconds: Option<u64>,
     /// The will of the connection; after its end, while the will waits for its delay.
     pub will: Option<ClientWill>,
     /// The first 100 subscriptions.

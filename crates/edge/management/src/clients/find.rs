@@ -50,6 +50,8 @@ pub struct Details {
     pub will: Option<Will>,
     /// `None` for a transient session.
     pub stored_queue: Option<QueueSize>,
+    /// The age of the oldest message in that queue.
+    pub oldest_age_seconds: Option<u64>,
     pub limits: SessionLimits,
 }
 
@@ -166,6 +168,7 @@ impl<'a> Target<'a> {
         Ok(Details {
             will,
             stored_queue,
+            oldest_age_seconds: stored_queue.and_then(|size| inbox.oldest_age(&size)),
             limits,
         })
     }

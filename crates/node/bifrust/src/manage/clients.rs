@@ -362,6 +362,7 @@ fn show(output: &Output, client: &Answer<ClientDetails>) -> anyhow::Result<()> {
         "persistent" => it.client.persistent,
         "session expiry in s" => it.client.session_expiry_seconds,
         "expires at" => it.client.expires_at,
+        "oldest message in s" => it.oldest_message_age_seconds,
         "queued messages" => it.client.queued_messages,
         "queued bytes" => it.queued_bytes,
         "limit of messages" => it.limits.and_then(|limits| limits.queued_messages),

@@ -164,6 +164,7 @@ pub(super) fn a_client_is_shown_with_its_session(site: &Site<'_>) {
         "address": null, "node": null, "queued_messages": 5, "in_flight_messages": 0, "will": will,
         "connected_at": shown["connected_at"], "subscriptions": shown["subscriptions"],
     });
+    assert!(stored["oldest_message_age_seconds"].is_u64(), "{stored}");
     assert_has(&stored, &expected);
     let times = ["connected_at", "disconnected_at", "expires_at"].map(|name| stored[name].as_str());
     assert!(
