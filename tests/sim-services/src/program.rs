@@ -273,6 +273,7 @@ fn open_services(
     // The payloads of clients are short. On most nodes they are shared nevertheless, if two sessions get them.
     let config = bifrust_inbox::Config {
         shared_payload_min: if seed.is_multiple_of(4) { 4 << 10 } else { 1 },
+        long_queue_min: [1, 2, 4, 9, 4_096][(seed % 5) as usize],
         ..bifrust_inbox::Config::default()
     };
     let service = Service::open(

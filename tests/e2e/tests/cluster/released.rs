@@ -5,6 +5,7 @@
 mod a8edb4e;
 mod contents;
 mod load;
+mod long_queue;
 mod previous_release;
 mod release;
 mod v0_2_0;

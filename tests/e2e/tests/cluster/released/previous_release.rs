@@ -12,6 +12,7 @@ use bifrust_versions::PREVIOUS;
 
 use super::contents::{check_queues, start_cluster};
 use super::load::{self, Load};
+use super::long_queue;
 use super::release::{Release, assert_replicas_equal};
 use super::v0_3_0::release;
 use crate::version::{back_up, fail_to_start};
@@ -86,6 +87,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
     let (release, old, new) = (release(), previous_release(), bifrust());
     let mut nodes = start_cluster(release.folder.path(), || release.builder().executable(&old));
     let loads = load::TENANTS.map(|tenant| Load::start(&nodes, tenant));
+    long_queue::fill(&nodes[0]);
     check_mixed(&nodes, 0, &loads);
     for number in [0, 1] {
         restart_with(new, &mut nodes, number, &loads);
@@ -102,6 +104,8 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
     }
     restart_with(new, &mut nodes, 0, &loads);
     release.check_upgraded(&nodes, loads.into());
+    long_queue::check(&nodes);
+    assert_replicas_equal(&nodes[0]);
     assert_refused(&release, &mut nodes[0]);
 
     // The previous release restores the backups of the half-upgraded cluster.
