@@ -291,3 +291,5 @@ pub fn prefix_end(prefix: &[u8]) -> Bound<Vec<u8>> {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+pub(crate) mod waypoints;

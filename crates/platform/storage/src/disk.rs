@@ -442,7 +442,8 @@ impl Engine for Disk {
                     is_many
                 }
                 Op::Delete { key, .. } => {
-                    changes.remove(rows, key);
+                    // A copy: a key from a scan would keep its whole block in memory until the next flush.
+                    changes.remove(rows, &key[..]);
                     tombstones.is_some_and(Tombstones::add)
                 }
             };
@@ -459,7 +460,7 @@ impl Engine for Disk {
                 .map_err(|error| self.tables.suspicion.note(error))?;
             self.next_seqno.fetch_max(seqno + 1, Ordering::Release);
         }
-        self.reclaiming.note_write(bytes);
+        self.reclaiming.note_write(bytes, is_bulk);
         self.stalls
             .delay(self, in_memory as f64 / self.memtables.bytes_max() as f64);
         self.memtables.note_write(bytes, is_bulk, self)

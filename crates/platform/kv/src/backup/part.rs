@@ -64,7 +64,7 @@ pub(crate) struct Page {
 pub(crate) trait Part: Send {
     fn header(&self) -> RangeHeader;
 
-    /// Reads rows until they have at least `bytes`, or the range ends. May block.
+    /// Reads rows until they have at least `bytes`, or up to a [waypoint](Read::waypoint) or the end of the range. May block.
     fn page(&self, from: Place, bytes: usize) -> Result<Page, StorageError>;
 }
 
@@ -125,7 +125,11 @@ impl LocalPart {
                 .after
                 .as_deref()
                 .map_or(Bound::Unbounded, Bound::Excluded);
-            let (start, end) = self.bounds.clip(start, Bound::Unbounded);
+            let waypoint = self.bounds.waypoint(&*self.rows, ks, at.after.as_deref());
+            let end = waypoint
+                .as_deref()
+                .map_or(Bound::Unbounded, Bound::Included);
+            let (start, end) = self.bounds.clip(start, end);
             let found = (self.service.backup_rows)(ks, &|ks| scan(ks, start, end));
             for row in found {
                 let (key, value) = row?;
@@ -143,6 +147,11 @@ impl LocalPart {
                         value,
                     });
                 }
+            }
+            if waypoint.is_some() {
+                at.after = waypoint;
+                let next = Some(at);
+                return Ok(Page { rows, next });
             }
             (at.keyspace, at.after) = (at.keyspace + 1, None);
         }
@@ -184,5 +193,38 @@ impl Part for LocalPart {
         self.page_of(from, bytes, |ks, start, end| {
             self.rows.range(ks, start, end, Direction::Forward)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::waypoints;
+
+    #[test]
+    fn pages_end_at_waypoints_and_miss_no_row() {
+        let (rows, range) = waypoints::range();
+        let service = Service {
+            name: "test",
+            keyspaces: &[waypoints::ROWS],
+            added_keyspaces: 0,
+            is_of_connection: |_, _| false,
+            backup_rows: |ks, scan| scan(ks),
+        };
+        let part = LocalPart {
+            rows: rows.into(),
+            service,
+            id: range.id.0,
+            bounds: range.bounds,
+            applied: 0,
+        };
+        let mut next = Some(Place::default());
+        for expected in waypoints::PAGES {
+            let page = part.page(next.unwrap(), PAGE_BYTES).unwrap();
+            let keys: Vec<_> = page.rows.iter().map(|row| row.key[0]).collect();
+            assert_eq!(keys, expected);
+            next = page.next;
+        }
+        assert_eq!(next, None);
     }
 }

@@ -196,7 +196,6 @@ impl Source {
         } else if fetch.number != self.number {
             return Ok(None);
         }
-        let mut cursor = self.from.clone();
         let mut rows = Vec::new();
         let mut bytes = 0;
         if self.number == 0 && !planted(Fault::SnapshotWithoutStreams) {
@@ -211,44 +210,7 @@ impl Source {
                 });
             }
         }
-        while let Some(ks) = keyspaces.get(cursor.keyspace)
-            && bytes < bytes_max
-        {
-            let (start, end) = self.descriptor.bounds.walk();
-            let start = match &cursor.after {
-                Some(after) => Bound::Excluded(&after[..]),
-                None => start,
-            };
-            let mut found = self.rows.range(*ks, start, end, Direction::Forward);
-            let mut last = None;
-            let mut is_through = false;
-            while bytes < bytes_max {
-                let Some(row) = found.next() else {
-                    is_through = true;
-                    break;
-                };
-                let (key, value) = row?;
-                bytes += key.len() + value.len() + ROW_OVERHEAD;
-                if bytes > bytes_max && !rows.is_empty() {
-                    break; // It begins the next piece.
-                }
-                last = Some(key.clone());
-                let keyspace = numbers.number(cursor.keyspace);
-                rows.push(RowRecord {
-                    keyspace,
-                    key,
-                    value,
-                });
-            }
-            if is_through {
-                cursor = Cursor {
-                    keyspace: cursor.keyspace + 1,
-                    after: None,
-                };
-            } else if last.is_some() {
-                cursor.after = last;
-            }
-        }
+        let cursor = self.read_rows(numbers, &mut rows, bytes, bytes_max)?;
         let is_last = cursor.keyspace >= keyspaces.len();
         self.next = cursor;
         let rows = Bytes::from(RowsRecord { rows }.encode_to_vec());
@@ -261,11 +223,84 @@ impl Source {
             is_last,
         }))
     }
+
+    /// Adds the service's rows to a piece that has `bytes` so far. Returns where the next piece begins. A piece also ends at
+    /// a waypoint, even without rows, because all ranges wait while it is read.
+    fn read_rows(
+        &self,
+        numbers: SnapshotNumbers,
+        rows: &mut Vec<RowRecord>,
+        mut bytes: usize,
+        bytes_max: usize,
+    ) -> Result<Cursor, StorageError> {
+        let (mut cursor, bounds) = (self.from.clone(), &self.descriptor.bounds);
+        while let Some(&ks) = numbers.keyspaces.get(cursor.keyspace)
+            && bytes < bytes_max
+        {
+            let (start, end) = bounds.walk();
+            let waypoint = bounds.waypoint(&*self.rows, ks, cursor.after.as_deref());
+            let start = cursor.after.as_deref().map_or(start, Bound::Excluded);
+            let end = waypoint.as_deref().map_or(end, Bound::Included);
+            for row in self.rows.range(ks, start, end, Direction::Forward) {
+                let (key, value) = row?;
+                bytes += key.len() + value.len() + ROW_OVERHEAD;
+                if bytes > bytes_max && !rows.is_empty() {
+                    return Ok(cursor); // The row begins the next piece.
+                }
+                cursor.after = Some(key.clone());
+                let keyspace = numbers.number(cursor.keyspace);
+                rows.push(RowRecord {
+                    keyspace,
+                    key,
+                    value,
+                });
+                if bytes >= bytes_max {
+                    return Ok(cursor);
+                }
+            }
+            cursor.after = waypoint;
+            if cursor.after.is_some() {
+                break;
+            }
+            cursor.keyspace += 1;
+        }
+        Ok(cursor)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::waypoints;
+
+    #[test]
+    fn pieces_end_at_waypoints_and_miss_no_row() {
+        let (rows, descriptor) = waypoints::range();
+        let mut source = Source {
+            rows,
+            applied: Position::default(),
+            descriptor,
+            snapshot: 0,
+            number: 0,
+            from: Cursor::default(),
+            next: Cursor::default(),
+        };
+        let numbers = SnapshotNumbers {
+            keyspaces: &[waypoints::ROWS],
+            of_streams: 1,
+        };
+        for number in [0, 1, 1, 2] {
+            let fetch = Fetch {
+                snapshot: 0,
+                number,
+            };
+            let piece = source.piece(fetch, numbers, 1 << 20).unwrap().unwrap();
+            let rows = RowsRecord::decode(piece.rows).unwrap().rows;
+            let keys: Vec<_> = rows.iter().map(|row| row.key[0]).collect();
+            assert_eq!(keys, waypoints::PAGES[number as usize]);
+            assert_eq!(piece.is_last, number == 2);
+        }
+    }
 
     #[test]
     fn an_added_keyspace_changes_no_number_that_an_older_program_uses() {

@@ -45,6 +45,17 @@ impl Bounds {
         self.clip(Bound::Unbounded, Bound::Unbounded)
     }
 
+    /// The next [waypoint](Read::waypoint) of a scan over the span that has come as far as `after`.
+    pub(crate) fn waypoint(
+        &self,
+        read: &dyn Read,
+        ks: Keyspace,
+        after: Option<&[u8]>,
+    ) -> Option<Bytes> {
+        let waypoint = read.waypoint(ks, after.unwrap_or(&self.start));
+        waypoint.filter(|key| self.contains(key))
+    }
+
     /// The part of a scan that lies within the span.
     pub(crate) fn clip<'a>(
         &'a self,

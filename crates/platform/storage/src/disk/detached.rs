@@ -12,7 +12,11 @@ use fjall::{AbstractTree as _, SeqNo, Snapshot};
 use lsm_tree::{InternalValue, TableId, Tree};
 
 use super::{Table, Tables, checksums::Suspicion, retired::Retired};
-use crate::{Direction, Keyspace, Rows, StorageError, engine::Bounds};
+use crate::engine::{Bounds, is_possible_key};
+use crate::{Direction, Keyspace, Rows, StorageError};
+
+/// Size from which the end of a table is a [waypoint](crate::Read::waypoint).
+const WAYPOINT_BYTES: u64 = 1 << 20;
 
 type Entries = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 
@@ -40,6 +44,8 @@ pub(super) struct Detached(Vec<Version>);
 pub(super) struct Version {
     keyspace: Keyspace,
     reader: VersionReader,
+    /// The last keys of the large tables, in ascending order.
+    waypoints: Vec<Bytes>,
     suspicion: Arc<Suspicion>,
     retired: Retired,
     _pins: Pins,
@@ -81,7 +87,15 @@ impl Version {
                 version, &bounds, seqno, None,
             ))
         };
+        // The tables of `version` are private. The current ones are the same, or have their rows.
+        let mut waypoints: Vec<_> = (tree.current_version().iter_tables())
+            .filter(|table| table.metadata.file_size >= WAYPOINT_BYTES)
+            .map(|table| Bytes::from(table.metadata.key_range.max().clone()))
+            .filter(|key| is_possible_key(key))
+            .collect();
+        waypoints.sort_unstable();
         Self {
+            waypoints,
             keyspace: table.keyspace,
             reader: Box::new(reader),
             suspicion,
@@ -89,6 +103,11 @@ impl Version {
             _pins: table.pins.clone(),
             _rows: table.rows.clone(),
         }
+    }
+
+    pub(super) fn waypoint(&self, key: &[u8]) -> Option<Bytes> {
+        let next = self.waypoints.partition_point(|it| **it <= *key);
+        self.waypoints.get(next).cloned()
     }
 
     pub(super) fn range(&self, bounds: Bounds<'_>, direction: Direction) -> Rows<'_> {

@@ -101,6 +101,13 @@ impl Read for DiskSnapshot {
         }
     }
 
+    fn waypoint(&self, ks: Keyspace, key: &[u8]) -> Option<Bytes> {
+        match self {
+            Self::Attached(..) => None,
+            Self::Detached(detached) => detached.find(ks).ok()?.waypoint(key),
+        }
+    }
+
     fn detach(&mut self, keyspaces: &[Keyspace]) {
         if let Self::Attached(snapshot, tables) = self {
             *self = Self::Detached(Detached::new(snapshot, tables, keyspaces));

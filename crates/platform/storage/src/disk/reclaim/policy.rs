@@ -49,6 +49,8 @@ pub(in crate::disk) enum Policy {
         load: u64,
         /// Whether the pause after the previous pass is still going on.
         is_paused: bool,
+        /// Whether a range is being copied to this node, which needs twice its size until the copy ends.
+        is_copying: bool,
     },
 }
 
@@ -59,6 +61,7 @@ impl Policy {
             Self::NearlyFull => self,
             Self::Healthy { .. } => Self::Healthy {
                 load: 0,
+                is_copying: false,
                 is_paused: false,
             },
         }
@@ -88,9 +91,17 @@ impl Policy {
     /// Whether to compact a keyspace, which is flushed once per `flush_gap`.
     pub(super) fn compacts(self, garbage: Garbage, flush_gap: Duration) -> bool {
         let (free, kept) = (garbage.free, garbage.kept());
-        let Self::Healthy { load, is_paused } = self else {
+        let Self::Healthy {
+            load,
+            is_paused,
+            is_copying,
+        } = self
+        else {
             return free >= FULL_FREED_MIN.max(garbage.total / FULL_FREED_SHARE);
         };
+        if is_copying && kept > CHEAP_COPY_BYTES {
+            return false;
+        }
         let seconds = garbage.total.div_ceil(READ_SPEED) + kept / WRITE_SPEED;
         let is_urgent = free >= URGENT_BYTES.max(3 * kept);
         let is_worthwhile = !is_paused
@@ -108,6 +119,7 @@ mod tests {
     fn healthy(load_mib: u64) -> Policy {
         Policy::Healthy {
             load: load_mib * MIB,
+            is_copying: false,
             is_paused: false,
         }
     }
@@ -140,6 +152,32 @@ mod tests {
             let flush_gap = Duration::from_secs(32).checked_div(load as u32);
             let compacts = healthy(load).compacts(garbage, flush_gap.unwrap_or(Duration::MAX));
             assert_eq!(compacts, expected, "{load}, {free}, {kept}");
+        }
+    }
+
+    #[test]
+    fn much_garbage_is_freed_during_the_pause_but_during_a_copy_only_if_little_is_kept() {
+        for (is_copying, free, kept, expected) in [
+            (false, 100, 0, false),
+            (false, 3_000, 900, true),
+            (true, 3_000, 900, false),
+            (true, 3_000, 10, true),
+        ] {
+            let policy = Policy::Healthy {
+                load: 0,
+                is_paused: true,
+                is_copying,
+            };
+            let garbage = Garbage {
+                free: free * MIB,
+                held: 0,
+                total: (free + kept) * MIB,
+            };
+            assert_eq!(
+                policy.compacts(garbage, Duration::MAX),
+                expected,
+                "{free}, {kept}"
+            );
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -24,6 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 pub(in crate::disk) struct Schedule {
     /// Bytes written in the current period.
     written: AtomicU64,
+    /// Whether the current period had a write of a large copy.
+    is_copying: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -64,6 +66,7 @@ impl Schedule {
     pub(in crate::disk) fn new(now: Instant) -> Self {
         Self {
             written: AtomicU64::new(0),
+            is_copying: AtomicBool::new(false),
             state: Mutex::new(State {
                 period_began: now,
                 paused_until: now,
@@ -75,7 +78,10 @@ impl Schedule {
     }
 
     /// Handles a write of `bytes`.
-    pub(in crate::disk) fn note_write(&self, bytes: u64) {
+    pub(in crate::disk) fn note_write(&self, bytes: u64, is_bulk: bool) {
+        if is_bulk {
+            self.is_copying.store(true, Ordering::Relaxed);
+        }
         self.written.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -89,6 +95,7 @@ impl Schedule {
             state.measure_flushes(disk, written, elapsed);
             let policy = Policy::Healthy {
                 load: written / elapsed.as_secs(),
+                is_copying: self.is_copying.swap(false, Ordering::Relaxed),
                 is_paused: now < state.paused_until,
             };
             state.due = has_work(disk, policy, &state.flush_gaps).then_some(policy);

@@ -242,13 +242,39 @@ fn a_detached_snapshot_delays_only_the_compaction_of_its_own_tables() {
 }
 
 #[test]
+fn a_detached_snapshot_has_waypoints_among_deleted_rows() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::open(folder.path());
+    for rows in [0..2, 2..4] {
+        node.put(QUEUES, rows, 600 << 10);
+        node.flush(QUEUES);
+    }
+    node.delete(QUEUES, 0..4);
+    let mut snapshot = node.disk.snapshot();
+    snapshot.detach(&[QUEUES]);
+    let next = |key: &Bytes| snapshot.waypoint(QUEUES, key);
+    let found: Vec<_> = iter::successors(next(&Bytes::new()), next).collect();
+    assert_eq!(found, [1_u64, 3].map(|row| row.to_be_bytes().to_vec()));
+}
+
+#[test]
+fn a_tombstone_does_not_keep_the_buffer_of_its_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::open(folder.path());
+    let (block, mut batch) = (Bytes::from(vec![7; 4_096]), WriteBatch::new());
+    batch.delete(QUEUES, block.slice(..40));
+    node.disk.write(batch).unwrap();
+    assert!(block.is_unique());
+}
+
+#[test]
 fn a_busy_engine_is_left_alone() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = Node::open(folder.path());
     node.put(QUEUES, 0..4, 1 << 20);
     node.flush(QUEUES);
     node.delete(QUEUES, 0..4);
-    node.two_minutes(|node| node.disk.reclaiming.note_write(100 * MIB));
+    node.two_minutes(|node| node.disk.reclaiming.note_write(100 * MIB, false));
     assert_eq!(node.table_mib(), 4);
     node.two_minutes(|_| ());
     assert_eq!(node.table_mib(), 0);
