@@ -28,9 +28,14 @@ pub(super) type VersionReader = Box<dyn Fn(Bounds<'_>) -> Entries + Send + Sync>
 pub(super) struct Pins(Arc<AtomicU64>);
 
 impl Pins {
+    /// Whether the keyspace has a detached snapshot.
+    pub(super) fn is_held(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     /// No detached snapshot has the table with this number or a later one.
     pub(super) fn first_unpinned(&self) -> TableId {
-        if Arc::strong_count(&self.0) > 1 {
+        if self.is_held() {
             self.0.load(Ordering::Relaxed)
         } else {
             0

@@ -122,7 +122,9 @@ impl Memtables {
                 table.keeps_journals.store(false, Ordering::Relaxed);
             }
         }
-        seal_largest(disk, self.bytes_of_all)
+        // Smaller memtables make up for those that detached snapshots keep.
+        let is_read = disk.tables.all.iter().any(|table| table.pins.is_held());
+        seal_largest(disk, self.bytes_of_all / if is_read { 2 } else { 1 })
     }
 }
 
@@ -267,6 +269,26 @@ mod tests {
         assert!(written_mb > 64, "{written_mb}");
         assert!(emptied.rows.tree.active_memtable().is_empty());
         assert!(emptied.rows.tree.get_highest_seqno().is_some());
+    }
+
+    #[test]
+    fn memtables_are_flushed_earlier_while_a_detached_snapshot_is_open() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = FjallConfig {
+            memtables_bytes_max: 1 << 20,
+            ..FjallConfig::default()
+        };
+        let disk = Disk::open(folder.path(), &[ROWS], &config).unwrap();
+        let is_sealed_after = |bytes| {
+            let mut batch = WriteBatch::new();
+            batch.put(ROWS, "key", vec![7; bytes]);
+            disk.write(batch).unwrap();
+            disk.tables.all[0].rows.tree.active_memtable().is_empty()
+        };
+        assert!(!is_sealed_after(600_000));
+        let mut snapshot = disk.snapshot();
+        snapshot.detach(&[ROWS]);
+        assert!(is_sealed_after(100_000));
     }
 
     #[test]
