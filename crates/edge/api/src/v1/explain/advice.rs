@@ -76,11 +76,20 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
 pub(super) const DORMANT: &str = "Give the right back within DormantSubscriptionSeconds, and the subscription works again. \
      A persistent session keeps its QoS 1 and 2 messages until then.";
 
+const WITHHELD: &str = "Changed topic rules forbade these messages, and they are lost. If that was a mistake, correct the \
+     rules. If `bifrust subscription list` no longer has the subscription, the client must also subscribe again. Only a \
+     persistent session keeps such messages, with QoS 1 or 2, and only for DormantSubscriptionSeconds.";
+
+const FULL_WHILE_DORMANT: &str = "A full queue drops the messages of dormant subscriptions first. Give the right back, \
+     remove the subscription, or raise the limits of the queue.";
+
+const SUBSCRIPTION_ENDED: &str = "The topic rules forbade the subscription for too long, and it does not return with the \
+     right. Correct the rules; then let the client subscribe again, or run `bifrust subscription add`.";
+
 /// What to do about messages that were dropped without an event.
 fn of_drop(reason: &str) -> Option<&'static str> {
     Some(match reason {
         "offline_qos0" => OFFLINE_QOS0,
-        "withheld" => DORMANT,
         "expired" => {
             "Publish with a longer Message Expiry Interval, or let the receiver read its messages sooner."
         }
@@ -97,6 +106,15 @@ fn of_drop(reason: &str) -> Option<&'static str> {
 
 /// What to do about an entry.
 pub(super) fn of(entry: &Happening) -> Option<&'static str> {
+    // These drops share their events with those of slow receivers.
+    if entry.drop_reason.as_deref() == Some("withheld") {
+        let is_overflow = entry.event.as_deref() == Some(EventKind::Overflowed.name());
+        return Some(if is_overflow {
+            FULL_WHILE_DORMANT
+        } else {
+            WITHHELD
+        });
+    }
     let Some(name) = entry.event.as_deref() else {
         return of_drop(entry.drop_reason.as_deref()?);
     };
@@ -125,6 +143,7 @@ pub(super) fn of_event(
         _ => {}
     }
     let is_of_certificate = detail.is_some_and(|it| it.contains("the certificate"));
+    let has_ended = detail.is_some_and(|it| it.ends_with("after DormantSubscriptionSeconds"));
     Some(match kind {
         Kind::UnauthenticatedClient if is_of_certificate => {
             "Check that `bifrust authority list` has the issuer of the client's certificate, or that the client sends all \
@@ -164,6 +183,7 @@ pub(super) fn of_event(
         Kind::InvalidTopic | Kind::InvalidTopicFilter => {
             "Correct the topic or filter. The settings MaxTopicLength, MaxTopicLevels and MaxTopicLevelLength limit it."
         }
+        Kind::SubActionDisallow if has_ended => SUBSCRIPTION_ENDED,
         Kind::PubActionDisallow | Kind::NoPubPermission | Kind::SubActionDisallow => NO_PERMISSION,
         Kind::ExceedReceivingLimit => {
             "The client must wait for acknowledgements. The setting ReceivingMaximum says how many may be outstanding."
@@ -207,4 +227,25 @@ pub(super) fn of_event(
         }
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_by_changed_rules_are_not_blamed_on_a_slow_receiver() {
+        for (event, reason, advice) in [
+            (None, Some("withheld"), WITHHELD),
+            (Some("QOS1_DROPPED"), Some("withheld"), WITHHELD),
+            (Some("OVERFLOWED"), Some("withheld"), FULL_WHILE_DORMANT),
+            (Some("SUB_ACTION_DISALLOW"), None, SUBSCRIPTION_ENDED),
+        ] {
+            let entry = serde_json::json!({
+                "at": "", "node": "", "step": "dropped", "event": event, "drop_reason": reason,
+                "detail": "a has ended after DormantSubscriptionSeconds",
+            });
+            assert_eq!(of(&serde_json::from_value(entry).unwrap()), Some(advice));
+        }
+    }
 }
