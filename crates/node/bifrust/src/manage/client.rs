@@ -356,6 +356,10 @@ impl Client {
                 "the node at {node} needs an API key: use --api-key-file, BIFRUST_API_KEY or a context; or run this \
                  command on its machine, as root or as the node's user"
             ),
+            Some(detail) if detail.ends_with("is no operation; /docs lists them") => format!(
+                "{}. The node at {node} may run an older version: upgrade it, or name an upgraded node with --api",
+                printable(&detail)
+            ),
             Some(detail) if has_names => self.sentence(&detail),
             Some(detail) => printable(&detail),
             None if status == StatusCode::NOT_FOUND => {
