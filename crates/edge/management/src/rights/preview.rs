@@ -25,6 +25,8 @@ const SHOWN_MAX: usize = 50;
 
 const TOO_LARGE: &str = "the change is too large to compare all users, so the numbers are too low";
 const DEVICES: &str = "roles also apply to the devices of the tenant's CAs, which are not counted";
+const ENDING: &str = "a forbidden subscription ends and loses its queued messages as soon as its client is connected, \
+     unless its session refuses publishers";
 const CONDITIONS: &str = "rules change that depend on the client id, the network, QoS, RETAIN or the exact filter, so \
      single clients may gain or lose further topics";
 
@@ -51,6 +53,8 @@ pub struct Preview {
     gaps: BTreeSet<String>,
     /// The tenants in which subscriptions may be hit.
     losing: Vec<Comparison>,
+    /// The number of hit subscriptions that cannot become dormant, by the reason.
+    ending: BTreeMap<&'static str, u64>,
 }
 
 impl Preview {
@@ -119,8 +123,23 @@ impl Preview {
     pub async fn with_clients(mut self, broker: &Broker) -> RightsEffect {
         let until = tokio::time::Instant::now() + STEP_WITHIN;
         for comparison in &self.losing {
+            let before = self.effect.subscriptions;
             let counted = Box::pin(sessions::count(broker, comparison, &mut self.effect));
-            let why = match tokio::time::timeout_at(until, counted).await {
+            let result = tokio::time::timeout_at(until, counted).await;
+            let (hit, registry) = (
+                self.effect.subscriptions - before,
+                &broker.services.registry,
+            );
+            if hit > 0
+                && let Some(tenant) = registry.known(comparison.tenant())
+                && let Some(why) = why_not_dormant(
+                    registry.cluster_version(),
+                    registry.dormancy_seconds(tenant.number),
+                )
+            {
+                *self.ending.entry(why).or_default() += hit;
+            }
+            let why = match result {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error.detail,
                 Err(_) => "counting takes too long".into(),
@@ -151,9 +170,17 @@ impl Preview {
                 || effect.topics.iter().any(is_all)
                 || !self.gaps.is_empty();
         effect.warnings.extend(self.gaps);
-        effect.summary = summary(&effect, has_more);
+        effect.summary = summary(&effect, &self.ending, has_more);
         effect
     }
+}
+
+/// Why a forbidden subscription ends at once; `None` if it becomes dormant.
+fn why_not_dormant(cluster_version: u16, dormancy_seconds: u32) -> Option<&'static str> {
+    if cluster_version < bifrust_versions::QUEUE_INDEX {
+        return Some("no subscription can be dormant until all nodes run 0.4.0");
+    }
+    (dormancy_seconds == 0).then_some("DormantSubscriptionSeconds is 0")
 }
 
 /// No authority can name a role that is new.
@@ -211,7 +238,7 @@ fn conditional(rules: &[(&str, Source<'_>)]) -> Vec<String> {
     texts.collect()
 }
 
-fn summary(effect: &RightsEffect, has_more: bool) -> Vec<String> {
+fn summary(effect: &RightsEffect, ending: &BTreeMap<&str, u64>, has_more: bool) -> Vec<String> {
     let sentence = |it: &TopicEffect| {
         let topics = match (it.partly, is_all(it)) {
             (true, _) => format!("a part of {}", it.filter),
@@ -233,10 +260,15 @@ fn summary(effect: &RightsEffect, has_more: bool) -> Vec<String> {
         let (losing, gaining) = (counted(effect.losing_users, "user"), effect.gaining_users);
         lines.push(format!("further topics change; in all, {losing} would lose topics and {gaining} would gain some"));
     }
-    if effect.subscriptions > 0 {
+    for (why, count) in ending {
+        let subscriptions = counted(*count, "subscription");
+        lines.push(format!("{subscriptions} would end for good, because {why}"));
+    }
+    let dormant = effect.subscriptions - ending.values().sum::<u64>();
+    if dormant > 0 {
         lines.push(format!(
             "{} would stop delivering",
-            counted(effect.subscriptions, "subscription")
+            counted(dormant, "subscription")
         ));
     }
     if effect.queued_messages > 0 {
@@ -244,6 +276,9 @@ fn summary(effect: &RightsEffect, has_more: bool) -> Vec<String> {
             "their sessions have {}",
             counted(effect.queued_messages, "queued message")
         ));
+    }
+    if !ending.is_empty() {
+        lines.push(ENDING.to_owned());
     }
     if effect.ended_sessions > 0 {
         let sessions = counted(effect.ended_sessions, "persistent session");
@@ -257,4 +292,27 @@ fn summary(effect: &RightsEffect, has_more: bool) -> Vec<String> {
 
 fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_tells_subscriptions_that_end_from_dormant_ones() {
+        for (version, seconds, words) in [
+            (5, 60, "would end for good, because no subscription can"),
+            (6, 0, "would end for good, because DormantSubscription"),
+            (6, 60, "would stop delivering"),
+        ] {
+            let mut preview = Preview::default();
+            preview
+                .ending
+                .extend(why_not_dormant(version, seconds).map(|why| (why, 2)));
+            preview.effect.subscriptions = 2;
+            let text = preview.finish().summary.join("; ");
+            assert!(text.contains(words), "{text}");
+            assert_eq!(text.matches("2 subscriptions").count(), 1, "{text}");
+        }
+    }
 }
