@@ -10,6 +10,7 @@ mod ask;
 mod find;
 mod groups;
 mod list;
+mod offline;
 mod requests;
 mod session;
 mod subscribers;

@@ -71,10 +71,14 @@ impl Owned {
 
     /// Whether its chain has a use for the certificates of devices: it accepts them, or shows them to an HTTP method.
     pub(crate) fn uses_certificates(&self) -> bool {
-        let is_shown = |it: &Arc<Entry>| {
+        self.uses(CERTIFICATE) || self.uses_http()
+    }
+
+    fn uses_http(&self) -> bool {
+        let is_used = |it: &Arc<Entry>| {
             matches!(it.opened, Ok(Opened::Method(Method::Http(_)))) && self.uses(&it.name)
         };
-        self.uses(CERTIFICATE) || self.all(Kind::Method).iter().any(is_shown)
+        self.all(Kind::Method).iter().any(is_used)
     }
 }
 

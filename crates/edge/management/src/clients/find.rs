@@ -7,6 +7,7 @@ use bifrust_model::{ClientId, NodeId, Qos, SessionKey, Tenant, TenantName, Topic
 use bifrust_mqtt::RoleVerdict;
 
 use super::ask::{ask, ask_all, no_answer, read};
+use super::offline::refresh_dormant;
 use super::requests::{
     AskRoles, Connection, FindClient, FindOwner, MayPublish, Place, SubscriptionsOf,
 };
@@ -182,7 +183,10 @@ impl<'a> Target<'a> {
     ) -> Result<SubscriptionPage, Error> {
         if let Some(stored) = self.session_of(found).await? {
             let inbox = &self.broker.services.inbox;
-            return read(|done| inbox.stored_subscriptions(&stored, after, limit, done)).await;
+            let (mut all, last) =
+                read(|done| inbox.stored_subscriptions(&stored, after, limit, done)).await?;
+            refresh_dormant(self.broker, &stored, &mut all).await;
+            return Ok((all, last));
         }
         let Some(Connection { place, .. }) = found.connection else {
             return Ok(SubscriptionPage::default());

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use super::ask::{AT_ONCE, ask, ask_all, read};
 use super::find::Found;
+use super::offline::refresh_dormant;
 use super::requests::{Filters, ListClients, ListSlow, ListSubscriptions};
 use super::subscribers::stored_subscribers;
 use crate::broker::Broker;
@@ -277,8 +278,10 @@ async fn stored_subscriptions(
             }));
         }
         for ((session, _), result) in chunk.iter().zip(join_all(reads).await) {
-            let (client, (subscriptions, last)) = (&session.key.client, result?);
-            for subscription in subscriptions.into_iter().filter(is_wanted) {
+            let (client, (mut subscriptions, last)) = (&session.key.client, result?);
+            subscriptions.retain(is_wanted);
+            refresh_dormant(broker, session, &mut subscriptions).await;
+            for subscription in subscriptions {
                 let position = Position::Filter(subscription.filter.clone());
                 (merged.entries).insert((client.clone(), position), subscription);
             }

@@ -123,6 +123,27 @@ pub struct Device {
 }
 
 impl Objects {
+    /// Whether a device without a connection may perform the action. Its session does not name its authority, so the
+    /// result is `None` if the tenant's authorities disagree, or if an HTTP method may decide.
+    pub fn allows_offline_device(
+        &self,
+        client: &ClientInfo,
+        action: Action<'_>,
+        denies_unnamed: bool,
+    ) -> Option<bool> {
+        let (owned, (_, roles)) = (self.of(&client.tenant), self.roles_now(&client.tenant));
+        let authorities = owned
+            .all(Kind::Authority)
+            .iter()
+            .filter_map(|it| it.authority());
+        let mut answers = authorities.map(|it| {
+            let is_closed = denies_unnamed && it.is_unnamed(&roles, action);
+            !is_closed && it.allows(&roles, client, action)
+        });
+        let first = answers.next()?;
+        (!owned.uses_http() && answers.all(|it| it == first)).then_some(first)
+    }
+
     /// Verifies what a client has offered with the authorities of the tenant `only`, or else with those of all tenants.
     pub async fn identify(
         self: &Arc<Self>,
@@ -358,12 +379,6 @@ impl Device {
         }
     }
 
-    /// What its roles and the rules of its authority say together; `None` if no role applies.
-    fn decide(&self, client: &ClientInfo, action: Action<'_>) -> Option<Decision<'_>> {
-        let by_own = || self.authority.rules.allow(client, action) == Some(true);
-        (self.roles.1).decide(self.authority.held(), client, action, by_own)
-    }
-
     /// Takes over the present version of its authority. Returns false if that would not accept the connection.
     pub(crate) fn follow(&mut self, owned: &Owned, client: &ClientInfo) -> bool {
         let present = owned
@@ -384,24 +399,45 @@ impl Device {
     }
 }
 
+impl DeviceAuthority {
+    /// What the authority's roles and its own rules say together; `None` if no role applies.
+    fn decide<'a>(
+        &'a self,
+        roles: &'a TenantRoles,
+        client: &ClientInfo,
+        action: Action<'_>,
+    ) -> Option<Decision<'a>> {
+        let by_own = || self.rules.allow(client, action) == Some(true);
+        roles.decide(self.held(), client, action, by_own)
+    }
+
+    fn allows(&self, roles: &TenantRoles, client: &ClientInfo, action: Action<'_>) -> bool {
+        let by_roles = self.decide(roles, client, action).map(Decision::is_allowed);
+        let allowed = by_roles.or_else(|| self.rules.allow(client, action));
+        allowed.unwrap_or(true)
+    }
+
+    fn is_unnamed(&self, roles: &TenantRoles, action: Action<'_>) -> bool {
+        !self.has_roles() && roles.defaults().is_empty() && self.rules.is_unnamed(action)
+    }
+}
+
 impl Permissions for Device {
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
-        let by_roles = self.decide(client, action).map(Decision::is_allowed);
-        let allowed = by_roles.or_else(|| self.authority.rules.allow(client, action));
-        Answer::Now(Ok(allowed.unwrap_or(true)))
+        Answer::Now(Ok(self.authority.allows(&self.roles.1, client, action)))
     }
 
     fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<RoleVerdict> {
-        self.decide(client, action).map(|it| RoleVerdict {
-            is_allowed: it.is_allowed(),
-            reason: it.to_string(),
-        })
+        self.authority
+            .decide(&self.roles.1, client, action)
+            .map(|it| RoleVerdict {
+                is_allowed: it.is_allowed(),
+                reason: it.to_string(),
+            })
     }
 
     fn is_unnamed(&self, action: Action<'_>) -> bool {
-        !self.authority.has_roles()
-            && self.roles.1.defaults().is_empty()
-            && self.authority.rules.is_unnamed(action)
+        self.authority.is_unnamed(&self.roles.1, action)
     }
 
     fn are_fixed(&self) -> bool {

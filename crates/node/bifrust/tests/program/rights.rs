@@ -2,9 +2,10 @@
 
 use std::io::Write as _;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
-use bifrust_e2e::broker::bifrust;
-use bifrust_e2e::{Api, Broker, Connect, Publish};
+use bifrust_e2e::broker::{START_WITHIN, bifrust};
+use bifrust_e2e::{Api, Broker, Connect, Publish, Version};
 use serde_json::{Value, json};
 
 const TENANT: &str = "/v1/tenants/default";
@@ -46,6 +47,15 @@ fn answer(broker: &Broker, command: &str, typed: &str) -> (bool, String) {
 fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in: {text}");
+    }
+}
+
+#[track_caller]
+fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_done() {
+        assert!(begun.elapsed() < START_WITHIN, "not in time: {what}");
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -104,6 +114,48 @@ fn a_default_role_that_only_denies_names_its_effect_and_the_cure() {
     assert_has(
         &run(&api, "user rights --user backend", ""),
         &["publish # denied with a default role"],
+    );
+}
+
+#[test]
+fn subscriptions_of_an_offline_client_are_shown_with_its_present_rights() {
+    let (broker, api) = start_with_consumer();
+    let set = |filter: &str| {
+        let command = format!("user add --user backend --keep-password --subscribe {filter}");
+        run(&api, &command, "");
+    };
+    let expect = |is_dormant: bool| {
+        for path in ["subscriptions", "clients/backend/subscriptions"] {
+            wait_until("the list follows the rules", || {
+                let all = api.list(&format!("{TENANT}/{path}"));
+                all[0]["dormant"] == is_dormant && all[1]["dormant"] == false
+            });
+        }
+    };
+    set("up/#");
+    expect(true);
+    // The connection stores the mark.
+    let login = Connect::persistent(Version::V5, "backend");
+    let consumer = broker.connect(&login.user("backend").password("pw"));
+    wait_until("the mark is stored", || {
+        api.list(&format!("{TENANT}/subscriptions"))[0]["dormant"] == true
+    });
+    drop(consumer);
+    set("#");
+    expect(false);
+
+    run(
+        &api,
+        "tenant set default --setting DormantSubscriptionSeconds=0",
+        "",
+    );
+    assert_has(
+        &run(
+            &api,
+            "user add --user backend --subscribe news --dry-run",
+            "",
+        ),
+        &["1 subscription would end for good"],
     );
 }
 

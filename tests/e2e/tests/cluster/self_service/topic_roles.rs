@@ -149,7 +149,15 @@ fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
         );
     }
 
+    let away = Connect::persistent(Version::V5, "away");
+    let mut away = (service.connect(2, NO_HOST, Some(&certificate), &away)).unwrap();
+    away.subscribe("down/#", 1);
+    away.disconnect();
+
     narrow_role(&acme, &mut clients);
+    until("the offline device is shown with its new rights", || {
+        acme.get("clients/away/subscriptions")["items"][0]["dormant"] == true
+    });
     let tried = run(
         &service.operator,
         "auth test --user acme/pump --subscribe news",
