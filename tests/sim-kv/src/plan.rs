@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use bifrust_kv::Config;
+use bifrust_kv::{Conditions, Config};
 
 use crate::service::Kind;
 
@@ -54,7 +54,7 @@ pub struct Plan {
 /// How much of their logs replicas keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Logs {
-    /// Enough for a replica that lags to catch up from the log.
+    /// Enough for a replica that lags to catch up from the log, nearly all of it on disk.
     Long,
     /// So little that a replica that lags needs a snapshot, in many small pieces.
     Short,
@@ -272,7 +272,7 @@ impl Plan {
         config.replication.sleep_ticks = SLEEP_TICKS;
         if self.logs != Logs::Long {
             config.replication.log_entries_kept = 12 * self.scale;
-            config.replication.log_bytes_held = 0;
+            config.replication.log_bytes_held = 1_000 * self.scale as u64;
             config.replication.install_rows_max = 9 * self.scale;
             config.replication.copy_bytes_per_tick = 5_000 * self.scale;
         }
@@ -281,10 +281,22 @@ impl Plan {
             Logs::Mixed if node.is_multiple_of(2) => {
                 config.replication.log_entries_kept = 200 * self.scale;
             }
-            Logs::Mixed => config.replication.log_bytes_held = 20_000 * self.scale,
-            Logs::Long => {}
+            Logs::Mixed => config.replication.log_bytes_held = 20_000 * self.scale as u64,
+            Logs::Long => config.replication.log_entries_kept = 3 * node,
         }
         config
+    }
+
+    /// The conditions of a node in one of its starts. A node with mixed logs begins without the cluster version for held logs.
+    pub(crate) fn conditions(&self, start: u64) -> Conditions {
+        let mut conditions = Conditions::default();
+        if self.logs == Logs::Mixed && start == 1 {
+            conditions.cluster_version = 0;
+        }
+        if self.logs == Logs::Short {
+            conditions.spare_disk_bytes = 4_000 * self.scale as u64;
+        }
+        conditions
     }
 }
 

@@ -17,6 +17,8 @@ pub struct Report {
     pub leader_changes: u64,
     /// Snapshots installed.
     pub snapshots: u64,
+    /// Log entries that leaders read from their disks for followers.
+    pub entries_read_back: u64,
     /// Number of times that a sleeping range was observed.
     pub slept: u64,
     /// Number of times that a replica hashed its rows for a check.
@@ -47,6 +49,7 @@ pub struct Histogram {
     reads: u64,
     with_leader_change: u64,
     with_snapshot: u64,
+    with_read_back: u64,
     with_sleep: u64,
     with_check: u64,
     with_member_change: u64,
@@ -83,6 +86,7 @@ impl Histogram {
         let kinds = [
             self.with_leader_change,
             self.with_snapshot,
+            self.with_read_back,
             self.with_sleep,
             self.with_check,
             self.with_member_change,
@@ -105,6 +109,7 @@ impl Histogram {
         self.reads += report.reads;
         self.with_leader_change += u64::from(report.leader_changes > 0);
         self.with_snapshot += u64::from(report.snapshots > 0);
+        self.with_read_back += u64::from(report.entries_read_back > 0);
         self.with_sleep += u64::from(report.slept > 0);
         self.with_check += u64::from(report.digests > 0);
         self.with_member_change += u64::from(report.member_changes > 0);
@@ -135,6 +140,7 @@ impl fmt::Display for Histogram {
             percent(self.with_leader_change)
         )?;
         writeln!(f, "snapshot      {:>3} %", percent(self.with_snapshot))?;
+        writeln!(f, "log from disk {:>3} %", percent(self.with_read_back))?;
         writeln!(f, "slept         {:>3} %", percent(self.with_sleep))?;
         writeln!(f, "checked       {:>3} %", percent(self.with_check))?;
         writeln!(f, "member change {:>3} %", percent(self.with_member_change))?;

@@ -8,5 +8,6 @@ fn the_crash_of_any_node_breaks_nothing() {
         let result = World::new(Plan::short(seed), seed).run();
         let report = result.unwrap_or_else(|violation| panic!("{violation}"));
         assert!(report.writes > 0 && report.crashes > 0, "{report:?}");
+        assert!(report.entries_read_back > 0, "{report:?}");
     }
 }

@@ -69,6 +69,8 @@ pub struct NodeView {
     pub gives_way: bool,
     /// Whether it is unfit, or has just had a slow sync.
     pub is_strained: bool,
+    /// Whether it is unfit because its disk is slow.
+    pub has_slow_disk: bool,
     /// A hash of the name of its zone. A node without one shares a zone with no other.
     pub zone: Option<u64>,
 }
@@ -460,7 +462,11 @@ impl Decision<'_> {
     fn is_lost(&self, replica: &Replica) -> bool {
         let view = self.nodes.get(&replica.node);
         // Such a learner may never catch up, and no other is added while it is there.
-        let is_stuck = replica.role == Role::Learner && view.is_some_and(|view| view.gives_way);
+        // But a copy can itself slow a disk, and without another node it would only begin again.
+        let is_hopeless = |view: &NodeView| {
+            view.gives_way && (!view.has_slow_disk || self.free_nodes().next().is_some())
+        };
+        let is_stuck = replica.role == Role::Learner && view.is_some_and(is_hopeless);
         if is_stuck || self.avoids(replica.node) {
             return true;
         }

@@ -68,20 +68,23 @@ pub struct Replication {
     pub message_bytes_max: usize,
     /// Bytes of log entries applied in one turn; the last entry may exceed the limit.
     pub apply_bytes_max: usize,
-    /// Log entries that each replica keeps after it has applied them, for followers that lag.
+    /// Applied log entries that each replica keeps in memory, for followers that lag.
     pub log_entries_kept: usize,
-    /// Bytes of applied entries that are kept; they are in memory.
+    /// Bytes of these entries.
     pub log_bytes_kept: usize,
-    /// Bytes of memory in which the leaders of a node hold further entries that a follower lacks. Each
-    /// replica that is awake has an equal share. A follower that lags more receives a snapshot.
-    pub log_bytes_held: usize,
+    /// Bytes of memory for the applied entries and deferred rows of all replicas of a node. Each replica that is
+    /// awake has an equal share.
+    pub memory_bytes: usize,
+    /// Bytes of older entries that a replica holds on disk for an absent one, or the size of the range if that is
+    /// more. A replica that lags more receives a snapshot.
+    pub log_bytes_held: u64,
     /// Bytes of rows in one piece of a snapshot; a longer row gets a piece of its own.
     pub piece_bytes_max: usize,
     /// Rows that one step of installing a snapshot removes or writes.
     pub install_rows_max: usize,
     /// Bytes of snapshot rows that all replicas of a node together may write or remove per tick.
-    /// Each replica may exceed the limit by one piece. More moves ranges sooner, less disturbs
-    /// other ranges less. Sane: 256 KiB to 16 MiB.
+    /// Each replica may exceed the limit by one piece. The limit rises to eight times as much while
+    /// no node is strained. Sane: 256 KiB to 16 MiB.
     pub copy_bytes_per_tick: usize,
 }
 
@@ -100,7 +103,8 @@ impl Default for Replication {
             apply_bytes_max: 4 * 1024 * 1024,
             log_entries_kept: 4_096,
             log_bytes_kept: 8 * 1024 * 1024,
-            log_bytes_held: 256 * 1024 * 1024,
+            memory_bytes: 128 * 1024 * 1024,
+            log_bytes_held: 1024 * 1024 * 1024,
             piece_bytes_max: 256 * 1024,
             install_rows_max: 4_096,
             copy_bytes_per_tick: 1024 * 1024,

@@ -12,7 +12,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bifrust_model::NodeId;
 use bifrust_storage::WriteBatch;
@@ -25,6 +24,7 @@ use crate::replica::{AfterTurn, Driven, Wake};
 use crate::rows::meta;
 use crate::{Bounds, ChangeError, Config, RangeId, Replica, Role, SplitError, Status};
 
+mod budgets;
 mod checks;
 mod eras;
 mod event;
@@ -39,6 +39,8 @@ mod stuck;
 mod survey;
 mod turn;
 
+pub use budgets::Conditions;
+pub(crate) use budgets::Share;
 pub use checks::{ChecksSummary, RangeChecks};
 pub use event::Event;
 pub(crate) use recovery::INQUIRIES_MAX;
@@ -49,6 +51,7 @@ pub use stuck::{StuckReason, StuckReplicas};
 pub use survey::RangeInfo;
 pub use turn::{ReplicaTurn, Work};
 
+use budgets::Budgets;
 use checks::Checks;
 use eras::Arrivals;
 use recovery::Recovery;
@@ -69,10 +72,7 @@ pub struct Core {
     sleepers: Sleepers,
     /// Number of the last batch; each turn writes one.
     batch_number: u64,
-    /// Bytes of snapshot rows that replicas may still write or remove before the next tick.
-    copy_bytes_left: Arc<AtomicUsize>,
-    /// Number of replicas that were awake at the last tick.
-    awake: usize,
+    budgets: Budgets,
     /// Replicas that wait for the sync of a turn, oldest turn first.
     unsynced: VecDeque<(u64, Vec<RangeId>)>,
     services: BTreeMap<&'static str, Hosted>,
@@ -106,8 +106,7 @@ impl Core {
         let seed = xxh3_64_with_seed(&node.0.to_be_bytes(), seed);
         Self {
             node,
-            copy_bytes_left: Arc::new(config.replication.copy_bytes_per_tick.into()),
-            awake: 0,
+            budgets: Budgets::new(&config.replication),
             config: Arc::new(config),
             seed,
             replicas: BTreeMap::new(),
@@ -197,10 +196,11 @@ impl Core {
         self.tick_inquiries();
         self.tick_sizes();
         self.tick_early_requests();
-        let copy_bytes = self.config.replication.copy_bytes_per_tick;
-        self.copy_bytes_left.store(copy_bytes, Ordering::Relaxed);
         let awake = self.sleepers.awake();
-        self.awake = awake.len();
+        let held = awake
+            .iter()
+            .filter_map(|range| Some(self.replicas.get(range)?.held_bytes()));
+        self.budgets.tick(&self.config.replication, held.collect());
         for range in awake {
             let was_due = self.due.contains(&range);
             let next = self.with(range, |replica| replica.tick());

@@ -18,19 +18,23 @@ use slog::{Discard, Logger, o};
 
 use crate::config::Replication;
 use crate::descriptor::Descriptor;
+use crate::rows::held::Segment;
 
 mod cut;
 mod entry;
 #[cfg(feature = "testing")]
 mod fuzz;
+mod held;
 mod lag;
 mod log;
 mod members;
 mod message;
 mod parts;
 mod range_state;
+mod retention;
 mod sleep;
 
+pub(crate) use cut::LogLimits;
 #[cfg(feature = "testing")]
 pub(crate) use fuzz::check_messages;
 pub(crate) use lag::Lag;
@@ -40,6 +44,7 @@ pub(crate) use message::{
     RequestVote,
 };
 pub(crate) use range_state::{RangeQuestion, RangeState};
+pub(crate) use retention::{Copying, Retention};
 
 use log::Log;
 
@@ -58,7 +63,8 @@ pub(crate) struct Group {
 
 /// What a replica has on disk.
 pub(crate) struct StoredState {
-    /// Position of the entry before the first kept one.
+    pub(crate) held: Vec<Segment>,
+    /// Position of the entry before `entries`.
     pub(crate) before: Position,
     pub(crate) entries: Vec<Entry>,
     pub(crate) state: State,
@@ -153,6 +159,7 @@ impl Group {
         let entries: Vec<_> = entries
             .map(|one| entry::entry(one.index, one.term, one.is_change, one.body))
             .collect();
+        log.held = held::HeldLog::new(stored.held);
         log.append(&entries);
         log.applied = Position {
             index: stored.applied,
@@ -199,7 +206,12 @@ impl Group {
         let Some(message) = message::to_raft(message) else {
             return Ok(());
         };
+        let answering =
+            (message.msg_type == MessageType::MsgAppendResponse).then_some(message.from);
         let taken = self.raw.step(message);
+        if let Some(follower) = answering {
+            self.prefer_log(follower);
+        }
         if planted(Fault::CommitIgnoresTerms) && self.leads() {
             let raft = &mut self.raw.raft;
             let (held_by_quorum, _) = raft.mut_prs().maximal_committed_index();
@@ -426,7 +438,9 @@ impl Group {
     pub(crate) fn keeps_up(&self, replica: u64) -> bool {
         let progress = self.raw.raft.prs().get(replica);
         progress.is_some_and(|one| {
-            one.state == raft::ProgressState::Replicate || one.matched == self.last_index()
+            let needs_held_log = one.matched < self.before().index && self.is_behind(replica);
+            one.state == raft::ProgressState::Replicate && !needs_held_log
+                || one.matched == self.last_index()
         })
     }
 
@@ -498,7 +512,7 @@ impl Group {
         self.raw.store().applied
     }
 
-    /// Position of the entry before the first kept one.
+    /// Position of the entry before the first one in memory.
     pub(crate) fn before(&self) -> Position {
         self.raw.store().before()
     }

@@ -102,8 +102,8 @@ pub use config::{Config, Replication};
 pub use coprocessor::{Ack, Coprocessor, Then};
 pub use core::{ChecksSummary, RangeChecks, RepairError, RepairState, StuckReason, StuckReplicas};
 pub use core::{
-    Core, Event, FirstCommand, Intent, RangeInfo, RecoveryError, RecoveryReport, ReplicaTurn,
-    Survivor, Work,
+    Conditions, Core, Event, FirstCommand, Intent, RangeInfo, RecoveryError, RecoveryReport,
+    ReplicaTurn, Survivor, Work,
 };
 pub use counts::Counts;
 pub use descriptor::{ChangeError, RangeId, Replica, Role, SplitError};
@@ -112,7 +112,7 @@ pub use group::{Message, Refusal};
 pub use initial_scan::Subtotals;
 pub use progress::Progress;
 pub use queue::admission::{ROW_BYTES, window as admission_window};
-pub use replica::{Disk, Handle, Status};
+pub use replica::{CopyProgress, Disk, Handle, Status};
 pub use replicated::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
 pub use rows::bits::Bits;
 pub use rows::bounds::Bounds;

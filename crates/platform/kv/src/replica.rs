@@ -13,7 +13,7 @@ use bifrust_storage::{Keyspace, Read, StorageError, WriteBatch};
 
 use self::traffic::Traffic;
 use crate::check::Check;
-use crate::core::Event;
+use crate::core::{Event, Share};
 use crate::descriptor::{ChangeError, Descriptor, RangeId, Role, SplitError};
 use crate::group::{Body, Group, Lag, Message, Position, Refusal, State};
 use crate::queue::Queue;
@@ -27,6 +27,7 @@ mod check;
 mod deferred;
 mod frame;
 mod handle;
+mod holding;
 mod incoming;
 mod install;
 mod leadership;
@@ -38,13 +39,16 @@ mod proposals;
 mod reads;
 mod sleep;
 mod split;
+mod status;
 pub(crate) mod traffic;
 
 pub use handle::Handle;
 pub(crate) use install::is_under_way as is_installing;
 pub(crate) use outgoing::RowRecord;
+pub use status::{CopyProgress, Status};
 
 use deferred::Deferred;
+use holding::Holding;
 use incoming::Incoming;
 use install::Resume;
 use leadership::Leadership;
@@ -116,6 +120,18 @@ pub(crate) trait Driven: Send {
     /// The replicas that lack committed entries: the followers of a leader, or this one while it installs a snapshot.
     fn lagging(&self) -> Vec<Lag>;
 
+    /// Size of the log entries that are only on disk.
+    fn held_bytes(&self) -> u64;
+
+    /// The rows of the range have about this many bytes now.
+    fn handle_measured(&mut self, bytes: u64);
+
+    /// Whether another replica is copying the range.
+    fn is_copied(&self) -> bool;
+
+    /// The copy that this replica fetches or installs.
+    fn copy_progress(&self) -> Option<CopyProgress>;
+
     /// The keyspaces of the service.
     fn keyspaces(&self) -> &'static [Keyspace];
 
@@ -166,8 +182,9 @@ pub(crate) struct Output {
     pub(crate) then: Vec<Box<dyn FnOnce() + Send>>,
     /// Bytes of snapshot rows that may still be written or removed before the next tick.
     pub(crate) copy_bytes_left: usize,
-    /// The replica's share of [`Replication::log_bytes_held`](crate::Replication::log_bytes_held).
-    pub(crate) log_bytes_held: usize,
+    pub(crate) share: Share,
+    /// Entries that were read from the held log for a follower.
+    pub(crate) entries_read_back: usize,
     /// Ranges that have split off; the batch has their first rows.
     pub(crate) split_off: Vec<SplitOff>,
     pub(crate) events: Vec<Event>,
@@ -201,52 +218,12 @@ pub(crate) enum Stopped {
     Command(#[from] RecordError),
     #[error("the replica could not be opened again after a snapshot: {0}")]
     Open(#[from] OpenError),
+    #[error("log entries could not be read for a follower: {0}")]
+    HeldLog(OpenError),
     #[error("a split creates range {0}, which already exists on this node")]
     Taken(u64),
     #[error("the Raft group rejects a committed change of replicas: {0}")]
     Change(#[from] group::InvalidReplicas),
-}
-
-/// The state of a replica.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Status {
-    /// Its id within the range.
-    pub replica: u64,
-    /// Its term.
-    pub term: u64,
-    /// Whether it leads its term and its coprocessor knows.
-    pub is_leading: bool,
-    /// Id of the leader, as far as the replica knows.
-    pub leader: Option<u64>,
-    /// Commit index, as far as the replica knows.
-    pub commit: u64,
-    /// Index of the last entry that it has applied.
-    pub applied: u64,
-    /// Whether the store lacks rows of applied entries, which are deferred.
-    pub has_deferred_rows: bool,
-    /// Index of the last log entry.
-    pub last: u64,
-    /// Term of that entry.
-    pub last_term: u64,
-    /// Ticks since the replica last knew of a leader. 0: it knows one now. `None`: it has known of
-    /// none since it was opened.
-    pub ticks_without_leader: Option<u64>,
-    /// Version of the range's bounds; rises with each split.
-    pub boundary: u64,
-    /// Version of the range's replicas; rises with each change.
-    pub configuration: u64,
-    /// Whether a change of replicas is under way.
-    pub is_joint: bool,
-    /// Whether the rows are being replaced by a snapshot or deleted. They are inconsistent until
-    /// then.
-    pub is_installing: bool,
-    /// Whether it sleeps, because the range has no traffic.
-    pub is_asleep: bool,
-    /// Snapshots that were installed since it was opened.
-    pub installed: u64,
-    /// Bytes of rows that commands have written since then; a row that is written twice counts
-    /// twice.
-    pub written: u64,
 }
 
 pub(crate) struct Replica<C: Coprocessor> {
@@ -268,6 +245,7 @@ pub(crate) struct Replica<C: Coprocessor> {
     /// Position of the last entry whose changes are in the rows or deferred, or will be after this turn.
     applied: Position,
     deferred: Deferred,
+    holding: Holding,
     /// Whether followers have to learn the commit index without waiting for the next entry. They need not hurry
     /// to apply commands, so after those this is set only by a tick.
     is_commit_urgent: bool,
@@ -304,6 +282,12 @@ pub(crate) struct Replica<C: Coprocessor> {
     outgoing: BTreeMap<u64, Outgoing>,
     /// The snapshot that this replica is receiving.
     incoming: Option<Incoming>,
+    /// The progress of that snapshot, until it is installed.
+    copy: CopyProgress,
+    /// The answer to the last heartbeat during a copy.
+    copy_notice: Option<(NodeId, Message)>,
+    /// Whether staged rows may exist.
+    has_staged_rows: bool,
     /// Snapshots that it has requested since it was opened.
     snapshots_requested: u64,
     /// Whether a snapshot is replacing the rows.
@@ -345,6 +329,7 @@ impl<C: Coprocessor> Replica<C> {
             || self.has_gathered()
             || self.has_unasked_reads()
             || self.is_piece_wanted()
+            || self.group.wanted_page(&self.config.replication).is_some()
             || self.must_catch_up()
             || !self.messages.is_empty()
             || !self.node_messages.is_empty();
@@ -364,7 +349,10 @@ impl<C: Coprocessor> Replica<C> {
     }
 
     fn send(&self, messages: Vec<Message>, out: &mut Output) {
-        for message in messages {
+        for mut message in messages {
+            if let Some(Body::Heartbeat(heartbeat)) = &mut message.body {
+                heartbeat.retention = Some(self.retention());
+            }
             let known = self.descriptor.replica(message.to).map(|one| one.node);
             let node = known.or_else(|| self.unknown_senders.get(&message.to).copied());
             if let Some(node) = node {
@@ -387,6 +375,14 @@ impl<C: Coprocessor> Replica<C> {
 
 impl<C: Coprocessor> Driven for Replica<C> {
     fn receive(&mut self, from: NodeId, message: Message) -> Result<(), Refusal> {
+        if let Some(Body::Heartbeat(heartbeat)) = message.body
+            && message.to == self.id
+            && message.term >= self.group.state().term
+        {
+            self.holding
+                .handle_retention(heartbeat.retention.unwrap_or_default());
+            self.announce_copy(from, &message);
+        }
         match message.body {
             // An invitation for a successor of this replica on the same node. It is repeated until
             // this one is deleted.
@@ -414,12 +410,15 @@ impl<C: Coprocessor> Driven for Replica<C> {
             Some(Body::SnapshotNeeded(position)) => self.handle_snapshot_notice(&message, position),
             Some(Body::Fetch(fetch)) => self.handle_fetch(message.from, fetch),
             Some(Body::Piece(piece)) => self.handle_piece(message.from, piece),
+            Some(Body::Copying(_)) => self.holding.handle_copying(),
             _ => return self.group.step(message),
         }
         Ok(())
     }
 
     fn tick(&mut self) -> AfterTurn {
+        self.copy.ticks += 1;
+        self.holding.tick();
         if self.is_installing || self.is_obsolete {
             return AfterTurn::More;
         }
@@ -438,7 +437,8 @@ impl<C: Coprocessor> Driven for Replica<C> {
         self.tick_members();
         self.tick_outgoing();
         self.tick_incoming();
-        if self.descriptor.is_joint || self.sleep.is_asleep() || gives_up || self.waits_for_tick() {
+        let has_steps_left = self.waits_for_tick() || self.group.held_bytes() > 0;
+        if self.descriptor.is_joint || self.sleep.is_asleep() || gives_up || has_steps_left {
             AfterTurn::More
         } else {
             self.next_turn()
@@ -459,6 +459,8 @@ impl<C: Coprocessor> Driven for Replica<C> {
         if self.is_obsolete {
             return self.delete(read, out);
         }
+        out.messages
+            .extend(self.copy_notice.take().filter(|_| out.share.holds_on_disk));
         if self.is_installing {
             return self.install(number, read, out);
         }
@@ -467,6 +469,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
             return Ok(AfterTurn::More);
         }
         self.lead(disk, out)?;
+        self.serve_held_log(read, out).map_err(Stopped::HeldLog)?;
         self.propose();
         self.end_change();
         self.confirm_reads();
@@ -562,6 +565,22 @@ impl<C: Coprocessor> Driven for Replica<C> {
             }];
         }
         self.group.lagging()
+    }
+
+    fn held_bytes(&self) -> u64 {
+        self.group.held_bytes()
+    }
+
+    fn handle_measured(&mut self, bytes: u64) {
+        self.holding.range_bytes = Some(bytes);
+    }
+
+    fn is_copied(&self) -> bool {
+        self.holding.is_copied()
+    }
+
+    fn copy_progress(&self) -> Option<CopyProgress> {
+        self.is_copying().then_some(self.copy)
     }
 
     fn keyspaces(&self) -> &'static [Keyspace] {

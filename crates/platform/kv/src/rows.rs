@@ -5,6 +5,7 @@ pub(crate) mod bits;
 pub(crate) mod bounds;
 pub(crate) mod changes;
 pub(crate) mod deferral;
+pub(crate) mod held;
 pub(crate) mod key_filter;
 pub(crate) mod log;
 pub(crate) mod loss;

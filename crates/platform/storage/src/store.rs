@@ -74,6 +74,7 @@ struct Inner {
     unsynced_max: usize,
     admits: AtomicBool,
     disk_bytes: AtomicU64,
+    spare_bytes: AtomicU64,
     /// Whether the number of tombstones became high since the last maintenance.
     has_tombstones: AtomicBool,
     failed: AtomicBool,
@@ -310,6 +311,11 @@ impl Store {
         self.owner.inner.disk_bytes.load(Ordering::Relaxed)
     }
 
+    /// Free bytes of the disk above the floor at which writes stop; `u64::MAX` if unknown. Never waits for the disk.
+    pub fn spare_bytes(&self) -> u64 {
+        self.owner.inner.spare_bytes.load(Ordering::Relaxed)
+    }
+
     /// Syncs all writes, calls their callbacks and ends the writer thread. Later writes are
     /// refused; reads still work.
     pub fn shutdown(&self) {
@@ -328,6 +334,7 @@ impl Inner {
             unsynced_max,
             admits: AtomicBool::new(true),
             disk_bytes: AtomicU64::new(0),
+            spare_bytes: AtomicU64::new(u64::MAX),
             has_tombstones: AtomicBool::new(false),
             failed: AtomicBool::new(false),
             closed: AtomicBool::new(false),

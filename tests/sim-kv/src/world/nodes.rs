@@ -43,8 +43,10 @@ impl World {
             }
             None => Life::begin(found.id, &found.disk, &self.plan.services, config, seed),
         };
-        found.life =
-            Some(life.map_err(|error| ("nothing stops", format!("node {node}: {error}")))?);
+        let mut life = life.map_err(|error| ("nothing stops", format!("node {node}: {error}")))?;
+        life.core
+            .handle_conditions(self.plan.conditions(found.starts));
+        found.life = Some(life);
         let (tick, start) = (found.tick, found.starts);
         self.tell(format!("node {node} starts"));
         self.after(tick, Event::Tick { node, start });
@@ -215,6 +217,7 @@ impl World {
     /// Writes the batch, sends the messages and delivers the replies. Returns false if the disk is full.
     fn perform(&mut self, node: usize, mut work: Work) -> Result<bool, Broken> {
         self.checks.batch(&work.batch)?;
+        self.report.entries_read_back += work.entries_read_back as u64;
         let batch = std::mem::take(&mut work.batch);
         let is_full = |fault: &Fault| *fault == Fault::FullDisk(node);
         if !batch.is_empty() && self.present.values().any(is_full) {

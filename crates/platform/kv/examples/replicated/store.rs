@@ -86,7 +86,8 @@ async fn serve(node: NodeId, voters: u128, storage: bifrust_storage::Config) -> 
     let server = Server::start(node, store.clone(), &config)?;
     rpc.register(SERVICE, 0, Arc::new(server.clone()));
     let links = RpcLinks::new(rpc.clone(), peers.clone());
-    let core = Core::new(node, config, node.0 as u64);
+    let mut core = Core::new(node, config, node.0 as u64);
+    core.handle_conditions(bifrust_kv::Conditions::default());
     let open = |core: &mut Core, driver: &Driver| server.serve(core, driver, || Inserts, |_, _| {});
     let driver = Driver::start::<OpenError>(store.clone(), links.clone(), core, open)?;
     links.deliver_to(&driver);

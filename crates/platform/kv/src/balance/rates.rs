@@ -141,6 +141,7 @@ mod tests {
                     bounds: Bounds::default(),
                     replicas: Vec::new(),
                     behind: Vec::new(),
+                    is_copied: false,
                     bytes: None,
                     commands: work / 2,
                     work,

@@ -27,6 +27,7 @@ fn up(replicas: u32, leads: u32) -> NodeView {
         is_starting: false,
         gives_way: false,
         is_strained: false,
+        has_slow_disk: false,
         zone: None,
     }
 }
@@ -90,6 +91,23 @@ fn a_missing_voter_starts_as_a_learner_on_the_emptiest_node_and_votes_when_it_ha
     assert_eq!(next_step(&Rules::default(), &nodes, &three), None);
     three.behind.clear();
     assert_eq!(change(&nodes, &three), [(1, Voter), (2, Voter), (4, Voter)]);
+}
+
+#[test]
+fn a_copy_to_a_slow_disk_goes_on_unless_another_node_can_take_it() {
+    let slow = NodeView {
+        gives_way: true,
+        has_slow_disk: true,
+        ..up(1, 0)
+    };
+    let mut range = range(&[Voter, Voter, Learner]);
+    range.behind = vec![3];
+    let views = [up(1, 0), up(1, 0), slow, up(0, 0)];
+    assert_eq!(
+        next_step(&Rules::default(), &nodes(&views[..3]), &range),
+        None
+    );
+    assert!(change(&nodes(&views), &range).contains(&(4, Learner)));
 }
 
 #[test]

@@ -77,7 +77,12 @@ impl Core {
             let written = one.written_since(&status);
             written.is_some_and(|written| written < one.bytes / GROWTH)
         });
-        if !is_early {
+        let is_running = self
+            .sizes
+            .walk
+            .as_ref()
+            .is_some_and(|walk| walk.range == range);
+        if !is_early && !is_running {
             self.sizes.wanted.insert(range, bytes_max);
         }
     }
@@ -154,8 +159,8 @@ impl Core {
         }
     }
 
-    /// Continues a measurement. Returns true at its end: all rows were read, or the replica is
-    /// gone.
+    /// Continues a measurement. Returns true at its end: all rows were read, or the replica no
+    /// longer leads.
     fn continue_walk(
         &self,
         read: &dyn Read,
@@ -164,7 +169,8 @@ impl Core {
         bytes: &mut u64,
     ) -> Result<bool, StorageError> {
         *rows -= 1; // An empty range takes time as well.
-        let Some(replica) = self.replicas.get(&walk.range) else {
+        let replica = self.replicas.get(&walk.range);
+        let Some(replica) = replica.filter(|one| one.status().is_leading) else {
             return Ok(true);
         };
         let bounds = &replica.descriptor().bounds;
@@ -205,7 +211,7 @@ impl Core {
             samples,
             ..
         } = walk;
-        let Some(replica) = self.replicas.get(&range) else {
+        let Some(replica) = self.replicas.get_mut(&range) else {
             return;
         };
         let now = replica.status();
@@ -216,6 +222,8 @@ impl Core {
         if !now.is_leading || measured.written_since(&now).is_none() {
             return;
         }
+        replica.handle_measured(measured.bytes);
+        let is_copied = replica.is_copied();
         if measured.bytes > bytes_max {
             let key = self.with(range, |replica| {
                 let bounds = &replica.descriptor().bounds;
@@ -227,7 +235,8 @@ impl Core {
             if let Some(key) = key {
                 // If the split fails, the range is measured again.
                 self.sizes.known.remove(&range);
-                if let Err(why) = self.split(range, now.boundary, &key) {
+                // The parts of a range that is split during a copy would need further copies.
+                if !is_copied && let Err(why) = self.split(range, now.boundary, &key) {
                     self.events.push(Event::SplitRefused { range, why });
                 }
                 return;

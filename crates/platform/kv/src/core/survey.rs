@@ -18,6 +18,8 @@ pub struct RangeInfo {
     pub replicas: Vec<Replica>,
     /// Ids of the replicas that do not keep up. Only the leader knows them.
     pub behind: Vec<u64>,
+    /// Whether another replica is copying the range.
+    pub is_copied: bool,
     /// The most bytes that its rows can have; `None` if they were not measured on this node.
     pub bytes: Option<u64>,
     /// Number of commands that the replica on this node got since it was opened.
@@ -45,6 +47,7 @@ impl Core {
                 bounds: descriptor.bounds.clone(),
                 replicas: descriptor.replicas.clone(),
                 behind: replica.behind(),
+                is_copied: replica.is_copied(),
             }
         });
         infos.collect()

@@ -13,6 +13,7 @@ use crate::{Disk, ExecuteError, Handle, Hashing, RAFT_LOG};
 
 mod check;
 mod deferred;
+mod held_log;
 mod initial_scan;
 mod recovery;
 mod size;
@@ -177,7 +178,17 @@ impl Cluster {
 }
 
 fn open(node: NodeId, disk: &Rows, tell: Sender<(u128, Vec<String>)>) -> (Core, Handles) {
-    let mut core = Core::new(node, Config::default(), 7); // Different nodes may have the same seed.
+    open_with(Config::default(), node, disk, tell)
+}
+
+fn open_with(
+    config: Config,
+    node: NodeId,
+    disk: &Rows,
+    tell: Sender<(u128, Vec<String>)>,
+) -> (Core, Handles) {
+    let mut core = Core::new(node, config, 7); // Different nodes may have the same seed.
+    core.handle_conditions(Conditions::default());
     let effects = move |_, effects| tell.send((node.0, effects)).unwrap_or_default();
     let handles = Handles::default();
     let opened = handles.clone();

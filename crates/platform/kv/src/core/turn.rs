@@ -30,6 +30,8 @@ pub struct Work {
     pub events: Vec<Event>,
     /// Rows to be hashed, followed by [`Core::handle_hashed`]. Each replaces earlier ones of its range.
     pub hashings: Vec<Hashing>,
+    /// Entries that were read from held logs for followers.
+    pub entries_read_back: usize,
     pub(super) then: Vec<Box<dyn FnOnce() + Send>>,
 }
 
@@ -44,6 +46,7 @@ impl Work {
     fn take_from(&mut self, out: &mut Output) {
         self.batch.append(&mut out.batch);
         self.messages.append(&mut out.messages);
+        self.entries_read_back += std::mem::take(&mut out.entries_read_back);
         self.then.append(&mut out.then);
     }
 }
@@ -113,7 +116,7 @@ impl Core {
         self.answer_vote_requests(disk.read(), &mut work.messages);
         self.recover_due(disk.read(), &mut work);
         self.measure(disk.read());
-        let log_bytes_held = self.config.replication.log_bytes_held / self.awake.max(1);
+        let share = self.budgets.share(&self.config.replication);
         let turns = std::mem::take(&mut self.due)
             .into_iter()
             .filter_map(|range| {
@@ -121,9 +124,9 @@ impl Core {
                     range,
                     replica: self.replicas.remove(&range)?,
                     number: work.number,
-                    copy_bytes_left: self.copy_bytes_left.clone(),
+                    copy_bytes_left: self.budgets.copy_bytes_left.clone(),
                     out: Output {
-                        log_bytes_held,
+                        share,
                         ..Output::default()
                     },
                     next: Ok(AfterTurn::More),

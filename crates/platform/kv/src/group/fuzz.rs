@@ -19,6 +19,7 @@ pub(crate) fn check_messages(bytes: &[u8]) {
         body: Bytes::new(),
     };
     let stored = StoredState {
+        held: Vec::new(),
         before: Position { index: 1, term: 1 },
         entries: (2..7).map(entry).collect(),
         state: State {

@@ -1,16 +1,21 @@
 //! The part of a replica's log that is kept in memory, so that followers are served without reading
-//! the disk. Applied entries are cut off, which bounds it.
+//! the disk. Applied entries are cut off or move to the held log, which bounds it.
 
 use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
+use super::held::HeldLog;
 use super::message::Position;
 use crate::rows::log::is_check;
 
 pub(super) struct Log {
-    /// Position of the entry before the first kept one.
+    /// The entries up to `before` that are still on disk.
+    pub(super) held: HeldLog,
+    /// Held entries, for the moment in which they are sent.
+    pub(super) page: Vec<Entry>,
+    /// Position of the entry before the first one in memory.
     before: Position,
     entries: VecDeque<Entry>,
     /// Length of all entry bodies.
@@ -27,6 +32,8 @@ pub(super) struct Log {
 impl Log {
     pub(super) fn new(before: Position, hard_state: HardState, replicas: ConfState) -> Self {
         Self {
+            held: HeldLog::default(),
+            page: Vec::new(),
             before,
             entries: VecDeque::new(),
             bytes: 0,
@@ -36,7 +43,7 @@ impl Log {
         }
     }
 
-    /// Position of the entry before the first kept one.
+    /// Position of the entry before the first one in memory.
     pub(super) fn before(&self) -> Position {
         self.before
     }
@@ -45,8 +52,12 @@ impl Log {
         self.before.index + self.entries.len() as u64
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    /// Index of the entry before the first one on disk.
+    pub(super) fn oldest_before(&self) -> u64 {
+        self.held
+            .first()
+            .map_or(self.before, |one| one.before)
+            .index
     }
 
     /// Bytes that the entries take in memory.
@@ -59,7 +70,8 @@ impl Log {
         if index == self.before.index {
             return Some(self.before.term);
         }
-        self.get(index).map(|entry| entry.term)
+        let in_memory = self.get(index).map(|entry| entry.term);
+        in_memory.or_else(|| self.held.term_at(index))
     }
 
     /// Replaces all entries from the first new one's index on. Returns the last index before.
@@ -83,15 +95,17 @@ impl Log {
         last
     }
 
-    /// Cuts off the first entry.
-    pub(super) fn cut_first(&mut self) {
-        if let Some(entry) = self.entries.pop_front() {
-            self.bytes -= size(&entry);
-            self.before = Position {
-                index: entry.index,
-                term: entry.term,
-            };
-        }
+    /// Removes the first entry from memory, and returns the length of its body.
+    pub(super) fn cut_first(&mut self) -> usize {
+        let Some(entry) = self.entries.pop_front() else {
+            return 0;
+        };
+        self.bytes -= size(&entry);
+        self.before = Position {
+            index: entry.index,
+            term: entry.term,
+        };
+        size(&entry)
     }
 
     /// Cuts off all applied entries and frees their memory.
@@ -125,10 +139,19 @@ impl Storage for Log {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         if low <= self.before.index {
-            return Err(Error::Store(StorageError::Compacted));
+            // Only an append to a follower can do with fewer entries than it asks for.
+            if low <= self.oldest_before() || !context.can_async() {
+                return Err(Error::Store(StorageError::Compacted));
+            }
+            let is_read = self.page.first().is_some_and(|first| first.index == low);
+            return Ok(if is_read {
+                self.page.clone()
+            } else {
+                Vec::new()
+            });
         }
         if high > self.last() + 1 {
             return Err(Error::Store(StorageError::Unavailable));
@@ -158,7 +181,7 @@ impl Storage for Log {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.before.index + 1)
+        Ok(self.oldest_before() + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

@@ -7,6 +7,7 @@ use raft::eraftpb::{Message as RaftMessage, MessageType};
 
 use super::entry::{body, entry, is_change};
 use super::range_state::{RangeQuestion, RangeState};
+use super::retention::{Copying, Retention};
 use crate::check::DigestReport;
 
 const VERSION: u8 = 1;
@@ -39,7 +40,7 @@ pub struct Message {
     /// Kind and content of the message.
     #[prost(
         oneof = "Body",
-        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 21, 22, 23, 24, 25, 26"
+        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 21, 22, 23, 24, 25, 26, 27"
     )]
     pub body: Option<Body>,
 }
@@ -104,6 +105,9 @@ pub enum Body {
     /// Node to node: the digest of a replica's rows.
     #[prost(message, tag = "26")]
     DigestReport(DigestReport),
+    /// Follower to leader: my copy is under way, and I will need the entries after it.
+    #[prost(message, tag = "27")]
+    Copying(Copying),
 }
 
 /// Position of an entry in a log.
@@ -179,6 +183,9 @@ pub struct Heartbeat {
     /// Number of the reads that wait for a quorum to confirm the leader; 0: none.
     #[prost(uint64, tag = "2")]
     pub reads: u64,
+    /// Which applied entries the receiver should hold.
+    #[prost(message, optional, tag = "3")]
+    pub retention: Option<Retention>,
 }
 
 /// A request for a vote.
@@ -367,7 +374,11 @@ impl Message {
             Some(Body::Piece(piece)) => piece.applied.index.max(piece.fetch.number),
             Some(Body::Fetch(fetch)) => fetch.number,
             Some(
-                Body::TimeoutNow(_) | Body::Join(_) | Body::Excluded(_) | Body::NodeHeartbeat(_),
+                Body::TimeoutNow(_)
+                | Body::Copying(_)
+                | Body::Join(_)
+                | Body::Excluded(_)
+                | Body::NodeHeartbeat(_),
             )
             | None => 0,
             Some(Body::RangeQuestion(_) | Body::RangeState(_) | Body::DigestReport(_)) => 0,
@@ -472,6 +483,7 @@ pub(super) fn to_raft(message: Message) -> Option<RaftMessage> {
         Body::SnapshotNeeded(_)
         | Body::Fetch(_)
         | Body::Piece(_)
+        | Body::Copying(_)
         | Body::Join(_)
         | Body::Excluded(_) => {
             return None;
@@ -503,6 +515,7 @@ pub(super) fn from_raft(range: u64, mut raft: RaftMessage) -> Option<Message> {
     let heartbeat = Heartbeat {
         commit: raft.commit,
         reads: reads(&raft.context),
+        retention: None,
     };
     let body = match raft.msg_type {
         MessageType::MsgAppend => Body::Append(Append {

@@ -17,6 +17,7 @@ fn group(replica: u64, replicas: u64, state: State, entries: &[u64]) -> Group {
         body: Bytes::new(),
     });
     let stored = StoredState {
+        held: Vec::new(),
         before: Position { index: 1, term: 1 },
         entries: entries.collect(),
         state,
@@ -121,7 +122,7 @@ fn a_replica_that_has_lost_acknowledged_entries_refuses_later_ones() {
     let mut group = fresh(1, 3);
     let heartbeat = Heartbeat {
         commit: 9,
-        reads: 0,
+        ..Heartbeat::default()
     };
     let refused = group.step(message(2, 3, Body::Heartbeat(heartbeat)));
     assert_eq!(refused, Err(Refusal::Beyond));
@@ -286,13 +287,9 @@ fn only_applied_entries_are_cut() {
         commit: 5,
     };
     let mut group = group(1, 1, state, &[2; 20]);
-    let config = Replication {
-        log_entries_kept: 0,
-        ..Replication::default()
-    };
-    assert_eq!(group.cut(&config, 0), 2..2);
+    assert_eq!(group.cut(LogLimits::default()).dropped, 2..2);
     settle(&mut group);
-    assert_eq!(group.cut(&config, 0), 2..6);
+    assert_eq!(group.cut(LogLimits::default()).dropped, 2..6);
     assert_eq!(group.before(), Position { index: 5, term: 2 });
 }
 
@@ -312,18 +309,52 @@ fn a_leader_holds_what_a_follower_lacks_as_far_as_its_memory_allows() {
         raft.maybe_commit();
         settle(group);
     };
-    let config = Replication {
-        log_entries_kept: 2,
-        ..Replication::default()
+    let cut = |group: &mut Group, held_memory_bytes| {
+        let limits = LogLimits {
+            entries: 2,
+            memory_bytes: usize::MAX,
+            all_have: group.all_have().unwrap(),
+            held_memory_bytes,
+            held_disk_bytes: 0,
+        };
+        group.cut(limits).dropped
     };
     confirm(&mut group, 2, last);
-    assert_eq!(group.cut(&config, usize::MAX), 2..2);
+    assert_eq!(cut(&mut group, usize::MAX), 2..2);
     confirm(&mut group, 3, 5);
-    assert_eq!(group.cut(&config, usize::MAX), 2..6);
+    assert_eq!(cut(&mut group, usize::MAX), 2..6);
     let memory = group.raw.store().memory();
-    assert_eq!(group.cut(&config, memory - 1), 6..7);
+    assert_eq!(cut(&mut group, memory - 1), 6..7);
     confirm(&mut group, 3, last);
-    assert_eq!(group.cut(&config, usize::MAX), 7..last - 1);
+    assert_eq!(cut(&mut group, usize::MAX), 7..last - 1);
+}
+
+#[test]
+fn a_long_held_log_knows_its_terms_and_is_cut_in_steps() {
+    let terms = [vec![2; 3], vec![5; 6_000]].concat();
+    let state = State {
+        term: 5,
+        vote: 0,
+        commit: 6_004,
+    };
+    let mut group = group(1, 3, state, &terms);
+    settle(&mut group);
+    let cut = group.cut(LogLimits {
+        held_disk_bytes: u64::MAX,
+        ..LogLimits::default()
+    });
+    assert!(cut.dropped.is_empty() && crate::rows::held::ends_at(&cut.held, group.last()));
+    assert_eq!(group.raw.store().memory(), 0);
+    let terms = [0, 1, 2, 4, 5, 6_004, 6_005].map(|index| group.raw.store().term_at(index));
+    assert_eq!(terms.map(Option::unwrap_or_default), [0, 1, 2, 2, 5, 5, 0]);
+    let mut step = || {
+        group
+            .cut_held(LogLimits::default())
+            .iter()
+            .map(Segment::entries)
+            .sum::<u64>()
+    };
+    assert_eq!([step(), step(), step()], [4_099, 1_904, 0]);
 }
 
 fn position() -> impl Strategy<Value = Position> {
@@ -337,7 +368,11 @@ fn body() -> impl Strategy<Value = Body> {
             is_change,
             body: body.into(),
         });
-    let heartbeat = (0..12u64, 0..3u64).prop_map(|(commit, reads)| Heartbeat { commit, reads });
+    let heartbeat = (0..12u64, 0..3u64).prop_map(|(commit, reads)| Heartbeat {
+        commit,
+        reads,
+        retention: None,
+    });
     prop_oneof![
         (position(), 0..15u64, proptest::collection::vec(sent, 0..4)).prop_map(
             |(after, commit, entries)| Body::Append(Append {

@@ -91,6 +91,7 @@ impl<C: Coprocessor> Replica<C> {
         }
         let mut written = rows.written();
         self.written += written.bytes as u64;
+        self.holding.grow(written.bytes as u64);
         written.bytes += entry_bytes;
         self.defer_or_store(rows.into_changes()?, written, has_only_commands, out);
         self.is_commit_urgent |= !has_only_commands;

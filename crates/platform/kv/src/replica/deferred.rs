@@ -67,7 +67,7 @@ impl<C: Coprocessor> Replica<C> {
         self.deferred.idle_ticks = 0;
         self.deferred.bytes += written.bytes;
         // The log cannot be cut meanwhile, so the limits of its memory apply.
-        let share = out.log_bytes_held.max(BYTES_ASSURED);
+        let share = out.share.deferred_bytes.max(BYTES_ASSURED);
         let fits = self.deferred.bytes < share.min(self.config.replication.log_bytes_kept);
         if self.deferred.deferral.add(written, changes.len()) && may_wait && fits {
             self.deferred.changes = Some(changes);

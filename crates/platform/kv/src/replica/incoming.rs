@@ -1,6 +1,7 @@
 //! Receives a snapshot. Its rows are staged until all pieces have arrived; then they replace the
 //! old ones (`install.rs`).
 
+use bifrust_model::NodeId;
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{KEY_BYTES_MAX, Read};
 use bytes::Bytes;
@@ -9,15 +10,23 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::install::{self, Cleared, Step};
 use super::outgoing::{RowRecord, RowsRecord, SnapshotNumbers};
-use super::{Output, Replica, Stopped};
+use super::{CopyProgress, Output, Replica, Stopped};
 use crate::descriptor::{Descriptor, RangeId};
-use crate::group::{AppendAccepted, Body, Fetch, Heartbeat, Message, Piece, Position, mix};
+use crate::group::{
+    AppendAccepted, Body, Copying, Fetch, Heartbeat, Message, Piece, Position, mix,
+};
 use crate::rows::streams;
 use crate::{Bounds, Coprocessor};
 
 /// Ticks after which a piece is requested again, and after which the snapshot is given up.
 const ASK_AGAIN_TICKS: u32 = 5;
 const PATIENCE_TICKS: u32 = 60;
+
+/// The further ticks for which both sides wait before they give up a snapshot at this piece. The more work would be
+/// lost, the longer they wait: 30 s from 600 MiB on.
+pub(super) fn extra_patience(fetch: Fetch) -> u32 {
+    (fetch.number / 8).min(300) as u32
+}
 
 pub(super) struct Incoming {
     /// Id of the replica that sends the snapshot.
@@ -43,6 +52,17 @@ struct Checked {
 }
 
 impl Checked {
+    /// Adds the piece to the progress. Only the first estimate of the range's size counts, because the range grows.
+    fn count(&self, copy: &mut CopyProgress, range_bytes: Option<u64>) {
+        let sizes = self.rows.iter().map(|row| row.key.len() + row.value.len());
+        copy.fetched_bytes += sizes.sum::<usize>() as u64;
+        copy.total_bytes = if self.is_last {
+            Some(copy.fetched_bytes)
+        } else {
+            (copy.total_bytes.or(range_bytes)).map(|total| total.max(copy.fetched_bytes))
+        };
+    }
+
     /// Checks a piece; `None` if it is damaged or does not belong to this replica.
     fn check(piece: Piece, range: RangeId, replica: u64, numbers: SnapshotNumbers) -> Option<Self> {
         let descriptor = Descriptor::decode(piece.descriptor.clone()).ok()?;
@@ -85,11 +105,15 @@ impl<C: Coprocessor> Replica<C> {
         if self.group.has(position) && !planted(Fault::SnapshotOverNewerLog) {
             return self.tell_position(message.from, position);
         }
-        if self
-            .incoming
-            .as_ref()
-            .is_none_or(|one| one.from != message.from)
-        {
+        // The leader may have missed the end of an earlier copy, and still have the entries after it.
+        if self.applied.index > 0 && self.unsynced.is_empty() {
+            self.tell_position(message.from, self.applied);
+        }
+        // A former leader goes on sending its snapshot.
+        let is_abandoned = |one: &Incoming| {
+            one.from != message.from && one.silent_ticks >= extra_patience(one.next)
+        };
+        if self.incoming.as_ref().is_none_or(is_abandoned) {
             // A new id: the sender may still hold a snapshot that this replica requested before a
             // restart.
             self.snapshots_requested += 1;
@@ -132,7 +156,7 @@ impl<C: Coprocessor> Replica<C> {
                 snapshot: mix(self.seed ^ self.snapshots_requested),
                 number: 0,
             };
-            incoming.applied = None;
+            (incoming.applied, incoming.is_staging_empty) = (None, false);
         }
     }
 
@@ -141,7 +165,10 @@ impl<C: Coprocessor> Replica<C> {
             return;
         };
         incoming.silent_ticks += 1;
-        if incoming.silent_ticks >= PATIENCE_TICKS {
+        // A new leader may have had the missing entries.
+        let is_overtaken = incoming.applied.is_some_and(|at| self.group.has(at))
+            && !planted(Fault::SnapshotOverNewerLog);
+        if is_overtaken || incoming.silent_ticks >= PATIENCE_TICKS + extra_patience(incoming.next) {
             self.incoming = None; // The leader notices, or there is a new one.
         } else if incoming.is_staging_empty && incoming.silent_ticks.is_multiple_of(ASK_AGAIN_TICKS)
         {
@@ -150,18 +177,42 @@ impl<C: Coprocessor> Replica<C> {
         }
     }
 
-    /// Whether it waits for the next tick to request rows.
+    /// Whether this replica has begun to receive a snapshot, or installs one.
+    pub(super) fn is_copying(&self) -> bool {
+        let has_piece = self
+            .incoming
+            .as_ref()
+            .is_some_and(|one| one.applied.is_some());
+        (has_piece || self.is_installing) && !self.is_obsolete
+    }
+
+    /// Tells the sender of a heartbeat that this replica is copying, if it is.
+    pub(super) fn announce_copy(&mut self, leader: NodeId, heartbeat: &Message) {
+        if self.is_copying() {
+            let notice = Message {
+                term: heartbeat.term, // The replica's own may still be 0.
+                ..self.message_to(heartbeat.from, Body::Copying(Copying {}))
+            };
+            self.copy_notice = Some((leader, notice));
+        }
+    }
+
+    /// Whether it waits for the next tick to request rows, or to remove staged ones.
     pub(super) fn waits_for_tick(&self) -> bool {
-        self.incoming.as_ref().is_some_and(|one| one.is_paused)
+        self.incoming
+            .as_ref()
+            .map_or(self.has_staged_rows, |one| one.is_paused)
     }
 
     /// Stages the rows that have arrived. Returns true if this has to go on before any other work.
     pub(super) fn stage(&mut self, read: &dyn Read, out: &mut Output) -> Result<bool, Stopped> {
         let range = self.descriptor.id;
         let Some(incoming) = &mut self.incoming else {
+            self.discard_staged(read, out)?;
             return Ok(false);
         };
         if !incoming.is_staging_empty {
+            (incoming.silent_ticks, self.copy) = (0, CopyProgress::default());
             let mut step = Step::new(&self.config.replication, self.resume.take());
             let cleared = install::clear_staged(read, range, &mut step, &mut out.batch)?;
             self.resume = step.resume;
@@ -181,7 +232,13 @@ impl<C: Coprocessor> Replica<C> {
         let Some(piece) = incoming.piece.take() else {
             return Ok(false);
         };
-        let bytes = install::stage_rows(&mut out.batch, range, incoming.next.number, &piece.rows);
+        piece.count(&mut self.copy, self.holding.range_bytes);
+        let bytes = if out.share.holds_on_disk {
+            install::stage_piece(&mut out.batch, range, incoming.next.number, piece.rows)
+        } else {
+            install::stage_rows(&mut out.batch, range, incoming.next.number, &piece.rows)
+        };
+        self.has_staged_rows = true;
         out.copied(bytes);
         incoming.applied = Some(piece.applied);
         incoming.silent_ticks = 0;
@@ -203,6 +260,7 @@ impl<C: Coprocessor> Replica<C> {
         }
         install::begin(&mut out.batch, range, piece.applied, piece.descriptor);
         self.is_installing = true;
+        self.outgoing.clear();
         self.deferred = Default::default();
         Ok(true)
     }

@@ -10,7 +10,7 @@ use bifrust_storage::{Direction, Keyspace, Read, StorageError, WriteBatch};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::open::open_group;
-use super::outgoing::{RowRecord, SnapshotNumbers};
+use super::outgoing::{RowRecord, RowsRecord, SnapshotNumbers};
 use super::perform::Unsynced;
 use super::{AfterTurn, Driven, Output, Replica, Stopped};
 use crate::config::Replication;
@@ -22,6 +22,9 @@ use crate::rows::streams::{self, Streams};
 use crate::{Bounds, Coprocessor, ExecuteError, KV_META, KV_STAGING, OpenError, prefix_end};
 
 const VERSION: u8 = 1;
+
+/// Length of the key of a staged piece: its range and number. The key of a single staged row is longer.
+const PIECE_KEY_BYTES: usize = 16;
 
 /// How far an installation has come.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -123,7 +126,40 @@ pub(super) fn begin(batch: &mut WriteBatch, range: RangeId, applied: Position, d
     batch.put(KV_META, key(range), record::encode(VERSION, &state));
 }
 
-/// Stages the rows of a piece, each under its place in the snapshot. Returns the number of bytes.
+/// Stages a piece as one row, which costs the engine far less than its rows would. Returns the number of bytes.
+pub(super) fn stage_piece(
+    batch: &mut WriteBatch,
+    range: RangeId,
+    piece: u64,
+    rows: Vec<RowRecord>,
+) -> usize {
+    let before = batch.bytes();
+    let key = [range.0, piece].map(u64::to_be_bytes).concat();
+    batch.put(
+        KV_STAGING,
+        key,
+        record::encode(VERSION, &RowsRecord { rows }),
+    );
+    batch.bytes() - before
+}
+
+/// The rows of a staged piece, or a single staged row.
+fn unstage(key: &[u8], value: Bytes) -> Result<Vec<RowRecord>, record::RecordError> {
+    if key.len() == PIECE_KEY_BYTES {
+        Ok(record::decode::<RowsRecord>(value, VERSION)?.rows)
+    } else {
+        Ok(vec![record::decode(value, VERSION)?])
+    }
+}
+
+pub(super) fn has_staged_rows(read: &dyn Read, range: RangeId) -> Result<bool, StorageError> {
+    let start = range.0.to_be_bytes();
+    let end = prefix_end(&start);
+    let first = read.seek(KV_STAGING, &start, end.as_ref().map(Vec::as_slice))?;
+    Ok(first.is_some())
+}
+
+/// Stages the rows of a piece one by one, as release 0.3.0 expects them. Returns the number of bytes.
 pub(super) fn stage_rows(
     batch: &mut WriteBatch,
     range: RangeId,
@@ -150,7 +186,7 @@ pub(super) fn clear_staged(
 ) -> Result<Cleared, StorageError> {
     let (rows, cleared) = take_staged(read, range, step)?;
     for (key, _) in rows {
-        batch.delete(KV_STAGING, key);
+        batch.delete(KV_STAGING, key.to_vec());
     }
     Ok(cleared)
 }
@@ -176,6 +212,9 @@ impl<C: Coprocessor> Replica<C> {
     ) -> Result<AfterTurn, Stopped> {
         let range = self.descriptor.id;
         self.refuse_arrivals(ExecuteError::NotLeader);
+        if self.discard_held_log(out) {
+            return Ok(AfterTurn::More);
+        }
         let Some(mut state) = state(read, range)? else {
             self.reopen(read)?;
             return Ok(AfterTurn::More);
@@ -197,19 +236,38 @@ impl<C: Coprocessor> Replica<C> {
         }
         let (rows, cleared) = take_staged(read, range, &mut step)?;
         self.end_step(step, out);
-        for (place, row) in rows {
-            let row: RowRecord = record::decode(row, VERSION)?;
-            // What is in no keyspace of the service is of streams.
-            let ks = SnapshotNumbers::of::<C>().keyspace(row.keyspace);
-            // Copies: each slice would keep both key and value in memory.
-            let (key, value) = (row.key.to_vec(), row.value.to_vec());
-            out.batch.put(ks.unwrap_or(KV_META), key, value);
-            out.batch.delete(KV_STAGING, place);
+        for (place, staged) in rows {
+            for row in unstage(&place, staged)? {
+                self.copy.installed_bytes += (row.key.len() + row.value.len()) as u64;
+                // What is in no keyspace of the service is of streams.
+                let ks = SnapshotNumbers::of::<C>().keyspace(row.keyspace);
+                // Copies: each slice would keep both key and value in memory.
+                let (key, value) = (row.key.to_vec(), row.value.to_vec());
+                out.batch.put(ks.unwrap_or(KV_META), key, value);
+            }
+            // A copy: a slice would keep the whole piece in memory.
+            out.batch.delete(KV_STAGING, place.to_vec());
         }
         if cleared == Cleared::All {
             self.finish(state, batch_number, read, out)?;
         }
         Ok(AfterTurn::More)
+    }
+
+    /// Runs one step of removing the staged rows of a snapshot that was given up.
+    pub(super) fn discard_staged(
+        &mut self,
+        read: &dyn Read,
+        out: &mut Output,
+    ) -> Result<(), StorageError> {
+        if self.has_staged_rows
+            && let Some(mut step) = self.next_step(out)
+        {
+            let cleared = clear_staged(read, self.descriptor.id, &mut step, &mut out.batch)?;
+            self.has_staged_rows = cleared == Cleared::Some;
+            self.end_step(step, out);
+        }
+        Ok(())
     }
 
     /// The limits for a step; `None` if the copy limit of this tick is used up.
@@ -298,6 +356,9 @@ impl<C: Coprocessor> Replica<C> {
             // Otherwise it was noted before a restart.
             meta::note_excluded(&mut out.batch, rest, self.id, true);
         }
+        if self.discard_held_log(out) {
+            return Ok(AfterTurn::More);
+        }
         let bounds = &self.descriptor.bounds;
         if clear(read, bounds, C::KEYSPACES, &mut step, &mut out.batch)? == Cleared::Some
             || clear_staged(read, range, &mut step, &mut out.batch)? == Cleared::Some
@@ -325,7 +386,7 @@ impl<C: Coprocessor> Replica<C> {
         self.applied = self.group.applied_position();
         self.streams = Streams::load(read, self.descriptor.id)?;
         self.coprocessor = (self.make)();
-        self.is_installing = false;
+        (self.is_installing, self.has_staged_rows) = (false, false);
         self.installed += 1;
         Ok(())
     }

@@ -7,18 +7,19 @@ use bifrust_model::NodeId;
 use bifrust_storage::Read;
 
 use super::handle::Handle;
+use super::holding::Holding;
 use super::leadership::Leadership;
 use super::reads::Reads;
 use super::sleep::Sleep;
-use super::{Replica, install};
+use super::{CopyProgress, Replica, install};
 use crate::config::Replication;
 use crate::descriptor::{Descriptor, RangeId};
 use crate::group::{Group, Position, State, StoredState};
 use crate::queue::Queue;
 use crate::queue::outbox::Outbox;
-use crate::rows::log;
 use crate::rows::meta::{self, Progress};
 use crate::rows::streams::Streams;
+use crate::rows::{held, log};
 use crate::{Config, Coprocessor, OpenError};
 
 impl<C: Coprocessor> Replica<C> {
@@ -52,6 +53,7 @@ impl<C: Coprocessor> Replica<C> {
             handle: Handle::new(&config, &descriptor),
             applied: group.applied_position(),
             deferred: Default::default(),
+            holding: Holding::new(group.held_bytes() > 0),
             is_commit_urgent: false,
             applied_check: None,
             streams: Streams::load(read, range)?,
@@ -79,6 +81,9 @@ impl<C: Coprocessor> Replica<C> {
             campaigns_at_once: false,
             outgoing: BTreeMap::new(),
             incoming: None,
+            copy: CopyProgress::default(),
+            copy_notice: None,
+            has_staged_rows: install::has_staged_rows(read, range)?,
             snapshots_requested: 0,
             installed: 0,
             written: 0,
@@ -114,7 +119,15 @@ pub(super) fn open_group(
             before.index, progress.applied, progress.commit
         )));
     }
+    let held = held::load(read, descriptor.id)?;
+    if !held::ends_at(&held, before) {
+        return Err(damaged(format!(
+            "the held log has a gap before entry {}",
+            progress.log_first
+        )));
+    }
     let stored = StoredState {
+        held,
         before,
         entries,
         state: State {

@@ -17,7 +17,7 @@ use crate::rows::streams;
 /// Snapshots that one replica sends at the same time; other receivers request theirs again.
 const OUTGOING_MAX: usize = 2;
 
-/// Ticks without a request after which a snapshot is given up.
+/// Ticks without a request after which a leader finds out again what the replica lacks.
 const PATIENCE_TICKS: u32 = 30;
 
 /// Most bytes that a row adds to a piece beside its key and value.
@@ -29,6 +29,8 @@ pub(super) struct Outgoing {
     /// `None` until the first piece is requested.
     source: Option<Source>,
     wanted: Option<Fetch>,
+    /// The last request, answered or not.
+    last: Fetch,
     silent_ticks: u32,
 }
 
@@ -100,27 +102,38 @@ impl SnapshotNumbers {
 
 impl<C: Coprocessor> Replica<C> {
     pub(super) fn handle_fetch(&mut self, from: u64, fetch: Fetch) {
+        // A snapshot has only committed rows, so it stays valid when this replica loses the lead.
+        let continues = (self.outgoing.get(&from))
+            .is_some_and(|one| one.source.is_some() && one.last.snapshot == fetch.snapshot);
         // The first request usually comes before the next tick.
-        if self.group.fetching().contains(&from) {
+        if continues || self.group.fetching().contains(&from) {
             let outgoing = self.outgoing.entry(from).or_default();
-            outgoing.wanted = Some(fetch);
+            (outgoing.wanted, outgoing.last) = (Some(fetch), fetch);
             outgoing.silent_ticks = 0;
+            self.holding.handle_copying();
         }
     }
 
     /// Notes which replicas need a snapshot. If one requests nothing, finds out again what it
-    /// lacks.
+    /// lacks, and gives up its snapshot in the end.
     pub(super) fn tick_outgoing(&mut self) {
         let fetching = self.group.fetching();
-        self.outgoing.retain(|id, _| fetching.contains(id));
-        for id in fetching {
-            let outgoing = self.outgoing.entry(id).or_default();
-            outgoing.silent_ticks += 1;
-            if outgoing.silent_ticks > PATIENCE_TICKS {
-                self.outgoing.remove(&id);
-                self.group.fetch_failed(id);
-            }
+        for id in &fetching {
+            self.outgoing.entry(*id).or_default();
         }
+        self.outgoing.retain(|id, outgoing| {
+            outgoing.silent_ticks += 1;
+            if fetching.contains(id) {
+                if !outgoing.silent_ticks.is_multiple_of(PATIENCE_TICKS) {
+                    return true;
+                }
+                self.group.fetch_failed(*id);
+            }
+            let patience = PATIENCE_TICKS + super::incoming::extra_patience(outgoing.last);
+            outgoing.source.is_some()
+                && outgoing.silent_ticks < patience
+                && !self.group.keeps_up(*id)
+        });
     }
 
     pub(super) fn is_piece_wanted(&self) -> bool {

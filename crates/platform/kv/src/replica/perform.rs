@@ -152,8 +152,11 @@ impl<C: Coprocessor> Replica<C> {
         if self.deferred.has_rows() {
             return self.note_cut(0..0, state, out);
         }
-        let cut = self.group.cut(&self.config.replication, out.log_bytes_held);
-        self.note_cut(cut, state, out);
+        let cut = self.group.cut(self.log_limits(out));
+        for segment in cut.held {
+            segment.put(&mut out.batch, self.descriptor.id);
+        }
+        self.note_cut(cut.dropped, state, out);
     }
 
     /// Deletes the entries that were cut off the log, and writes the progress row if it has

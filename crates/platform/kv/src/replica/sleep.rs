@@ -158,6 +158,8 @@ impl<C: Coprocessor> Replica<C> {
             && self.messages.is_empty()
             && self.node_messages.is_empty()
             && self.outgoing.is_empty()
+            && self.group.held_bytes() == 0
+            && !self.has_staged_rows
             && self.incoming.is_none();
         if is_member && has_role && is_done {
             self.group.settled()

@@ -128,18 +128,33 @@ pub(crate) fn load(
     range: RangeId,
     before: u64,
 ) -> Result<Vec<group::Entry>, OpenError> {
-    let start = key(range, before);
+    load_page(read, range, before + 1..u64::MAX, usize::MAX)
+}
+
+/// Loads entries with these indexes, up to the end of the log or until they have `bytes_max` bytes.
+pub(crate) fn load_page(
+    read: &dyn Read,
+    range: RangeId,
+    indexes: std::ops::Range<u64>,
+    bytes_max: usize,
+) -> Result<Vec<group::Entry>, OpenError> {
+    let start = key(range, indexes.start);
+    let mut total = 0;
     let end = prefix_end(&range.0.to_be_bytes());
     let end = end.as_ref().map(Vec::as_slice);
-    let rows = read.range(RAFT_LOG, Bound::Excluded(&start), end, Direction::Forward);
+    let rows = read.range(RAFT_LOG, Bound::Included(&start), end, Direction::Forward);
     let mut entries: Vec<group::Entry> = Vec::new();
-    for (index, row) in (before + 1..).zip(rows) {
+    for (index, row) in indexes.zip(rows) {
         let (found, bytes) = row?;
         if found != key(range, index) {
             return Err(OpenError::Damaged(format!(
                 "the log of range {} has entries after {index}, but not {index}",
                 range.0
             )));
+        }
+        total += bytes.len();
+        if total > bytes_max && !entries.is_empty() {
+            break;
         }
         let entry = decode(range, index, bytes)?;
         let term = entry.term;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bifrust_storage::{Direction, Read, StorageError, Store, WriteBatch};
 use bytes::Bytes;
 
-use super::log;
 use super::meta::{self, Progress};
+use super::{held, log};
 use crate::{KV_META, OpenError, RAFT_LOG, RangeId, group, prefix_end};
 
 /// Terms that a replica skips: more than a range goes through in the time that one journal covers.
@@ -40,6 +40,10 @@ pub fn repair_after_loss(store: &Store, services: &[&str], now: Duration) -> Res
                 }
                 (found, run_end(&terms, found.applied))
             };
+            // A held log may have gaps too, and a snapshot can replace it.
+            for segment in held::load(store.read(), range)? {
+                segment.delete(&mut batch, range);
+            }
             let kept = progress.log_first..=last;
             for index in terms.keys().filter(|index| !kept.contains(index)) {
                 batch.delete(RAFT_LOG, log::key(range, *index));

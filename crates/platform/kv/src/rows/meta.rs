@@ -63,7 +63,7 @@ pub(crate) struct Progress {
     /// Term of the replica.
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// Index of the first log entry that is kept.
+    /// Index of the first log entry that a start loads. A [held log](super::held) may precede it.
     #[prost(uint64, tag = "3")]
     pub(crate) log_first: u64,
     /// Term of the entry before that one.

@@ -176,6 +176,8 @@ impl Writer {
         // If the free space cannot be measured, writes continue until the disk is full.
         let Ok(space) = (watch.probe)() else { return };
         let floor = watch.floor.bytes(space.total);
+        let spare = space.free.saturating_sub(floor);
+        self.inner.spare_bytes.store(spare, Ordering::Relaxed);
         let admits = space.free >= floor;
         if self.inner.admits.swap(admits, Ordering::Relaxed) != admits {
             report(admits, space.free);

@@ -14,7 +14,7 @@ use crate::balance::{
     Health, NodeView, Nodes, RangeView, RangeWork, Rules, Step, next_step, next_transfer,
 };
 use crate::core::RangeInfo;
-use crate::fitness::{Fitness, gives_way, unreachable};
+use crate::fitness::{Fitness, Symptom, gives_way, unreachable};
 use crate::group::mix;
 use crate::{RangeId, Role};
 
@@ -161,6 +161,8 @@ impl History {
                 is_starting: has.is_starting,
                 gives_way: gives_way(seen, *id),
                 is_strained: Fitness::of(seen, *id).is_some_and(|fitness| !fitness.is_sound()),
+                has_slow_disk: Fitness::of(seen, *id)
+                    .is_some_and(|it| it.symptom == Some(Symptom::SlowDisk)),
                 zone: zone.filter(|_| are_zones_known),
             };
             nodes.insert(*id, view);
@@ -186,6 +188,7 @@ impl History {
                 is_starting: false,
                 gives_way: false,
                 is_strained: false,
+                has_slow_disk: false,
                 zone: self.zones.get(node).copied(),
             };
             nodes.insert(*node, view);
@@ -301,7 +304,11 @@ impl History {
             let Some(step) = urgent.flatten().or_else(|| next_step(rules, &nodes, &view)) else {
                 continue;
             };
-            let is_paused = self.next_transfer.is_some_and(|at| now < at);
+            // The parts of a range that is split during a copy would need further copies.
+            if matches!(step, Step::SplitBusy(_)) && range.is_copied {
+                continue;
+            }
+            let is_paused = range.is_copied || self.next_transfer.is_some_and(|at| now < at);
             if matches!(step, Step::Transfer { .. }) && is_paused && !leaves {
                 continue;
             }

@@ -112,6 +112,7 @@ fn leading(count: u64) -> Vec<RangeInfo> {
         bounds: Bounds::default(),
         replicas: replicas.into(),
         behind: Vec::new(),
+        is_copied: false,
         bytes: Some(0),
     };
     (1..=count).map(range).collect()

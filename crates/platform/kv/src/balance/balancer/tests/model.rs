@@ -98,6 +98,7 @@ impl Model {
                 },
                 bounds: Bounds::default(),
                 behind: behind.map(|one| one.id).collect(),
+                is_copied: false,
                 replicas: replicas.collect(),
                 bytes: Some(0),
                 commands: 0,
@@ -223,6 +224,7 @@ fn views(loads: &BTreeMap<NodeId, Load>) -> Nodes {
         is_starting: false,
         gives_way: false,
         is_strained: false,
+        has_slow_disk: false,
         zone: None,
     };
     loads.iter().map(|(id, load)| (*id, view(load))).collect()
