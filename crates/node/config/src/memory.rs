@@ -19,6 +19,7 @@
 //! | messages of persistent sessions, ready to send (`mqtt`) | a quarter of the share for transient sessions | | those for slow clients are dropped, and read again |
 //!
 //! The requests and responses of the HTTP API are not included. Those of tenants can take a further quarter of the limit.
+//! In a cluster, the logs and deferred rows of all replicas (`kv`) can take a further eighth; the rest goes to disk.
 //!
 //! Also not included: connections and their input and output, live subscriptions, the queues of sinks, the
 //! engine's memory while it compacts tables, and the program itself.

@@ -100,6 +100,18 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/node/import/rights.rs",
     ),
     (
+        "bifrust_kv_copy_remaining_bytes",
+        "crates/node/node/src/sharing/checks/copies.rs",
+    ),
+    (
+        "bifrust_kv_copy_remaining_seconds",
+        "crates/node/node/src/sharing/checks/copies.rs",
+    ),
+    (
+        "bifrust_kv_held_log_bytes",
+        "crates/node/node/src/sharing/checks/copies.rs",
+    ),
+    (
         "bifrust_kv_differing_ranges",
         "tests/e2e/tests/cluster/replicas.rs",
     ),

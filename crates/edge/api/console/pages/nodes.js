@@ -2,7 +2,7 @@
 
 import { call, unlessMissing } from "../api.js";
 import { ask, button, toast } from "../controls.js";
-import { bytes, count, counted, sentence, time } from "../format.js";
+import { bytes, count, counted, duration, sentence, time } from "../format.js";
 import { live } from "../live.js";
 import { nodeLabel } from "../names.js";
 import { badge, card, figures, header, muted, note, table, withCode } from "../parts.js";
@@ -73,6 +73,12 @@ function redundancy({ may_fail: spare, zone_may_fail: zoneMayFail }) {
   ];
 }
 
+/** @param {Schemas["RunningCopy"]} copy */
+function runningCopy({ node, range, fetched_bytes: fetched, percent, seconds_left: left }) {
+  const estimate = typeof left === "number" ? `, ${percent} % done, about ${duration(left)} left` : "";
+  return note("plain", "Node ", nodeLabel(node), ` copies range ${range}: ${bytes(fetched)} fetched${estimate}.`);
+}
+
 /** @param {Schemas["Cluster"] | null} cluster */
 function verdict(cluster) {
   if (!cluster)
@@ -85,6 +91,8 @@ function verdict(cluster) {
     cluster.stuck_replicas.map((it) =>
       note("warning", `Range ${it.range} on node `, nodeLabel(it.node), ` cannot follow the log: ${it.explanation}.`),
     ),
+    // Behind a load balancer, a node of the previous release may answer.
+    cluster.running_copies?.map(runningCopy),
     cluster.refused.map((it) => note("warning", `In the last 30 s, link with ${it.address} ${it.reason}.`)),
   ];
 }

@@ -43,6 +43,10 @@ pub struct Cluster {
     #[serde(default)]
     #[schema(required)]
     pub stuck_replicas: Vec<StuckReplica>,
+    /// Copies of ranges that have run for 2 s or more. Nodes of version 0.3.0 do not report theirs.
+    #[serde(default)]
+    #[schema(required)]
+    pub running_copies: Vec<RunningCopy>,
     /// The sums over `nodes` for `sessions`, `retained`, `routes` and `registry`. Lacks a service whose nodes are all down.
     #[serde(default)]
     #[schema(required)]
@@ -75,6 +79,21 @@ pub struct ServiceShare {
     pub work_per_second: u32,
     /// That work as a part of the service's work, from 0 to 1; null while the service has no work.
     pub work_share: Option<f64>,
+}
+
+/// A copy of a range that a node fetches or installs.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RunningCopy {
+    /// The id of the range, 16 hex digits.
+    pub range: String,
+    /// The node that gets the copy.
+    pub node: String,
+    /// Bytes that the node has fetched since its start.
+    pub fetched_bytes: u64,
+    /// The estimated progress, of which fetching is the first half; null while the size of the range is unknown.
+    pub percent: Option<u64>,
+    /// The estimated time until the copy is installed; null while the size of the range is unknown.
+    pub seconds_left: Option<u64>,
 }
 
 /// A replica that cannot follow the log of its range.

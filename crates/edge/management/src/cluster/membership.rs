@@ -38,6 +38,7 @@ pub async fn membership(slot: &ClusterSlot) -> Result<Cluster, Error> {
         clients,
         replicas_differ,
         stuck_replicas: slot.stuck_replicas(),
+        running_copies: slot.running_copies(),
         ..shown
     })
 }
@@ -116,6 +117,7 @@ fn cluster_of(
         clients: None,
         replicas_differ: false,
         stuck_replicas: Vec::new(),
+        running_copies: Vec::new(),
         services: services.totals(),
         nodes,
         refused,

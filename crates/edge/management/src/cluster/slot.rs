@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, MemberState, NodeId};
-use bifrust_formats::types::StuckReplica;
+use bifrust_formats::types::{RunningCopy, StuckReplica};
 use bifrust_kv::StuckReplicas;
 use bifrust_registry::Registry;
 
@@ -50,6 +50,7 @@ struct Inner {
     differing: Mutex<Vec<(NodeId, &'static str)>>,
     replicas_differ: AtomicBool,
     stuck_replicas: Mutex<StuckReplicas>,
+    running_copies: Mutex<Vec<RunningCopy>>,
     findings: Mutex<Findings>,
     share: OnceLock<Box<ShareData>>,
     drains: OnceLock<Box<dyn Drains>>,
@@ -95,6 +96,11 @@ impl ClusterSlot {
     /// Sets the replicas that cannot follow the log of their range.
     pub fn set_stuck_replicas(&self, stuck: StuckReplicas) {
         *(self.0.stuck_replicas.lock()).unwrap_or_else(PoisonError::into_inner) = stuck;
+    }
+
+    /// Sets the copies of ranges that nodes fetch or install.
+    pub fn set_running_copies(&self, copies: Vec<RunningCopy>) {
+        *(self.0.running_copies.lock()).unwrap_or_else(PoisonError::into_inner) = copies;
     }
 
     /// Sets what makes a node with data of its own share it. Further calls have no effect.
@@ -146,6 +152,11 @@ impl ClusterSlot {
 
     pub(crate) fn replicas_differ(&self) -> bool {
         self.0.replicas_differ.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn running_copies(&self) -> Vec<RunningCopy> {
+        let copies = (self.0.running_copies.lock()).unwrap_or_else(PoisonError::into_inner);
+        copies.clone()
     }
 
     /// The replicas that cannot follow the log of their range.

@@ -6,7 +6,9 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use bifrust_api::types::{Cluster, HealthState, Node, RefusedLink, ServiceShare, StuckReplica};
+use bifrust_api::types::{
+    Cluster, HealthState, Node, RefusedLink, RunningCopy, ServiceShare, StuckReplica,
+};
 
 use super::counted;
 use crate::manage::{Answer, Client};
@@ -66,6 +68,8 @@ fn in_words(cluster: &Cluster) -> String {
     text.push_str(&with_names(
         &(faults + &stuck_replicas(&cluster.stuck_replicas)),
     ));
+    let copies: String = cluster.running_copies.iter().map(running_copy).collect();
+    text.push_str(&with_names(&copies));
     for RefusedLink { address, reason } in &cluster.refused {
         let _ = writeln!(
             text,
@@ -206,6 +210,16 @@ fn link_fault(node: &Node) -> Option<String> {
     Some(format!("the link to node {} {fault}\n", node.id))
 }
 
+fn running_copy(copy: &RunningCopy) -> String {
+    let estimate = match copy.percent.zip(copy.seconds_left) {
+        Some((percent, seconds @ ..120)) => format!(", {percent} % done, about {seconds} s left"),
+        Some((percent, seconds)) => format!(", {percent} % done, about {} min left", seconds / 60),
+        None => String::new(),
+    };
+    let (node, range, mib) = (&copy.node, &copy.range, copy.fetched_bytes >> 20);
+    format!("node {node} copies range {range}: {mib} MiB fetched{estimate}\n")
+}
+
 /// A line for each node and reason.
 pub(super) fn stuck_replicas(stuck: &[StuckReplica]) -> String {
     let mut ranges: BTreeMap<_, Vec<&str>> = BTreeMap::new();
@@ -283,6 +297,7 @@ mod tests {
             "cluster": "c1", "waiting": null, "node": "ab1", "may_fail": 1,
             "nodes": [node("ab1", "alive"), node("ab2", "suspect"), node("c", "down")],
             "stuck_replicas": [{"range": "03", "node": "ab2", "reason": "stalled", "explanation": "why"}],
+            "running_copies": [{"range": "04", "node": "ab2", "fetched_bytes": 3_145_728, "percent": 7, "seconds_left": 200}],
             "refused": [{"address": "10.0.0.2:8092", "reason": "refused by this node: the keys differ"}],
         }))
         .unwrap()
@@ -299,6 +314,7 @@ mod tests {
              c    10.0.0.1:8092  down     start 2                       (has other users and settings)\n\
              the link to node ab2 carries small packets and loses large ones; check the MTU\n\
              the replica of range 03 on node ab2 cannot follow the log: why\n\
+             node ab2 copies range 04: 3 MiB fetched, 7 % done, about 3 min left\n\
              link with 10.0.0.2:8092 refused by this node: the keys differ\n"
         );
     }

@@ -1,5 +1,6 @@
-//! Gives the checks and repairs of this node's ranges their rounds, and reports differences and stuck replicas.
+//! Gives the checks and repairs of this node's ranges their rounds, and reports differences, copies and stuck replicas.
 
+mod copies;
 mod stuck;
 
 use std::time::{Duration, Instant};
@@ -7,12 +8,14 @@ use std::time::{Duration, Instant};
 use bifrust_api::ClusterSlot;
 use bifrust_cluster::Cluster;
 use bifrust_kv::fitness::gives_way;
-use bifrust_kv::{Clock, Driver, Hosted, Round};
+use bifrust_kv::{Clock, Conditions, Driver, Hosted, Round};
 use bifrust_model::NodeId;
 use bifrust_plugin_api::{Meter, Meters};
 use bifrust_registry::Registry;
+use bifrust_storage::Store;
 use tokio::sync::oneshot;
 
+use self::copies::CopyReport;
 use self::stuck::StuckReport;
 use crate::cluster::published;
 use crate::test_variables::TEST_VARIABLES;
@@ -37,6 +40,7 @@ pub(crate) struct Checks {
     pub(crate) cluster: Cluster,
     pub(crate) registry: Registry,
     pub(crate) clock: Clock,
+    pub(crate) store: Store,
     pub(crate) api: ClusterSlot,
 }
 
@@ -48,6 +52,7 @@ impl Checks {
             "Ranges with a replica on this node whose replicas have different rows.",
         ));
         let mut stuck_report = StuckReport::new(meters);
+        let mut copy_report = CopyReport::new(meters);
         let period = TEST_VARIABLES.check_every.unwrap_or(PERIOD);
         async move {
             let (mut last_check, mut published) = (Instant::now(), 0);
@@ -55,12 +60,19 @@ impl Checks {
                 let may_begin = last_check.elapsed() >= PAUSE.min(period)
                     && self.registry.cluster_version() >= bifrust_versions::REPLICA_CHECKS;
                 let round = self.round(may_begin.then_some(period));
+                let conditions = Conditions::new(
+                    self.registry.cluster_version(),
+                    self.store.spare_bytes(),
+                    &self.cluster.landscape().load(),
+                );
                 let (tell, told) = oneshot::channel();
                 self.driver.call(move |core| {
+                    core.handle_conditions(conditions);
                     let summary = core.handle_round(&round);
-                    drop(tell.send((summary, core.stuck_replicas().clone())));
+                    let stuck = core.stuck_replicas().clone();
+                    drop(tell.send((summary, stuck, core.copies(), core.held_log_bytes())));
                 });
-                let Ok((summary, stuck)) = told.await else {
+                let Ok((summary, stuck, copies, held_bytes)) = told.await else {
                     return;
                 };
                 if summary.is_running {
@@ -78,6 +90,11 @@ impl Checks {
                     .set_replicas_differ(differing > 0 || others.iter().any(|one| one.1 != [0]));
                 let stuck = stuck_report.exchange(&self.cluster, self.this, stuck).await;
                 self.api.set_stuck_replicas(stuck);
+                copy_report.set_gauges(&copies, held_bytes);
+                let copies = copy_report
+                    .exchange(&self.cluster, self.this, &copies)
+                    .await;
+                self.api.set_running_copies(copies);
                 tokio::time::sleep(if summary.is_awaited {
                     AWAITED_ROUND
                 } else {

@@ -42,7 +42,7 @@ pub(super) fn start(
         backups: node.backup_slot.clone(),
     };
     background.spawn("figures", figures.serve(nodes));
-    replication::start_checks(node, services, nodes, &storage.ranges, &background);
+    replication::start_checks(node, services, nodes, &storage.ranges, store, &background);
     if let Some(part) = node.part().filter(|_| storage.shares) {
         wait_for_shared_data(
             node,

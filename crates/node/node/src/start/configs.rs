@@ -56,6 +56,10 @@ pub(super) fn kv_config(config: &Config, weights: &Weights) -> bifrust_kv::Confi
         drivers: internal::replica_threads(config),
         queue_bytes_max: size(config.memory.commands),
         weights: weights.clone(),
+        replication: bifrust_kv::Replication {
+            memory_bytes: size(config.memory.limit / 8),
+            ..bifrust_kv::Replication::default()
+        },
         ..bifrust_kv::Config::default()
     }
 }

@@ -67,6 +67,7 @@ pub(super) fn start_checks(
     services: &Services,
     nodes: &Nodes,
     ranges: &bifrust_kv::Node,
+    store: &Store,
     background: &Runtime,
 ) {
     if let Some((part, driver)) = node.part().zip(ranges.driver()) {
@@ -86,6 +87,7 @@ pub(super) fn start_checks(
             cluster: part.cluster().clone(),
             registry: services.registry.clone(),
             clock: services.clock.clone(),
+            store: store.clone(),
             api: node.cluster_slot.clone(),
         };
         background.spawn("checks", checks.run(&*services.meters));
