@@ -47,7 +47,7 @@ const ROW: &str = "fitness";
 /// What is wrong with a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Symptom {
-    /// A sync hangs, or one after the other is slow.
+    /// A sync or the replicas' thread hangs, or one sync after the other is slow.
     #[error("its disk is slow or hangs")]
     SlowDisk,
     /// The free space is below its limit.
@@ -197,6 +197,11 @@ impl Fitness {
             gives_way: true,
             ..published.unwrap_or_default()
         })
+    }
+
+    /// Whether the node keeps its leads although its disk is slow, because most nodes have slow disks.
+    pub(crate) fn leads_slowly(self) -> bool {
+        self.symptom == Some(Symptom::SlowDisk) && !self.gives_way
     }
 
     /// Whether the node has no symptom and is not strained.

@@ -191,7 +191,7 @@ impl Monitor {
         });
         let peers: Vec<_> = peers.collect();
         let sample = Sample {
-            busy_for: self.store.busy_for(),
+            busy_for: self.store.busy_for().max(self.sample_pause()),
             is_full: !self.store.admits_writes(),
             has_store: stores.has_replicas(self.node),
             peers: &peers,
@@ -222,6 +222,18 @@ impl Monitor {
             .chain([observed.fitness]);
         let is_strained = fitness.any(|fitness| fitness.is_strained);
         (observed, is_strained)
+    }
+
+    /// For how long the replicas' thread has been paused. That counts as a slow disk, except while the thread opens the
+    /// replicas at a start.
+    fn sample_pause(&self) -> Duration {
+        let leads_slowly = self.observed.borrow().fitness.leads_slowly();
+        let paused_for = self.driver.pause_watch().sample(leads_slowly);
+        if self.has_majority.load(Ordering::Relaxed) {
+            paused_for
+        } else {
+            Duration::ZERO
+        }
     }
 
     fn probe(&self, node: NodeRef, address: SocketAddr) {

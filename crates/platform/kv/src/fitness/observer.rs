@@ -45,7 +45,7 @@ pub struct Peer {
 /// What a node observes of itself and the membership, every [`SAMPLE_EVERY`](super::SAMPLE_EVERY).
 #[derive(Clone, Copy)]
 pub struct Sample<'a> {
-    /// For how long the present sync has run.
+    /// For how long the present sync has run, or the replicas' thread has been paused.
     pub busy_for: Duration,
     /// Whether the free disk space is below its limit.
     pub is_full: bool,

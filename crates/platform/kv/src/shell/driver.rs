@@ -15,8 +15,10 @@ use crate::shell::event_log::EventLog;
 use crate::shell::hasher::Hasher;
 use crate::{Core, Disk, Message, RangeId, Work, gather_wakes, wake};
 
+mod pause;
 mod pool;
 
+use pause::PauseWatch;
 use pool::Pool;
 
 /// Time between two ticks.
@@ -44,19 +46,13 @@ type Call = Box<dyn FnOnce(&mut Core) + Send>;
 struct Mailbox {
     mail: Mutex<Mail>,
     wake: Condvar,
-}
-
-/// A message from another node. It occupies space in its link until it is handled.
-struct Received {
-    from: NodeId,
-    message: Message,
-    _held: Option<HeldCredit>,
+    pause_watch: PauseWatch,
 }
 
 /// What has arrived since the thread last looked.
 #[derive(Default)]
 struct Mail {
-    messages: VecDeque<Received>,
+    messages: VecDeque<(NodeId, Message)>,
     dropped: u64,
     arrivals: BTreeSet<RangeId>,
     calls: Vec<Call>,
@@ -107,27 +103,25 @@ impl Driver {
 
     /// Passes on a message from another node.
     pub fn receive(&self, from: NodeId, message: Message) {
-        self.take(from, message, None);
+        self.mailbox.put(|mail| match mail.messages.len() {
+            _ if mail.is_over => {}
+            MESSAGES_MAX.. => mail.dropped += 1,
+            _ => mail.messages.push_back((from, message)),
+        });
     }
 
-    /// Passes on a message that came over a link. The link counts it as unread until it is handled,
-    /// which slows down its sender.
-    pub(crate) fn take(&self, from: NodeId, message: Message, held: Option<HeldCredit>) {
-        let received = Received {
-            from,
-            message,
-            _held: held,
-        };
-        let mut refused = None;
-        self.mailbox.put(|mail| match mail.messages.len() {
-            _ if mail.is_over => refused = Some(received),
-            MESSAGES_MAX.. => {
-                mail.dropped += 1;
-                refused = Some(received);
-            }
-            _ => mail.messages.push_back(received),
-        });
-        drop(refused); // After the lock is released, since this frees space in a link.
+    /// Passes on a message of `bytes` that came over a link. The link counts the message as unread until the thread takes
+    /// it or pauses, which slows down its sender.
+    pub(crate) fn take(&self, from: NodeId, message: Message, bytes: usize, credit: HeldCredit) {
+        if self.pause_watch().admit_message(bytes, credit) {
+            self.receive(from, message);
+        } else {
+            self.mailbox.put(|mail| mail.dropped += 1);
+        }
+    }
+
+    pub(crate) fn pause_watch(&self) -> &PauseWatch {
+        &self.mailbox.pause_watch
     }
 
     /// Commands or reads have arrived at a handle of the range.
@@ -193,6 +187,7 @@ impl Mailbox {
 
     /// The thread takes no more events.
     fn close(&self) {
+        self.pause_watch.return_credits();
         let mail = std::mem::replace(
             &mut *self.lock(),
             Mail {
@@ -217,8 +212,8 @@ impl Mail {
             );
         }
         self.calls.into_iter().for_each(|call| call(core));
-        for received in self.messages {
-            core.handle_message(received.from, received.message);
+        for (from, message) in self.messages {
+            core.handle_message(from, message);
         }
         if let Some(batch_number) = self.synced {
             core.handle_synced(batch_number);
@@ -264,6 +259,7 @@ impl<L: Links> Shell<L> {
                 tick
             };
             let mail = self.mailbox.take(until);
+            self.mailbox.pause_watch.begin_turn();
             if mail.is_stopping {
                 return core.close();
             }

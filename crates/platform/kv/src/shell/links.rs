@@ -22,6 +22,7 @@ use bifrust_rpc::{
 };
 use bytes::Bytes;
 
+use crate::fitness::Fitness;
 use crate::{Driver, Links, Message};
 
 /// Number of the service under which a node receives messages for its replicas.
@@ -82,9 +83,7 @@ impl Peers for Landscape {
     }
 
     fn leads_slowly(&self, node: NodeId) -> bool {
-        use crate::fitness::{Fitness, Symptom};
-        Fitness::of(&self.load(), node)
-            .is_some_and(|it| it.symptom == Some(Symptom::SlowDisk) && !it.gives_way)
+        Fitness::of(&self.load(), node).is_some_and(Fitness::leads_slowly)
     }
 
     fn unreachable(&self) -> BTreeSet<NodeId> {
@@ -211,9 +210,9 @@ impl Service for Receiver {
         // A copy: a slice would keep the link's whole read buffer in memory for as long as the log
         // keeps the entry.
         let payload = Bytes::copy_from_slice(&message.body.payload);
-        let from = message.peer.id;
+        let (from, bytes) = (message.peer.id, payload.len());
         match Message::decode(payload) {
-            Ok(message) => self.driver.take(from, message, Some(credit.hold())),
+            Ok(message) => self.driver.take(from, message, bytes, credit.hold()),
             Err(error) => {
                 self.counters.malformed.fetch_add(1, Ordering::Relaxed);
                 tracing::debug!(node = %from, %error, "could not decode a message from a replica");

@@ -192,6 +192,9 @@ where
         let Some(local) = self.range(frame.range) else {
             return Answer::refusal(Failure::Unavailable).give(reply);
         };
+        let Some(reply) = local.driver.pause_watch().admit_request(reply) else {
+            return;
+        };
         let (node, handle) = (self.inner.node, local.handle.clone());
         let is_full = !self.inner.store.admits_writes();
         let hands_over = is_full
@@ -203,6 +206,9 @@ where
         let done = move |mut answer: sender::Answer<C::Reply>| {
             let bounds = answer.bounds.take().unwrap_or_default();
             let give = move |answer: sender::Answer<C::Reply>| {
+                let Some(reply) = reply.take() else {
+                    return;
+                };
                 let header = AnswerHeader {
                     bounds,
                     leader: answer.leader,
@@ -397,7 +403,14 @@ where
         let Some(local) = self.local(&ask.key) else {
             return Answer::refusal(Failure::Unavailable).give(reply);
         };
-        let done: Then<Answer> = Box::new(move |answer| answer.give(reply));
+        let Some(reply) = local.driver.pause_watch().admit_request(reply) else {
+            return;
+        };
+        let done: Then<Answer> = Box::new(move |answer| {
+            if let Some(reply) = reply.take() {
+                answer.give(reply);
+            }
+        });
         if method == Method::Query {
             return self.query(local, ask, request.body.payload, done);
         }

@@ -1,5 +1,7 @@
 // Three nodes in one process, with links between them over loopback.
 
+mod pauses;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Bound;
