@@ -419,6 +419,9 @@ fn held_marks(
     }
 }
 
+/// A page of several entries stays below this size, so that a link can carry it whatever the size of its last message.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+
 fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     let prefix = Prefix::new(&page.session);
     let first = match page.from {
@@ -429,9 +432,10 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     let end = prefix.entry(page.incarnation, page.before.max(first));
     let mut deliveries = Vec::new();
     let mut expired = Vec::new();
-    let mut bytes = 0;
+    let (mut bytes, mut answer_bytes) = (0, 0);
     let mut end_of_queue = page.from;
     let mut is_held = held_marks(read, &prefix, page.incarnation);
+    let mut left_out = None;
     let rows = read.range(
         BODY,
         Bound::Included(&start),
@@ -445,11 +449,8 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
         end_of_queue = seq.saturating_add(1);
         let is_full = deliveries.len() >= page.limit.messages || bytes >= page.limit.bytes;
         if (is_full && !deliveries.is_empty()) || expired.len() >= EXPIRED_MAX {
-            return Ok(Answer::Entries {
-                deliveries,
-                expired,
-                next: seq,
-            });
+            left_out = Some(seq);
+            break;
         }
         let row = readable(EntryRow::decode(value))?;
         let Entry { header, message } = &row.entry;
@@ -465,6 +466,11 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
             continue;
         };
         bytes += message.weight();
+        answer_bytes += message.weight() + message.publisher.as_str().len();
+        if answer_bytes > ANSWER_BYTES_MAX && !deliveries.is_empty() {
+            left_out = Some(seq);
+            break;
+        }
         deliveries.push(Delivery {
             seq,
             qos: header.qos,
@@ -480,11 +486,10 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     Ok(Answer::Entries {
         deliveries,
         expired,
-        next: if page.before == u64::MAX {
-            end_of_queue
-        } else {
-            page.before.max(page.from)
-        },
+        next: left_out.unwrap_or_else(|| match page.before {
+            u64::MAX => end_of_queue,
+            before => before.max(page.from),
+        }),
     })
 }
 

@@ -200,3 +200,20 @@ fn a_message_for_a_group_is_reported_if_its_member_has_ended() {
     let (_, effects) = bed.apply(Command::Insert(late));
     assert!(matches!(&effects[..], [Effect::MemberEnded { .. }]));
 }
+
+#[test]
+fn a_page_ends_before_a_message_that_would_make_it_too_large_for_a_link() {
+    let first_page = |texts: [&str; 2]| {
+        let mut bed = Bed::new(Store::default());
+        let opened = attached(bed.apply(Command::Attach(Box::new(attach_at(10)))));
+        for text in texts {
+            let mut insert = insert(opened.incarnation, text, Qos::AtLeastOnce);
+            insert.bounds.bytes = 64 << 20;
+            bed.apply(Command::Insert(insert));
+        }
+        fetch(&bed, opened.incarnation, 0).len()
+    };
+    let large = "x".repeat(9 << 20);
+    let queues = [["a", "b"], ["a", &large], [&large, "b"]];
+    assert_eq!(queues.map(first_page), [2, 1, 1]);
+}
