@@ -133,7 +133,7 @@ impl Client<'_, Connected> {
 
             Completion::TopicReviewed(topic, access) => self.topic_reviewed(topic, access),
             Completion::Fetched(result) => self.fetched(result)?,
-            Completion::Settled(result) => self.settled(result)?,
+            Completion::Settled(results, stored) => self.settled(results, stored)?,
             Completion::Moved(moved) => self.moved(moved),
             Completion::ScanReady(number) => self.scan_ready(number),
             Completion::RetainedPage(_, number, result) => self.retained_page(number, *result),

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bifrust_dist::{LiveMember, MatchError, Matched, Publication, PublishError, RouteError};
 use bifrust_inbox::{
     Delivery, Fetched, InboundId, InboxError, ListedSubscription, Moved, Opened, PicksError,
-    Queued, Subscribed,
+    Queued, Settle, Subscribed,
 };
 use bifrust_model::{Hlc, Subscription, Tenant, TenantNumber, Topic, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
@@ -163,7 +163,7 @@ pub(crate) enum Completion {
     Subscribed(Result<Vec<Subscribed>, InboxError>),
     Unsubscribed(Result<Vec<bool>, InboxError>),
     Fetched(Result<Fetched, InboxError>),
-    Settled(Result<(), InboxError>),
+    Settled(Vec<Settle>, Result<(), InboxError>),
     Moved(Moved),
     /// The retained copies that a scan waited for are stored.
     ScanReady(u64),

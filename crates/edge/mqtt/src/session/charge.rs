@@ -24,6 +24,9 @@ const ENTRY_BYTES: usize = 64;
 /// Bytes that a message needs in addition to its topic, payload and properties.
 const MESSAGE_BYTES: usize = 256;
 
+/// Bytes that a message takes of a loan in addition to its topic, payload and properties.
+pub(super) const LENT_OVERHEAD_BYTES: usize = MESSAGE_BYTES + ENTRY_BYTES;
+
 /// While more than 3/4 of the memory is in use, queues that hold at least 1/64 of the total take no
 /// further messages.
 const SMALL_PART: usize = 64;
@@ -235,11 +238,19 @@ impl Loan {
     pub(crate) fn is_over(&self) -> bool {
         self.room.is_above(1)
     }
+
+    /// Bytes that the owner can take until memory [is short](Self::is_over).
+    pub(crate) fn spare_bytes(&self) -> usize {
+        let (room, space) = (&self.room, &self.room.0.space);
+        let of_pool = (space.max / 4).saturating_sub(space.used.load(Relaxed));
+        let holders = space.holders.load(Relaxed) + usize::from(room.used() == 0);
+        of_pool.max((space.max / 4 / holders).saturating_sub(room.used()))
+    }
 }
 
 /// The bytes that a message takes of a loan.
 pub(super) fn lent(message: &Message) -> usize {
-    message.weight() + MESSAGE_BYTES + ENTRY_BYTES
+    message.weight() + LENT_OVERHEAD_BYTES
 }
 
 impl Drop for Loan {

@@ -2,6 +2,7 @@
 //! sent, and the results to store in the queue.
 
 mod passing;
+mod read_ahead;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
@@ -15,8 +16,9 @@ use super::charge::Loan;
 use super::recheck::Recheck;
 use super::window::Window;
 use passing::Passing;
+use read_ahead::ReadAhead;
 
-/// Maximum number of loaded messages; the rest stays in the queue on disk.
+/// Maximum number of loaded messages, unless the session [reads ahead](read_ahead); the rest stays in the queue on disk.
 const READY_MAX: usize = 256;
 /// Maximum bytes of loaded messages.
 const READY_BYTES_MAX: usize = 1 << 20;
@@ -24,6 +26,15 @@ const READY_BYTES_MAX: usize = 1 << 20;
 const SHORT_BYTES: usize = 32 << 10;
 /// More messages are loaded below this number.
 const READY_LOW: usize = 64;
+/// The messages and bytes of an ordinary read.
+const PAGE: usize = READY_MAX - READY_LOW;
+const PAGE_BYTES: usize = READY_BYTES_MAX / 2;
+
+/// Maximum number of calls that store the results of one session at the same time.
+const SETTLE_CALLS_MAX: u8 = 8;
+/// A connection makes one such call at a time until it has stored this many results, so that devices which return together
+/// do not fill the queue of commands.
+const STREAM_RESULTS: u16 = 1_024;
 
 /// Maximum number of acknowledgements of one session that wait to be stored together. More would save little, and the
 /// client gets their messages again if the node fails.
@@ -72,6 +83,7 @@ pub(crate) struct Persistent {
     pub(crate) recheck: Option<Box<Recheck>>,
     /// Set once the session has met an entry of a dormant subscription.
     passing: Option<Box<Passing>>,
+    read_ahead: Option<Box<ReadAhead>>,
     /// The entry that waited for its packet identifier when the timer for that was set.
     pub(crate) blocked: Option<NonZeroU64>,
     ready: VecDeque<Delivery>,
@@ -89,7 +101,10 @@ pub(crate) struct Persistent {
     is_behind: bool,
     is_fetching: bool,
     gathered: Vec<Settle>,
-    settling: Vec<Settle>,
+    /// Number of calls that are storing results.
+    settle_calls: u8,
+    /// Number of stored results, up to the largest `u16`.
+    stored_results: u16,
     /// Whether the shard's list of held acknowledgements has this session.
     pub(crate) is_holding: bool,
     /// Number of acknowledgements that were held, and are not durable yet.
@@ -116,6 +131,7 @@ impl Persistent {
             chain: None,
             recheck: None,
             passing: None,
+            read_ahead: None,
             blocked: None,
             ready: VecDeque::new(),
             loan,
@@ -127,7 +143,8 @@ impl Persistent {
             is_behind: true,
             is_fetching: false,
             gathered: Vec::new(),
-            settling: Vec::new(),
+            settle_calls: 0,
+            stored_results: 0,
             is_holding: false,
             held: 0,
             slight_from: next,
@@ -155,10 +172,14 @@ impl Persistent {
             if delivery.seq < self.next.max(self.sent_before) {
                 continue;
             }
+            let is_new = delivery.seq >= self.end;
             self.end = self.end.max(delivery.seq + 1);
             let is_next = delivery.seq == self.next && !self.is_fetching && !self.is_behind;
             if !is_next || !self.has_room(pace) {
                 self.is_behind = true;
+                if is_new && self.is_fetching {
+                    self.keep_pushed(delivery);
+                }
                 continue;
             }
             self.next = delivery.seq + 1;
@@ -175,9 +196,11 @@ impl Persistent {
     }
 
     fn has_room(&self, pace: Pace) -> bool {
-        self.ready.len() < READY_MAX
-            && self.loan.bytes() < READY_BYTES_MAX
-            && (pace == Pace::KeepsUp || !self.loan.is_over())
+        self.ready.len() < READY_MAX && self.loan.bytes() < READY_BYTES_MAX && self.has_memory(pace)
+    }
+
+    fn has_memory(&self, pace: Pace) -> bool {
+        pace == Pace::KeepsUp || !self.loan.is_over()
     }
 
     fn push(&mut self, delivery: Delivery) {
@@ -187,28 +210,35 @@ impl Persistent {
 
     /// The next fetch, if one is needed. Only one fetch runs at a time.
     pub(crate) fn start_fetch(&mut self, pace: Pace) -> Option<Fetch> {
-        let is_low = self.ready.len() < READY_LOW && self.loan.bytes() < READY_BYTES_MAX / 2;
         let is_busy = self.is_fetching || self.moving.is_some() || self.is_marking();
-        if !self.is_behind || is_busy || !is_low || !self.has_room(pace) {
+        if !self.is_behind || is_busy || !self.is_low() || !self.has_memory(pace) {
             return None;
         }
         let bytes = if self.loan.is_over() {
             SHORT_BYTES
         } else {
-            READY_BYTES_MAX / 2
+            PAGE_BYTES
         };
         self.is_fetching = true;
         self.is_behind = false;
-        Some(Fetch {
+        let mut fetch = Fetch {
             from: self.next,
-            messages: READY_MAX - READY_LOW,
+            messages: PAGE,
             bytes,
-        })
+        };
+        self.enlarge(&mut fetch);
+        Some(fetch)
     }
 
     /// Takes the result of a fetch.
-    pub(crate) fn take_fetched(&mut self, deliveries: Vec<Delivery>, next: u64, more: bool) {
-        self.is_fetching = false;
+    pub(crate) fn take_fetched(
+        &mut self,
+        deliveries: Vec<Delivery>,
+        next: u64,
+        more: bool,
+        pace: Pace,
+    ) {
+        let (pushed, left) = (self.end_fetch(), self.ready.len());
         if self.take_stale_fetch() {
             return;
         }
@@ -220,6 +250,14 @@ impl Persistent {
             }
         }
         self.next = self.next.max(next);
+        for delivery in pushed {
+            if delivery.seq == self.next {
+                self.next += 1;
+                self.slight_from = self.next;
+                self.push(delivery);
+            }
+        }
+        self.adapt_page(left, pace == Pace::KeepsUp);
         self.end = if self.is_behind {
             self.end.max(self.next + 1)
         } else {
@@ -229,13 +267,15 @@ impl Persistent {
 
     /// Records that a fetch failed, so that it is repeated later.
     pub(crate) fn fetch_failed(&mut self) {
-        self.is_fetching = false;
+        self.end_fetch();
+        self.read_ahead = None;
         self.is_behind = true;
     }
 
     /// Memory of the loaded entries, and of their checks, in bytes.
     pub(crate) fn held_bytes(&self) -> usize {
         self.loan.bytes()
+            + self.read_ahead.as_ref().map_or(0, |it| it.reserved.bytes())
             + self.recheck.as_ref().map_or(0, |it| it.bytes())
             + self.passing.as_ref().map_or(0, |it| it.bytes())
     }
@@ -331,7 +371,7 @@ impl Persistent {
             && window.has_room(self.next)
             && window.oldest() >= Some(self.slight_from)
             && self.gathered.iter().all(|it| matches!(it, Settle::Done(_)))
-            && self.settling.is_empty()
+            && self.settle_calls == 0
             && self.ready.is_empty()
             && !(self.is_behind || self.is_fetching || self.is_moving())
             && takes_little_of_queue()
@@ -348,13 +388,26 @@ impl Persistent {
         self.held.into()
     }
 
-    /// Takes all collected results for the next call. Only one call runs at a time.
-    pub(crate) fn start_settle(&mut self) -> Option<Vec<Settle>> {
-        if self.gathered.is_empty() || !self.settling.is_empty() {
+    /// Takes all collected results for the next call.
+    pub(crate) fn start_settle(&mut self, window: &Window) -> Option<Vec<Settle>> {
+        if self.gathered.is_empty() || self.settle_calls > 0 && !self.may_overlap_settles(window) {
             return None;
         }
-        self.settling = std::mem::take(&mut self.gathered);
-        Some(self.settling.clone())
+        self.settle_calls += 1;
+        Some(std::mem::take(&mut self.gathered))
+    }
+
+    /// Whether the collected results occupy so much of the window that they should not wait for the running calls. A PUBREC
+    /// always waits, because calls can fail separately, and PUBRELs must keep their order (MQTT-4.6.0-4).
+    fn may_overlap_settles(&self, window: &Window) -> bool {
+        self.stored_results >= STREAM_RESULTS
+            && self.settle_calls < SETTLE_CALLS_MAX
+            && self.gathered.len()
+                >= (window.limit() as usize / usize::from(SETTLE_CALLS_MAX)).max(HELD_MAX as usize)
+            && !self
+                .gathered
+                .iter()
+                .any(|it| matches!(it, Settle::Received(_)))
     }
 
     /// Takes the results that were not sent yet, when the connection ends.
@@ -362,209 +415,26 @@ impl Persistent {
         std::mem::take(&mut self.gathered)
     }
 
-    /// Takes the results of the current call, which are now durable.
-    pub(crate) fn settled(&mut self) -> Vec<Settle> {
+    /// Records that the results of a call are durable.
+    pub(crate) fn settled(&mut self, results: &[Settle]) {
         self.held = 0;
+        self.settle_calls -= 1;
+        let count = u16::try_from(results.len()).unwrap_or(u16::MAX);
+        self.stored_results = self.stored_results.saturating_add(count);
         if let Some(Moving::Settling(last)) = self.moving
-            && self.settling.contains(&Settle::Done(last))
+            && results.contains(&Settle::Done(last))
         {
             self.moving = None;
         }
-        std::mem::take(&mut self.settling)
     }
 
-    /// Records that the call failed. Its results are sent again, before newer ones.
-    pub(crate) fn settle_failed(&mut self) {
-        let mut again = std::mem::take(&mut self.settling);
+    /// Records that a call failed. Its results are sent again, before newer ones.
+    pub(crate) fn settle_failed(&mut self, mut again: Vec<Settle>) {
+        self.settle_calls -= 1;
         again.append(&mut self.gathered);
         self.gathered = again;
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use bifrust_inbox::Source;
-    use bifrust_model::{ClientId, Hlc, Message, Qos, Tenant, TenantName, TenantNumber, Topic};
-
-    use super::Pace::{KeepsUp, Lags};
-    use super::*;
-    use crate::session::charge::Room;
-
-    fn delivery(seq: u64) -> Delivery {
-        let message = Message {
-            topic: Topic::new("t".into()).unwrap(),
-            payload: Default::default(),
-            qos: Qos::AtLeastOnce,
-            retain: false,
-            stamp: Hlc::default(),
-            expiry_seconds: None,
-            properties: Default::default(),
-            publisher: ClientId::new("p").unwrap(),
-        };
-        Delivery {
-            seq,
-            qos: Qos::AtLeastOnce,
-            retain: false,
-            source: Source::Published,
-            subscription_ids: Default::default(),
-            message: Arc::new(message),
-            possibly_sent: false,
-            has_own_limits: false,
-            is_held: false,
-        }
-    }
-
-    fn persistent(next: u64) -> Persistent {
-        lent(next, &Room::of(1 << 20))
-    }
-
-    fn lent(next: u64, room: &Room) -> Persistent {
-        let tenant = Tenant {
-            number: TenantNumber(1),
-            name: TenantName::new("t").unwrap(),
-            settings: Arc::new(bifrust_model::Settings::default()).into(),
-        };
-        let session = SessionRef {
-            tenant: Arc::new(tenant),
-            client: ClientId::new("c").unwrap(),
-            epoch: 1,
-        };
-        Persistent::new(session, 1, next..next, Hlc::from_millis(100), room.lend())
-    }
-
-    #[test]
-    fn acknowledgements_wait_only_while_their_messages_take_little_of_the_window_and_the_queue() {
-        let held = |receive_max, (size, bytes), change_third: fn(&mut Delivery)| {
-            let (mut persistent, mut window) = (persistent(1), Window::new(receive_max));
-            let settings = bifrust_model::Settings {
-                session_inbox_size: size,
-                session_inbox_bytes: bytes,
-                ..Default::default()
-            };
-            persistent.session.tenant.settings.store(settings.into());
-            persistent.is_behind = false;
-            let is_held = |seq: &u64| {
-                let mut delivery = delivery(*seq);
-                if *seq == 3 {
-                    change_third(&mut delivery);
-                }
-                persistent.take_push([delivery].into_iter(), Pace::KeepsUp);
-                let qos = persistent.pop().unwrap().qos;
-                window.sent(*seq, qos);
-                persistent.settle(match qos {
-                    Qos::ExactlyOnce => Settle::Received(*seq),
-                    _ => Settle::Done(*seq),
-                });
-                persistent.may_hold_acknowledgements(&window)
-            };
-            (1..100).take_while(is_held).count()
-        };
-        let large = (10_000, 64 << 20);
-        assert_eq!(
-            [1, 2, 20, 1000].map(|max| held(max, large, |_| ())),
-            [0, 1, 5, 32]
-        );
-        assert_eq!(
-            [15, 16, 64].map(|size| held(1000, (size, large.1), |_| ())),
-            [0, 1, 4]
-        );
-        assert_eq!(held(1000, (large.0, 64 << 10), |_| ()), 1);
-        assert_eq!(held(1000, large, |it| it.has_own_limits = true), 2);
-        assert_eq!(held(1000, large, |it| it.qos = Qos::ExactlyOnce), 2);
-        let enlarge = |it: &mut Delivery| {
-            Arc::make_mut(&mut it.message).payload = vec![0; SLIGHT_BYTES + 1].into();
-        };
-        assert_eq!(held(1000, large, enlarge), 2);
-    }
-
-    #[test]
-    fn an_unqueued_message_is_dropped_only_if_it_is_overtaken_and_older_than_the_connection() {
-        let mut persistent = persistent(1);
-        let mut admits = |ms, source| {
-            let mut delivery = Delivery {
-                source,
-                ..delivery(0)
-            };
-            Arc::make_mut(&mut delivery.message).stamp = Hlc::from_millis(ms);
-            persistent.admits_unqueued(&delivery)
-        };
-        assert!(admits(50, Source::Published));
-        assert!(admits(50, Source::Group), "a second copy of one message");
-        assert!(!admits(49, Source::Published));
-        assert!(admits(10, Source::Retained));
-        assert!(admits(300, Source::Published));
-        assert!(!admits(99, Source::Group));
-        assert!(
-            admits(100, Source::Published),
-            "another publisher may be behind"
-        );
-    }
-
-    fn seqs(persistent: &mut Persistent) -> Vec<u64> {
-        std::iter::from_fn(|| persistent.pop())
-            .map(|d| d.seq)
-            .collect()
-    }
-
-    #[test]
-    fn what_was_pushed_during_a_fetch_is_fetched_after_it() {
-        let mut persistent = persistent(5);
-        assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 5);
-        persistent.take_push([delivery(7)].into_iter(), KeepsUp);
-        assert_eq!(persistent.start_fetch(KeepsUp), None, "one at a time");
-        persistent.take_fetched(vec![delivery(5), delivery(6)], 7, false);
-        assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 7);
-        persistent.take_fetched(vec![delivery(7)], 8, false);
-        assert_eq!(persistent.start_fetch(KeepsUp), None);
-        persistent.take_push([delivery(7), delivery(8)].into_iter(), KeepsUp);
-        assert_eq!(seqs(&mut persistent), [5, 6, 7, 8]);
-        assert_eq!(persistent.sent_before(), 9);
-    }
-
-    #[test]
-    fn a_gap_in_pushes_is_filled_by_a_fetch() {
-        let mut persistent = persistent(1);
-        persistent.start_fetch(KeepsUp);
-        persistent.take_fetched(vec![], 1, false);
-        persistent.take_push([delivery(2), delivery(3)].into_iter(), KeepsUp);
-        assert_eq!(persistent.front().map(|d| d.seq), None);
-        assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 1);
-    }
-
-    #[test]
-    fn where_room_is_short_only_a_client_that_keeps_up_has_messages_ready() {
-        let room = Room::of(4 * 1024);
-        let (mut slow, mut quick) = (lent(1, &room), lent(1, &room));
-        for persistent in [&mut slow, &mut quick] {
-            persistent.start_fetch(Lags);
-            persistent.take_fetched(vec![], 1, false);
-        }
-        slow.take_push((1..=100).map(delivery), Lags);
-        let held = slow.ready.len();
-        assert_eq!(slow.unsent(), 100);
-        assert!((1..10).contains(&held), "{held} of 100");
-        assert_eq!(slow.start_fetch(Lags), None);
-        quick.take_push([delivery(1)].into_iter(), KeepsUp);
-        assert_eq!(seqs(&mut quick), [1]);
-        assert_eq!(seqs(&mut slow).len(), held);
-        assert_eq!(slow.start_fetch(Lags).unwrap().from, held as u64 + 1);
-        drop((slow, quick));
-        assert_eq!(room.used(), 0);
-    }
-
-    #[test]
-    fn settles_gather_while_one_call_is_out() {
-        let mut persistent = persistent(1);
-        persistent.settle(Settle::Done(1));
-        assert_eq!(persistent.start_settle().unwrap().len(), 1);
-        persistent.settle(Settle::Done(2));
-        persistent.settle(Settle::Done(3));
-        assert!(persistent.start_settle().is_none());
-        persistent.settle_failed();
-        assert_eq!(persistent.start_settle().unwrap().len(), 3);
-        assert_eq!(persistent.settled().len(), 3);
-        assert!(persistent.start_settle().is_none());
-    }
-}
+mod tests;

@@ -274,6 +274,16 @@ impl Node {
         self.pass(TICK_MS);
     }
 
+    /// From now on, each command and query for persistent sessions takes this many milliseconds.
+    pub(crate) fn delay_sessions(&self, ms: u64) {
+        self.parts.borrow_mut().ranges.delay_ms = ms;
+    }
+
+    /// Number of queries that were delayed.
+    pub(crate) fn delayed_queries(&self) -> usize {
+        self.parts.borrow().ranges.delayed_queries
+    }
+
     /// From now on, the node neither renews its lease on the routes nor learns of their changes.
     pub(crate) fn lose_lease_messages(&self) {
         self.parts.borrow_mut().loses_lease_messages = true;

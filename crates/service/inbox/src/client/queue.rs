@@ -118,8 +118,8 @@ impl Inbox {
         });
     }
 
-    /// Settles entries that the client has acknowledged. This is durable when `done` runs. Keep at
-    /// most one call per session in flight, and collect further entries for the next one.
+    /// Settles entries that the client has acknowledged. This is durable when `done` runs. Keep few
+    /// calls per session in flight, and collect further entries for the next one.
     pub fn settle(
         &self,
         session: &SessionRef,

@@ -227,8 +227,7 @@ impl Client<'_, Connected> {
         }
     }
 
-    /// Requests more entries and stores the collected results, with one call of each kind at a
-    /// time.
+    /// Requests more entries and stores the collected results.
     pub(crate) fn pump_persistent(&mut self) {
         if !self.hold_acknowledgements() {
             self.call_inbox();
@@ -271,14 +270,20 @@ impl Client<'_, Connected> {
         let Some(persistent) = self.state.persistent.as_mut() else {
             return;
         };
-        let (fetch, settle) = (persistent.start_fetch(pace), persistent.start_settle());
+        let (fetch, settle) = (
+            persistent.start_fetch(pace),
+            persistent.start_settle(&self.state.window),
+        );
         if fetch.is_none() && settle.is_none() {
             return;
         }
         let reference = persistent.session.clone();
         let inbox = &self.cx.edge.services.inbox;
         if let Some(settled) = settle {
-            let done = self.cx.reply(self.id, Completion::Settled);
+            let results = settled.clone();
+            let done = self
+                .cx
+                .reply(self.id, |it| Completion::Settled(results, it));
             inbox.settle(&reference, settled, done);
         }
         if let Some(fetch) = fetch {
@@ -292,6 +297,7 @@ impl Client<'_, Connected> {
     }
 
     pub(crate) fn fetched(&mut self, result: Result<Fetched, InboxError>) -> Result<(), Ending> {
+        let pace = self.connection.pace(self.state);
         let Some(persistent) = &mut self.state.persistent else {
             return Ok(());
         };
@@ -304,7 +310,7 @@ impl Client<'_, Connected> {
                 if let Some(scans) = &mut self.state.scans {
                     scans.note_entries(&deliveries);
                 }
-                persistent.take_fetched(deliveries, next, more);
+                persistent.take_fetched(deliveries, next, more, pace);
                 self.mark_dirty();
             }
             Err(error) => {
@@ -316,17 +322,22 @@ impl Client<'_, Connected> {
     }
 
     /// Handles stored results: frees places in the window and sends PUBRELs.
-    pub(crate) fn settled(&mut self, result: Result<(), InboxError>) -> Result<(), Ending> {
+    pub(crate) fn settled(
+        &mut self,
+        results: Vec<Settle>,
+        stored: Result<(), InboxError>,
+    ) -> Result<(), Ending> {
         let Some(persistent) = self.persistent() else {
             return Ok(());
         };
-        if let Err(error) = result {
+        if let Err(error) = stored {
             // Storing a result twice does no harm, so the call is also repeated if its outcome is
             // unknown.
-            persistent.settle_failed();
+            persistent.settle_failed(results);
             return self.inbox_failed(error);
         }
-        for settle in persistent.settled() {
+        persistent.settled(&results);
+        for settle in results {
             match settle {
                 Settle::Done(seq) | Settle::Expired(seq) => {
                     let in_flight = self.state.window.in_flight();

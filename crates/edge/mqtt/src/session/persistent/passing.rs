@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bifrust_inbox::Delivery;
 use bifrust_model::Qos;
 
-use super::Persistent;
+use super::{Persistent, READY_MAX};
 use crate::session::window::packet_id;
 
 #[derive(Default)]
@@ -35,6 +35,8 @@ impl Passing {
 impl Persistent {
     /// Leaves the next entry in the queue.
     pub(crate) fn pass(&mut self) {
+        // No socket or window limits how many entries are passed in one turn.
+        self.reset_page();
         if let Some(delivery) = self.pop() {
             let passing = self.passing.get_or_insert_default();
             passing.first.get_or_insert(delivery.seq);
@@ -106,8 +108,9 @@ impl Persistent {
                 .is_some_and(|it| it.unheld.contains(&delivery.seq))
     }
 
+    /// The first loaded entries, as many as one command may mark.
     pub(crate) fn loaded(&self) -> impl Iterator<Item = &Delivery> {
-        self.ready.iter()
+        self.ready.iter().take(READY_MAX)
     }
 
     /// Whether marks are being stored. No entry is sent or fetched meanwhile.

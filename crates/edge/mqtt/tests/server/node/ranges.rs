@@ -1,5 +1,6 @@
 //! The ranges of a cluster with one node, driven by the test's thread.
 
+use std::collections::VecDeque;
 use std::ops::Bound::Unbounded;
 use std::time::Instant;
 
@@ -27,6 +28,12 @@ pub(super) struct Ranges {
     pub(super) is_stopped: bool,
     pub(super) holds_next_command: bool,
     pub(super) held_command: Option<Request>,
+    /// Milliseconds that each request to the sessions takes.
+    pub(super) delay_ms: u64,
+    /// Such requests, with the times at which they arrive.
+    delayed: VecDeque<(u64, Request)>,
+    pub(super) delayed_queries: usize,
+    clock: Clock,
     /// The last turn whose writes are not durable.
     unsynced: Option<u64>,
     /// The number of a command that gets no reply, and whether it is applied.
@@ -67,6 +74,10 @@ impl Ranges {
             is_stopped: false,
             holds_next_command: false,
             held_command: None,
+            delay_ms: 0,
+            delayed: VecDeque::new(),
+            delayed_queries: 0,
+            clock: clock.clone(),
             unsynced: None,
             losing: None,
             unanswered: None,
@@ -121,8 +132,17 @@ impl Ranges {
     /// Carries out the requests of the services. Returns whether there was anything to do.
     pub(super) fn turn(&mut self) -> bool {
         let requests = self.host.take_requests();
-        let has_requests = !requests.is_empty();
+        let (mut has_requests, now_ms) = (!requests.is_empty(), self.clock.boot_ms());
         for request in requests {
+            if self.delay_ms > 0 && request.service == "inbox" {
+                self.delayed_queries += usize::from(matches!(request.want, Want::Ask { .. }));
+                self.delayed.push_back((now_ms + self.delay_ms, request));
+            } else {
+                self.carry(request);
+            }
+        }
+        while let Some((_, request)) = self.delayed.pop_front_if(|it| it.0 <= now_ms) {
+            has_requests = true;
             self.carry(request);
         }
         for range in self.host.take_arrivals() {
