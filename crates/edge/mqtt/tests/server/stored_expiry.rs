@@ -56,7 +56,8 @@ fn settings_give_stored_messages_a_default_and_a_longest_expiry() {
 #[test]
 fn records_of_wills_that_a_range_could_not_delete_itself_go_later() {
     let node = with_offline_session(&[]);
-    let before = node.rows(SESSIONS);
+    // The first queued message adds the row of the session's cursor.
+    let before = node.rows(SESSIONS) + 1;
     for n in 0..300 {
         node.connect(willing(Version::V5, &format!("w{n}"), "t"))
             .0
