@@ -124,6 +124,16 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustMessagesLostBetweenNodes", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  # A shortage that comes and goes counts too.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_memory_low{job="mqtt", instance="a"}', values: 0x48 1 0 1 0 1 0 1 0}
+      - {series: 'bifrust_memory_low{job="mqtt", instance="b"}', values: 0x60}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustMemoryLow", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustMemoryLow", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
   # A node that has not opened its data folder yet reports 0 for both.
   - interval: 1m
     input_series:

@@ -92,6 +92,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} drops messages for transient sessions on other nodes."
           description: Check the network between the nodes, and whether one of them lacks CPU time.
+      - alert: BifrustMemoryLow
+        expr: avg_over_time(bifrust_memory_low[5m]) > 0.2
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses new clients, because it is low on memory."
+          description: Give the node more memory, lower limits.memory_limit, or add a node.
       - alert: BifrustDiskFull
         expr: bifrust_storage_admits_writes == 0 and on (job, instance) bifrust_storage_bytes > 0
         for: 1m

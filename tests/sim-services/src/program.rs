@@ -16,7 +16,8 @@ use bifrust_kv::{Clock, Clocks, OpenError, StoredServices};
 use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef};
 use bifrust_mqtt::memory::{LateAnswers, Server};
 use bifrust_mqtt::{
-    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, LiveSessions, Mailboxes, Services,
+    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, LiveSessions, Mailboxes,
+    MemoryPressure, Services,
 };
 use bifrust_plugin_api::{Events, NoMeters, NoRedirect, Unlimited};
 use bifrust_registry::Registry;
@@ -305,6 +306,7 @@ fn open_services(
         others: Some(ends.clone()),
         lease: ends.clone(),
         drain: Drain::default(),
+        memory: MemoryPressure::new(&NoMeters),
     };
     Ok((services, service))
 }

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bifrust_kv::backup::{Source, Totals};
+use bifrust_mqtt::MemoryPressure;
 use bifrust_threads::{Thread, contain};
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -41,6 +42,7 @@ pub struct BackupSlot(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     take: OnceLock<Arc<TakeBackup>>,
+    memory: OnceLock<MemoryPressure>,
     under_way: Mutex<Option<UnderWay>>,
     completed: watch::Sender<Totals>,
 }
@@ -55,6 +57,11 @@ impl BackupSlot {
         + 'static,
     ) {
         let _ = self.0.take.set(Arc::new(take)); // as said above
+    }
+
+    /// Lets the node's memory guard refuse new backups. Further calls have no effect.
+    pub fn set_memory(&self, memory: MemoryPressure) {
+        self.0.memory.get_or_init(|| memory);
     }
 
     /// Ends the current backup, if there is one.
@@ -76,6 +83,12 @@ impl BackupSlot {
             .get()
             .cloned()
             .ok_or(Error::fixed(ErrorKind::Unavailable, "the node is starting"))?;
+        if (self.0.memory.get()).is_some_and(MemoryPressure::refuses_backup) {
+            return Err(Error::fixed(
+                ErrorKind::Unavailable,
+                "the node is low on memory; try again later, or take the backup from another node",
+            ));
+        }
         let (tell, told) = oneshot::channel();
         {
             let mut under_way = self.under_way();

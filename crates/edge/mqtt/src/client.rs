@@ -33,6 +33,7 @@ pub(crate) mod memory;
 mod observe;
 mod output;
 mod patience;
+mod pressure;
 pub(crate) mod publish;
 mod quotas;
 mod rates;
@@ -159,7 +160,9 @@ impl<P: PhaseType> Client<'_, P> {
     pub(crate) fn pause(&mut self, pause: Pause) {
         self.connection.pause(pause, self.cx.now_ms);
         match pause {
-            Pause::Publish | Pause::Store | Pause::Rate | Pause::Quota => self.watch_unread(),
+            Pause::Publish | Pause::Store | Pause::Rate | Pause::Quota | Pause::Memory => {
+                self.watch_unread()
+            }
             // These pauses are short, or `check_answers` notices that they last.
             Pause::Connect
             | Pause::Unknown

@@ -115,6 +115,8 @@ pub(crate) enum Pause {
     Quantum = 256,
     /// The tenant exceeds a rate of its quotas.
     Quota = 512,
+    /// The node is low on memory, and the next packet is a PUBLISH.
+    Memory = 1024,
 }
 
 impl Pauses {

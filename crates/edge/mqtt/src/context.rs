@@ -19,6 +19,7 @@ mod routes;
 pub(crate) mod scheduler;
 pub(crate) mod spans;
 mod standstill;
+mod throttle;
 pub(crate) mod timer;
 mod times;
 mod unconfirmed;
@@ -54,6 +55,7 @@ use reads::Reads;
 use scheduler::{Owner, Scheduler};
 use spans::Spans;
 use standstill::Standstill;
+use throttle::Throttle;
 use timer::{STEP_MS, Wheel};
 use usage_counters::UsageCounters;
 
@@ -90,6 +92,7 @@ pub(crate) struct Context {
     pub(crate) reads: Reads,
     pub(crate) broadcasts: Broadcasts,
     pub(crate) memory: Memory,
+    pub(crate) throttle: Throttle,
 
     pub(crate) subscriptions: Subscriptions,
     /// By the index of the filter.
@@ -142,6 +145,7 @@ impl Context {
             route_steps: 0,
             reads: Reads::new(),
             memory: Memory::of(config.max_queue_bytes),
+            throttle: Throttle::default(),
             subscriptions: Subscriptions::within(config.max_result_bytes, recent),
             // Persistent sessions count as one more caller.
             route_calls: RouteCalls::new(shards + 1, weights.clone()),

@@ -20,6 +20,7 @@ use crate::diagnosis::Diagnosis;
 use crate::drain::Drain;
 use crate::exports::{Activity, Exports};
 use crate::others::OtherNodes;
+use crate::pressure::MemoryPressure;
 use crate::publication::is_kept;
 use crate::session::Session;
 
@@ -93,6 +94,8 @@ pub struct Services {
     pub lease: Arc<dyn NodeLease>,
     /// Whether it moves its clients to other nodes.
     pub drain: Drain,
+    /// What this node refuses for lack of memory.
+    pub memory: MemoryPressure,
 }
 
 impl Services {

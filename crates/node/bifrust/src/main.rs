@@ -17,6 +17,7 @@
 //!                   -> bench    load on any broker
 //! ```
 
+mod allocator;
 mod arguments;
 mod backup;
 mod bench;
@@ -50,9 +51,6 @@ mod user;
 use std::process::ExitCode;
 
 use crate::arguments::{Arguments, Command, DemoCommand};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let outcome = match Arguments::of_process().command {

@@ -41,7 +41,9 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     let stop_within = Duration::from_secs(loaded.config.limits.stop_seconds);
     let data = loaded.config.data.clone();
     let (is_dev, has_https) = (loaded.config.is_dev, loaded.config.api_tls.is_some());
-    let builder = Builder::new(loaded.config).accept_data_loss(arguments.accept_data_loss);
+    let builder = Builder::new(loaded.config)
+        .accept_data_loss(arguments.accept_data_loss)
+        .guard_memory(crate::allocator::release_unused);
     let (tell_restart, restart_told) = channel();
     let builder = builder.before_restart(move || tell_restart.send(()).unwrap_or_default());
     let node = match start(builder.when_failed(exit_after), &wishes, &mut manager)? {

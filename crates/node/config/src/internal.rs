@@ -20,6 +20,16 @@ pub fn available_memory() -> Option<u64> {
     crate::memory::available()
 }
 
+/// The files that may hold a memory limit of this process's cgroup or of its ancestors.
+pub fn cgroup_limit_files() -> Vec<String> {
+    crate::memory::cgroup_files(&std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
+}
+
+/// The configured ceiling of the process's memory; 0 turns the memory guard off.
+pub fn memory_ceiling(config: &Config) -> Option<u64> {
+    config.chains.options.memory_ceiling
+}
+
 /// The named authentication methods, by name.
 pub fn named_methods(config: &Config) -> &BTreeMap<String, MethodConfig> {
     &config.chains.methods

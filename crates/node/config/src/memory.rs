@@ -174,7 +174,7 @@ fn total_of(meminfo: &str) -> Option<u64> {
 }
 
 /// Files that may hold a memory limit: those of the process's cgroup and of all its ancestors.
-fn cgroup_files(groups: &str) -> Vec<String> {
+pub(crate) fn cgroup_files(groups: &str) -> Vec<String> {
     let mut files = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);

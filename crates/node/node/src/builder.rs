@@ -39,6 +39,7 @@ pub(crate) struct Providers {
     pub(crate) quotas: Arc<dyn Quotas>,
     pub(crate) balancer: Arc<dyn Balancer>,
     pub(crate) accepts_data_loss: bool,
+    pub(crate) release_memory: Option<fn()>,
 }
 
 impl Builder {
@@ -52,6 +53,7 @@ impl Builder {
             quotas: Arc::new(Unlimited),
             balancer: Arc::new(NoRedirect),
             accepts_data_loss: false,
+            release_memory: None,
         };
         Self {
             config,
@@ -109,6 +111,17 @@ impl Builder {
     /// Asks `provider` whether a client should use another server.
     pub fn balancer(mut self, provider: Arc<dyn Balancer>) -> Self {
         self.providers.balancer = Arc::new(Guarded(provider));
+        self
+    }
+
+    /// Makes the node refuse new work when the process is near the memory limit of its cgroup, as `bifrust start` does.
+    /// Without this call, only `limits.memory_ceiling` turns that guard on, because the node cannot tell its own memory
+    /// from the memory of the embedding program.
+    ///
+    /// Before it refuses work, the node calls `release`, which should make the allocator return unused memory to the
+    /// operating system.
+    pub fn guard_memory(mut self, release: fn()) -> Self {
+        self.providers.release_memory = Some(release);
         self
     }
 

@@ -27,6 +27,7 @@ mod error;
 mod first_user;
 mod guarded;
 mod management;
+mod memory_guard;
 mod metering;
 mod probe;
 mod registry;

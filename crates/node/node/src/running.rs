@@ -56,6 +56,7 @@ pub struct RunningNode {
     pub(crate) metering: Option<Metering>,
     /// Runs the tasks of [`crate::registry`].
     pub(crate) registry_tasks: Option<Runtime>,
+    pub(crate) memory_guard: Option<Runtime>,
     /// Runs the requests to the URLs of tenants.
     pub(crate) egress: Option<Runtime>,
     pub(crate) when_ended: Arc<WhenEnded>,
@@ -107,6 +108,7 @@ impl RunningNode {
             management: None,
             metering: None,
             registry_tasks: None,
+            memory_guard: None,
             egress: None,
             when_ended: Arc::default(),
             weights: Weights::default(),
@@ -344,6 +346,7 @@ impl RunningNode {
         self.health.set(Readiness::Stopping);
         self.certificates = None;
         self.registry_tasks = None;
+        self.memory_guard = None;
         self.management = None;
         self.backup_slot.end();
         self.intake_slot.end();

@@ -21,7 +21,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 pub(crate) use self::configs::storage_config;
 use crate::builder::{Builder, Callbacks, Providers};
 use crate::settings::ProvidedSettings;
-use crate::{Config, Ended, RunningNode, StartError, waiting};
+use crate::{Config, Ended, RunningNode, StartError, memory_guard, waiting};
 
 /// Starts a node; returns when it serves clients. The first nodes of a cluster wait for each other before that.
 pub fn start(config: Config) -> Result<RunningNode, StartError> {
@@ -88,8 +88,18 @@ fn open(
     };
     let (registry, removed_users) =
         services::open_registry(node, &config, &front, &storage, settings)?;
+    let release_memory = providers.release_memory;
     let services = services::open(node, &config, &front, &storage, registry.clone(), providers)?;
     let connected = services::connect(node, &config, &front, &storage, services)?;
+    node.backup_slot
+        .set_memory(connected.services.memory.clone());
+    node.memory_guard = memory_guard::start(
+        &config,
+        release_memory,
+        &connected.services,
+        &connected.mailboxes,
+    )
+    .map_err(StartError::service("memory guard"))?;
 
     let tasks = background::start(
         node,

@@ -18,6 +18,7 @@ mod fairness;
 mod first_steps;
 mod import;
 mod listeners;
+mod low_memory;
 mod reference;
 mod service_manager;
 mod sinks;

@@ -45,6 +45,8 @@ const SYMPTOMS: [(&str, Kind, &str); 5] = [
     ),
 ];
 
+const LOW_MEMORY: &str = "low on memory, so new clients may be refused and publishers may wait";
+
 /// What a node knows about itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OwnNode {
@@ -62,6 +64,8 @@ pub(crate) struct Observation<'a> {
     /// `None` while the membership shows no trouble with the data, and in the first second of such trouble.
     pub(crate) survey: Option<&'a RangeSurvey>,
     pub(crate) starts: &'a Starts,
+    /// The ids of the nodes that are low on memory. Without shared data, only this node can be among them.
+    pub(crate) low_on_memory: &'a [String],
     /// The names of nodes by id. They include nodes that the membership has forgotten.
     pub(crate) names: &'a BTreeMap<String, String>,
 }
@@ -95,6 +99,9 @@ fn causes_of_single_node(seen: &Observation<'_>) -> Vec<HealthCause> {
             let message = "the disk of this node is slow or hangs, so messages that have to be stored wait";
             Kind::SlowDisk.cause(Degraded, message)
         }),
+        (!seen.low_on_memory.is_empty()).then(|| {
+            Kind::LowMemory.cause(Degraded, format!("this node is {LOW_MEMORY}"))
+        }),
     ];
     causes.into_iter().flatten().collect()
 }
@@ -117,6 +124,7 @@ impl ClusterView<'_> {
         causes.extend(self.mqtt_cause(&causes));
         causes.extend(self.starting_cause(&causes));
         causes.extend(self.fitness_causes());
+        causes.extend(self.memory_cause());
         causes.extend(self.drain_cause());
         causes.extend(self.differing_files_cause());
         causes
@@ -219,6 +227,12 @@ impl ClusterView<'_> {
             };
             Some(kind.cause(Degraded, format!("{nodes} {what}{effect}")))
         })
+    }
+
+    fn memory_cause(&self) -> Option<HealthCause> {
+        let is_low = |node: &&Node| self.seen.low_on_memory.contains(&node.id);
+        let nodes = self.subject(ids(self.running().filter(is_low)), "is", "are")?;
+        Some(Kind::LowMemory.cause(Degraded, format!("{nodes} {LOW_MEMORY}")))
     }
 
     fn drain_cause(&self) -> Option<HealthCause> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_formats::types::{HealthState, Range};
+use bifrust_model::NodeId;
 use bifrust_plugin_api::{Gauge, Meter, Meters};
 use bifrust_storage::Store;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,8 @@ pub struct HealthWatch {
     pub store: Store,
     /// Whether the node has ports for clients.
     pub has_listeners: bool,
+    /// Lists the nodes that are low on memory, among this node and the nodes that share its data.
+    pub low_on_memory: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
 }
 
 impl HealthWatch {
@@ -99,6 +102,10 @@ impl HealthWatch {
             },
             survey,
             starts,
+            low_on_memory: (self.low_on_memory)()
+                .iter()
+                .map(NodeId::to_string)
+                .collect(),
         });
     }
 }

@@ -11,7 +11,9 @@ use bifrust_inbox::Inbox;
 use bifrust_kv::Clock;
 use bifrust_model::{ClientInfo, Incarnation, NodeId, NodeRef, TenantName};
 use bifrust_mqtt::memory::{LateAnswers, Server};
-use bifrust_mqtt::{Config, Diagnosis, Drain, Listener, ListenerKind, Mailboxes, Services};
+use bifrust_mqtt::{
+    Config, Diagnosis, Drain, Listener, ListenerKind, Mailboxes, MemoryPressure, Services,
+};
 use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthRequest, DefaultSettings, Events, Granted,
     NoMeters, NoRedirect, Review, Unlimited,
@@ -94,6 +96,7 @@ impl Node {
             dict: bifrust_session_dict::Dict::new(),
             exports: Default::default(),
             drain: Drain::default(),
+            memory: MemoryPressure::new(&NoMeters),
             node: this,
             usage,
             registry,

@@ -73,7 +73,7 @@ impl Client<'_, Phase> {
     #[inline]
     pub(crate) fn read_into(
         &mut self,
-        buffer: &mut [u8],
+        mut buffer: &mut [u8],
     ) -> Result<Option<(usize, Received)>, Ending> {
         let counter = self.connection.counter;
         let read_max = self.cx.usage_counters.get(counter).read_max;
@@ -93,7 +93,10 @@ impl Client<'_, Phase> {
         } else {
             let held = self.connection.tail.len();
             buffer[..held].copy_from_slice(&self.connection.tail);
-            (held, buffer.len())
+            // TLS and WebSocket fill all of the slice that they get.
+            let to = held + self.cx.throttle.limit_read(buffer.len() - held);
+            buffer = &mut buffer[..to];
+            (held, to)
         };
         let Some(transport) = &mut self.connection.transport else {
             return Ok(None);
@@ -202,6 +205,13 @@ impl Client<'_, Phase> {
         ) && let Some(mut client) = self.in_phase::<Connected>()
             && client.delays_first_publish(frame)
         {
+            return Ok(Framed::Stopped(Stop::Held));
+        }
+        if self.cx.throttle.restrictions.is_low
+            && let Some(mut client) = self.in_phase::<Connected>()
+            && client.waits_for_memory(frame)
+        {
+            self.heard();
             return Ok(Framed::Stopped(Stop::Held));
         }
         if buffer.len() < total {

@@ -34,6 +34,8 @@ const ATTEMPTS_MAX: u32 = 256;
 const NO_DESCRIPTOR: &str =
     "the node is near its limit of open files; raise that limit, or add a node";
 
+const NO_MEMORY: &str = "the node is low on memory; give it more memory, or add a node";
+
 pub(super) fn bind(
     address: SocketAddr,
     keep_alive: Option<TcpKeepAlive>,
@@ -187,6 +189,9 @@ pub(crate) fn hand_over(edge: &Edge, stream: Stream, peer: SocketAddr, index: us
             event,
             "the address is not in trusted_proxies",
         );
+    }
+    if (edge.services.memory).refuses_connection(edge.mailboxes.connections()) {
+        return turn_away(edge, peer, Refused::Full, EventKind::ServerBusy, NO_MEMORY);
     }
     if edge.per_listener[index].fetch_add(1, Ordering::Relaxed) >= listener.max_connections {
         edge.leave(index);

@@ -62,8 +62,11 @@ impl Reader<'_> {
     pub(crate) fn read_last(&mut self, id: ConnectionId) {
         if let Some(mut client) = self.fanout.in_flow::<Connected>(id) {
             client.end_rate_pauses();
+            client.resume(Pause::Memory);
         }
+        self.fanout.cx.throttle.closing = Some(id);
         self.read_now(id);
+        self.fanout.cx.throttle.closing = None;
     }
 
     /// Handles what has arrived, without waiting for a report of the kernel or for a quantum.

@@ -30,6 +30,7 @@ impl Shard {
         self.fanout().release_acknowledgements();
         self.fanout().close_marked();
         self.sweeper().resume_publishers(true);
+        self.follow_memory_pressure();
         let cx = &mut self.cx;
         cx.metrics.publish();
         cx.usage_counters
@@ -45,6 +46,16 @@ impl Shard {
             cx.edge.refusals.advance(cx.now_ms);
             cx.edge.services.diagnosis.advance();
             cx.edge.services.dist.tidy(cx.now_ms);
+        }
+    }
+
+    fn follow_memory_pressure(&mut self) {
+        let restrictions = self.cx.edge.services.memory.restrictions();
+        self.cx.throttle.tick(restrictions);
+        for id in std::mem::take(&mut self.cx.throttle.waiting) {
+            if let Some(mut client) = self.fanout().in_flow::<Connected>(id) {
+                client.check_memory_pause();
+            }
         }
     }
 

@@ -18,6 +18,7 @@ mod late_connects;
 mod late_requests;
 mod leaving;
 mod limits;
+mod low_memory;
 mod neighbours;
 mod node;
 mod overload;

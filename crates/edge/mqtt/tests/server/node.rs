@@ -20,7 +20,7 @@ use bifrust_kv::{Clock, ExecuteError};
 use bifrust_model::{EventKind, Incarnation, NodeId, NodeRef, Settings, Tenant};
 use bifrust_mqtt::memory::{LateAnswers, Server, Socket, will_sender};
 use bifrust_mqtt::{
-    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, Services,
+    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, MemoryPressure, Services,
 };
 use bifrust_mqtt_codec::{Connack, Connect, Packet, Version};
 use bifrust_plugin_api::{Balancer, Events, Meters, NoMeters, NoRedirect, Unlimited};
@@ -187,6 +187,7 @@ impl Node {
             others: None,
             lease: cluster.clone(),
             drain: Drain::default(),
+            memory: MemoryPressure::new(&NoMeters),
         };
         let (mailboxes, late) = (Mailboxes::new(setup.shards), LateAnswers::default());
         services.dict.bind(mailboxes.clone());

@@ -15,7 +15,8 @@ use bifrust_inbox::Inbox;
 use bifrust_kv::{Clock, Node};
 use bifrust_model::EventKind;
 use bifrust_mqtt::{
-    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, Server, Services,
+    Config, Diagnosis, Drain, Exports, Listener, ListenerKind, Mailboxes, MemoryPressure, Server,
+    Services,
 };
 use bifrust_mqtt_codec::{Connect, Packet, Version};
 use bifrust_plugin_api::{DefaultSettings, Events, NoMeters, NoRedirect, Unlimited};
@@ -159,6 +160,7 @@ fn open_services(node: &Node, events: &Events) -> Services {
         others: None,
         lease: Arc::new(AlwaysHeld),
         drain: Drain::default(),
+        memory: MemoryPressure::new(&NoMeters),
     }
 }
 

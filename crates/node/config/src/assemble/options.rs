@@ -8,6 +8,10 @@ use crate::Listener;
 use crate::assemble::Assembly;
 use crate::assemble::chains::ListenerPlace;
 use crate::keys::{self, listener};
+use crate::values::Value;
+
+/// With a lower ceiling, even an idle node could refuse clients.
+const MEMORY_CEILING_MIN: u64 = 64 << 20;
 
 /// The values of all config keys that have no public field in [`Config`](crate::Config), such as `cluster.zone`, `limits.low_latency`,
 /// `api.legacy_routes` and `[self_service]`. [`Config::options`](crate::Config::options) returns those of a loaded config.
@@ -29,6 +33,8 @@ pub struct Options {
     pub(crate) cluster_threads: (usize, usize),
     /// `limits.low_latency`.
     pub(crate) is_low_latency: bool,
+    /// `limits.memory_ceiling`.
+    pub(crate) memory_ceiling: Option<u64>,
     /// `limits.metering_rows_per_second`; 0 is no limit.
     pub(crate) metering_rows_per_second: u64,
     /// `[self_service]`, if it is turned on.
@@ -47,6 +53,7 @@ impl Assembly<'_> {
             self_service: self.self_service(),
             cluster_threads: self.cluster_threads(),
             is_low_latency: self.values.switch(keys::LIMITS_LOW_LATENCY),
+            memory_ceiling: self.memory_ceiling(),
             metering_rows_per_second: self.values.number(keys::LIMITS_METERING_ROWS_PER_SECOND, 0),
             tenant_api: self.values.address_if_given(keys::API_TENANT_ADDRESS),
             refuses_legacy_routes: !self.has_legacy_routes(),
@@ -57,6 +64,19 @@ impl Assembly<'_> {
                 .filter(|zone| !zone.is_empty())
                 .map(str::to_ascii_lowercase),
         }
+    }
+
+    fn memory_ceiling(&mut self) -> Option<u64> {
+        let &Value::Number(bytes) = self.values.get(keys::LIMITS_MEMORY_CEILING)? else {
+            return None;
+        };
+        if (1..MEMORY_CEILING_MIN).contains(&bytes) {
+            let message = format!(
+                "{bytes} bytes are too few for a node; set at least \"64MiB\", or 0 to turn the memory guard off"
+            );
+            self.tell(keys::LIMITS_MEMORY_CEILING, message);
+        }
+        Some(bytes)
     }
 
     fn habits(&self, entry: &str) -> Habits {

@@ -118,6 +118,9 @@ keys! {
     LIMITS_MEMORY_LIMIT = "limits.memory_limit", Bytes(memory::LIMIT_MIN..=1024 * GIB),
         "memory for caches, memtables and queues together, without connections",
         default("a quarter of the machine's or cgroup's memory, from 256 MiB to 1 GiB, or to 48 MiB per core");
+    LIMITS_MEMORY_CEILING = "limits.memory_ceiling", Bytes(0..=1 << 50),
+        "memory of the whole process, near which the node refuses new work; a lower limit of its cgroup also applies; at least 64 MiB, or 0 to turn the memory guard off",
+        default("the limit of the cgroup, if there is one");
     STORAGE_CACHE_BYTES = "storage.cache_bytes", Bytes(1 << 20..=256 * GIB),
         "cache of cold rows; its share of limits.memory_limit if left out",
         default("an eighth of limits.memory_limit");

@@ -13,7 +13,7 @@ use crate::cluster::version;
 use crate::registry::{self, Deletions, RemovedUsers, Rollbacks};
 use crate::runtime::Runtime;
 use crate::timing::Timing;
-use crate::{Config, RunningNode, StartError, damage, sharing};
+use crate::{Config, RunningNode, StartError, damage, memory_guard, sharing};
 
 /// Returns the thread that runs the tasks.
 pub(super) fn start(
@@ -26,12 +26,17 @@ pub(super) fn start(
 ) -> Result<Runtime, StartError> {
     let (services, nodes, store) = (&connected.services, &connected.nodes, &storage.store);
     let background = Runtime::start("registry").map_err(StartError::service("registry"))?;
+    let cluster = node
+        .part()
+        .filter(|_| storage.shares)
+        .map(|part| part.cluster());
     let health_watch = HealthWatch {
         slot: node.cluster_slot.clone(),
         health: node.health.clone(),
         nodes: nodes.clone(),
         store: store.clone(),
         has_listeners: !config.listeners.is_empty(),
+        low_on_memory: memory_guard::share_state(services, cluster, &background),
     };
     background.spawn("health", health_watch.start(&*front.meters));
     let figures = FigureSources {
@@ -43,14 +48,14 @@ pub(super) fn start(
     };
     background.spawn("figures", figures.serve(nodes));
     replication::start_checks(node, services, nodes, &storage.ranges, store, &background);
-    if let Some(part) = node.part().filter(|_| storage.shares) {
+    if let Some(cluster) = cluster {
         wait_for_shared_data(
             node,
             config,
             front,
             storage,
             connected,
-            part.cluster(),
+            cluster,
             &background,
         )?;
     } else {

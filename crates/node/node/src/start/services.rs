@@ -7,7 +7,7 @@ use bifrust_api::Nodes;
 use bifrust_config::internal;
 use bifrust_dist::Dist;
 use bifrust_inbox::Inbox;
-use bifrust_mqtt::{Diagnosis, Drain, LiveSessions, Mailboxes, Services};
+use bifrust_mqtt::{Diagnosis, Drain, LiveSessions, Mailboxes, MemoryPressure, Services};
 use bifrust_plugin_api::SettingsSource;
 use bifrust_registry::{AlwaysHeld, Registry};
 use bifrust_retain::Retain;
@@ -117,6 +117,7 @@ pub(super) fn open(
         events,
         exports: front.exports.clone(),
         diagnosis,
+        memory: MemoryPressure::new(&*meters),
         meters,
         node: this,
         others: None,

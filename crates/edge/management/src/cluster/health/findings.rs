@@ -15,6 +15,7 @@ pub struct Findings {
     pub(in crate::cluster) own: OwnNode,
     pub(in crate::cluster) survey: Option<Arc<RangeSurvey>>,
     pub(in crate::cluster) starts: Arc<Starts>,
+    pub(in crate::cluster) low_on_memory: Arc<[String]>,
 }
 
 impl Findings {
@@ -39,6 +40,7 @@ impl Findings {
             cluster: cluster.filter(|cluster| shares_data(cluster)),
             survey: self.survey.as_deref(),
             starts: &self.starts,
+            low_on_memory: &self.low_on_memory,
             names: &node_names::all(),
         })
     }

@@ -92,6 +92,7 @@ impl Scene {
         let cluster: Cluster = serde_json::from_value(self.cluster.clone()).unwrap();
         let named = |node: &Node| Some((node.id.clone(), node.name.clone()?));
         judge(&Observation {
+            low_on_memory: &[],
             readiness: self.readiness,
             own: OwnNode::default(),
             cluster: Some(&cluster),
@@ -242,9 +243,24 @@ fn unfit_nodes_and_missing_copies_degrade_a_cluster() {
 }
 
 #[test]
+fn a_running_node_that_is_low_on_memory_degrades_the_cluster() {
+    let low_on_memory = &["b".to_owned(), "gone".to_owned()];
+    let scene = Scene::standard("alive", "alive");
+    let health = scene.observe(|seen| {
+        assess(&Observation {
+            low_on_memory,
+            ..*seen
+        })
+    });
+    assert_eq!(health.state, Degraded);
+    assert_eq!(health.causes[0].message, format!("node b is {LOW_MEMORY}"));
+}
+
+#[test]
 fn a_single_node_depends_on_its_readiness_and_its_disk() {
     let health = |readiness, is_disk_full, is_disk_hanging| {
         let health = assess(&Observation {
+            low_on_memory: &[],
             starts: &Starts::default(),
             readiness,
             own: OwnNode {

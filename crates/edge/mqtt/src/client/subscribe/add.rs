@@ -19,7 +19,7 @@ use crate::mailbox::Completion;
 use crate::origin;
 use crate::refusals::Sender;
 use crate::session::filters::Added;
-use crate::session::request::{Item, Operation};
+use crate::session::request::{Asker, Item, Operation};
 use crate::subscriptions::RouteStep;
 
 impl Client<'_, Connected> {
@@ -91,6 +91,11 @@ impl Client<'_, Connected> {
             let Some(filter) = item.undecided() else {
                 continue;
             };
+            // A dormant subscription that wakes was granted earlier, and its client would not learn of a refusal.
+            if matches!(request.asker, Asker::Client { .. }) && self.lacks_memory_for(filter) {
+                item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
+                continue;
+            }
             let filter = &self.cx.subscriptions.own(tenant, filter);
             let Some(added) = self.state.subscriptions.add(filter, item.options, max) else {
                 item.reason = Some(ReasonCode::QUOTA_EXCEEDED);

@@ -1,0 +1,159 @@
+//! Makes a node refuse work before the kernel kills it for lack of memory.
+//!
+//! ```text
+//! /proc, cgroups -> measure -> policy -> MemoryPressure -> listeners, shards, backups, health
+//! ```
+//!
+//! The guard closes no client, moves no leader and leaves the node ready. Each of these would pass the load to the next node.
+
+mod measure;
+mod policy;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use bifrust_cluster::{Cluster, NodeId};
+use bifrust_config::internal;
+use bifrust_mqtt::{Mailboxes, MemoryPressure, Restrictions, Services};
+use bifrust_plugin_api::{Gauge, Meter};
+use tokio::time::sleep;
+
+use self::measure::{Sample, measure};
+use self::policy::Policy;
+use crate::Config;
+use crate::cluster::published;
+use crate::runtime::Runtime;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The interval without a ceiling. A running container can still get a limit.
+const INTERVAL_UNLIMITED: Duration = Duration::from_secs(2);
+
+/// Time between two checks whether the other nodes have to be told of a change.
+const SHARE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The name of the published row, which is 1 while its node is low on memory.
+const ROW: &str = "low-memory";
+
+struct Guard {
+    configured: Option<u64>,
+    release: Option<fn()>,
+    pressure: MemoryPressure,
+    mailboxes: Arc<Mailboxes>,
+    used: Gauge,
+    ceiling: Gauge,
+    low: Gauge,
+}
+
+/// Starts the guard, unless it is turned off. It gets its own thread, because it is needed most when the others are busy.
+pub(crate) fn start(
+    config: &Config,
+    release: Option<fn()>,
+    services: &Services,
+    mailboxes: &Arc<Mailboxes>,
+) -> io::Result<Option<Runtime>> {
+    let gauge = |name, help| services.meters.gauge(Meter::new(name, help));
+    let guard = Guard {
+        configured: internal::memory_ceiling(config),
+        release,
+        pressure: services.memory.clone(),
+        mailboxes: mailboxes.clone(),
+        used: gauge(
+            "bifrust_memory_used_bytes",
+            "Memory of the process and its sockets, without file cache; 0 if the memory guard is off.",
+        ),
+        ceiling: gauge(
+            "bifrust_memory_ceiling_bytes",
+            "Memory that the process may use, by its cgroups and `limits.memory_ceiling`; 0 without a ceiling.",
+        ),
+        low: gauge(
+            "bifrust_memory_low",
+            "1 while the node restricts new work because it is low on memory.",
+        ),
+    };
+    if matches!((guard.configured, release), (Some(0), _) | (None, None)) {
+        return Ok(None);
+    }
+    let runtime = Runtime::start("memory-guard")?;
+    runtime.spawn("memory-guard", guard.run());
+    Ok(Some(runtime))
+}
+
+impl Drop for Guard {
+    /// A node that stops must not leave its publishers paused.
+    fn drop(&mut self) {
+        self.pressure.set(Restrictions::default());
+    }
+}
+
+impl Guard {
+    async fn run(self) {
+        let (mut policy, started) = (Policy::default(), Instant::now());
+        loop {
+            let mut sample = self.sample();
+            if let Some(release) = self.release.filter(|_| policy.wants_release(sample)) {
+                release();
+                sample = self.sample();
+            }
+            self.apply(sample, policy.decide(sample, started.elapsed()));
+            sleep(sample.ceiling.map_or(INTERVAL_UNLIMITED, |_| INTERVAL)).await;
+        }
+    }
+
+    fn sample(&self) -> Sample {
+        let read = |path: &str| fs::read_to_string(path).ok();
+        let files = internal::cgroup_limit_files();
+        measure(&read, &files, self.configured, self.mailboxes.connections())
+    }
+
+    fn apply(&self, sample: Sample, restrictions: Restrictions) {
+        let was_low = self.pressure.restrictions().is_low;
+        self.pressure.set(restrictions);
+        let (used_bytes, ceiling_bytes) = (sample.used, sample.ceiling.unwrap_or(0));
+        self.used.set(used_bytes.cast_signed());
+        self.ceiling.set(ceiling_bytes.cast_signed());
+        self.low.set(restrictions.is_low.into());
+        match (was_low, restrictions.is_low) {
+            (false, true) => tracing::warn!(
+                used_bytes,
+                ceiling_bytes,
+                connections = sample.connections,
+                "the node is low on memory and refuses new work; give it more memory, lower limits.memory_limit, or add a node"
+            ),
+            (true, false) => tracing::info!(used_bytes, "the node has enough memory again"),
+            _ => {}
+        }
+    }
+}
+
+/// Keeps the other nodes informed whether this node is low on memory. Returns a function that lists all such nodes.
+pub(crate) fn share_state(
+    services: &Services,
+    cluster: Option<&Cluster>,
+    background: &Runtime,
+) -> Box<dyn Fn() -> Vec<NodeId> + Send + Sync> {
+    let (pressure, this, cluster) = (services.memory.clone(), services.node.id, cluster.cloned());
+    if let Some(cluster) = &cluster {
+        background.spawn(ROW, publish_changes(pressure.clone(), cluster.clone()));
+    }
+    Box::new(move || {
+        let rows =
+            (cluster.iter()).flat_map(|it| published::of_others(&it.landscape().load(), ROW, this));
+        let others = rows.filter_map(|(node, [is_low])| (is_low == 1).then_some(node));
+        others
+            .chain(pressure.restrictions().is_low.then_some(this))
+            .collect()
+    })
+}
+
+async fn publish_changes(pressure: MemoryPressure, cluster: Cluster) {
+    let mut was_low = false;
+    loop {
+        let is_low = pressure.restrictions().is_low;
+        if is_low != was_low && published::publish(&cluster, ROW, [is_low.into()]).await {
+            was_low = is_low;
+        }
+        sleep(SHARE_INTERVAL).await;
+    }
+}

@@ -1,0 +1,257 @@
+//! Decides what a node refuses, from its use of memory and the time.
+//!
+//! Waiting does not free all memory. Only further writes flush a memtable, only a consumer empties a queue, and the
+//! allocator keeps partly used pages for the next clients. So each restriction eases after some seconds, far enough for
+//! work that reuses memory, but not for lasting growth.
+
+use std::time::Duration;
+
+use bifrust_mqtt::{PausedPublishers, Restrictions};
+
+use super::measure::Sample;
+
+// The levels are thousandths of the ceiling.
+
+/// A shortage ends at once below this level.
+const RELIEVED: u64 = 750;
+/// A shortage begins.
+const LOW: u64 = 850;
+/// Below this level, publishers continue, and a shortage that has eased allows subscriptions and backups.
+const TOLERABLE: u64 = 900;
+/// The publishers of busy tenants pause.
+const HIGH: u64 = 920;
+/// All publishers pause.
+const CRITICAL: u64 = 960;
+/// Pauses repeat even if the use does not grow.
+const EXHAUSTED: u64 = 980;
+/// After a pause that has not helped, the next pause needs this much growth.
+const GROWTH: u64 = 10;
+
+const EASE_AFTER: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// The least time between two pauses: two ticks of the shards, in which they also notice closed connections.
+const PAUSE_GAP: Duration = Duration::from_millis(500);
+
+/// The memory that a new connection may soon take, with its TLS handshake.
+const CONNECTION_BYTES: u64 = 32 << 10;
+
+/// Connections that an eased shortage allows beyond the number at its beginning, so that a consumer can return.
+const SPARE_CONNECTIONS: usize = 32;
+
+/// Subscriptions that each transient session may have in a shortage. Many clients ignore a refusal in SUBACK, and would
+/// stay connected without getting messages.
+const BASIC_SUBSCRIPTIONS: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Policy {
+    shortage: Option<Shortage>,
+}
+
+struct Shortage {
+    since: Duration,
+    /// The number of connections at the beginning.
+    connections: usize,
+    /// The level at which the next pause begins.
+    pause_level: u64,
+    paused_since: Option<Duration>,
+    no_pause_until: Duration,
+}
+
+impl Policy {
+    /// Whether the allocator should return its unused memory before the decision.
+    pub(super) fn wants_release(&self, sample: Sample) -> bool {
+        self.shortage.is_some() || level(sample) >= LOW
+    }
+
+    pub(super) fn decide(&mut self, sample: Sample, now: Duration) -> Restrictions {
+        let level = level(sample);
+        self.shortage
+            .take_if(|it| level < if it.has_eased(now) { LOW } else { RELIEVED });
+        if self.shortage.is_none() && level < LOW {
+            // A burst of connections could otherwise take all memory before the next sample.
+            let room = sample
+                .ceiling
+                .map(|it| (it / 1000 * HIGH).saturating_sub(sample.used));
+            let further = room.and_then(|room| usize::try_from(room / CONNECTION_BYTES).ok());
+            return Restrictions {
+                connections_max: further.map(|further| sample.connections.saturating_add(further)),
+                ..Restrictions::default()
+            };
+        }
+        let shortage = self.shortage.get_or_insert(Shortage {
+            since: now,
+            connections: sample.connections,
+            pause_level: HIGH,
+            paused_since: None,
+            no_pause_until: now,
+        });
+        shortage.restrictions(level, sample.connections, now)
+    }
+}
+
+impl Shortage {
+    fn has_eased(&self, now: Duration) -> bool {
+        now >= self.since + EASE_AFTER
+    }
+
+    fn restrictions(&mut self, level: u64, connections: usize, now: Duration) -> Restrictions {
+        let (has_eased, is_critical) = (self.has_eased(now), level >= CRITICAL);
+        let connections_max = match (has_eased, is_critical) {
+            (false, _) => 0,
+            (true, false) => self.connections + SPARE_CONNECTIONS,
+            (true, true) => self.connections / 2 + SPARE_CONNECTIONS,
+        };
+        let is_strict = !has_eased || level >= TOLERABLE;
+        let subscriptions_max = if is_critical && connections > connections_max {
+            0
+        } else {
+            BASIC_SUBSCRIPTIONS
+        };
+        let publishers = if is_critical {
+            PausedPublishers::All
+        } else {
+            PausedPublishers::BusyTenants
+        };
+        self.update_pause(level, now);
+        Restrictions {
+            is_low: true,
+            connections_max: Some(connections_max),
+            subscriptions_max: is_strict.then_some(subscriptions_max),
+            refuses_backups: is_strict,
+            paused: self.paused_since.map(|_| publishers),
+        }
+    }
+
+    fn update_pause(&mut self, level: u64, now: Duration) {
+        match self.paused_since {
+            _ if level < TOLERABLE => (self.paused_since, self.pause_level) = (None, HIGH),
+            Some(since) if now >= since + PAUSE_MAX => {
+                (self.paused_since, self.no_pause_until) = (None, now + PAUSE_GAP);
+                self.pause_level = (level + GROWTH).clamp(HIGH, EXHAUSTED);
+            }
+            None if level >= self.pause_level && now >= self.no_pause_until => {
+                self.paused_since = Some(now)
+            }
+            _ => {}
+        }
+    }
+}
+
+fn level(sample: Sample) -> u64 {
+    sample
+        .ceiling
+        .map_or(0, |ceiling| sample.used * 1000 / ceiling.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PausedPublishers::{All, BusyTenants};
+    use super::*;
+
+    const CEILING: u64 = 500 << 20;
+
+    #[derive(Default)]
+    struct Node {
+        policy: Policy,
+        now: Duration,
+        connections: usize,
+    }
+
+    impl Node {
+        fn sample(&mut self, used: u64) -> Restrictions {
+            self.now += Duration::from_millis(250);
+            let sample = Sample {
+                used,
+                ceiling: Some(CEILING),
+                connections: self.connections,
+            };
+            self.policy.decide(sample, self.now)
+        }
+
+        fn at(&mut self, percent: u64) -> Restrictions {
+            self.sample(CEILING / 100 * percent)
+        }
+
+        fn stay(&mut self, percent: u64, seconds: u64) -> Restrictions {
+            for _ in 0..4 * seconds {
+                self.at(percent);
+            }
+            self.at(percent)
+        }
+    }
+
+    #[test]
+    fn restrictions_rise_and_fall_with_the_use() {
+        let mut node = Node::default();
+        for (percent, is_low, paused) in [
+            (84, false, None),
+            (85, true, None),
+            (91, true, None),
+            (92, true, Some(BusyTenants)),
+            (96, true, Some(All)),
+            (90, true, Some(BusyTenants)),
+            (75, true, None),
+            (74, false, None),
+        ] {
+            let got = node.at(percent);
+            let refusals = [
+                got.is_low,
+                got.refuses_backups,
+                got.connections_max == Some(0),
+                got.subscriptions_max.is_some(),
+            ];
+            assert_eq!((refusals, got.paused), ([is_low; 4], paused), "{percent}");
+        }
+    }
+
+    #[test]
+    fn full_caches_do_not_keep_a_node_refusing() {
+        let mut node = Node::default();
+        let eased = node.stay(88, 10);
+        assert_eq!(
+            (eased.refuses_backups, eased.subscriptions_max),
+            (false, None)
+        );
+        assert!(node.at(90).refuses_backups);
+        assert!(!node.at(84).is_low);
+    }
+
+    #[test]
+    fn clients_replace_those_that_left_although_the_allocator_keeps_their_memory() {
+        for (percent, expected) in [(93, 1_032), (99, 532)] {
+            let mut node = Node {
+                connections: 1_000,
+                ..Node::default()
+            };
+            node.at(percent);
+            node.connections = 10;
+            let eased = node.stay(percent, 10);
+            assert_eq!(
+                (eased.connections_max, eased.subscriptions_max),
+                (Some(expected), Some(16))
+            );
+        }
+    }
+
+    #[test]
+    fn a_pause_that_frees_nothing_ends_until_the_use_grows() {
+        let mut node = Node::default();
+        node.stay(93, 4);
+        assert!((0..100).all(|_| node.at(93).paused.is_none()));
+        assert_eq!(node.at(94).paused, Some(BusyTenants));
+        let gaps = (0..180).filter(|_| node.at(99).paused.is_none());
+        assert_eq!(gaps.count(), 20);
+    }
+
+    #[test]
+    fn a_day_of_endless_new_clients_never_makes_publishers_wait() {
+        let mut node = Node::default();
+        for _ in 0..4 * 86_400 {
+            let got = node.sample((100 << 20) + node.connections as u64 * (15 << 10));
+            assert_eq!(got.paused, None);
+            node.connections = node.connections.max(got.connections_max.unwrap());
+        }
+        assert!(node.connections > 22_000, "{}", node.connections);
+    }
+}
