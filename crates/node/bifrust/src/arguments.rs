@@ -196,8 +196,10 @@ pub(crate) enum Command {
     /// files, and whether the other nodes of the cluster can be reached. Accepts the flags of `bifrust start`, and can
     /// also run beside a node.
     ///
+    /// With --devices and --rate, checks nothing, and prints the memory, disk and settings that such a fleet needs.
+    ///
     /// Exit codes: 1 if a node cannot run, 2 config.
-    Doctor(Box<NodeArguments>),
+    Doctor(Box<crate::doctor::DoctorArguments>),
     /// Try out a cluster on this machine
     Demo {
         #[command(subcommand)]

@@ -1,4 +1,6 @@
-//! `bifrust doctor`: checks whether a node can run well on this machine.
+//! `bifrust doctor`: checks whether a node can run well on this machine, or estimates what a fleet needs.
+
+mod sizing;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -33,6 +35,14 @@ const FREE_GIB_MIN: f64 = 1.0;
 /// Time that another node has to accept a connection.
 const REACH_WITHIN: Duration = Duration::from_secs(2);
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct DoctorArguments {
+    #[command(flatten)]
+    node: NodeArguments,
+    #[command(flatten)]
+    fleet: sizing::Fleet,
+}
+
 /// What a check has found.
 enum Found {
     Ok(String),
@@ -42,9 +52,13 @@ enum Found {
     Error(String),
 }
 
-pub(crate) fn run(arguments: &NodeArguments) -> anyhow::Result<ExitCode> {
-    let loaded = arguments.sources()?.load()?;
+pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
+    let loaded = arguments.node.sources()?.load()?;
     let config = &loaded.config;
+    if let Some(estimate) = arguments.fleet.estimate(config) {
+        writeln!(io::stdout().lock(), "{estimate}")?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut all: Vec<(&str, Found)> = Vec::new();
     let warnings = config::warnings(&loaded)?;
     if warnings.is_empty() {

@@ -44,3 +44,39 @@ fn it_finds_what_a_node_would_stumble_over() {
     let found = "error    disk: cannot write to /proc";
     assert!(output.stdout.contains(found), "{output:?}");
 }
+
+fn estimate(flags: &str) -> Output {
+    let mut doctor = Command::new(bifrust());
+    doctor.env("BIFRUST__LIMITS__MEMORY_LIMIT", "256MiB");
+    run_command(doctor.arg("doctor").args(flags.split(' ')), "")
+}
+
+#[test]
+fn it_estimates_what_a_fleet_needs() {
+    let flags = "--devices 10000 --rate 2000 --payload 256 --outage 60h --nodes 3";
+    let shown = format!("bifrust doctor {flags}\n{}```", estimate(flags).stdout);
+    assert!(
+        include_str!("../../../../docs/operating/sizing.md").contains(&shown),
+        "{shown}"
+    );
+    // Each consumer's queue takes 1 GiB.
+    let fleet = "--devices 0 --rate 1024 --payload 896 --outage 1024s";
+    for (further, expected) in [
+        ("--nodes 1", "Disk of each node: 2.6 GiB"),
+        ("--nodes 7", "Disk of each node: 3.6 GiB"),
+        ("--nodes 7 --consumers 4", "Disk of each node: 6.6 GiB"),
+    ] {
+        let output = estimate(&format!("{fleet} {further}"));
+        assert!(output.stdout.contains(expected), "{further}: {output:?}");
+    }
+    let huge = estimate("--devices 1 --rate 1e9 --outage 300d");
+    assert!(huge.stdout.contains("above the maximum"), "{huge:?}");
+    for wrong in [
+        "--outage 1h",
+        "--devices 1",
+        "--devices 1 --rate NaN",
+        "--devices 1 --rate 1 --outage 48",
+    ] {
+        assert_eq!(estimate(wrong).code, 2, "{wrong}");
+    }
+}

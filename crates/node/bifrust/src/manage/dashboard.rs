@@ -153,7 +153,7 @@ fn part(bytes: Option<u64>, total: Option<u64>) -> Option<String> {
     Some(size(bytes?) + &total.unwrap_or_default())
 }
 
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
         Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
