@@ -86,8 +86,8 @@ impl fmt::Display for ValueKind {
             }
             Self::Bytes(range) => {
                 let (least, most) = (*range.start(), *range.end());
-                // People copy the example, so it has to be in the range.
-                let example = if least > 4 << 20 {
+                // People copy the example, so it has to be in the range, and large for a whole disk or memory.
+                let example = if least > 4 << 20 || *range == (0..=1 << 50) {
                     "1GB"
                 } else if most < 4 << 20 {
                     "4KB"
