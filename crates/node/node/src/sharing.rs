@@ -312,7 +312,7 @@ impl Sharing {
     }
 }
 
-/// Renews this node's leases, and ends the node if the others have given it up.
+/// Renews this node's leases, deletes old records of removed routes, and ends the node if the others have given it up.
 async fn renew_leases(dist: Dist, when_ended: Arc<WhenEnded>) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -320,6 +320,7 @@ async fn renew_leases(dist: Dist, when_ended: Arc<WhenEnded>) {
     loop {
         ticks.tick().await;
         dist.renew_leases();
+        dist.forget_old_removals();
         if let Some(when_ended) = when_ended.take_if(|_| dist.is_given_up()) {
             tracing::warn!(
                 "this node has to restart: the others could not reach it for too long, and have removed the \

@@ -382,6 +382,15 @@ impl Dist {
         self.send_change(tenant, row, command, ack, done);
     }
 
+    /// Deletes a batch of expired records of removed routes. Call this regularly in a cluster: only a range's leader
+    /// knows of the records, and that node may never change a route itself.
+    pub fn forget_old_removals(&self) {
+        let clock = &self.0.stamps.clock;
+        if clock.is_settled() {
+            self.forget(self.0.removals.take_due(Hlc::from_millis(clock.now_ms())));
+        }
+    }
+
     /// Deletes remembered removals that are no longer needed. If the command fails, they stay until
     /// the next start.
     fn forget(&self, removals: Vec<Stamped>) {

@@ -228,6 +228,24 @@ fn removals_are_forgotten_in_time_and_remembered_over_a_restart() {
 }
 
 #[test]
+fn removals_are_forgotten_without_a_further_change_of_routes() {
+    for (later_ms, expected) in [(0, 1), (120_000, 0)] {
+        let store = Store::memory(&keyspaces());
+        let bed = Bed::over(&store);
+        bed.remove("a", inbox("c", 1));
+        bed.node.stop();
+        let bed = Bed::over(&store);
+        let clock = bed.node.clock();
+        clock.resume_after(Hlc::from_millis(clock.now_ms() + later_ms));
+        bed.dist.forget_old_removals();
+        bed.node.stop();
+        let all = Bound::Unbounded;
+        let rows = (store.read()).range(Keyspace("dist_removed"), all, all, Direction::Forward);
+        assert_eq!(rows.count(), expected);
+    }
+}
+
+#[test]
 fn what_is_no_route_is_refused() {
     let bed = Bed::new();
     let add = |filter: &TopicFilter, receiver| {
