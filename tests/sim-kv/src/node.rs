@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bifrust_kv::{Config, Core, Disk, Hashing, OpenError, RangeId};
@@ -66,11 +66,11 @@ impl Life {
     }
 }
 
-pub(crate) struct NodeDisk(pub(crate) Journaled);
+pub(crate) struct NodeDisk(pub(crate) Arc<Journaled>);
 
 impl Disk for NodeDisk {
     fn read(&self) -> &dyn Read {
-        &self.0
+        &*self.0
     }
 
     fn snapshot(&self) -> Box<dyn Read> {
@@ -81,8 +81,7 @@ impl Disk for NodeDisk {
 impl NodeDisk {
     /// Replaces the disk by what a power failure leaves of it.
     pub(crate) fn crash(&mut self, kept: usize) -> Result<(), StorageError> {
-        let disk = std::mem::replace(&mut self.0, Journaled::new(&[]));
-        self.0 = disk.crash(kept)?;
+        self.0 = Arc::new(self.0.crash(kept)?);
         Ok(())
     }
 }
@@ -119,7 +118,7 @@ impl Life {
         seed: u64,
     ) -> Result<Self, OpenError> {
         let mut core = Core::new(node, config, seed);
-        let program = guest.start(running, &mut core, disk.read())?;
+        let program = guest.start(running, &mut core, &disk.0)?;
         Ok(Self::with(core, Doors::default(), Some(program)))
     }
 

@@ -101,7 +101,7 @@ impl Kind {
     }
 
     /// The keyspaces with its rows.
-    pub(crate) fn keyspaces(self) -> &'static [Keyspace] {
+    pub fn keyspaces(self) -> &'static [Keyspace] {
         self.hosted().keyspaces
     }
 

@@ -139,7 +139,7 @@ impl World {
         let mut rng = fastrand::Rng::with_seed(!seed);
         let nodes = (0..plan.nodes).map(|node| Node {
             id: node_id(node),
-            disk: NodeDisk(founded(&plan, node)),
+            disk: NodeDisk(Arc::new(founded(&plan, node))),
             life: None,
             starts: 0,
             tick: plan.tick * rng.u32(90..110) / 100,

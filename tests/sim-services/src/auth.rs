@@ -43,7 +43,7 @@ impl Provider {
         rng.u8(0..count) == 0
     }
 
-    fn answer<T: Send + 'static>(
+    pub(crate) fn answer<T: Send + 'static>(
         &self,
         answer: Result<T, AuthError>,
     ) -> Answer<Result<T, AuthError>> {

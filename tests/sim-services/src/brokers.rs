@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use bifrust_kv::{Core, OpenError};
 use bifrust_mqtt_codec::Version;
 use bifrust_sim_kv::{Broken, Fault, Guest, Kind, Planned, Running, World};
-use bifrust_storage::{Read, Store};
+use bifrust_storage::{Journaled, Store};
 
 use crate::absences::LastMessage;
 use crate::client::{BUSY_END, Client};
 use crate::connections::Connections;
+use crate::life::{Life, is_life, store_over};
 use crate::links::Links;
 use crate::neighbours::DOWN_AFTER;
 use crate::program::Program;
@@ -91,6 +92,8 @@ pub(crate) struct Brokers {
     pub(crate) last_message: LastMessage,
     pub(crate) rollback: Stage,
     pub(crate) roles: Option<Roles>,
+    /// Replaces the clients and the record in seeds of ordinary life.
+    pub(crate) life: Option<Box<Life>>,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
@@ -117,6 +120,7 @@ impl Brokers {
             last_message: LastMessage::Unsent,
             rollback: Stage::default(),
             roles: Roles::of(seed),
+            life: is_life(seed).then(|| Box::new(Life::new(seed))),
             time: Arc::default(),
             zero: Instant::now(),
             // The services only ask it whether the disk has room.
@@ -243,17 +247,19 @@ impl Guest for Brokers {
         &mut self,
         running: Running,
         core: &mut Core,
-        read: &dyn Read,
+        disk: &Arc<Journaled>,
     ) -> Result<bifrust_sim_kv::Program, OpenError> {
         self.end_process(running.node);
+        let shared = self.life.as_ref().map(|life| &life.environment);
         let program = Program::open(
             running,
             self.seed,
             (self.time.clone(), self.zero),
-            self.store.clone(),
+            shared.map_or_else(|| self.store.clone(), |_| store_over(disk)),
             self.stored_services(),
+            shared,
         )?;
-        program.host.serve(core, read)?;
+        program.host.serve(core, &**disk)?;
         let (host, clock) = (program.host.clone(), program.clock.clone());
         self.programs[running.node] = Some(program);
         self.started.push(running);
@@ -272,7 +278,10 @@ impl Guest for Brokers {
     }
 
     fn settle(&mut self, world: &mut World) -> Result<(), Broken> {
-        if self.scheduled == 0 {
+        if self.scheduled == 0 && self.life.is_some() {
+            self.check_payloads(world)?;
+            self.step_life(world)?;
+        } else if self.scheduled == 0 {
             self.schedule_restarts(world);
             self.schedule_rollback(world);
             self.meet_tenants(world, 0);
@@ -333,6 +342,11 @@ impl Guest for Brokers {
     }
 
     fn end(&mut self, world: &mut World) -> Result<(), Broken> {
+        if let Some(life) = &mut self.life {
+            let seen = life.check_end(&self.programs, world)?;
+            self.count(|summary| summary.life = seen);
+            return Ok(());
+        }
         for client in &self.clients {
             client.check_end(world.now())?;
         }

@@ -188,7 +188,7 @@ impl Brokers {
         let Some(program) = self.program(running) else {
             return;
         };
-        if program.has_turn || program.server.next_turn() > world.now() {
+        if program.has_turn || program.server.next_turn() > world.now() + program.skipped {
             return;
         }
         program.has_turn = true;
@@ -204,7 +204,7 @@ impl Brokers {
             return Ok(());
         };
         program.has_turn = false;
-        program.server.turn(world.now());
+        program.server.turn(world.now() + program.skipped);
         let all = self.connections.all.iter();
         let open = all.filter(|(_, it)| it.running == running && !it.is_closed_by_broker);
         let numbers: Vec<_> = open.map(|(number, _)| *number).collect();

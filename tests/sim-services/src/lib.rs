@@ -19,6 +19,7 @@ mod debts;
 mod fitness;
 mod flapping;
 mod intruders;
+mod life;
 mod links;
 mod live;
 mod neighbours;
@@ -41,6 +42,7 @@ use std::time::Duration;
 pub use bifrust_sim_kv::Plan;
 use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
 pub use client::stored::has_stored_changes;
+pub use life::{FIRST_LIFE_SEED, LifeHistogram, LifeSummary};
 pub use rollback::goes_back;
 pub use summary::{Histogram, Summary};
 
@@ -82,6 +84,9 @@ fn has_bursts(seed: u64) -> bool {
 
 /// The plan of a seed: faults as in the simulation of ranges, and some that only services notice.
 pub fn plan(seed: u64) -> Plan {
+    if life::is_life(seed) {
+        return life::plan(seed);
+    }
     let mut plan = plan_without_rollback(seed);
     rollback::add_to(&mut plan, seed);
     plan

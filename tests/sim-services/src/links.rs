@@ -11,6 +11,7 @@ use bifrust_sim_kv::{Broken, Running, World};
 use bytes::Bytes;
 
 use crate::brokers::{Brokers, By, Outbox};
+use crate::life::has_lost_requests;
 use crate::program::{node_ref, place};
 
 /// How long messages wait for a link that is down, before they count as dropped.
@@ -183,7 +184,9 @@ impl Brokers {
     }
 
     fn breaks(&self, world: &mut World) -> bool {
-        world.now() < world.plan().calm && world.random().u32(0..BREAKS) == 0
+        has_lost_requests(self.seed)
+            && world.now() < world.plan().calm
+            && world.random().u32(0..BREAKS) == 0
     }
 
     fn answer(&mut self, world: &mut World, at: Running, number: u64, answer: Box<dyn Any + Send>) {

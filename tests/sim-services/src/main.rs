@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use bifrust_sim::seeds::Seeds;
-use bifrust_sim_services::{Histogram, Violation};
+use bifrust_sim_services::{FIRST_LIFE_SEED, Histogram, LifeHistogram, Violation};
 use clap::{Parser, Subcommand};
 
 /// A tenth faster than the system's.
@@ -21,6 +21,9 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Seeds(Seeds),
+    /// Runs seeds of ordinary life, in which days pass. Their numbers count from 4,000,000,000.
+    #[command(subcommand)]
+    Life(Seeds),
     /// Runs one seed again, with what happened in it.
     Replay {
         /// Which.
@@ -47,6 +50,10 @@ fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Seeds(seeds) => seeds.run(|seed, seen: &mut Histogram| {
             seen.add(&bifrust_sim_services::run(seed)?);
+            Ok::<_, Violation>(())
+        }),
+        Command::Life(seeds) => seeds.run(|seed, seen: &mut LifeHistogram| {
+            seen.add(&bifrust_sim_services::run(FIRST_LIFE_SEED + seed)?);
             Ok::<_, Violation>(())
         }),
         Command::Replay { seed, fault } => {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bifrust_mqtt_codec::{Qos, ReasonCode};
 
-pub(crate) use self::bytes::{FORBIDDEN_LEVEL, filter_text, published, take_packet};
+pub(crate) use self::bytes::{
+    FORBIDDEN_LEVEL, decode, filter_text, payload, published, take_packet,
+};
 
 /// A message, identified by its publisher and its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

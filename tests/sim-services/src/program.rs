@@ -19,8 +19,9 @@ use bifrust_mqtt::{
     Config, Diagnosis, Drain, Exports, Listener, ListenerKind, LiveSessions, Mailboxes,
     MemoryPressure, Services,
 };
-use bifrust_plugin_api::{Events, NoMeters, NoRedirect, Unlimited};
+use bifrust_plugin_api::{Auth, Events, Meters, NoMeters, NoRedirect, Unlimited};
 use bifrust_registry::Registry;
+use bifrust_retain::Retain;
 use bifrust_session_dict::{Claims, Dict};
 use bifrust_sim_kv::Running;
 use bifrust_storage::Store;
@@ -30,6 +31,7 @@ use crate::auth::Provider;
 use crate::brokers::Outbox;
 use crate::debts::Publishers;
 use crate::fitness::{Watch, wall_ahead_ms};
+use crate::life::Environment;
 use crate::links::Message;
 use crate::live::Channels;
 use crate::neighbours::Neighbours;
@@ -60,7 +62,11 @@ pub(crate) struct Program {
     pub(crate) registry: Registry,
     pub(crate) dist: Dist,
     pub(crate) service: Service,
+    pub(crate) retain: Retain,
+    pub(crate) usage: Usage,
     pub(crate) server: Server,
+    /// The sum of the jumps of time since the start of this process.
+    pub(crate) skipped: Duration,
     /// Whether a turn of the shards is scheduled.
     pub(crate) has_turn: bool,
     /// Whether a call about a rollback is under way.
@@ -94,11 +100,13 @@ impl Program {
         (time, zero): (Arc<AtomicU64>, Instant),
         store: Store,
         stored: BTreeMap<NodeId, StoredServices>,
+        life: Option<&Arc<Environment>>,
     ) -> Result<Self, OpenError> {
         let node = node_ref(running);
         let mut rng = fastrand::Rng::with_seed(seed ^ running.node as u64);
         let clocks = NodeClocks {
             time: time.clone(),
+            life: life.cloned(),
             skew_ms: rng.u64(0..2 * SKEW_MS),
             per_mille: rng.u64(995..=1_005),
             wall_ahead_ms: wall_ahead_ms(seed, running, time.load(Ordering::Relaxed) == 0),
@@ -122,17 +130,13 @@ impl Program {
         });
         let version = crate::upgrade::first_version(seed);
         let seed = rng.u64(..) ^ running.start;
-        let (services, service) = open_services(&host, &ends, seed, version)?;
+        let (services, service) = open_services(&host, &ends, seed, version, life)?;
         let late = LateAnswers::default();
         let observers = connect(&services, &ends, &late);
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let config = Config {
-            listeners: vec![Listener::new(ListenerKind::Tcp, address)],
-            ..Config::default()
-        };
         let (mailboxes, now) = (ends.mailboxes.clone(), ends.neighbours().now());
         Ok(Self {
-            server: Server::start(config, services.clone(), mailboxes, late, seed, now),
+            server: Server::start(config(), services.clone(), mailboxes, late, seed, now),
+            skipped: Duration::ZERO,
             has_turn: false,
             is_reconciling: false,
             moved: 0,
@@ -142,6 +146,8 @@ impl Program {
             clock,
             registry: services.registry,
             dist: services.dist,
+            retain: services.retain,
+            usage: services.usage,
             dict: services.dict,
             drain: services.drain,
             service,
@@ -251,12 +257,21 @@ impl Program {
     }
 }
 
+fn config() -> Config {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    Config {
+        listeners: vec![Listener::new(ListenerKind::Tcp, address)],
+        ..Config::default()
+    }
+}
+
 /// Opens the services of a process, without their threads.
 fn open_services(
     host: &Host,
     ends: &Arc<Ends>,
     seed: u64,
     version: u16,
+    life: Option<&Arc<Environment>>,
 ) -> Result<(Services, Service), OpenError> {
     let (ranges, running, node) = (host.node(), ends.running, node_ref(ends.running));
     let damaged = |error: &dyn std::fmt::Display| OpenError::Damaged(error.to_string());
@@ -277,37 +292,50 @@ fn open_services(
         long_queue_min: [1, 2, 4, 9, 4_096][(seed % 5) as usize],
         ..bifrust_inbox::Config::default()
     };
-    let service = Service::open(
+    let provider = Provider::new(running, ends.outbox.clone(), seed);
+    let (auth, meters): (Arc<dyn Auth>, Arc<dyn Meters>) = match life {
+        Some(life) => (life.auth(provider), life.clone()),
+        None => (Arc::new(provider), Arc::new(NoMeters)),
+    };
+    let usage = Usage::new(registry.clone(), &NoMeters);
+    let counted = life.map(|_| usage.clone());
+    let service = Service::open_counted(
         &ranges,
         dist.clone(),
         registry.clone(),
         events.clone(),
         config,
+        counted.clone(),
+        &*meters,
     );
     let service = service.map_err(|error| damaged(&error))?;
     let services = Services {
-        auth: Arc::new(Provider::new(running, ends.outbox.clone(), seed)),
+        auth,
         acls: None,
         bans: None,
         balancer: Arc::new(NoRedirect),
         quotas: Arc::new(Unlimited),
-        usage: Usage::new(registry.clone(), &NoMeters),
+        usage,
         diagnosis: Diagnosis::new(registry.clone(), ranges.clock().clone()),
         registry: registry.clone(),
         dict: Dict::new(),
         dist,
         inbox: service.inbox.clone(),
-        retain: bifrust_retain::sim::open(&ranges, registry).map_err(|error| damaged(&error))?,
+        retain: bifrust_retain::sim::open_counted(&ranges, registry, counted)
+            .map_err(|error| damaged(&error))?,
         clock: ranges.clock().clone(),
         events,
         exports: Exports::default(),
-        meters: Arc::new(NoMeters),
+        meters,
         node,
         others: Some(ends.clone()),
         lease: ends.clone(),
         drain: Drain::default(),
         memory: MemoryPressure::new(&NoMeters),
     };
+    if let Some(life) = life {
+        life.observe_drops(&services);
+    }
     Ok((services, service))
 }
 
@@ -368,6 +396,7 @@ pub(crate) fn place(node: NodeRef) -> usize {
 /// The clocks of a node. They are ahead or behind, and run at another rate.
 struct NodeClocks {
     time: Arc<AtomicU64>,
+    life: Option<Arc<Environment>>,
     skew_ms: u64,
     per_mille: u64,
     wall_ahead_ms: i64,
@@ -375,7 +404,9 @@ struct NodeClocks {
 
 impl Clocks for NodeClocks {
     fn wall_ms(&self) -> u64 {
-        (EPOCH_MS + self.boot_ms()).saturating_add_signed(self.wall_ahead_ms)
+        let skipped = self.life.as_ref().map_or(Duration::ZERO, |it| it.skipped());
+        (EPOCH_MS + skipped.as_millis() as u64 + self.boot_ms())
+            .saturating_add_signed(self.wall_ahead_ms)
     }
 
     fn boot_ms(&self) -> u64 {

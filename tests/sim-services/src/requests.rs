@@ -27,6 +27,8 @@ pub(crate) struct Requests {
     rng: fastrand::Rng,
     sending: BTreeMap<&'static str, Sending>,
     leaders: BTreeMap<&'static str, Leaders>,
+    /// Number of queries without an answer.
+    queries: usize,
 }
 
 /// The commands to one service.
@@ -47,7 +49,13 @@ impl Requests {
             rng: rng.fork(),
             sending: BTreeMap::new(),
             leaders: BTreeMap::new(),
+            queries: 0,
         }
+    }
+
+    /// Whether no command or query is under way.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queries == 0 && self.sending.values().all(|it| it.callers.is_empty())
     }
 }
 
@@ -100,6 +108,7 @@ impl Brokers {
                 query,
                 done,
             } => {
+                requests.queries += 1;
                 let leaders = requests.leaders.entry(service).or_default();
                 let asking = Asking::new(leaders, key.clone(), is_question, now, deadline);
                 let query = Query {
@@ -286,8 +295,15 @@ impl Brokers {
                     },
                 );
             }
-            Step::GiveUp(why) => (query.done)(Err(why)),
+            Step::GiveUp(why) => self.end_query(running, query, Err(why)),
         }
+    }
+
+    fn end_query(&mut self, running: Running, query: Query, answer: Asked) {
+        if let Some(program) = self.program(running) {
+            program.requests.queries -= 1;
+        }
+        (query.done)(answer);
     }
 
     fn send_query(
@@ -335,7 +351,7 @@ impl Brokers {
                 };
                 let leaders = program.requests.leaders.entry(service).or_default();
                 match query.asking.handle_answer(leaders, node, answer) {
-                    Some(answer) => (query.done)(Ok(answer)),
+                    Some(answer) => brokers.end_query(running, query, Ok(answer)),
                     None => brokers.seek(world, running, query),
                 }
                 Ok::<_, Broken>(())

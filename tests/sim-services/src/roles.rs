@@ -14,6 +14,7 @@ use bifrust_sim_kv::{Fault, Kind, Plan, Planned, Running, World};
 use fastrand::Rng;
 
 use crate::brokers::Brokers;
+use crate::life::is_life;
 use crate::neighbours::DOWN_AFTER;
 use crate::program::node_ref;
 
@@ -51,7 +52,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(1);
 
 /// Whether the nodes of a seed have roles: in 48 of 128 seeds, from seed 10,000 on.
 pub(crate) fn has_roles(seed: u64) -> bool {
-    seed >= FIRST_SEED && matches!(seed / 16 % 8, 3..=5)
+    seed >= FIRST_SEED && !is_life(seed) && matches!(seed / 16 % 8, 3..=5)
 }
 
 /// The nodes of a seed with roles, and their outage.

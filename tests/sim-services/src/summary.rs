@@ -5,6 +5,8 @@ use std::fmt;
 use bifrust_sim::seeds::Seen;
 use bifrust_sim_kv::Report;
 
+use crate::LifeSummary;
+
 /// What happened in one seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
@@ -58,6 +60,8 @@ pub struct Summary {
     pub has_serving_minority: bool,
     /// Whether a flapping network made a node close its clients.
     pub has_flapped: bool,
+    /// What happened in a seed of ordinary life.
+    pub life: LifeSummary,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.

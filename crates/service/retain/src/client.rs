@@ -23,7 +23,7 @@ use crate::sweeper::Sweeper;
 use crate::{Cursor, OpenError, Page, PageLimit, RetainError, Then};
 
 mod owners;
-mod quotas;
+pub(crate) mod quotas;
 mod remove;
 mod rule_out;
 #[cfg(test)]

@@ -1,13 +1,17 @@
 //! Retained messages for simulated clients: each topic has a number as its message, or none.
 
+use std::sync::Arc;
+
 use bifrust_kv::testing::Simulated;
 use bifrust_kv::{Node, Stamped, Wire as _};
 use bifrust_model::{ClientId, Hlc, Message, Qos, TenantNumber, Topic, TopicFilter};
-use bifrust_plugin_api::NoMeters;
+use bifrust_plugin_api::{NoMeters, Unlimited};
 use bifrust_registry::Registry;
 use bifrust_storage::{Read, StorageError};
+use bifrust_usage::Usage;
 use bytes::Bytes;
 
+use crate::client::quotas::Gate;
 use crate::schema::command::Command;
 use crate::schema::reply::Reply;
 use crate::schema::{self, body};
@@ -28,7 +32,22 @@ impl Simulated for Last {
 
 /// Opens the retained messages of a simulated node, without a thread.
 pub fn open(node: &Node, registry: Registry) -> Result<Retain, OpenError> {
-    Retain::open_unswept(node, registry, None, &NoMeters)
+    open_counted(node, registry, None)
+}
+
+/// Like [`open`]. With `usage`, a thread counts the rows in the node's store whenever a leadership begins.
+pub fn open_counted(
+    node: &Node,
+    registry: Registry,
+    usage: Option<Usage>,
+) -> Result<Retain, OpenError> {
+    let gate = usage.map(|usage| Gate::new(usage, Arc::new(Unlimited)));
+    Retain::open_unswept(node, registry, gate, &NoMeters)
+}
+
+/// Removes the expired messages of one page, as the sweeper's thread does each second.
+pub fn sweep(retain: &Retain, now_ms: u64) {
+    retain.sweep(now_ms, Box::new(|()| {}));
 }
 
 /// The coprocessor.

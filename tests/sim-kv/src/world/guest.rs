@@ -1,10 +1,11 @@
 //! Programs that run on the simulated nodes: services that use the ranges, and everything that uses these services.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_kv::{Clock, Core, Disk, OpenError, RangeId};
 use bifrust_model::NodeId;
-use bifrust_storage::Read;
+use bifrust_storage::{Journaled, Read};
 
 use super::faults::Weather;
 use super::{Event, World};
@@ -46,7 +47,7 @@ pub trait Guest {
         &mut self,
         running: Running,
         core: &mut Core,
-        read: &dyn Read,
+        disk: &Arc<Journaled>,
     ) -> Result<Program, OpenError>;
 
     /// Handles an event that was scheduled with [`World::schedule`].
@@ -98,6 +99,11 @@ impl World {
     /// The plan of the simulation.
     pub fn plan(&self) -> &Plan {
         &self.plan
+    }
+
+    /// Ends the simulation after this time, instead of at the planned end.
+    pub fn end_after(&mut self, delay: Duration) {
+        self.plan.end = self.now + delay;
     }
 
     /// The source of all random choices.

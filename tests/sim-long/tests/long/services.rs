@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::process::Command;
 
 use bifrust_sim::seeds::Seen as _;
-use bifrust_sim_services::{Histogram, Summary, goes_back, has_stored_changes, run};
+use bifrust_sim_services::{
+    FIRST_LIFE_SEED, Histogram, LifeHistogram, Summary, goes_back, has_stored_changes, run,
+};
 
 /// The tests here run all seeds below this one.
 pub(crate) const FIXED_SEEDS: u64 = 52;
@@ -61,12 +63,20 @@ fn a_seed_with_a_flapping_network_finds_nothing() {
     assert!(passed(3_000_000_000).has_flapped);
 }
 
+#[test]
+fn seeds_of_ordinary_life_have_each_scenario_and_find_nothing() {
+    let mut seen = LifeHistogram::default();
+    (0..6).for_each(|seed| seen.add(&passed(FIRST_LIFE_SEED + seed)));
+    assert!(seen.is_telling(), "{seen}");
+}
+
 mod full {
     use super::*;
 
     #[test]
     fn a_seed_gives_the_same_bytes_each_time() {
         assert_eq!(passed(1), passed(1));
+        assert_eq!(passed(FIRST_LIFE_SEED + 1), passed(FIRST_LIFE_SEED + 1));
     }
 
     #[test]

@@ -147,7 +147,7 @@ pub(crate) fn filter_text(filter: Filter) -> String {
     format!("{prefix}site/{}/+", filter.topic())
 }
 
-fn payload(message: Published) -> Bytes {
+pub(crate) fn payload(message: Published) -> Bytes {
     [&[message.publisher], &message.number.to_be_bytes()[..]]
         .concat()
         .into()
@@ -163,14 +163,22 @@ pub(crate) fn published(payload: &[u8]) -> Option<Published> {
 }
 
 /// Takes the next packet out of the bytes that a broker has written, if it is complete.
-pub(crate) fn take_packet(client: u8, bytes: &mut BytesMut) -> Result<Option<ToClient>, String> {
+pub(crate) fn decode(version: Version, bytes: &mut BytesMut) -> Result<Option<Packet>, String> {
     let frame = codec::peek(bytes).map_err(|error| error.to_string())?;
     let Some(frame) = frame.filter(|frame| frame.total_len() <= bytes.len()) else {
         return Ok(None);
     };
     let whole = bytes.split_to(frame.total_len());
-    let packet = codec::decode(version(client), frame.first, &whole[frame.header_len..]);
-    Ok(Some(match packet.map_err(|error| error.to_string())? {
+    let packet = codec::decode(version, frame.first, &whole[frame.header_len..]);
+    packet.map(Some).map_err(|error| error.to_string())
+}
+
+/// Like [`decode`], for the packet as the record sees it.
+pub(crate) fn take_packet(client: u8, bytes: &mut BytesMut) -> Result<Option<ToClient>, String> {
+    let Some(packet) = decode(version(client), bytes)? else {
+        return Ok(None);
+    };
+    Ok(Some(match packet {
         Packet::Connack(connack) if connack.reason.is_error() => {
             ToClient::NotConnected(connack.reason)
         }

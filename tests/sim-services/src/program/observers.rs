@@ -102,6 +102,9 @@ impl WillSender for Observer<dyn WillSender> {
         self.outbox.push(move |brokers, world| {
             world.report(format!("node {node} begins to send {message:?}"));
             brokers.count(|summary| summary.wills += 1);
+            if brokers.life.is_some() {
+                return Ok(()); // The record does not know these clients.
+            }
             if brokers.is_served(world, message.number) {
                 brokers.record.check_will_of_served(message)?;
             }

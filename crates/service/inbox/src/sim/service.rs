@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bifrust_dist::Dist;
 use bifrust_kv::Node;
-use bifrust_plugin_api::{Events, NoMeters};
+use bifrust_plugin_api::{Events, Meters, NoMeters};
 use bifrust_registry::Registry;
+use bifrust_usage::Usage;
 
 use crate::metrics::Metrics;
 use crate::server::{Reporting, Tasks};
@@ -27,11 +28,24 @@ impl Service {
         events: Events,
         config: Config,
     ) -> Result<Self, OpenError> {
+        Self::open_counted(node, dist, registry, events, config, None, &NoMeters)
+    }
+
+    /// Like [`Self::open`]. With `usage`, a thread counts the rows in the node's store whenever a leadership begins.
+    pub fn open_counted(
+        node: &Node,
+        dist: Dist,
+        registry: Registry,
+        events: Events,
+        config: Config,
+        usage: Option<Usage>,
+        meters: &dyn Meters,
+    ) -> Result<Self, OpenError> {
         let clock = node.clock().clone();
         let reporting = Reporting {
             events,
-            metrics: Metrics::new(&NoMeters),
-            usage: None,
+            metrics: Metrics::new(meters),
+            usage,
         };
         let (routes, tenants) = (Arc::new(dist), Arc::new(registry));
         let (inbox, tasks) = Inbox::assemble(node, routes, tenants, clock, reporting, config)?;

@@ -67,7 +67,7 @@ enum Step {
 }
 
 impl Gate {
-    pub(super) fn new(usage: Usage, provider: Arc<dyn Quotas>) -> Self {
+    pub(crate) fn new(usage: Usage, provider: Arc<dyn Quotas>) -> Self {
         let lines = Mutex::default();
         Self {
             usage,

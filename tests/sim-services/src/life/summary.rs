@@ -1,0 +1,65 @@
+//! Statistics of the seeds of ordinary life.
+
+use std::fmt;
+
+use bifrust_sim::seeds::Seen;
+
+use crate::Summary;
+
+/// What happened in one seed of ordinary life.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LifeSummary {
+    pub(super) hours: u64,
+    pub(super) messages: u64,
+    pub(super) deliveries: u64,
+    /// Deliveries of messages that were held for a dormant subscription.
+    pub(super) released: u64,
+    /// Copies that were due, and had an allowed reason not to arrive.
+    pub(super) lost: u64,
+    pub(super) drops: super::ledger::Drops,
+    pub(super) new_ids: u64,
+}
+
+/// How often each scenario has occurred in many seeds of ordinary life.
+#[derive(Clone, Debug, Default)]
+pub struct LifeHistogram(Vec<(&'static str, u64)>);
+
+impl LifeHistogram {
+    /// Adds a seed.
+    pub fn add(&mut self, seen: &Summary) {
+        let life = seen.life;
+        let [expired, ended, full, withheld] = life.drops;
+        let counts = [
+            ("hours", life.hours),
+            ("acknowledged messages", life.messages),
+            ("deliveries", life.deliveries),
+            ("deliveries after a right had returned", life.released),
+            ("lost messages with an allowed reason", life.lost),
+            ("drops by expiry", expired),
+            ("drops by the end of a session", ended),
+            ("drops by a full queue", full),
+            ("drops for lack of a right", withheld),
+            ("new client ids", life.new_ids),
+            ("wills", seen.wills),
+            ("crashes", seen.crashes),
+            ("splits of ranges", seen.splits),
+        ];
+        self.0.resize(counts.len(), ("", 0));
+        for (sum, (name, count)) in self.0.iter_mut().zip(counts) {
+            *sum = (name, sum.1 + count);
+        }
+    }
+}
+
+impl Seen for LifeHistogram {
+    fn is_telling(&self) -> bool {
+        !self.0.is_empty() && self.0.iter().all(|(_, count)| *count > 0)
+    }
+}
+
+impl fmt::Display for LifeHistogram {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "in all seeds:")?;
+        (self.0.iter()).try_for_each(|(name, count)| write!(f, "\n{count:>8} {name}"))
+    }
+}
