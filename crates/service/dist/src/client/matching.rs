@@ -112,10 +112,13 @@ impl Dist {
         found == Some(true)
     }
 
-    /// Frees the routes in memory of tenants that have not published lately. Call this about once a
-    /// second, with the time in milliseconds.
+    /// Frees the routes in memory of tenants that have not published lately. A single node also deletes old records
+    /// of removed routes here. Call this about once a second, with the time in milliseconds.
     pub fn tidy(&self, now_ms: u64) {
         self.0.indexes.tidy(now_ms);
+        if !self.0.range.is_replicated() {
+            self.forget_old_removals();
+        }
     }
 }
 

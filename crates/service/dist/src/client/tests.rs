@@ -237,7 +237,7 @@ fn removals_are_forgotten_without_a_further_change_of_routes() {
         let bed = Bed::over(&store);
         let clock = bed.node.clock();
         clock.resume_after(Hlc::from_millis(clock.now_ms() + later_ms));
-        bed.dist.forget_old_removals();
+        bed.dist.tidy(0);
         bed.node.stop();
         let all = Bound::Unbounded;
         let rows = (store.read()).range(Keyspace("dist_removed"), all, all, Direction::Forward);
