@@ -232,6 +232,8 @@ impl Brokers {
             let payloads = bifrust_inbox::sim::check_payloads(rows);
             let payloads = payloads.map_err(|what| ("shared payloads have holders", what))?;
             self.count(|summary| summary.payloads += payloads as u64);
+            let has_long_queue = bifrust_inbox::sim::long_queues(rows) > 0;
+            self.count(|summary| summary.has_long_queue |= has_long_queue);
             Ok(())
         })
     }

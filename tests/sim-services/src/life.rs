@@ -39,7 +39,7 @@ const STEP: Duration = Duration::from_millis(20);
 
 /// Rounds in which devices act at random, and the steps in which they do so.
 const ROUNDS: u32 = 8;
-const ACTIONS: u32 = 40;
+const ACTIONS: u32 = 56;
 
 /// The last round. After the week in which sessions expire, three short jumps let the records of their removal expire.
 const LAST_ROUND: u32 = ROUNDS + 5;
@@ -128,7 +128,8 @@ impl Life {
     }
 
     fn step(&mut self, programs: &mut [Option<Program>], world: &mut World) -> Result<(), Broken> {
-        self.ledger.now = world.now() + self.environment.skipped();
+        self.ledger
+            .set_time(world.now() + self.environment.skipped());
         let running = programs.iter().flatten();
         let serving: Vec<_> = running.filter(|it| self.maintain(it, world)).collect();
         if serving.len() < programs.len() {

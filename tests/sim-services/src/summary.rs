@@ -60,6 +60,12 @@ pub struct Summary {
     pub has_serving_minority: bool,
     /// Whether a flapping network made a node close its clients.
     pub has_flapped: bool,
+    /// Whether a queue had messages in pages.
+    pub has_long_queue: bool,
+    /// Whether a leader read log entries from its disk for a follower.
+    pub has_log_on_disk: bool,
+    /// Subscriptions that ended because they had been dormant for too long.
+    pub ended_dormancies: u64,
     /// What happened in a seed of ordinary life.
     pub life: LifeSummary,
     /// Terms that had a leader, beyond the first of each range.
@@ -79,6 +85,7 @@ impl Summary {
     pub(crate) fn with(self, report: &Report) -> Self {
         Self {
             leader_changes: report.leader_changes,
+            has_log_on_disk: report.entries_read_back > 0,
             splits: report.splits,
             crashes: report.crashes,
             trace: report.trace,
@@ -102,6 +109,8 @@ pub struct Histogram {
     all: Summary,
     with_leader_change: u64,
     with_split: u64,
+    with_long_queue: u64,
+    with_log_on_disk: u64,
     with_upgrade: u64,
     with_roles: u64,
     with_cut_off_node: u64,
@@ -135,6 +144,8 @@ impl Histogram {
         self.all.crashes += seen.crashes;
         self.all.rollbacks += seen.rollbacks;
         self.with_leader_change += u64::from(seen.leader_changes > 0);
+        self.with_long_queue += u64::from(seen.has_long_queue);
+        self.with_log_on_disk += u64::from(seen.has_log_on_disk);
         self.with_split += u64::from(seen.splits > 0);
         self.with_upgrade += u64::from(seen.deliveries_before_upgrade.is_some());
         self.with_roles += u64::from(seen.has_roles);
@@ -156,6 +167,8 @@ impl Histogram {
             && self.all.payloads > 0
             && self.all.tenants > 0
             && self.all.strangers > 0
+            && self.with_long_queue > 0
+            && self.with_log_on_disk > 0
             && self.with_leader_change > 0
             && (self.with_roles < ROLE_SEEDS_MIN || self.with_held_back_will > 0)
     }
@@ -183,7 +196,7 @@ impl fmt::Display for Histogram {
              {} messages moved between members and {} shared payloads checked per seed\n\
              {} new tenants and {} refused connections of another user per seed\n\
              operators added {} and removed {} subscriptions of stored sessions, ended {}, and came too late {} times in all\n\
-             {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback, {} an upgrade\n\
+             {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback, {} an upgrade, {} a long queue, {} a log read from disk\n\
              {} seeds had roles: in {} a node was cut off, in {} it held back the will of a served client, in {} a minority served",
             each(self.all.messages),
             each(self.all.deliveries),
@@ -210,6 +223,8 @@ impl fmt::Display for Histogram {
             self.with_split,
             self.all.rollbacks,
             self.with_upgrade,
+            self.with_long_queue,
+            self.with_log_on_disk,
             self.with_roles,
             self.with_cut_off_node,
             self.with_held_back_will,

@@ -2,6 +2,7 @@
 
 mod service;
 
+use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 use bifrust_dist::RoutingKey;
@@ -11,12 +12,12 @@ use bifrust_model::{
     ClientId, Hlc, Incarnation, Message, NodeId, NodeRef, Qos, SessionKey, TenantNumber, Topic,
 };
 use bifrust_session_dict::ConnectionRef;
-use bifrust_storage::{Read, StorageError};
+use bifrust_storage::{Direction, Read, StorageError};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::PageLimit;
-use crate::schema::{EntryHeader, Prefix};
+use crate::schema::{DEADLINE, DeadlineKey, EntryHeader, IndexRoot, Prefix, parse_deadline};
 use crate::store::{
     Answer, Attach, Bounds, Command, Detach, Insert, Keyed, Page, Query, Reply, Settle, Store,
     Target, WillFate,
@@ -228,6 +229,16 @@ pub fn queue(read: &dyn Read, of: Session) -> Result<Vec<(u64, Published)>, Stor
 /// Checks the shared payloads in the rows of one range: none is missing, and none is left over. Returns their number.
 pub fn check_payloads(read: &dyn Read) -> Result<usize, String> {
     crate::store::check_payloads(read)
+}
+
+/// Number of queues in these rows that have messages in pages.
+pub fn long_queues(read: &dyn Read) -> usize {
+    let rows = read.range(DEADLINE, Unbounded, Unbounded, Direction::Forward);
+    let roots = rows
+        .flatten()
+        .filter(|(key, _)| matches!(parse_deadline(key), Some((_, DeadlineKey::Purge))));
+    let totals = roots.filter_map(|(_, value)| IndexRoot::decode(value).ok()?.totals);
+    totals.filter(|it| it.messages > 0).count()
 }
 
 fn session(client: u8) -> SessionKey {

@@ -37,7 +37,7 @@ const PERMITTED: &str = "only what is permitted happens";
 #[derive(Default)]
 pub(super) struct Ledger {
     /// The virtual time, including the jumps.
-    pub(super) now: Duration,
+    now: Duration,
     pub(super) summary: LifeSummary,
     messages: Vec<Message>,
     sessions: BTreeMap<Client, Session>,
@@ -121,6 +121,11 @@ impl Session {
 }
 
 impl Ledger {
+    pub(super) fn set_time(&mut self, now: Duration) {
+        self.now = now;
+        self.apply_rights();
+    }
+
     pub(super) fn set_right(&mut self, right: (User, u8), is_allowed: bool) {
         if is_allowed {
             self.forbidden.remove(&right);

@@ -40,9 +40,15 @@ impl LifeHistogram {
             ("drops by a full queue", full),
             ("drops for lack of a right", withheld),
             ("new client ids", life.new_ids),
+            ("ends of dormant subscriptions", seen.ended_dormancies),
             ("wills", seen.wills),
             ("crashes", seen.crashes),
             ("splits of ranges", seen.splits),
+            ("seeds with a long queue", seen.has_long_queue.into()),
+            (
+                "seeds with a log read from disk",
+                seen.has_log_on_disk.into(),
+            ),
         ];
         self.0.resize(counts.len(), ("", 0));
         for (sum, (name, count)) in self.0.iter_mut().zip(counts) {

@@ -1,4 +1,4 @@
-//! The two tenants of ordinary life, with their users and client ids. Both use the same names and topics.
+//! The tenants of ordinary life, with their users and client ids. All use the same names and topics.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(super) struct Tenant {
     pub(super) default_expiry: Option<u32>,
 }
 
-pub(super) const TENANTS: [Tenant; 2] = [
+pub(super) const TENANTS: [Tenant; 3] = [
     Tenant {
         name: "acme",
         queue_size: 10_000,
@@ -33,6 +33,13 @@ pub(super) const TENANTS: [Tenant; 2] = [
         queue_size: 8,
         dormancy: Duration::from_secs(half_past(12) as u64),
         default_expiry: Some(half_past(40)),
+    },
+    // A jump is a gap in the checks of rights, and begins the period anew. So only a short dormancy ends.
+    Tenant {
+        name: "strict",
+        queue_size: 16,
+        dormancy: Duration::from_secs(1),
+        default_expiry: None,
     },
 ];
 

@@ -135,7 +135,8 @@ impl EventSink for Reports {
 
     fn accept(&self, event: &Event) {
         let is_drop = matches!(event.kind, EventKind::Qos1Dropped | EventKind::Qos2Dropped);
-        if event.reason.is_none() && !is_drop {
+        let ends_dormancy = event.detail.ends_with("DormantSubscriptionSeconds");
+        if event.reason.is_none() && !is_drop && !ends_dormancy {
             return;
         }
         let (event, node) = (event.clone(), self.0.node);
@@ -145,6 +146,7 @@ impl EventSink for Reports {
             world.report(format!(
                 "node {node} reports {kind} of client {client:?}: {detail}"
             ));
+            brokers.count(|summary| summary.ended_dormancies += u64::from(ends_dormancy));
             brokers.record.report(&event);
             Ok(())
         });
