@@ -10,7 +10,6 @@
     stuck              a group with a stuck and an idle member; queues of 200; 2,000 messages, 10 every 20 ms
     stuck-fast         as stuck, but without pauses
     join               an equally slow member joins a group that has a backlog of 2,000 messages
-    space              400 different messages of 1 MB wait for 8 sessions, and are then delivered
     overload           three nodes; cloud disk; for two minutes, 2,000 publishers with at most 64 messages outstanding
                          offer twice as much as the nodes can store
     no-leader          three nodes, of which two are killed
@@ -35,7 +34,7 @@ import floods
 import overload
 import testbed
 from clients import NUMBER, PATIENCE, Client, Failure, Ledger
-from testbed import MIB, Load, Trial
+from testbed import Load, Trial
 
 # By the number of nodes.
 BROADCAST_SECONDS = {1: 0.6, 3: 1.2}
@@ -230,41 +229,6 @@ def join(trial: Trial) -> None:
     trial.add_losses(ledger)
 
 
-def folder_mib(trial: Trial) -> float:
-    """The disk space of the largest data folder."""
-    sizes = []
-    for broker in trial.brokers:
-        blocks = 0
-        for folder, _, names in os.walk(trial.folder / broker.name):
-            for name in names:
-                # The node deletes files meanwhile.
-                with contextlib.suppress(FileNotFoundError):
-                    blocks += os.stat(f"{folder}/{name}").st_blocks
-        sizes.append(blocks * 512 / MIB)
-    return max(sizes)
-
-
-def space(trial: Trial) -> None:
-    """Each message has one receiver, so that no payload is shared."""
-    trial.start()
-    loop, ledger, sessions = trial.loop, Ledger(1_000_000, os.urandom), 8
-    create_absent(trial, sessions, lambda index: f"backlog/{index}")
-    publisher = connect(trial, 0, "publisher")
-    for number in range(trial.size(400, 8)):
-        ledger.publish(publisher, f"backlog/{number % sessions}")
-        loop.until(lambda: ledger.unanswered < 2)
-    loop.until_none(lambda: ledger.unanswered)
-    trial.results.note("largest folder with the backlog", folder_mib(trial), "MiB")
-    loop.connect_all(sessions, lambda index: session(trial, index, [], ledger.take), sessions)
-    loop.until_none(ledger.under_way)
-    trial.add_losses(ledger)
-    began = time.monotonic()
-    while (size := folder_mib(trial)) >= 100 and time.monotonic() - began < trial.size(120, 0):
-        loop.wait(1)
-    trial.results.note("wait after the delivery", time.monotonic() - began, "s")
-    trial.results.add("largest folder after that wait", size, "MiB", 100)
-
-
 LOADS = {
     "broadcast": Load(broadcast),
     "burst": Load(burst),
@@ -272,7 +236,6 @@ LOADS = {
     "stuck": Load(partial(stuck, 0.02)),
     "stuck-fast": Load(partial(stuck, 0)),
     "join": Load(join),
-    "space": Load(space),
     "overload": Load(overload.overload, (3,)),
     "no-leader": Load(overload.no_leader, (3,)),
 }

@@ -74,6 +74,18 @@ def scale_lines() -> list[str]:
     ]
 
 
+def backlog_runs() -> list[Run]:
+    rehearsal = ["without journals and compactions | NUMBER MB", "healthy | POSITIVE s", "arrived | POSITIVE messages"]
+    others = [
+        "bulk: more memory during the backup | NUMBER MiB",
+        "bulk: largest folder after that wait | POSITIVE MiB",
+        "pause: leader: until the API shows other leaders | NUMBER s",
+        "catch-up: arrived | POSITIVE messages",
+        "crowd: clients that fit | POSITIVE clients",
+    ]
+    return [Run(rehearsal), Run(others, ["--only", "bulk,pause,catch-up,crowd", "--nodes", "1"])]
+
+
 def compare_runs(program: str) -> list[Run]:
     rows = [f"| {name} | POSITIVE | NUMBER |" for name, *_ in compare.SCENARIOS]
     one, row = ["--only", "p2p-qos1"], "| p2p-qos1 | POSITIVE | POSITIVE |"
@@ -114,7 +126,6 @@ def queues_runs() -> list[Run]:
         *(f"tenants-{name}, one node: beside an active tenant | POSITIVE x" for name in floods.STEADY),
         *(f"{name}, one node: acknowledged and lost | 0 messages" for name in ("stuck", "stuck-fast")),
         "join, one node: share of the new member | NUMBER %",
-        "space, one node: largest folder after that wait | POSITIVE MiB",
     ]
     three = ["latency 15 s after, median | POSITIVE ms", "until DISCONNECT 0x89 | NUMBER s"]
     return [Run(one, ["--nodes", "1"]), Run(three, ["--only", "overload,no-leader"])]
@@ -123,6 +134,8 @@ def queues_runs() -> list[Run]:
 def runs_of(script: str, program: str) -> list[Run]:
     """The runs of a script; none if it is unknown."""
     match script:
+        case "backlog.py":
+            return backlog_runs()
         case "capacity.py":
             return [Run([f"| {name}: factor | NUMBER times |" for name in capacity.ROWS])]
         case "chart.py":
