@@ -8,9 +8,10 @@ use super::command::{Attach, Attached};
 use super::end::end;
 use super::head::Head;
 use super::heads::Heads;
+use super::usage_counters::Queued;
 use super::will::{self, Release};
 use super::{Effect, EndCause, Ownership, Reply};
-use crate::schema::{Meta, Prefix, SessionDeadline};
+use crate::schema::{DEADLINE, Meta, Prefix, SessionDeadline};
 use crate::{EndReason, EndedConnection};
 
 /// How late a command can arrive whose sender was cut off, in milliseconds. A greater difference between the stamps of
@@ -92,8 +93,14 @@ pub(super) fn apply(
     let (mut lowest_incarnation, mut last_end) = (0, None);
     match verdict {
         Some((Verdict::Resumes, head)) => {
+            let (tenant, before) = (command.session.tenant, Queued::of(head));
             resume(head, rows, &command, effects);
-            return finish(head, rows, command, effects);
+            let after = Queued::of(head);
+            let reply = finish(head, rows, command, effects);
+            if after != before {
+                heads.change(tenant).queue(before, after);
+            }
+            return reply;
         }
         Some((Verdict::Ends(cause), head)) => {
             lowest_incarnation = head.meta.incarnation + 1;
@@ -109,6 +116,11 @@ pub(super) fn apply(
     }
     if command.expiry_seconds == 0 {
         return transient(rows, &prefix, command);
+    }
+    // The salvage of damaged data can lose a session and keep the root of its index, whose key has no incarnation.
+    let root = prefix.due_purge();
+    if rows.get(DEADLINE, &root).is_some() {
+        rows.delete(DEADLINE, root);
     }
     let incarnation = command.stamp.0.max(lowest_incarnation);
     let session = command.session.clone();
@@ -189,6 +201,11 @@ fn end_before(meta: &Meta, command: &Attach) -> Option<EndedConnection> {
 /// Replaces the previous connection by the new one.
 fn resume(head: &mut Head, rows: &mut Rows<'_>, command: &Attach, effects: &mut Vec<Effect>) {
     head.meta.sent_before = head.sent_before(rows);
+    if head.totals().is_some() {
+        // A queue that is full of lost messages gets no acknowledgement that would remove them.
+        head.remove_lost(rows, u64::MAX);
+        head.note_progress(rows);
+    }
     let meta = &mut head.meta;
     if meta.has_will {
         cancel_or_release(&head.prefix, meta, rows, command, effects);

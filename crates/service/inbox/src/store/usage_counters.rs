@@ -24,7 +24,7 @@ pub(crate) struct Change {
 }
 
 /// The number and size of a session's queued messages.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Queued(u32, u64);
 
 impl Queued {

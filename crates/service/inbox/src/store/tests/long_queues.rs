@@ -89,6 +89,15 @@ impl Test {
         }));
     }
 
+    /// Connects again after a salvage that has lost these rows.
+    fn connect_without(&mut self, lost: impl IntoIterator<Item = (Keyspace, Bytes)>) {
+        self.bed.reopen_with(Salvaged {
+            lost: Vec::from_iter(lost),
+            ..Salvaged::default()
+        });
+        self.opened = attached(self.bed.apply(Command::Attach(Box::new(attach_at(1_002)))));
+    }
+
     fn messages(&self) -> u64 {
         match self.bed.query(Query::QueueSize {
             session: session(),
@@ -256,6 +265,37 @@ fn a_queue_that_has_lost_rows_is_empty_once_the_rest_is_delivered() {
     });
     test.settle((1..10).chain(20..=300));
     assert_eq!((test.messages(), test.bed.rows(BODY)), (0, Vec::new()));
+}
+
+#[test]
+fn a_full_queue_that_has_lost_all_messages_has_room_after_a_connect() {
+    let mut test = Test::new(Some(1)).detached();
+    test.bounds.messages = 5;
+    test.insert(5, "lost", Qos::AtLeastOnce);
+    let (prefix, incarnation) = (Prefix::new(&session()), test.opened.incarnation);
+    test.connect_without((1..=5).map(|seq| (BODY, prefix.entry(incarnation, seq))));
+    test.bed.reopen();
+    let effects = test.insert(1, "m", Qos::AtLeastOnce);
+    assert!(
+        effects
+            .iter()
+            .any(|it| matches!(it, Effect::Deliver { delivery, .. } if delivery.seq == 6))
+    );
+    assert_eq!(test.messages(), 1);
+}
+
+#[test]
+fn a_new_session_does_not_inherit_the_totals_of_a_lost_one() {
+    let mut test = Test::new(Some(8));
+    test.insert(30, "lost", Qos::AtLeastOnce);
+    test.settle(1..10);
+    test.connect_without([(META, Prefix::new(&session()).meta())]);
+    let mut command = insert(test.opened.incarnation, "m", Qos::AtLeastOnce);
+    command.bounds = test.bounds;
+    test.bed.apply(Command::Insert(command));
+    test.bed.reopen();
+    let opened = attached(test.bed.apply(Command::Attach(Box::new(attach_at(1_003)))));
+    assert_eq!(opened.first_seq..opened.next_seq, 1..2);
 }
 
 #[test]
