@@ -17,7 +17,8 @@ use std::{
 
 use bytes::Bytes;
 use fjall::{
-    CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable, SeqNo,
+    AbstractTree as _, CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable,
+    SeqNo,
     compaction::Leveled,
     config::{CompressionPolicy, PartitioningPolicy},
 };
@@ -404,6 +405,13 @@ impl Read for Disk {
 
     fn removed(&self, ks: Keyspace) -> u64 {
         self.tables.tombstones(ks)
+    }
+
+    fn waypoint(&self, ks: Keyspace, key: &[u8]) -> Option<Bytes> {
+        let version = self.tables.rows(ks).ok()?.tree.current_version();
+        let all = version.iter_tables().filter_map(detached::waypoint_of);
+        let next = all.filter(|it| it[..] > *key).min()?;
+        Some(Bytes::from(next.clone()))
     }
 }
 

@@ -62,7 +62,7 @@ pub trait Read: Send + Sync {
     /// replaced tables on disk. Afterwards `get` costs as much as a `range`. Other readers ignore the call.
     fn detach(&mut self, _keyspaces: &[Keyspace]) {}
 
-    /// A key after `key` up to which a scan reads only a few tables; only detached snapshots know such keys. Without this
+    /// A key after `key` up to which a scan reads only a few tables; a snapshot must be detached first. Without this
     /// bound, a scan may skip gigabytes of deleted rows before it returns the next row.
     fn waypoint(&self, _ks: Keyspace, _key: &[u8]) -> Option<Bytes> {
         None

@@ -180,6 +180,8 @@ impl Core {
                 Some(after) => Bound::Excluded(&after[..]),
                 None => start,
             };
+            let waypoint = bounds.waypoint(read, *ks, walk.after.as_deref());
+            let end = waypoint.as_deref().map_or(end, Bound::Included);
             let mut last = None;
             for row in read.range(*ks, start, end, Direction::Forward) {
                 let (key, value) = row?;
@@ -194,6 +196,11 @@ impl Core {
             }
             if *rows == 0 || *bytes == 0 {
                 walk.after = last.or_else(|| walk.after.take());
+                return Ok(false);
+            }
+            if waypoint.is_some() {
+                // The scan may have skipped a whole table of deleted rows, which is enough for one tick.
+                (walk.after, *rows) = (waypoint, 0);
                 return Ok(false);
             }
             walk.keyspace += 1;

@@ -19,6 +19,7 @@ mod recovery;
 mod size;
 mod sleep;
 mod split;
+mod waypoints;
 
 const RANGE: RangeId = RangeId(3);
 
@@ -46,6 +47,8 @@ struct Cluster {
     away: Option<usize>,
     /// Whether no sync ends.
     disks_hang: bool,
+    /// A node whose scans must end at waypoints.
+    with_waypoints: Option<usize>,
     /// Nodes that do not run.
     dead: Vec<usize>,
     /// Nodes that have led the range at any time.
@@ -88,6 +91,7 @@ impl Cluster {
             events: Vec::new(),
             away: None,
             disks_hang: false,
+            with_waypoints: None,
             dead: Vec::new(),
             led: BTreeSet::new(),
             hashings: Vec::new(),
@@ -108,7 +112,11 @@ impl Cluster {
             return false;
         };
         let (core, disk, _) = &mut self.nodes[at];
-        let mut work = core.turn(disk);
+        let mut work = if self.with_waypoints == Some(at) {
+            core.turn(&waypoints::Waypoints(disk))
+        } else {
+            core.turn(disk)
+        };
         self.events.append(&mut work.events);
         (self.hashings).extend(work.hashings.drain(..).map(|one| (at, one)));
         disk.0.write(std::mem::take(&mut work.batch)).unwrap();

@@ -19,7 +19,7 @@ use crate::group::{AppendAccepted, Body, Position};
 use crate::rows::log;
 use crate::rows::meta::{self, Progress};
 use crate::rows::streams::{self, Streams};
-use crate::{Bounds, Coprocessor, ExecuteError, KV_META, KV_STAGING, OpenError, prefix_end};
+use crate::{Bounds, Coprocessor, ExecuteError, KV_META, KV_STAGING, OpenError};
 
 const VERSION: u8 = 1;
 
@@ -46,7 +46,7 @@ pub(super) enum Cleared {
     Some,
 }
 
-/// Where a step ended: the keyspace, and the last row that was removed there. Without this, the
+/// Where a step ended: the keyspace, and the key up to which rows are removed. Without this, the
 /// engine would have to skip all removed rows again in the next step.
 pub(super) type Resume = Option<(Keyspace, Option<Bytes>)>;
 
@@ -69,26 +69,25 @@ impl Step {
         }
     }
 
-    /// Reads the next rows that are to be removed, up to the limits of the step.
+    /// Reads the next rows that are to be removed, up to the limits of the step or a [waypoint](Read::waypoint).
     fn take(
         &mut self,
         read: &dyn Read,
         ks: Keyspace,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
+        bounds: &Bounds,
     ) -> Result<(Vec<(Bytes, Bytes)>, Cleared), StorageError> {
         let resume = self.resume.take().filter(|(before, _)| *before == ks);
-        let start = match &resume {
-            Some((_, Some(key))) => Bound::Excluded(&key[..]),
-            _ => start,
-        };
+        let after = resume.and_then(|(_, key)| key);
+        let waypoint = bounds.waypoint(read, ks, after.as_deref());
+        let (start, end) = bounds.walk();
+        let start = after.as_deref().map_or(start, Bound::Excluded);
+        let end = waypoint.as_deref().map_or(end, Bound::Included);
         let mut taken: Vec<(Bytes, Bytes)> = Vec::new();
         for row in read.range(ks, start, end, Direction::Forward) {
             if self.rows == 0 || self.bytes == 0 {
                 // A copy: a slice would keep the engine's whole block in memory.
                 let last = taken.last().map(|(key, _)| Bytes::copy_from_slice(key));
-                let before = || resume.as_ref().and_then(|(_, key)| key.clone());
-                self.resume = Some((ks, last.or_else(before)));
+                self.resume = Some((ks, last.or(after)));
                 return Ok((taken, Cleared::Some));
             }
             let (key, value) = row?;
@@ -96,6 +95,10 @@ impl Step {
             self.bytes = self.bytes.saturating_sub(key.len() + value.len());
             self.taken += key.len() + value.len();
             taken.push((key, value));
+        }
+        if waypoint.is_some() {
+            self.resume = Some((ks, waypoint));
+            return Ok((taken, Cleared::Some));
         }
         Ok((taken, Cleared::All))
     }
@@ -152,11 +155,21 @@ fn unstage(key: &[u8], value: Bytes) -> Result<Vec<RowRecord>, record::RecordErr
     }
 }
 
+/// The keys of a range's staged rows.
+fn staged_bounds(range: RangeId) -> Bounds {
+    let key = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
+    Bounds {
+        start: key(range.0),
+        end: range.0.checked_add(1).map(key),
+    }
+}
+
+/// Whether staged rows may exist. Among many deleted ones, only the steps of [`clear_staged`] find out.
 pub(super) fn has_staged_rows(read: &dyn Read, range: RangeId) -> Result<bool, StorageError> {
-    let start = range.0.to_be_bytes();
-    let end = prefix_end(&start);
-    let first = read.seek(KV_STAGING, &start, end.as_ref().map(Vec::as_slice))?;
-    Ok(first.is_some())
+    let bounds = staged_bounds(range);
+    let (_, end) = bounds.walk();
+    Ok(bounds.waypoint(read, KV_STAGING, None).is_some()
+        || read.seek(KV_STAGING, &bounds.start, end)?.is_some())
 }
 
 /// Stages the rows of a piece one by one, as release 0.3.0 expects them. Returns the number of bytes.
@@ -196,10 +209,7 @@ fn take_staged(
     range: RangeId,
     step: &mut Step,
 ) -> Result<(Vec<(Bytes, Bytes)>, Cleared), StorageError> {
-    let start = range.0.to_be_bytes();
-    let end = prefix_end(&start);
-    let end = end.as_ref().map(Vec::as_slice);
-    step.take(read, KV_STAGING, Bound::Included(&start), end)
+    step.take(read, KV_STAGING, &staged_bounds(range))
 }
 
 impl<C: Coprocessor> Replica<C> {
@@ -360,8 +370,11 @@ impl<C: Coprocessor> Replica<C> {
             return Ok(AfterTurn::More);
         }
         let bounds = &self.descriptor.bounds;
-        if clear(read, bounds, C::KEYSPACES, &mut step, &mut out.batch)? == Cleared::Some
-            || clear_staged(read, range, &mut step, &mut out.batch)? == Cleared::Some
+        // Each of the two scans must run only once, because a step remembers only one position.
+        self.has_staged_rows = self.has_staged_rows
+            && clear_staged(read, range, &mut step, &mut out.batch)? == Cleared::Some;
+        if self.has_staged_rows
+            || clear(read, bounds, C::KEYSPACES, &mut step, &mut out.batch)? == Cleared::Some
         {
             self.end_step(step, out);
             return Ok(AfterTurn::More);
@@ -400,11 +413,10 @@ fn clear(
     step: &mut Step,
     batch: &mut WriteBatch,
 ) -> Result<Cleared, StorageError> {
-    let (start, end) = bounds.walk();
     let reached = |ks: &&Keyspace| step.resume.as_ref().is_none_or(|(at, _)| at == *ks);
     let first = keyspaces.iter().position(|ks| reached(&ks)).unwrap_or(0);
     for ks in &keyspaces[first..] {
-        let (rows, cleared) = step.take(read, *ks, start, end)?;
+        let (rows, cleared) = step.take(read, *ks, bounds)?;
         for (key, _) in rows {
             batch.delete(*ks, key);
         }

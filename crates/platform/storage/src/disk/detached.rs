@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use fjall::{AbstractTree as _, SeqNo, Snapshot};
-use lsm_tree::{InternalValue, TableId, Tree};
+use lsm_tree::{InternalValue, TableId, Tree, UserKey};
 
 use super::{Table, Tables, checksums::Suspicion, retired::Retired};
 use crate::engine::{Bounds, is_possible_key};
@@ -17,6 +17,12 @@ use crate::{Direction, Keyspace, Rows, StorageError};
 
 /// Size from which the end of a table is a [waypoint](crate::Read::waypoint).
 const WAYPOINT_BYTES: u64 = 1 << 20;
+
+/// The last key of a table, if the table is large.
+pub(super) fn waypoint_of(table: &lsm_tree::Table) -> Option<&UserKey> {
+    let key = table.metadata.key_range.max();
+    (table.metadata.file_size >= WAYPOINT_BYTES && is_possible_key(key)).then_some(key)
+}
 
 type Entries = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
 
@@ -94,9 +100,8 @@ impl Version {
         };
         // The tables of `version` are private. The current ones are the same, or have their rows.
         let mut waypoints: Vec<_> = (tree.current_version().iter_tables())
-            .filter(|table| table.metadata.file_size >= WAYPOINT_BYTES)
-            .map(|table| Bytes::from(table.metadata.key_range.max().clone()))
-            .filter(|key| is_possible_key(key))
+            .filter_map(waypoint_of)
+            .map(|key| Bytes::from(key.clone()))
             .collect();
         waypoints.sort_unstable();
         Self {

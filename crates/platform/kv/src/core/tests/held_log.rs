@@ -12,7 +12,7 @@ use crate::rows::{log, meta};
 const HELD_BYTES: u64 = 2_500;
 
 /// The node that lags.
-const LATE: usize = 2;
+pub(super) const LATE: usize = 2;
 
 impl Cluster {
     /// Three nodes, of which [`LATE`] is down. Returns the leader too.
@@ -25,7 +25,7 @@ impl Cluster {
     }
 
     /// [`LATE`] has fetched a part of a snapshot, one row per tick.
-    fn with_copy() -> (Self, usize) {
+    pub(super) fn with_copy() -> (Self, usize) {
         let (mut cluster, leader) = Self::with_short_logs();
         cluster.put_rows(leader, 0..120);
         cluster.nodes[leader].0.split_large(RANGE, u64::MAX);
@@ -55,7 +55,7 @@ impl Cluster {
         self.ticks(1);
     }
 
-    fn stored(&self, node: usize, ks: Keyspace) -> usize {
+    pub(super) fn stored(&self, node: usize, ks: Keyspace) -> usize {
         self.nodes[node]
             .1
             .0
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// The rows of [`LATE`], and the snapshots that it has installed.
-    fn late(&self) -> (usize, u64) {
+    pub(super) fn late(&self) -> (usize, u64) {
         (
             self.stored(LATE, TOY),
             self.nodes[LATE].0.status(RANGE).unwrap().installed,

@@ -242,7 +242,7 @@ fn a_detached_snapshot_delays_only_the_compaction_of_its_own_tables() {
 }
 
 #[test]
-fn a_detached_snapshot_has_waypoints_among_deleted_rows() {
+fn the_engine_and_a_detached_snapshot_have_waypoints_among_deleted_rows() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::open(folder.path());
     for rows in [0..2, 2..4] {
@@ -255,6 +255,8 @@ fn a_detached_snapshot_has_waypoints_among_deleted_rows() {
     let next = |key: &Bytes| snapshot.waypoint(QUEUES, key);
     let found: Vec<_> = iter::successors(next(&Bytes::new()), next).collect();
     assert_eq!(found, [1_u64, 3].map(|row| row.to_be_bytes().to_vec()));
+    let next = |key: &Bytes| node.disk.waypoint(QUEUES, key);
+    assert!(iter::successors(next(&Bytes::new()), next).eq(found));
 }
 
 #[test]
