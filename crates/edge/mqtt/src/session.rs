@@ -252,9 +252,17 @@ impl Session {
         }
     }
 
-    /// Whether the window has places for `count` further messages of a transient session.
+    /// Whether the window has places for `count` further messages of a transient session. It has none while a
+    /// [forbidden](FilterRequest::forbidden) subscription waits for its removal.
     #[inline]
     pub(crate) fn has_window_for(&self, qos: Qos, count: usize) -> bool {
+        if self
+            .filter_request
+            .as_ref()
+            .is_some_and(|it| !it.forbidden.is_empty())
+        {
+            return false;
+        }
         qos == Qos::AtMostOnce
             || self.window.has_room_for(self.next_seq, count)
                 && self.shares.as_ref().is_none_or(|shares| {

@@ -96,6 +96,8 @@ impl Client<'_, Connected> {
             is_delayed: false,
             first_open: 0,
             reserved: Vec::new(),
+            has_new_rules: false,
+            forbidden: Default::default(),
         }));
         // A filter may have been granted by rules that are newer than the session's last review.
         self.note_acl();

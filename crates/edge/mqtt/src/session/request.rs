@@ -1,5 +1,7 @@
 //! A SUBSCRIBE or UNSUBSCRIBE that is being processed.
 
+use std::collections::BTreeSet;
+
 use bifrust_model::{EventKind, RetainHandling, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::Action;
@@ -26,6 +28,11 @@ pub(crate) struct FilterRequest {
     pub(crate) first_open: usize,
     /// Room for the new filters of a persistent session, until they are stored.
     pub(crate) reserved: Vec<Reservation>,
+    /// Whether the rules of a transient session have changed during the request.
+    pub(crate) has_new_rules: bool,
+    /// The filters that these rules forbid. Their routes may be changing, so they stay until the request ends, and the
+    /// session's messages wait in its queue until then.
+    pub(crate) forbidden: BTreeSet<TopicFilter>,
 }
 
 impl FilterRequest {

@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
-use crate::client::{ack, staying, unmatched, unsubscribe};
+use crate::client::{ack, staying, subscribe, unmatched, unsubscribe};
 use crate::node::{Client, Node, TICK_MS};
 
 pub(crate) fn resume(node: &Node, window: u16) -> Client {
@@ -89,6 +89,44 @@ fn a_transient_subscription_wakes_unless_the_client_has_removed_it() {
         expect(&mut client, "a2");
         leaving.expect_nothing();
     }
+}
+
+#[test]
+fn a_waiting_subscribe_does_not_delay_the_loss_of_a_right() {
+    for (is_persistent, is_late) in [(false, false), (false, true), (true, false)] {
+        let node = Node::start().upgraded(&[]);
+        let mut client = subscribed(if is_persistent {
+            resume(&node, 9)
+        } else {
+            node.client("c")
+        });
+        node.provider.delay();
+        client.send(&subscribe("c", Default::default(), None));
+        node.pass(TICK_MS);
+        node.provider.stop_delaying();
+        node.provider.defer(is_late);
+        forbid(&node);
+        node.client("p").publish("a", Qos::AtMostOnce, 0, "a0");
+        publish(&node, "a1 b1");
+        assert_eq!(node.provider.answer(true), 1);
+        assert!(matches!(client.read(), Packet::Suback(_)));
+        expect(&mut client, "b1");
+        allow(&node);
+        publish(&node, "a2");
+        expect(&mut client, if is_persistent { "a1 a2" } else { "a2" });
+    }
+}
+
+#[test]
+fn a_waiting_subscribe_does_not_keep_a_removed_user_connected() {
+    let node = Node::start();
+    let mut client = node.client("c");
+    node.provider.delay();
+    client.send(&subscribe("c", Default::default(), None));
+    node.pass(TICK_MS);
+    node.provider.ban("c");
+    node.pass(TICK_MS);
+    assert_eq!(node.count(EventKind::NotAuthorizedClient), 1);
 }
 
 #[test]

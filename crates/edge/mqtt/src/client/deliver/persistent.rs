@@ -68,7 +68,8 @@ impl Client<'_, Connected> {
                 scans.note_delivery(&message, delivery.source);
             }
         }
-        if self.state.dormancy().is_some() {
+        if self.state.dormancy().is_some() || self.state.recheck().is_some_and(|it| it.is_outdated)
+        {
             self.state.queue.doubt_all();
         }
         self.mark_dirty();

@@ -55,7 +55,7 @@ impl Client<'_, Connected> {
             Asker::Client { token } => self.state.acks.ready_with(token, kind),
             Asker::Waking { .. } => {
                 self.resume(Pause::Filters);
-                return self.review().map(drop);
+                return self.review_after_request(request.has_new_rules, request.forbidden);
             }
             Asker::Operator { tell, .. } => tell(outcome(request.operation, &request.items)),
         }
@@ -85,8 +85,7 @@ impl Client<'_, Connected> {
             self.scan_granted(request.items, begun);
         }
         self.resume(Pause::Filters);
-        self.review()?;
-        Ok(())
+        self.review_after_request(request.has_new_rules, request.forbidden)
     }
 
     /// Reports each subscription that was granted or removed.

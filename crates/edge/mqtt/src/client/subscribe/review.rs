@@ -2,6 +2,8 @@
 //! access, and makes forbidden subscriptions [dormant](super::dormant). A session that refuses publishers must lose no
 //! message, so it keeps its subscriptions and its queue, and loses its connection instead.
 
+use std::collections::BTreeSet;
+
 use bifrust_inbox::{InboxError, ListedSubscription, SessionLimits};
 use bifrust_model::{EventKind, Subscription, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
@@ -12,6 +14,7 @@ use crate::connection::ending::Ending;
 use crate::mailbox::Completion;
 use crate::session::grant::JudgedBy;
 use crate::session::recheck::Recheck;
+use crate::session::request::Operation;
 
 impl Client<'_, Connected> {
     /// Applies to a client what has changed since its last check. Returns the number of filters
@@ -19,11 +22,6 @@ impl Client<'_, Connected> {
     pub(crate) fn review(&mut self) -> Result<usize, Ending> {
         let auth = self.cx.edge.services.auth.clone();
         let version = auth.version();
-        // While a SUBSCRIBE is being processed, the list of filters is not final. The end of that
-        // request calls this function again.
-        if self.state.filter_request.is_some() {
-            return Ok(0);
-        }
         let before = self.state.judged_by.version(version);
         self.state.judged_by = JudgedBy::new(version);
         let review = match self.state.review_grant() {
@@ -50,14 +48,7 @@ impl Client<'_, Connected> {
                 self.review_stored();
                 Ok(1)
             }
-            Review::NewRules => {
-                let active = self.state.subscriptions.all();
-                let dormant: Vec<_> = self.state.dormant_subscriptions().collect();
-                let count = active.len() + dormant.len();
-                self.judge_again(active.into_iter().map(Into::into).collect())?;
-                self.wake_transient(dormant)?;
-                Ok(count)
-            }
+            Review::NewRules => self.review_transient(),
             Review::Revoked => Err(Ending::of(
                 EventKind::NotAuthorizedClient,
                 ReasonCode::NOT_AUTHORIZED,
@@ -68,6 +59,43 @@ impl Client<'_, Connected> {
                 },
             )),
         }
+    }
+
+    /// Judges the subscriptions of a transient session, including those that a SUBSCRIBE is about to add.
+    fn review_transient(&mut self) -> Result<usize, Ending> {
+        let mut active = self.state.subscriptions.all();
+        if let Some(request) = &mut self.state.filter_request {
+            request.has_new_rules = true;
+            if request.operation == Operation::Subscribe {
+                active.extend(request.items.iter().filter_map(|item| {
+                    let (filter, options) = (item.undecided()?.clone(), item.options);
+                    Some(Subscription { filter, options })
+                }));
+            }
+        }
+        let dormant: Vec<_> = self.state.dormant_subscriptions().collect();
+        let count = active.len() + dormant.len();
+        self.judge_again(active.into_iter().map(Into::into).collect())?;
+        self.wake_transient(dormant)?;
+        Ok(count)
+    }
+
+    /// Applies what has waited for the end of a SUBSCRIBE or UNSUBSCRIBE.
+    pub(super) fn review_after_request(
+        &mut self,
+        has_new_rules: bool,
+        forbidden: BTreeSet<TopicFilter>,
+    ) -> Result<(), Ending> {
+        if has_new_rules || !forbidden.is_empty() {
+            let refused = forbidden.into_iter().filter_map(|filter| {
+                let options = self.state.subscriptions.get(&filter)?;
+                Some(Subscription { filter, options })
+            });
+            self.take_away(refused.collect());
+            self.mark_dirty();
+            self.review_transient()?;
+        }
+        self.review().map(drop)
     }
 
     /// Judges the subscriptions of a persistent session. Only one review runs at a time, so that a late answer under
@@ -189,7 +217,15 @@ impl Client<'_, Connected> {
         Ok(())
     }
 
-    fn take_away(&mut self, refused: Vec<Subscription>) {
+    fn take_away(&mut self, mut refused: Vec<Subscription>) {
+        if self.state.persistent.is_none() {
+            if let Some(request) = &mut self.state.filter_request {
+                return request
+                    .forbidden
+                    .extend(refused.into_iter().map(|it| it.filter));
+            }
+            refused.retain(|it| self.state.subscriptions.get(&it.filter).is_some());
+        }
         if refused.is_empty() {
             return;
         }
