@@ -14,6 +14,9 @@ use crate::{
     SessionRef, Sessions, StoredSession, Will,
 };
 
+/// Maximum number of reads of one peek. Each passes 1,024 expired entries.
+const PEEK_READS_MAX: u32 = 64;
+
 /// Subscriptions in the order of their filters, and the filter after which the list goes on.
 pub type SubscriptionPage = (Vec<ListedSubscription>, Option<TopicFilter>);
 
@@ -191,7 +194,7 @@ impl Inbox {
         limit: PageLimit,
         done: Then<Result<Vec<Delivery>, InboxError>>,
     ) {
-        let query = Query::Entries(Page {
+        let page = Page {
             session: session.key.clone(),
             incarnation: session.incarnation,
             from: 0,
@@ -199,9 +202,34 @@ impl Inbox {
             sent_before: 0,
             limit,
             now_ms: self.hub().clock.now_ms(),
-        });
-        self.read(&session.key, query, done, |answer| match answer {
-            Answer::Entries { deliveries, .. } => Some(deliveries),
+        };
+        self.peek_from(page, PEEK_READS_MAX, done);
+    }
+
+    /// Reads on while pages have only expired entries.
+    fn peek_from(&self, page: Page, reads: u32, done: Then<Result<Vec<Delivery>, InboxError>>) {
+        let (inbox, key, query) = (
+            self.clone(),
+            page.session.clone(),
+            Query::Entries(page.clone()),
+        );
+        let answered = move |result: Result<(Vec<Delivery>, Option<u64>), InboxError>| match result
+        {
+            Ok((_, Some(from))) if reads > 1 => {
+                inbox.peek_from(Page { from, ..page }, reads - 1, done)
+            }
+            result => done(result.map(|(deliveries, _)| deliveries)),
+        };
+        self.read(&key, query, Box::new(answered), |answer| match answer {
+            Answer::Entries {
+                deliveries,
+                expired,
+                next,
+                ..
+            } => {
+                let from = (deliveries.is_empty() && !expired.is_empty()).then_some(next);
+                Some((deliveries, from))
+            }
             _ => None,
         });
     }

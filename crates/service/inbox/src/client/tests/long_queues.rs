@@ -6,6 +6,30 @@ use super::*;
 use crate::schema::EntryHeader;
 use crate::store::{Insert, Target};
 
+/// Queues messages as cluster version 5 does, without an index.
+fn insert_copies(
+    bed: &Bed,
+    session: &SessionRef,
+    opened: &Opened,
+    message: Message,
+    copies: usize,
+) {
+    let target = Target {
+        header: EntryHeader::of(&message, &session.client, &[options(1)]).unwrap(),
+        client: session.client.clone(),
+        incarnation: opened.incarnation,
+    };
+    let insert = Command::Insert(Insert {
+        tenant: bed.tenant.number,
+        message: Arc::new(message),
+        key: None,
+        bounds: bounds(&Settings::default()),
+        targets: vec![target; copies],
+        is_stored_once: Default::default(),
+    });
+    wait(|done| bed.inbox.execute(&session.key(), insert, done)).unwrap();
+}
+
 /// The gauges are `bifrust_inbox_long_queues`, `bifrust_inbox_long_queue_age_seconds` and
 /// `bifrust_inbox_long_queue_fill_percent`.
 #[test]
@@ -18,20 +42,7 @@ fn a_long_queue_of_an_earlier_version_is_indexed_measured_and_counted() {
             stamp: bed.node.clock().stamp(),
             ..message("m", 1)
         };
-        let target = Target {
-            header: EntryHeader::of(&message, &session.client, &[options(1)]).unwrap(),
-            client: session.client.clone(),
-            incarnation: opened.incarnation,
-        };
-        let insert = Command::Insert(Insert {
-            tenant: bed.tenant.number,
-            message: Arc::new(message),
-            key: None,
-            bounds: bounds(&Settings::default()),
-            targets: vec![target; copies],
-            is_stored_once: Default::default(),
-        });
-        wait(|done| bed.inbox.execute(&session.key(), insert, done)).unwrap();
+        insert_copies(&bed, &session, &opened, message, copies);
     }
     clocks.pass(100_000);
     let bed = bed.restart();
@@ -63,4 +74,23 @@ fn a_long_queue_of_an_earlier_version_is_indexed_measured_and_counted() {
     });
     assert_eq!(census(), 3);
     wait_for([0; 3]);
+}
+
+#[test]
+fn a_peek_passes_expired_messages_that_are_not_purged_yet() {
+    let bed = Bed::new();
+    let (session, opened) = bed.attach(bed.open("c"));
+    bed.detach(&session, Cause::Normal, None);
+    for (text, expiry_seconds, copies) in [("old", Some(1), 2_100), ("new", None, 1)] {
+        let message = Message {
+            expiry_seconds,
+            ..message(text, 1)
+        };
+        insert_copies(&bed, &session, &opened, message, copies);
+    }
+    let stored = wait(|done| bed.inbox.stored_session(&session.key(), done))
+        .unwrap()
+        .unwrap();
+    let found = wait(|done| bed.inbox.peek(&stored, ALL, done)).unwrap();
+    assert_eq!(texts(&found), ["new"]);
 }
