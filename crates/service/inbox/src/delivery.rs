@@ -83,6 +83,65 @@ pub struct Fetched {
     pub next: u64,
     /// Whether there are already entries at `next` or later.
     pub more: bool,
+    /// The held entries that [`fetch_skipping`](crate::Inbox::fetch_skipping) has left out.
+    pub skipped: Option<Box<Skipped>>,
+}
+
+/// A summary of held entries that were not read. It takes at most 16 KiB.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Skipped {
+    /// Number of entries.
+    pub count: usize,
+    /// Two bits for each packet identifier: whether an entry with QoS 1 has it, and whether one with QoS 2 has it.
+    pub(crate) ids: Vec<u64>,
+}
+
+impl Skipped {
+    /// The word and the first bit of an entry's packet identifier.
+    fn place(seq: u64) -> (usize, u16) {
+        let id = packet_id(seq);
+        (usize::from(id / 32), id % 32 * 2)
+    }
+
+    fn grow(&mut self, words: usize) {
+        if self.ids.len() < words {
+            self.ids
+                .reserve_exact(words.next_power_of_two() - self.ids.len());
+            self.ids.resize(words, 0);
+        }
+    }
+
+    /// Adds the entry at this position.
+    pub fn add(&mut self, seq: u64, qos: Qos) {
+        let (word, bit) = Self::place(seq);
+        self.grow(word + 1);
+        self.ids[word] |= u64::from(qos.level()) << bit;
+        self.count += 1;
+    }
+
+    /// Adds the entries of another summary.
+    pub fn merge(&mut self, other: &Self) {
+        self.grow(other.ids.len());
+        for (word, more) in self.ids.iter_mut().zip(&other.ids) {
+            *word |= more;
+        }
+        self.count = self.count.saturating_add(other.count);
+    }
+
+    /// The highest QoS of the entries that have the packet identifier of this position. QoS 0 has no identifier.
+    pub fn qos_with_id_of(&self, seq: u64) -> Option<Qos> {
+        let (word, bit) = Self::place(seq);
+        match (self.ids.get(word)? >> bit) & 3 {
+            0 => None,
+            1 => Some(Qos::AtLeastOnce),
+            _ => Some(Qos::ExactlyOnce),
+        }
+    }
+
+    /// Memory in bytes.
+    pub fn bytes(&self) -> usize {
+        self.ids.capacity() * size_of::<u64>()
+    }
 }
 
 /// Receives the entries of online sessions as soon as they are durable.

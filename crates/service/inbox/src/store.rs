@@ -25,6 +25,7 @@ mod query;
 mod queue;
 mod reconcile;
 mod settle;
+mod skipping;
 mod subscribe;
 mod sweep;
 mod take_over;

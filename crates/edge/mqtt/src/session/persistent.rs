@@ -214,6 +214,10 @@ impl Persistent {
         if !self.is_behind || is_busy || !self.is_low() || !self.has_memory(pace) {
             return None;
         }
+        // Otherwise a loaded entry could wait for the packet identifier of a later one that is skipped.
+        if self.wants_to_skip() && !self.ready.is_empty() {
+            return None;
+        }
         let bytes = if self.loan.is_over() {
             SHORT_BYTES
         } else {

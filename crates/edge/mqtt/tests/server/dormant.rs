@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
-use crate::client::{ack, staying, subscribe, unmatched, unsubscribe};
+use crate::client::{ack, numbered, staying, subscribe, unmatched, unsubscribe};
 use crate::node::{Client, Node, TICK_MS};
 
 pub(crate) fn resume(node: &Node, window: u16) -> Client {
@@ -395,4 +395,36 @@ fn rights_that_come_and_go_lose_and_reorder_nothing() {
         }
         assert_eq!(got, sent, "seed {seed}");
     }
+}
+
+/// Publishes this many hundreds of messages to `a`.
+fn publish_hundreds(node: &Node, hundreds: u16) {
+    let mut publisher = node.client("p");
+    for ids in (0..hundreds).map(|it| it * 100 + 1..=it * 100 + 100) {
+        publisher.send_all(&numbered("a", Qos::AtLeastOnce, ids.clone()));
+        publisher.expect_pubacks(ids);
+    }
+}
+
+#[test]
+fn a_connection_skips_many_held_messages_in_few_reads_and_gets_them_later() {
+    let (node, client) = holding(1_000);
+    client.close();
+    for word in ["b1", "b2"] {
+        publish_hundreds(&node, 22);
+        publish(&node, word);
+    }
+    node.delay_sessions(1);
+    let mut client = node.begin(staying(Version::V5, "c"));
+    node.pass(10_000);
+    node.delay_sessions(0);
+    client.read_connack();
+    expect(&mut client, "b1 b2");
+    assert!(node.delayed_queries() < 10, "{}", node.delayed_queries());
+    allow(&node);
+    for id in (1..=4_402).filter(|id| *id != 2_202) {
+        assert_eq!(client.read_publish().packet_id.unwrap().get(), id);
+        client.send(&Packet::Puback(ack(id)));
+    }
+    client.expect_nothing();
 }

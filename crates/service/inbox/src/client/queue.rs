@@ -33,6 +33,29 @@ impl Inbox {
         limit: PageLimit,
         done: Then<Result<Fetched, InboxError>>,
     ) {
+        self.read_page(session, from, limit, false, done);
+    }
+
+    /// Like [`Self::fetch`], but may leave out held entries that match only dormant subscriptions. The caller has to read
+    /// the queue again when its subscriptions change.
+    pub fn fetch_skipping(
+        &self,
+        session: &SessionRef,
+        from: u64,
+        limit: PageLimit,
+        done: Then<Result<Fetched, InboxError>>,
+    ) {
+        self.read_page(session, from, limit, self.hub().has_queue_index(), done);
+    }
+
+    fn read_page(
+        &self,
+        session: &SessionRef,
+        from: u64,
+        limit: PageLimit,
+        skips: bool,
+        done: Then<Result<Fetched, InboxError>>,
+    ) {
         let key = session.key();
         let Some(session_state) = self.hub().online.session_state(&key, session.epoch) else {
             return done(Err(InboxError::Fenced));
@@ -41,7 +64,12 @@ impl Inbox {
             return self.fetched(session, Vec::new(), from, done);
         }
         let prefix = Prefix::new(&key);
-        let query = Query::Entries(Page {
+        let kind = if skips {
+            Query::Skipping
+        } else {
+            Query::Entries
+        };
+        let query = kind(Page {
             session: key,
             incarnation: session_state.incarnation,
             from,
@@ -56,14 +84,20 @@ impl Inbox {
                 deliveries,
                 expired,
                 next,
+                skipped,
             }) => {
                 if let Some(change) = session_state.may_lack {
                     let (online, key) = (&inbox.hub().online, session.key());
                     online.note_durable(&key, session.epoch, next);
-                    if deliveries.is_empty() && expired.is_empty() {
+                    // A page that skips can be empty before the end of the queue.
+                    if !skips && deliveries.is_empty() && expired.is_empty() {
                         online.has_caught_up(&key, session.epoch, change);
                     }
                 }
+                let done: Then<Result<Fetched, InboxError>> = match skipped.0 {
+                    None => done,
+                    skipped => Box::new(move |page| done(page.map(|it| Fetched { skipped, ..it }))),
+                };
                 inbox.settle_expired(&session, expired, deliveries, next, done);
             }
             Ok(_) => done(Err(InboxError::Unknown)),
@@ -113,6 +147,7 @@ impl Inbox {
                 deliveries,
                 next,
                 more: next < session_state.durable_next || session_state.may_lack.is_some(),
+                skipped: None,
             }),
             None => Err(InboxError::Fenced),
         });

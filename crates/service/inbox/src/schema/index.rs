@@ -30,6 +30,9 @@ pub(crate) struct IndexRoot {
     /// Set while the queue is long.
     #[prost(message, optional, tag = "3")]
     pub(crate) totals: Option<Totals>,
+    /// Held entries from this number on match dormant subscriptions and no others. Earlier marks may be outdated.
+    #[prost(uint64, tag = "4")]
+    pub(crate) exact_from: u64,
 }
 
 impl Block {
@@ -83,7 +86,7 @@ mod tests {
         #[test]
         fn the_index_survives_its_rows(due_ms: Option<u64>, held: u64, dormant: u32) {
             let totals = due_ms.map(|end| Totals { end, bytes: held, ..Totals::default() });
-            let (block, root) = (Block { due_ms, held }, IndexRoot { due_ms, dormant, totals });
+            let (block, root) = (Block { due_ms, held }, IndexRoot { due_ms, dormant, totals, exact_from: held });
             prop_assert_eq!(Block::decode(block.encode()).unwrap(), block);
             prop_assert_eq!(IndexRoot::decode(root.encode()).unwrap(), root);
         }

@@ -2,7 +2,7 @@
 //!
 //! A held entry keeps its place in the queue. Its mark says that the entry was never sent, so it may expire or be
 //! dropped. The mark is no permission check: the connection judges each entry, and corrects the mark before it sends
-//! the entry or passes over it.
+//! the entry or passes over it. Only entries that the stored subscriptions prove dormant are [skipped](super::skipping).
 
 use bifrust_kv::Rows;
 use bifrust_model::{Topic, TopicFilter};
@@ -17,7 +17,7 @@ use crate::schema::{Block, Prefix, SUB, SubscriptionRow};
 
 /// With more subscriptions, an insert does not compare them with its topic, and leaves the mark to the connection.
 /// Commands depend on this number.
-const COMPARED_MAX: usize = 256;
+pub(super) const COMPARED_MAX: usize = 256;
 
 pub(super) fn set(heads: &mut Heads, rows: &mut Rows<'_>, command: &SetDormant) -> Reply {
     let Some(head) = heads.owned(rows, &command.session, command.epoch) else {
@@ -51,6 +51,10 @@ pub(super) fn hold(heads: &mut Heads, rows: &mut Rows<'_>, command: &Hold) -> Re
             None => gone.push(seq),
         }
     }
+    // After a request with an unknown outcome, the connection's subscriptions can differ from the stored ones.
+    if let Some(last) = command.marks.iter().filter(|it| it.1).map(|it| it.0).max() {
+        head.doubt_marks(rows, last.saturating_add(1));
+    }
     Reply::Gone(gone)
 }
 
@@ -69,6 +73,16 @@ impl Head {
             self.raise_sent_before(rows, self.sent_before(rows));
         }
         self.change_root(rows, |root| root.dormant = count);
+        if dormant < 0 {
+            self.doubt_marks(rows, self.tail.next_seq());
+        }
+    }
+
+    /// Records that held entries below this number may no longer belong only to dormant subscriptions.
+    pub(super) fn doubt_marks(&mut self, rows: &mut Rows<'_>, before: u64) {
+        if self.index.is_some() {
+            self.change_root(rows, |root| root.exact_from = root.exact_from.max(before));
+        }
     }
 
     pub(super) fn dormant_count(&self) -> u32 {
@@ -88,12 +102,17 @@ impl Head {
             return false;
         };
         let read = || read_filters(rows, &self.prefix, self.meta.incarnation);
-        let filters = index.filters.get_or_insert_with(read).iter();
-        let mut matching = filters
-            .filter(|(it, _)| it.matches(topic.as_str()))
-            .peekable();
-        matching.peek().is_some() && matching.all(|(_, is_dormant)| *is_dormant)
+        is_only_dormant(index.filters.get_or_insert_with(read), topic)
     }
+}
+
+/// Whether some of the filters match the topic, and all of these are dormant.
+pub(super) fn is_only_dormant(filters: &[(TopicFilter, bool)], topic: &Topic) -> bool {
+    let mut matching = filters
+        .iter()
+        .filter(|(it, _)| it.matches(topic.as_str()))
+        .peekable();
+    matching.peek().is_some() && matching.all(|(_, is_dormant)| *is_dormant)
 }
 
 /// Returns no filters if there are too many.

@@ -11,12 +11,12 @@ use bifrust_text::search::Search;
 use bytes::Bytes;
 
 use super::old_queues::{self, Survey};
-use super::{AtEnd, PublisherRecord, listing, movable};
+use super::{AtEnd, PublisherRecord, listing, movable, skipping};
 use crate::schema::{
     BODY, Block, DEADLINE, DeadlineKey, Entry, EntryRow, IndexRoot, META, PAYLOAD, Prefix, SUB,
     SessionDeadline, SubscriptionRow, WillDeadline, WillRow, number_at_end, parse_deadline,
 };
-use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Will};
+use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Skipped, Will};
 
 /// A page of a queue ends after this many expired entries, even if it has no others.
 const EXPIRED_MAX: usize = 1_024;
@@ -39,6 +39,8 @@ pub(crate) enum Query {
     },
     /// Reads a page of a session's queue.
     Entries(Page),
+    /// Like `Entries`, but may leave out entries of dormant subscriptions. Needs cluster version 6.
+    Skipping(Page),
     /// Reads the messages of shared subscriptions among the first entries of an ended session.
     Shared {
         session: SessionKey,
@@ -132,6 +134,8 @@ pub(crate) enum Answer {
         /// Entries whose message expired before it was sent, or whose payload was lost with damaged data.
         expired: Vec<u64>,
         next: u64,
+        /// Set only for [`Query::Skipping`].
+        skipped: AtEnd<Option<Box<Skipped>>>,
     },
     Shared(Vec<Entry>),
     Publishers(Vec<ClientId>),
@@ -206,6 +210,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             limit,
         } => subscriptions(read, &session, incarnation, after.as_ref(), limit),
         Query::Entries(page) => entries(read, &page),
+        Query::Skipping(page) => skipping::entries(read, page),
         Query::Shared {
             session,
             incarnation,
@@ -280,7 +285,7 @@ pub(crate) fn has_rows(read: &dyn Read, session: &SessionKey) -> Result<bool, St
     Ok(wills.next().transpose()?.is_some())
 }
 
-fn subscriptions(
+pub(super) fn subscriptions(
     read: &dyn Read,
     session: &SessionKey,
     incarnation: u64,
@@ -422,7 +427,7 @@ fn held_marks(
 /// A page of several entries stays below this size, so that a link can carry it whatever the size of its last message.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
+pub(super) fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     let prefix = Prefix::new(&page.session);
     let first = match page.from {
         0 => listing::first_seq(read, &prefix, page.incarnation)?,
@@ -430,18 +435,28 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     };
     let start = prefix.entry(page.incarnation, first);
     let end = prefix.entry(page.incarnation, page.before.max(first));
-    let mut deliveries = Vec::new();
-    let mut expired = Vec::new();
-    let (mut bytes, mut answer_bytes) = (0, 0);
-    let mut end_of_queue = page.from;
-    let mut is_held = held_marks(read, &prefix, page.incarnation);
-    let mut left_out = None;
     let rows = read.range(
         BODY,
         Bound::Included(&start),
         Bound::Excluded(&end),
         Direction::Forward,
     );
+    page_of(read, &prefix, page, rows)
+}
+
+/// Makes a page from the keys and values of entries.
+pub(super) fn page_of(
+    read: &dyn Read,
+    prefix: &Prefix,
+    page: &Page,
+    rows: impl Iterator<Item = Result<(Bytes, Bytes), StorageError>>,
+) -> Result<Answer, StorageError> {
+    let mut deliveries = Vec::new();
+    let mut expired = Vec::new();
+    let (mut bytes, mut answer_bytes) = (0, 0);
+    let mut end_of_queue = page.from;
+    let mut is_held = held_marks(read, prefix, page.incarnation);
+    let mut left_out = None;
     for row in rows {
         let (key, value) = row?;
         let seq =
@@ -486,6 +501,7 @@ fn entries(read: &dyn Read, page: &Page) -> Result<Answer, StorageError> {
     Ok(Answer::Entries {
         deliveries,
         expired,
+        skipped: AtEnd(None),
         next: left_out.unwrap_or_else(|| match page.before {
             u64::MAX => end_of_queue,
             before => before.max(page.from),

@@ -65,6 +65,9 @@ pub(super) fn add(
     }
     head.subscriptions = Some(count);
     head.note_subscriptions(rows, dormant);
+    if head.dormant_count() > 0 && results.contains(&Subscribed::New) {
+        head.doubt_marks(rows, head.tail.next_seq());
+    }
     Reply::Subscribed {
         results,
         was_unrouted: note_change(head, rows, command.stamp.0),

@@ -65,6 +65,7 @@ impl Client<'_, Connected> {
     /// Judges the entries again that were passed over.
     pub(crate) fn rewind(&mut self) {
         if let Some(persistent) = &mut self.state.persistent
+            && let reached = persistent.next()
             && persistent.rewind()
         {
             let end = persistent.sent_before();
@@ -74,7 +75,7 @@ impl Client<'_, Connected> {
                 .state
                 .scans
                 .get_or_insert_with(|| Box::new(Scans::new(end)));
-            scans.inserted(0, end);
+            scans.inserted(0, end.max(reached));
         }
     }
 }

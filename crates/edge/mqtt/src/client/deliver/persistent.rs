@@ -279,6 +279,8 @@ impl Client<'_, Connected> {
             return;
         }
         let reference = persistent.session.clone();
+        // The stored subscriptions decide what is skipped. During a review, they may lag behind a rewind.
+        let skips = fetch.is_some() && persistent.start_skipping() && !self.state.awaits_review();
         let inbox = &self.cx.edge.services.inbox;
         if let Some(settled) = settle {
             let results = settled.clone();
@@ -293,7 +295,11 @@ impl Client<'_, Connected> {
                 bytes: fetch.bytes,
             };
             let done = self.cx.reply(self.id, Completion::Fetched);
-            inbox.fetch(&reference, fetch.from, limit, done);
+            if skips {
+                inbox.fetch_skipping(&reference, fetch.from, limit, done);
+            } else {
+                inbox.fetch(&reference, fetch.from, limit, done);
+            }
         }
     }
 
@@ -307,7 +313,11 @@ impl Client<'_, Connected> {
                 deliveries,
                 next,
                 more,
+                skipped,
             }) => {
+                if let Some(skipped) = skipped {
+                    persistent.take_skipped(&skipped);
+                }
                 if let Some(scans) = &mut self.state.scans {
                     scans.note_entries(&deliveries);
                 }

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bifrust_inbox::Delivery;
+use bifrust_inbox::{Delivery, Skipped};
 use bifrust_model::Qos;
 
-use super::{Persistent, READY_MAX};
+use super::{Persistent, READY_LOW, READY_MAX};
 use crate::session::window::packet_id;
 
 #[derive(Default)]
@@ -15,6 +15,10 @@ pub(super) struct Passing {
     first: Option<u64>,
     /// The packet identifiers of the entries passed since then, each with its highest QoS.
     ids: BTreeMap<u16, Qos>,
+    /// The entries behind `first` that fetches have left out.
+    skipped: Skipped,
+    /// Whether entries were passed or skipped since the last fetch began.
+    has_just_passed: bool,
     /// The waiting entry for which `ids` were last read again.
     reread_for: Option<u64>,
     /// Passed entries without the mark "held": an earlier connection may have sent them, or they were just released.
@@ -28,7 +32,7 @@ pub(super) struct Passing {
 impl Passing {
     /// Estimated memory in bytes.
     pub(super) fn bytes(&self) -> usize {
-        (self.unheld.len() + self.marks.len() + self.ids.len()) * 16
+        (self.unheld.len() + self.marks.len() + self.ids.len()) * 16 + self.skipped.bytes()
     }
 }
 
@@ -40,6 +44,7 @@ impl Persistent {
         if let Some(delivery) = self.pop() {
             let passing = self.passing.get_or_insert_default();
             passing.first.get_or_insert(delivery.seq);
+            passing.has_just_passed = true;
             if delivery.qos > Qos::AtMostOnce {
                 let qos = passing
                     .ids
@@ -53,15 +58,42 @@ impl Persistent {
         }
     }
 
+    /// Whether the next fetch should leave out held entries. A passed entry always precedes them, so a rewind returns to
+    /// them too.
+    pub(super) fn wants_to_skip(&self) -> bool {
+        self.passing
+            .as_ref()
+            .is_some_and(|it| it.has_just_passed && it.first.is_some())
+            && self.end.saturating_sub(self.next) > READY_MAX as u64
+    }
+
+    /// Whether the fetch that has just begun may leave out held entries.
+    pub(crate) fn start_skipping(&mut self) -> bool {
+        let skips = self.wants_to_skip();
+        if let Some(passing) = &mut self.passing {
+            passing.has_just_passed = false;
+        }
+        skips
+    }
+
+    /// Records what a fetch has left out. Call this before [`Self::take_fetched`].
+    pub(crate) fn take_skipped(&mut self, skipped: &Skipped) {
+        if let Some(passing) = self.passing.as_mut().filter(|it| !it.is_fetch_stale) {
+            passing.skipped.merge(skipped);
+            // An ordinary fetch gets further if held entries are far apart.
+            passing.has_just_passed = skipped.count >= READY_LOW;
+        }
+    }
+
     /// Whether an entry has to wait because a passed one has its packet identifier. A client keeps the identifier of a
     /// QoS 2 message across connections, so it could take either message for a repetition of the other.
     pub(crate) fn has_passed_id_of(&self, delivery: &Delivery) -> bool {
-        let passed = self
-            .passing
-            .as_ref()
-            .and_then(|it| it.ids.get(&packet_id(delivery.seq)));
+        let passed = self.passing.as_ref().and_then(|it| {
+            let passed = it.ids.get(&packet_id(delivery.seq)).copied();
+            passed.max(it.skipped.qos_with_id_of(delivery.seq))
+        });
         passed.is_some_and(|qos| {
-            delivery.qos > Qos::AtMostOnce && delivery.qos.max(*qos) == Qos::ExactlyOnce
+            delivery.qos > Qos::AtMostOnce && delivery.qos.max(qos) == Qos::ExactlyOnce
         })
     }
 
@@ -81,6 +113,7 @@ impl Persistent {
             return false;
         };
         passing.ids.clear();
+        passing.skipped = Skipped::default();
         passing.is_fetch_stale = self.is_fetching;
         for delivery in self.ready.drain(..) {
             self.loan.give_back(&delivery.message);

@@ -200,3 +200,25 @@ fn a_stream_overlaps_large_calls_without_pubrec() {
     );
     assert_eq!(calls(800, Settle::Received), 1);
 }
+
+#[test]
+fn skipped_entries_keep_their_packet_identifiers_until_a_rewind() {
+    let (mut session, mut skipped) = (persistent(1), bifrust_inbox::Skipped::default());
+    session.end = 100_000;
+    (3..100).for_each(|seq| skipped.add(seq, Qos::ExactlyOnce));
+    session.start_fetch(KeepsUp);
+    assert!(!session.start_skipping());
+    session.take_fetched(vec![delivery(1), delivery(2)], 3, true, KeepsUp);
+    session.pass();
+    assert_eq!(session.start_fetch(KeepsUp), None);
+    session.pop();
+    for is_rewound in [false, true] {
+        assert!(session.start_fetch(KeepsUp).is_some() && session.start_skipping());
+        assert!(!is_rewound || session.rewind());
+        session.take_skipped(&skipped);
+        session.take_fetched(Vec::new(), 100, true, KeepsUp);
+        assert_eq!(session.has_passed_id_of(&delivery(65_538)), !is_rewound);
+    }
+    assert_eq!(session.start_fetch(KeepsUp).unwrap().from, 1);
+    assert!(!session.start_skipping());
+}

@@ -262,3 +262,90 @@ fn a_record_is_forgotten_only_if_it_has_not_changed() {
         assert_eq!(read(&test.bed).len(), left);
     }
 }
+
+#[test]
+fn a_read_skips_only_entries_that_are_still_dormant() {
+    use bifrust_kv::Wire;
+
+    for (change, expected) in [
+        ("none", "c"),
+        ("hold", "c"),
+        ("wake", "bc"),
+        ("replace", "bc"),
+        ("add", "bc"),
+        ("remove", "bc"),
+    ] {
+        let mut test = Test::new(999);
+        test.bounds.long_from = Some(4);
+        let Attached {
+            epoch, incarnation, ..
+        } = test.opened;
+        let (stamp, filters) = (at(1_000), |name| vec![subscription(name, 2).filter]);
+        let subscribe = |name| {
+            Command::Subscribe(Subscribe {
+                session: session(),
+                epoch,
+                stamp,
+                subscriptions: vec![subscription(name, 2)],
+                max_filters: 9,
+            })
+        };
+        let set = |name, mark| {
+            Command::SetDormant(SetDormant {
+                session: session(),
+                epoch,
+                filters: filters(name),
+                mark,
+            })
+        };
+        for (name, is_dormant) in [("a", true), ("b", true), ("c", false)] {
+            test.bed.apply(subscribe(name));
+            test.bed.apply(set(name, is_dormant.then(Default::default)));
+        }
+        for topic in [&["a"; 70][..], &["b", "c"], &["a"; 20]].concat() {
+            test.insert(topic, None);
+        }
+        test.bed.apply(match change {
+            "hold" => Command::Hold(Hold {
+                session: session(),
+                epoch,
+                sent_before: 0,
+                marks: vec![(72, true)],
+            }),
+            "wake" => set("b", None),
+            "replace" => subscribe("b"),
+            "add" => subscribe("b/#"),
+            "remove" => Command::Unsubscribe(Unsubscribe {
+                session: session(),
+                epoch,
+                stamp,
+                filters: filters("b"),
+            }),
+            _ => subscribe("c"),
+        });
+        let query = Query::Skipping(Page {
+            session: session(),
+            incarnation,
+            from: 2,
+            before: 80,
+            sent_before: 0,
+            limit: ALL,
+            now_ms: 1_000,
+        });
+        let answer = test.bed.query(Query::decode(query.encode()).unwrap());
+        let Ok(Answer::Entries {
+            deliveries,
+            next: 80,
+            skipped: AtEnd(Some(skipped)),
+            ..
+        }) = Answer::decode(answer.encode())
+        else {
+            panic!("{answer:?}");
+        };
+        assert_eq!(payloads(&deliveries).concat(), expected, "{change}");
+        assert_eq!(skipped.count + deliveries.len(), 78);
+        let used = [1, 2, 72, 79, 80].map(|seq| skipped.qos_with_id_of(seq + 65_535));
+        let qos = Some(Qos::ExactlyOnce);
+        assert_eq!(used, [None, qos, None, qos, None]);
+    }
+}

@@ -342,3 +342,52 @@ fn entries_are_found_below_different_children_of_the_top_node() {
     }));
     assert_eq!([META, DEADLINE].map(|it| test.bed.rows(it).len()), [2, 1]);
 }
+
+#[test]
+fn held_entries_are_skipped_without_their_bodies_but_those_of_a_lost_page_are_read() {
+    let mut test = Test::new(Some(8));
+    let Attached {
+        epoch, incarnation, ..
+    } = test.opened;
+    test.bed.apply(Command::Subscribe(Subscribe {
+        session: session(),
+        epoch,
+        stamp: at(1_000),
+        subscriptions: vec![subscription("t", 1)],
+        max_filters: 9,
+    }));
+    test.bed.apply(Command::SetDormant(SetDormant {
+        session: session(),
+        epoch,
+        filters: vec![subscription("t", 1).filter],
+        mark: Some(Default::default()),
+    }));
+    test.insert(300, "m", Qos::AtLeastOnce);
+    let prefix = Prefix::new(&session());
+    test.connect_without([
+        (BODY, prefix.entry(incarnation, 9)),
+        (META, prefix.block(incarnation, 2)),
+    ]);
+    let answer = test.bed.query(Query::Skipping(Page {
+        session: session(),
+        incarnation,
+        from: 1,
+        before: u64::MAX,
+        sent_before: 0,
+        limit: ALL,
+        now_ms: 1_000,
+    }));
+    let Answer::Entries {
+        deliveries,
+        next,
+        skipped,
+        ..
+    } = answer
+    else {
+        panic!("{answer:?}");
+    };
+    assert_eq!(
+        (skipped.0.unwrap().count, deliveries.len(), next),
+        (127, 64, 192)
+    );
+}

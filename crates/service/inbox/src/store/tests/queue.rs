@@ -183,6 +183,7 @@ fn expired_messages_are_named_unless_their_delivery_may_have_begun() {
         deliveries,
         expired,
         next,
+        ..
     } = bed.query(Query::Entries(page))
     else {
         panic!("not entries");

@@ -12,7 +12,7 @@ use crate::schema::{
 use crate::store::AtEnd;
 use crate::store::old_queues::Survey;
 use crate::store::query::{Answer, Due, MovablePage, RouteChange};
-use crate::{QueueSize, SessionPage, StoredSession};
+use crate::{QueueSize, SessionPage, Skipped, StoredSession};
 
 const VERSION: u8 = 1;
 
@@ -68,7 +68,7 @@ by_kind! {
         1 => Exists(exists)
         2 => RouteChange(change)
         3 => Subscriptions { subscriptions, owed, leaving, last, dormant }
-        4 => Entries { deliveries, expired, next }
+        4 => Entries { deliveries, expired, next, skipped }
         5 => Shared(entries)
         6 => Publishers(publishers)
         7 => Will(will)
@@ -95,6 +95,7 @@ in_order! {
     MovablePage { absent_epoch, entries, next }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
     Survey { long, unindexed, next }
+    Skipped { count, ids }
 }
 
 /// Nodes of cluster version 5 neither send nor read `oldest_ms`, so the size must be the last part of an answer.

@@ -44,6 +44,7 @@ by_kind! {
         15 => Records { session, incarnation, after }
         16 => Survey { from, until }
         17 => LongQueue(session)
+        18 => Skipping(page)
     }
 }
 

@@ -43,6 +43,7 @@ fn any_entries() -> impl Strategy<Value = Answer> {
     let deliveries = vec(any_delivery(), 0..4);
     (deliveries, any::<Vec<u64>>(), any::<u64>()).prop_map(|(deliveries, expired, next)| {
         Answer::Entries {
+            skipped: Default::default(),
             deliveries,
             expired,
             next,
@@ -182,7 +183,7 @@ proptest! {
 
     #[test]
     fn a_message_does_not_keep_the_answer_in_memory(delivery in any_delivery()) {
-        let answer = Answer::Entries { deliveries: vec![delivery], expired: Vec::new(), next: 9 };
+        let answer = Answer::Entries { deliveries: vec![delivery], expired: Vec::new(), next: 9, skipped: Default::default() };
         let bytes = answer.encode();
         let Answer::Entries { deliveries, .. } = Answer::decode(bytes.clone()).unwrap() else {
             panic!("another kind of answer");
