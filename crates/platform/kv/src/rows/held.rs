@@ -45,8 +45,13 @@ impl Segment {
 
     /// Deletes the segment with its entries.
     pub(crate) fn delete(&self, batch: &mut WriteBatch, range: RangeId) {
-        batch.delete(KV_META, key(range, self.before.index));
+        self.delete_row(batch, range);
         log::delete(batch, range, self.indexes());
+    }
+
+    /// Deletes the segment and leaves its entries.
+    pub(crate) fn delete_row(&self, batch: &mut WriteBatch, range: RangeId) {
+        batch.delete(KV_META, key(range, self.before.index));
     }
 }
 

@@ -19,6 +19,9 @@ const SKIPPED_TERMS: u64 = 1 << 20;
 /// A later time counts as this one, so that terms stay far below the limit for messages, 2^62.
 const UNIX_SECONDS_MAX: u64 = 1 << 40;
 
+/// Entries of a held log that one batch deletes.
+const DELETED_MAX: usize = 1_024;
+
 /// The term of each stored entry, by index.
 type Terms = BTreeMap<u64, u64>;
 
@@ -29,6 +32,7 @@ pub fn repair_after_loss(store: &Store, services: &[&str], now: Duration) -> Res
     for service in services {
         for range in meta::ranges(store.read(), service)? {
             let found = meta::progress(store.read(), range)?;
+            delete_held_log(store, range, found.log_first)?;
             let terms = terms(store.read(), range)?;
             // A range that was never shared has no commit index.
             let is_replicated = found.commit > 0 || found.is_blank;
@@ -40,10 +44,6 @@ pub fn repair_after_loss(store: &Store, services: &[&str], now: Duration) -> Res
                 }
                 (found, run_end(&terms, found.applied))
             };
-            // A held log may have gaps too, and a snapshot can replace it.
-            for segment in held::load(store.read(), range)? {
-                segment.delete(&mut batch, range);
-            }
             let kept = progress.log_first..=last;
             for index in terms.keys().filter(|index| !kept.contains(index)) {
                 batch.delete(RAFT_LOG, log::key(range, *index));
@@ -55,6 +55,31 @@ pub fn repair_after_loss(store: &Store, services: &[&str], now: Duration) -> Res
     store.write(batch, Box::new(move || tell.send(()).unwrap_or_default()))?;
     told.recv()
         .map_err(|_| OpenError::Storage(StorageError::Closed))
+}
+
+/// Deletes the entries before `log_first`: a held log may have gaps too, and a snapshot can replace it.
+fn delete_held_log(store: &Store, range: RangeId, log_first: u64) -> Result<(), OpenError> {
+    // The segments go first, so that none refers to deleted entries after a crash.
+    let mut batch = WriteBatch::new();
+    for segment in held::load(store.read(), range)? {
+        segment.delete_row(&mut batch, range);
+    }
+    // A scan also finds the entries of segments that were lost.
+    let (mut after, end) = (log::key(range, 0), log::key(range, log_first.max(1)));
+    loop {
+        let (start, end) = (Bound::Excluded(&after[..]), Bound::Excluded(&end[..]));
+        let rows = store.read().range(RAFT_LOG, start, end, Direction::Forward);
+        for row in rows.take(DELETED_MAX) {
+            // A slice would keep the entry's block in memory.
+            after = Bytes::copy_from_slice(&row?.0);
+            batch.delete(RAFT_LOG, after.clone());
+        }
+        if batch.is_empty() {
+            break;
+        }
+        store.write_unsynced(std::mem::take(&mut batch))?;
+    }
+    Ok(())
 }
 
 /// The progress of a replica whose log has no gap, and the index of its last entry.
@@ -116,7 +141,10 @@ fn terms(read: &dyn Read, range: RangeId) -> Result<Terms, OpenError> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Mutex};
+
     use bifrust_model::NodeId;
+    use bifrust_storage::{Engine, Keyspace, Rows};
 
     use super::*;
     use crate::Core;
@@ -157,6 +185,94 @@ mod tests {
         let (progress, indexes) = mended(9, 8);
         assert_eq!(indexes, [2, 3, 4, 5, 6, 7]);
         assert_eq!((progress.log_first, progress.commit), (2, 7));
+    }
+
+    /// An engine that records its batches.
+    struct Recorder(Store, Arc<Mutex<Vec<WriteBatch>>>);
+
+    impl Read for Recorder {
+        fn get(&self, ks: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+            self.0.read().get(ks, key)
+        }
+
+        fn range<'a>(
+            &'a self,
+            ks: Keyspace,
+            start: Bound<&[u8]>,
+            end: Bound<&[u8]>,
+            direction: Direction,
+        ) -> Rows<'a> {
+            self.0.read().range(ks, start, end, direction)
+        }
+    }
+
+    impl Engine for Recorder {
+        fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
+            self.1.lock().unwrap().push(batch.clone());
+            self.0.write_unsynced(batch)
+        }
+
+        fn sync(&self) -> Result<(), StorageError> {
+            Ok(())
+        }
+
+        fn snapshot(&self) -> Box<dyn Read> {
+            self.0.snapshot()
+        }
+
+        fn check(&self) -> Result<(), StorageError> {
+            Ok(())
+        }
+
+        fn disk_bytes(&self) -> u64 {
+            0
+        }
+    }
+
+    /// A log with the entries 1 to 3,001. All but the last are held, and the row of the second segment is lost.
+    fn with_held_log() -> Store {
+        let store = Store::memory(crate::keyspaces());
+        let mut batch = Core::first_rows(RANGE, "notes", &[NodeId(1)]);
+        let progress = Progress {
+            applied: 3_001,
+            commit: 3_001,
+            log_first: 3_001,
+            ..Progress::FIRST
+        };
+        batch.put(KV_META, meta::progress_key(RANGE), progress.encode());
+        for index in 1..=3_001 {
+            let entry = group::Entry {
+                index,
+                ..empty_entry(progress)
+            };
+            log::put(&mut batch, RANGE, &entry);
+        }
+        for before in [0, 2_000] {
+            let mut segment = held::Segment::default();
+            (segment.before.index, segment.last.index) = (before, before + 1_000);
+            segment.put(&mut batch, RANGE);
+        }
+        store.write_unsynced(batch).unwrap();
+        store
+    }
+
+    #[test]
+    fn a_held_log_is_deleted_in_small_batches_and_a_crash_may_follow_each() {
+        let recorded = Arc::new(Mutex::new(Vec::new()));
+        let store = Store::over(Recorder(with_held_log(), recorded.clone()));
+        repair_after_loss(&store, &["notes"], Duration::ZERO).unwrap();
+        let batches = recorded.lock().unwrap().clone();
+        let sizes: Vec<_> = batches.iter().map(WriteBatch::len).collect();
+        assert_eq!(sizes, [2 + 1_024, 1_024, 952, 1]);
+        for written in 1..=batches.len() {
+            let store = with_held_log();
+            for batch in &batches[..written] {
+                store.write_unsynced(batch.clone()).unwrap();
+            }
+            assert!(held::load(store.read(), RANGE).unwrap().is_empty());
+            repair_after_loss(&store, &["notes"], Duration::ZERO).unwrap();
+            assert!(terms(store.read(), RANGE).unwrap().into_keys().eq([3_001]));
+        }
     }
 
     #[test]
