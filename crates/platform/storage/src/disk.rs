@@ -20,7 +20,7 @@ use fjall::{
     AbstractTree as _, CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable,
     SeqNo,
     compaction::Leveled,
-    config::{CompressionPolicy, PartitioningPolicy},
+    config::{BlockSizePolicy, CompressionPolicy, PartitioningPolicy},
 };
 
 use crate::{
@@ -77,6 +77,10 @@ const TABLE_BYTES: u64 = 1 << 20;
 
 /// The same for rows that contain messages. Gigabytes of them would need too many small tables.
 const MESSAGE_TABLE_BYTES: u64 = 16 << 20;
+
+/// Size of a block of scanned rows without messages, whose keys contain topic filters. An index has a whole key for each
+/// block, so with the default of 4 KiB it would contain half of all long filters.
+const SCANNED_BLOCK_BYTES: u32 = 16 << 10;
 
 /// Opens the engine in the folder `path`, or creates it.
 ///
@@ -306,16 +310,20 @@ fn try_open_database(
                 Leveled::default().with_table_target_size(table_bytes(*ks, config)),
             ))
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
-        if config.messages.contains(ks) || !config.scanned.contains(ks) {
-            // While the engine writes a table, its index keeps a key of each block, and thereby the
-            // whole block, in memory. A partitioned index releases them part by part, which matters
-            // for large rows.
-            options.index_block_partitioning_policy = PartitioningPolicy::all(true);
-        }
+        // While the engine writes a table, its index keeps a key of each block, and thereby the
+        // whole block, in memory. A partitioned index releases them part by part, which matters
+        // for large rows.
+        options.index_block_partitioning_policy = PartitioningPolicy::all(true);
         if config.messages.contains(ks) {
             // A whole filter stays in memory until its table is rewritten, which never happens to a lone queue: 2.4 bytes
             // for each message. Partitions go through the cache.
             options.filter_block_partitioning_policy = PartitioningPolicy::all(true);
+        } else if config.scanned.contains(ks) {
+            // The finished partitions of an index stay in memory until their table is full. That takes many rows if
+            // the keys compress well.
+            options = options
+                .index_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
+                .data_block_size_policy(BlockSizePolicy::all(SCANNED_BLOCK_BYTES));
         }
         options
     };

@@ -164,16 +164,23 @@ pub(super) fn clear(disk: &Disk, room: u64, now: Instant) -> Result<(), StorageE
         // A compaction temporarily needs a second copy, and space for flushes meanwhile.
         let fits = rows.disk_space() <= room / 2;
         if fits && tombstones.is_compaction_due(rows, now) {
-            compact(table, tombstones, now)?;
+            compact(disk, table, tombstones, now)?;
         }
     }
     Ok(())
 }
 
-fn compact(table: &Table, tombstones: &Tombstones, now: Instant) -> Result<(), StorageError> {
+fn compact(
+    disk: &Disk,
+    table: &Table,
+    tombstones: &Tombstones,
+    now: Instant,
+) -> Result<(), StorageError> {
     let before = tombstones.in_tables.load(Ordering::Relaxed);
     let begun = Instant::now();
-    table.rows.major_compact().map_err(engine_error)?;
+    // By default the new tables would have 64 MB, and the index of a table is in memory while the table is written.
+    let compacted = (table.rows.tree).major_compact(table.table_bytes, disk.watermark());
+    compacted.map_err(|error| engine_error(error.into()))?;
     let took = begun.elapsed();
     tombstones.update(&table.rows);
     tombstones.schedule().compact_from = Some(now + took * COMPACTION_PAUSE);
