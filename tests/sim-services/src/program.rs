@@ -265,6 +265,15 @@ fn config() -> Config {
     }
 }
 
+fn inbox_config(seed: u64) -> bifrust_inbox::Config {
+    // The payloads of clients are short. On most nodes they are shared nevertheless, if two sessions get them.
+    bifrust_inbox::Config {
+        shared_payload_min: if seed.is_multiple_of(4) { 4 << 10 } else { 1 },
+        long_queue_min: [1, 2, 4, 9, 4_096][(seed % 5) as usize],
+        ..bifrust_inbox::Config::default()
+    }
+}
+
 /// Opens the services of a process, without their threads.
 fn open_services(
     host: &Host,
@@ -286,12 +295,6 @@ fn open_services(
     };
     let dist =
         Dist::open_with(&ranges, node, &config, &NoMeters).map_err(|error| damaged(&error))?;
-    // The payloads of clients are short. On most nodes they are shared nevertheless, if two sessions get them.
-    let config = bifrust_inbox::Config {
-        shared_payload_min: if seed.is_multiple_of(4) { 4 << 10 } else { 1 },
-        long_queue_min: [1, 2, 4, 9, 4_096][(seed % 5) as usize],
-        ..bifrust_inbox::Config::default()
-    };
     let provider = Provider::new(running, ends.outbox.clone(), seed);
     let (auth, meters): (Arc<dyn Auth>, Arc<dyn Meters>) = match life {
         Some(life) => (life.auth(provider), life.clone()),
@@ -304,7 +307,7 @@ fn open_services(
         dist.clone(),
         registry.clone(),
         events.clone(),
-        config,
+        inbox_config(seed),
         counted.clone(),
         &*meters,
     );
