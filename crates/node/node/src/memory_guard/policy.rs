@@ -14,9 +14,11 @@ use super::measure::Sample;
 
 /// A shortage ends at once below this level.
 const RELIEVED: u64 = 750;
+/// A shortage that has eased ends below this level. The gap to [`LOW`] keeps a steady use from starting one shortage after another.
+const SETTLED: u64 = 830;
 /// A shortage begins.
 const LOW: u64 = 850;
-/// Below this level, publishers continue, and a shortage that has eased allows subscriptions and backups.
+/// Below this level, publishers continue, and a shortage that has eased allows subscriptions, backups and more connections.
 const TOLERABLE: u64 = 900;
 /// The publishers of busy tenants pause.
 const HIGH: u64 = 920;
@@ -36,7 +38,7 @@ const PAUSE_GAP: Duration = Duration::from_millis(500);
 /// The memory that a new connection may soon take, with its TLS handshake.
 const CONNECTION_BYTES: u64 = 32 << 10;
 
-/// Connections that an eased shortage allows beyond the number at its beginning, so that a consumer can return.
+/// Connections that an eased shortage allows beyond those that have fitted, so that a consumer can return.
 const SPARE_CONNECTIONS: usize = 32;
 
 /// Subscriptions that each transient session may have in a shortage. Many clients ignore a refusal in SUBACK, and would
@@ -50,7 +52,7 @@ pub(super) struct Policy {
 
 struct Shortage {
     since: Duration,
-    /// The number of connections at the beginning.
+    /// The most connections that the node has had at the beginning, or later below [`TOLERABLE`].
     connections: usize,
     /// The level at which the next pause begins.
     pause_level: u64,
@@ -67,7 +69,7 @@ impl Policy {
     pub(super) fn decide(&mut self, sample: Sample, now: Duration) -> Restrictions {
         let level = level(sample);
         self.shortage
-            .take_if(|it| level < if it.has_eased(now) { LOW } else { RELIEVED });
+            .take_if(|it| level < if it.has_eased(now) { SETTLED } else { RELIEVED });
         if self.shortage.is_none() && level < LOW {
             // A burst of connections could otherwise take all memory before the next sample.
             let room = sample
@@ -97,6 +99,9 @@ impl Shortage {
 
     fn restrictions(&mut self, level: u64, connections: usize, now: Duration) -> Restrictions {
         let (has_eased, is_critical) = (self.has_eased(now), level >= CRITICAL);
+        if level < TOLERABLE {
+            self.connections = self.connections.max(connections);
+        }
         let connections_max = match (has_eased, is_critical) {
             (false, _) => 0,
             (true, false) => self.connections + SPARE_CONNECTIONS,
@@ -214,7 +219,18 @@ mod tests {
             (false, None)
         );
         assert!(node.at(90).refuses_backups);
-        assert!(!node.at(84).is_low);
+        assert!(!node.at(82).is_low);
+    }
+
+    #[test]
+    fn a_node_whose_use_hovers_around_the_threshold_admits_more_and_more_clients() {
+        let mut node = Node::default();
+        node.stay(85, 10);
+        for percent in [84, 85, 86, 89, 84, 85] {
+            node.connections += 20;
+            let allowed = node.at(percent).connections_max;
+            assert!(allowed > Some(node.connections), "{percent}: {allowed:?}");
+        }
     }
 
     #[test]
