@@ -203,6 +203,7 @@ fn describe(shard: &mut Shard, id: ConnectionId) -> Option<ConnectedClient> {
             .queue_end(&persistent.session)?;
         Some(end.saturating_sub(persistent.first_unsent()))
     });
+    let passed = session.persistent.as_ref().map_or(0, |it| it.passed());
     Some(ConnectedClient {
         connection: shard.cx.reference(id),
         tenant: session.tenant.number,
@@ -212,7 +213,7 @@ fn describe(shard: &mut Shard, id: ConnectionId) -> Option<ConnectedClient> {
         epoch: session.epoch,
         expiry_seconds: session.expiry_seconds,
         is_persistent: session.persistent.is_some(),
-        queued_messages: session.queue.len() as u64 + stored.unwrap_or(0),
+        queued_messages: (session.queue.len() + passed) as u64 + stored.unwrap_or(0),
         queued_bytes: session.queue.bytes(),
         in_flight: session.in_flight(),
     })

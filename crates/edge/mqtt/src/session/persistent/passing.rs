@@ -13,6 +13,8 @@ use crate::session::window::packet_id;
 pub(super) struct Passing {
     /// The first entry that was passed over since the last rewind.
     first: Option<u64>,
+    /// The number of entries that were passed or skipped since then.
+    count: usize,
     /// The packet identifiers of the entries passed since then, each with its highest QoS.
     ids: BTreeMap<u16, Qos>,
     /// The entries behind `first` that fetches have left out.
@@ -44,6 +46,7 @@ impl Persistent {
         if let Some(delivery) = self.pop() {
             let passing = self.passing.get_or_insert_default();
             passing.first.get_or_insert(delivery.seq);
+            passing.count += 1;
             passing.has_just_passed = true;
             if delivery.qos > Qos::AtMostOnce {
                 let qos = passing
@@ -56,6 +59,11 @@ impl Persistent {
                 .unheld
                 .extend((!delivery.is_held).then_some(delivery.seq));
         }
+    }
+
+    /// The number of entries that this connection has left in the queue. Some may have expired or been dropped since.
+    pub(crate) fn passed(&self) -> usize {
+        self.passing.as_ref().map_or(0, |it| it.count)
     }
 
     /// Whether the next fetch should leave out held entries. A passed entry always precedes them, so a rewind returns to
@@ -80,6 +88,7 @@ impl Persistent {
     pub(crate) fn take_skipped(&mut self, skipped: &Skipped) {
         if let Some(passing) = self.passing.as_mut().filter(|it| !it.is_fetch_stale) {
             passing.skipped.merge(skipped);
+            passing.count += skipped.count;
             // An ordinary fetch gets further if held entries are far apart.
             passing.has_just_passed = skipped.count >= READY_LOW;
         }
@@ -112,6 +121,7 @@ impl Persistent {
         let Some(first) = passing.first.take() else {
             return false;
         };
+        passing.count = 0;
         passing.ids.clear();
         passing.skipped = Skipped::default();
         passing.is_fetch_stale = self.is_fetching;
