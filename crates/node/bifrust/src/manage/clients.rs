@@ -192,6 +192,42 @@ struct Kick {
     permanent: bool,
 }
 
+/// `client limit` replaces all limits of a session, so a forgotten flag can cost messages.
+fn warn_of_lower_limits(before: &ClientDetails, new: SessionLimits) {
+    let old = before.limits;
+    if !new.refuse_publishers && old.is_some_and(|it| it.refuse_publishers) {
+        eprintln!(
+            "warning: the session no longer refuses publishers, so it drops messages when it is full; to undo that, \
+             repeat the command with --refuse-publishers"
+        );
+    }
+    let messages = |limits: SessionLimits| limits.queued_messages.map(u64::from);
+    for (unit, queued, old, new) in [
+        (
+            "messages",
+            before.client.queued_messages,
+            old.and_then(messages),
+            messages(new),
+        ),
+        (
+            "bytes",
+            before.queued_bytes,
+            old.and_then(|it| it.queued_bytes),
+            new.queued_bytes,
+        ),
+    ] {
+        match (old, new) {
+            (Some(old), None) => eprintln!(
+                "warning: the session now has its tenant's limit of {unit}; to undo that, repeat the command with --max-{unit} {old}"
+            ),
+            (_, Some(new)) if new <= queued => eprintln!(
+                "warning: the queue already has {queued} {unit}, so it is full now; to make room, raise --max-{unit}"
+            ),
+            _ => {}
+        }
+    }
+}
+
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (client, output) = (arguments.common.remote.client()?, &arguments.common.output);
     let tenant = &arguments.tenant;
@@ -219,15 +255,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 &[],
                 &limits.of_session(),
             )?;
-            if !limits.refuse_publishers
-                && before
-                    .and_then(|it| it.limits)
-                    .is_some_and(|it| it.refuse_publishers)
-            {
-                eprintln!(
-                    "warning: the session no longer refuses publishers, so it drops messages when it is full; to undo that, \
-                     repeat the command with --refuse-publishers"
-                );
+            if let Some(before) = &before {
+                warn_of_lower_limits(before, limits.of_session());
             }
             output.done(&answer, &format!("set the limits of client {client_id}"))?;
         }

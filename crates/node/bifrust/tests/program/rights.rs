@@ -160,6 +160,41 @@ fn subscriptions_of_an_offline_client_are_shown_with_its_present_rights() {
 }
 
 #[test]
+fn the_dormant_backlog_of_a_connected_client_counts_as_queued() {
+    let (broker, api) = start_with_consumer();
+    run(
+        &api,
+        "user add --user backend --keep-password --subscribe news",
+        "",
+    );
+    let login = Connect::persistent(Version::V5, "backend");
+    let mut consumer = broker.connect(&login.user("backend").password("pw"));
+    // The connection has passed the backlog once a later message arrives.
+    let mut editor = broker.connect(&Connect::v5("editor").user("backend").password("pw"));
+    assert_eq!(editor.publish(&Publish::new("news", "later").qos(1)), 0);
+    assert_eq!(consumer.receive_texts(1), ["later"]);
+    assert_has(
+        &run(&api, "client show backend", ""),
+        &["queued messages: 3"],
+    );
+}
+
+#[test]
+fn limits_that_would_cost_messages_get_a_warning() {
+    let (_broker, api) = start_with_consumer();
+    let limit = |flags: &str| run(&api, &format!("client limit backend {flags}"), "");
+    assert!(!limit("--max-messages 70000").contains("warning"));
+    assert_has(
+        &limit("--refuse-publishers"),
+        &["with --max-messages 70000"],
+    );
+    assert_has(
+        &limit("--max-messages 2"),
+        &["already has 3 messages", "with --refuse-publishers"],
+    );
+}
+
+#[test]
 fn dry_runs_count_what_a_change_of_users_would_hit() {
     let (_broker, api) = start_with_consumer();
     let before = api.get("/v1/state").ok();
