@@ -97,7 +97,7 @@ impl Assembly<'_> {
             self.warn_of_plain_passwords(&listeners, &chains);
         }
         let (keys, listeners) = listeners.into_iter().unzip();
-        let limit = values.number(keys::LIMITS_MEMORY_LIMIT, machine.limit());
+        let limit = self.memory_limit(machine);
         let shards = size(values.number(keys::LIMITS_SHARDS, machine.shards(limit)));
         let memory = self.memory(limit, shards);
         let config = Config {
@@ -400,6 +400,17 @@ impl Assembly<'_> {
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
+    }
+
+    fn memory_limit(&mut self, machine: Machine) -> u64 {
+        let machine = machine.below(self.values.number(keys::LIMITS_MEMORY_CEILING, 0));
+        let limit = self
+            .values
+            .number(keys::LIMITS_MEMORY_LIMIT, machine.limit());
+        if let Some(message) = machine.doubt_about(limit) {
+            self.warn(keys::LIMITS_MEMORY_LIMIT, message);
+        }
+        limit
     }
 
     pub(crate) fn warn(&mut self, key: &str, message: String) {

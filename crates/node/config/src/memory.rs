@@ -130,6 +130,24 @@ impl Machine {
         }
     }
 
+    /// The machine with no more memory than `limits.memory_ceiling`, for which 0 means no ceiling.
+    pub(crate) fn below(self, ceiling: u64) -> Self {
+        let ceiling = (ceiling > 0).then_some(ceiling);
+        let bytes = self.bytes.into_iter().chain(ceiling).min();
+        Self { bytes, ..self }
+    }
+
+    /// A warning if caches and queues alone could take all the memory.
+    pub(crate) fn doubt_about(self, limit: u64) -> Option<String> {
+        let bytes = self.bytes.filter(|bytes| *bytes <= limit)?;
+        Some(format!(
+            "allows {} MiB for caches and queues, but the machine, the cgroup or limits.memory_ceiling leaves the whole node only \
+             {} MiB; give the node at least twice this limit",
+            limit / MIB,
+            bytes / MIB
+        ))
+    }
+
     pub(crate) fn limit(self) -> u64 {
         let most = DEFAULT_MOST.max(self.cores.min(SHARDS_MAX) * LIMIT_PER_SHARD);
         (self.bytes).map_or(DEFAULT_UNKNOWN, |bytes| {

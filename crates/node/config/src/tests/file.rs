@@ -148,6 +148,20 @@ fn settings_without_effect_are_warned_of() {
 }
 
 #[test]
+fn the_memory_limit_follows_the_ceiling_or_gets_a_warning() {
+    for (line, mib, is_warned) in [("", 256, false), ("memory_limit = \"1GiB\"", 1024, true)] {
+        let text = format!("[limits]\nmemory_ceiling = \"512MiB\"\n{line}");
+        let loaded = sources(&text).load().unwrap();
+        let mut warnings = loaded.warnings.0.iter();
+        assert_eq!(
+            warnings.any(|it| it.key == "limits.memory_limit"),
+            is_warned
+        );
+        assert_eq!(loaded.config.memory.limit, mib << 20);
+    }
+}
+
+#[test]
 fn an_emptied_file_is_told() {
     let loaded = sources(" \n").load().unwrap();
     let warnings: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
