@@ -154,7 +154,7 @@ pub(super) fn of_event(
              LDAP, the reason names the method that refused it."
         }
         Kind::NotAuthorizedClient => {
-            "Check that tenant and user exist, that the credentials have not expired, that the user may use this client id, and that no other user has a persistent session \
+            "Check that tenant and user exist, that the credentials have not expired or been revoked, that the user may use this client id, and that no other user has a persistent session \
              with this id. `bifrust client kick ID --end-session` ends such a session."
         }
         Kind::AuthError | Kind::AccessControlError => {
