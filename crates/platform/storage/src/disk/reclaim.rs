@@ -56,11 +56,20 @@ pub(super) type Fingerprint = (Option<SeqNo>, u64);
 fn has_work(disk: &Disk, policy: Policy, flush_gaps: &[Duration]) -> bool {
     let has_old_tables = |table: &Table| table.rows.tree.version_free_list_len() > 0;
     let may_shrink = |(table, gap): (&Table, &Duration)| {
-        has_old_tables(table) || may_have_garbage(table, policy, *gap)
+        has_old_tables(table)
+            || has_overlapping_tables(table)
+            || may_have_garbage(table, policy, *gap)
     };
     // If the size of the journals is unknown, the pass reports the error.
     disk.tables.all.iter().zip(flush_gaps).any(may_shrink)
         || are_journals_due(disk, policy).unwrap_or(true)
+}
+
+/// Whether two simultaneous compactions have left two runs of tables in a level other than 0. The engine's later
+/// compactions ignore the second run, so they could drop a tombstone and keep its row.
+fn has_overlapping_tables(table: &Table) -> bool {
+    let version = table.rows.tree.current_version();
+    (version.iter_levels().skip(1)).any(|level| level.run_count() > 1)
 }
 
 /// Runs one pass, with at most `room` bytes of temporary files. `flush_gaps` has the time between two flushes of each
@@ -89,7 +98,13 @@ pub(super) fn reclaim(
         .copied()
         .chain(iter::repeat(Duration::MAX));
     for (table, flush_gap) in disk.tables.all.iter().zip(flush_gaps) {
-        if may_have_garbage(table, policy, flush_gap) {
+        if has_overlapping_tables(table) && pass.take_room(table.rows.disk_space()) {
+            tracing::info!(
+                keyspace = table.keyspace.0,
+                "compacting a keyspace because the tables of one level overlap"
+            );
+            (disk.trickle).while_compacting(|| major_compact(disk, table))?;
+        } else if may_have_garbage(table, policy, flush_gap) {
             pass.compact(table, flush_gap)?;
         }
     }
