@@ -93,6 +93,8 @@ pub(crate) struct Life {
     steps: u32,
     idle_steps: u32,
     rests_until: Duration,
+    /// Whether the round has had its one extension for a message that is still due.
+    awaits_retry: bool,
 }
 
 impl Brokers {
@@ -124,6 +126,7 @@ impl Life {
             steps: 0,
             idle_steps: 0,
             rests_until: Duration::ZERO,
+            awaits_retry: false,
         }
     }
 
@@ -150,7 +153,14 @@ impl Life {
         }
         self.idle_steps = if is_idle { self.idle_steps + 1 } else { 0 };
         if self.idle_steps >= IDLE_STEPS && world.now() >= self.rests_until {
-            self.end_round(programs, world)?;
+            // A node pauses before it repeats a lost request, and looks idle meanwhile.
+            self.awaits_retry =
+                !self.awaits_retry && has_lost_requests(self.seed) && self.ledger.awaits_message();
+            if self.awaits_retry {
+                self.rest(world, REST);
+            } else {
+                self.end_round(programs, world)?;
+            }
         }
         Ok(())
     }

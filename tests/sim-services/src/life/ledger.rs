@@ -348,6 +348,18 @@ impl Ledger {
         }
     }
 
+    /// Whether a connected client lacks a message that it has to get.
+    pub(super) fn awaits_message(&self) -> bool {
+        self.sessions.iter().any(|(client, session)| {
+            let is_due = |it: &Entry| {
+                it.is_missing()
+                    && it.reasons == 0
+                    && !self.forbidden.contains_key(&(client.user, it.topic))
+            };
+            session.away_since.is_none() && session.queue.iter().any(is_due)
+        })
+    }
+
     /// Nothing is under way, so the queues of connected clients have only messages of forbidden topics.
     pub(super) fn come_to_rest(&mut self) -> Result<(), Broken> {
         let sessions = self.sessions.iter_mut();
