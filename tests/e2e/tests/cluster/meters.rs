@@ -96,6 +96,19 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/meters.rs",
     ),
     (
+        "bifrust_memory_ceiling_bytes",
+        "tests/e2e/tests/node/low_memory.rs",
+    ),
+    ("bifrust_memory_low", "tests/e2e/tests/node/low_memory.rs"),
+    (
+        "bifrust_memory_pauses_total",
+        "crates/edge/mqtt/tests/server/low_memory.rs",
+    ),
+    (
+        "bifrust_memory_refusals_total",
+        "tests/e2e/tests/node/low_memory.rs",
+    ),
+    (
         "bifrust_messages_withheld_total",
         "tests/e2e/tests/node/import/rights.rs",
     ),

@@ -38,6 +38,10 @@ fn twice_the_clients_that_fit_cause_refusals_until_they_leave() {
     };
     let mut flood: Vec<_> = (0..CEILING_MIB).filter_map(join).collect();
     broker.wait_metric("bifrust_memory_low", 1.0);
+    assert_eq!(
+        broker.metric("bifrust_memory_ceiling_bytes") as usize,
+        CEILING_MIB << 20
+    );
     let backup = api.send("POST", "/v1/backup", b"");
     assert!(backup.status == 503 && backup.text().contains("low on memory"));
     broker.wait_metric(r#"bifrust_health{state="degraded"}"#, 1.0);

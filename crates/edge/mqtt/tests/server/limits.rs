@@ -8,9 +8,9 @@ use bifrust_mqtt_codec::{
     Connect, Packet, Qos, ReasonCode, Subscribe, Subscription, SubscriptionOptions, Unsubscribe,
     Version,
 };
-use bifrust_plugin_api::{Counter, Gauge, Histogram, Meter, Meters};
 
 use crate::client::{ack, numbered, packet_id, publish, staying, unmatched};
+use crate::meters::OneCounter;
 use crate::node::{Client, Node, Setup, TICK_MS};
 
 /// Maximum size of topic and payload in durable stores.
@@ -148,31 +148,9 @@ fn changed_limits_reach_clients_that_are_there() {
     }
 }
 
-/// Keeps the counter of stalled subscribers.
-#[derive(Default)]
-struct Stalls(Counter);
-
-impl Meters for Stalls {
-    fn counter(&self, meter: Meter) -> Counter {
-        if meter.name == "bifrust_subscribers_stalled" {
-            self.0.clone()
-        } else {
-            Counter::default()
-        }
-    }
-
-    fn gauge(&self, _meter: Meter) -> Gauge {
-        Gauge::default()
-    }
-
-    fn histogram(&self, _meter: Meter) -> Histogram {
-        Histogram::default()
-    }
-}
-
 #[test]
 fn a_subscriber_that_does_not_read_is_told_of_and_stays() {
-    let stalls = Arc::new(Stalls::default());
+    let stalls = Arc::new(OneCounter::named("bifrust_subscribers_stalled"));
     let node = Node::of(Setup {
         meters: stalls.clone(),
         ..Setup::default()
@@ -186,7 +164,7 @@ fn a_subscriber_that_does_not_read_is_told_of_and_stays() {
     }
     node.pass(30_000 + TICK_MS);
     assert_eq!(node.count(EventKind::SubStalled), 1);
-    assert_eq!(stalls.0.value(), 1);
+    assert_eq!(stalls.value(), 1);
     // The subscriber reads again and is served normally.
     stuck.expect("t", &payload);
     stuck.expect("t", &payload);

@@ -1,13 +1,15 @@
 //! A node that is low on memory refuses new work, closes no client, and lets acknowledgements pass.
 
 use std::num::NonZeroU16;
+use std::sync::Arc;
 
 use bifrust_model::{EventKind, Settings};
 use bifrust_mqtt::{PausedPublishers, Restrictions};
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
 use crate::client::{ack, goodbye, numbered, publish, staying, willing};
-use crate::node::{Client, Node, TICK_MS};
+use crate::meters::OneCounter;
+use crate::node::{Client, Node, Setup, TICK_MS};
 
 fn watched() -> (Node, Client) {
     let node = Node::with_one_shard(Settings::default());
@@ -77,6 +79,21 @@ fn a_paused_publisher_keeps_its_connection_and_its_messages() {
     pause(&node, None);
     watcher.expect_numbered("t", 1..=5);
     publisher.expect_pubacks(1..=5);
+}
+
+#[test]
+fn the_pause_of_a_publisher_is_counted() {
+    let pauses = Arc::new(OneCounter::named("bifrust_memory_pauses"));
+    let node = Node::of(Setup {
+        meters: pauses.clone(),
+        ..Setup::default()
+    });
+    let mut publisher = node.client("publisher");
+    pause(&node, Some(PausedPublishers::All));
+    assert_eq!(pauses.value(), 0);
+    publisher.publish("t", Qos::AtLeastOnce, 1, "waits");
+    publisher.expect_silence();
+    assert!(pauses.value() > 0);
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod late_requests;
 mod leaving;
 mod limits;
 mod low_memory;
+mod meters;
 mod neighbours;
 mod node;
 mod overload;

@@ -182,12 +182,12 @@ impl Node {
             clock,
             events: events.clone(),
             exports: setup.exports,
-            meters: setup.meters,
+            meters: setup.meters.clone(),
             node: THIS,
             others: None,
             lease: cluster.clone(),
             drain: Drain::default(),
-            memory: MemoryPressure::new(&NoMeters),
+            memory: MemoryPressure::new(&*setup.meters),
         };
         let (mailboxes, late) = (Mailboxes::new(setup.shards), LateAnswers::default());
         services.dict.bind(mailboxes.clone());
