@@ -1,3 +1,5 @@
+mod empty_level;
+
 use std::{
     fs,
     ops::Range,
