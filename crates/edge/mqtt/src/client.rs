@@ -37,6 +37,7 @@ mod pressure;
 pub(crate) mod publish;
 mod quotas;
 mod rates;
+mod seats;
 pub(crate) mod subscribe;
 mod timers;
 

@@ -1,6 +1,6 @@
 //! Rules that hold for every publish, whether from a client or from the API.
 
-use bifrust_dist::{Matched, MemberId, Pick};
+use bifrust_dist::{Matched, Pick};
 use bifrust_model::{Qos, SubscriptionOptions};
 
 /// Maximum size in bytes of a message in durable stores; see
@@ -13,9 +13,7 @@ pub(crate) fn is_kept(matched: &Matched, picks: &[Pick]) -> bool {
     let mut plain = matched.inboxes.iter().flat_map(|to| &to.subscriptions);
     let mut picked = picks.iter().filter_map(|pick| matched.picked(*pick));
     plain.any(is_kept)
-        || picked.any(|(_, member)| {
-            matches!(member.id, MemberId::Inbox { .. }) && is_kept(&member.options)
-        })
+        || picked.any(|(_, member)| member.id.is_durable() && is_kept(&member.options))
 }
 
 /// Whether the topic is reserved for the server.

@@ -18,6 +18,7 @@ pub(crate) mod rate;
 pub(crate) mod recheck;
 pub(crate) mod request;
 pub(crate) mod scans;
+pub(crate) mod seats;
 pub(crate) mod share;
 pub(crate) mod window;
 
@@ -41,8 +42,9 @@ use queue::Queue;
 use recheck::Recheck;
 use request::FilterRequest;
 use scans::Scans;
+use seats::Seats;
 use share::Shares;
-use window::Window;
+use window::{Window, packet_id};
 
 /// Bytes of names and of short lists that the estimate for each connection includes.
 const INCLUDED_BYTES: usize = 512;
@@ -206,6 +208,7 @@ impl Session {
             + self.topic_aliases.as_ref().map_or(0, |it| it.bytes());
         let lists = self.grant().map_or(0, |it| it.permissions.bytes())
             + self.dormancy().map_or(0, |it| it.bytes())
+            + self.seats().map_or(0, Seats::bytes)
             + self.window.len() * IN_FLIGHT_BYTES
             + self.acks.len() * ANSWER_BYTES
             + self.queue.len() * QUEUED_BYTES
@@ -256,18 +259,50 @@ impl Session {
     /// [forbidden](FilterRequest::forbidden) subscription waits for its removal.
     #[inline]
     pub(crate) fn has_window_for(&self, qos: Qos, count: usize) -> bool {
-        if self
-            .filter_request
-            .as_ref()
-            .is_some_and(|it| !it.forbidden.is_empty())
-        {
+        if self.awaits_removal() {
             return false;
         }
         qos == Qos::AtMostOnce
             || self.window.has_room_for(self.next_seq, count)
                 && self.shares.as_ref().is_none_or(|shares| {
                     !shares.is_full(self.tenant.settings.load().session_inbox_bytes)
+                        && self.loans_leave_room(self.next_seq, count)
                 })
+    }
+
+    /// Whether a forbidden subscription of a transient session waits for its removal.
+    #[inline]
+    pub(crate) fn awaits_removal(&self) -> bool {
+        self.filter_request
+            .as_ref()
+            .is_some_and(|it| !it.forbidden.is_empty())
+    }
+
+    /// The seats in the queues of declared groups; `None` before the first shared subscription.
+    #[inline]
+    pub(crate) fn seats(&self) -> Option<&Seats> {
+        Some(&self.shares.as_ref()?.seats)
+    }
+
+    pub(crate) fn seats_mut(&mut self) -> Option<&mut Seats> {
+        Some(&mut self.shares.as_mut()?.seats)
+    }
+
+    /// How many more messages the client's Receive Maximum allows.
+    pub(crate) fn free_places(&self) -> u32 {
+        let lent = self.seats().map_or(0, Seats::in_flight);
+        self.window
+            .limit()
+            .saturating_sub(self.window.in_flight() + lent)
+    }
+
+    /// Whether the loans of groups leave places and packet identifiers for `count` own messages, from the number `seq` on.
+    #[inline]
+    pub(crate) fn loans_leave_room(&self, seq: u64, count: usize) -> bool {
+        self.seats().is_none_or(|seats| {
+            count <= self.free_places() as usize
+                && !(seq..seq + count as u64).any(|seq| seats.reserves(packet_id(seq)))
+        })
     }
 
     /// Whether `count` new messages need not wait in the queue, if the connection's buffer has room.
@@ -285,7 +320,10 @@ impl Session {
     /// Whether anything may be sent or stored when a place in the window becomes free.
     #[inline]
     pub(crate) fn waits_for_window(&self) -> bool {
-        self.persistent.is_some() || self.scans.is_some() || !self.queue.is_empty()
+        self.persistent.is_some()
+            || self.scans.is_some()
+            || !self.queue.is_empty()
+            || self.seats().is_some_and(|seats| !seats.is_idle())
     }
 
     /// Whether the client's unanswered publishes are fewer than its Receive Maximum.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use bifrust_dist::{Matched, MemberId, Publication};
+use bifrust_dist::{Matched, Publication};
 use bifrust_model::{ClientId, EventKind, Message, Qos, TenantNumber, Topic};
 use bifrust_mqtt::{DROPS, EventType, Mailboxes, Services};
 use bifrust_registry::Quota;
@@ -95,7 +95,7 @@ impl Topics {
         };
         let picks = matched.pick_members(message, message.stamp.0, usize::MAX);
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
-        let stored = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
+        let stored = members.filter(|(_, member)| member.id.is_durable());
         let stored_members = stored.count();
         let copies = matched.inboxes.len() + stored_members;
         let has_live = !matched.live.is_empty() || picks.len() > stored_members;

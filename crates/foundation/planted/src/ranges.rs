@@ -142,6 +142,14 @@ pub enum Fault {
     OwnTimeKept,
     /// A node keeps the transient sessions that have missed messages of another node.
     NoticesIgnored,
+    /// A lane of a group's queue goes to another member although the previous one still has loans.
+    LanesShared,
+    /// A loan gets another packet identifier when it is pushed again.
+    LoanIdsChanged,
+    /// The QoS 2 messages of an absent member go back to its group's queue.
+    SentLoansReturned,
+    /// The members of groups learn neither of new declarations nor of lost pushes.
+    GroupNewsLost,
 }
 
 impl Fault {

@@ -30,6 +30,7 @@ use crate::{
 };
 
 mod groups;
+mod joining;
 mod late;
 mod leases;
 pub(crate) mod listing;
@@ -50,6 +51,9 @@ pub struct Dist(Arc<Inner>);
 
 type LeftOutObserver = dyn Fn(&Publication, u64) + Send + Sync;
 
+/// Is told the group whose queue has got or lost its route, or `None` if any group may have.
+pub type QueueObserver = Box<dyn Fn(Option<(TenantNumber, &TopicFilter)>) + Send + Sync>;
+
 struct Inner {
     range: Box<dyn RouteRange>,
     indexes: Indexes,
@@ -69,6 +73,7 @@ struct Inner {
     dropped: Counter,
     /// Is told of the same groups.
     left_out_observer: OnceLock<Box<LeftOutObserver>>,
+    queue_observer: OnceLock<QueueObserver>,
     deliverers: OnceLock<Deliverers>,
     /// How messages about leases reach other nodes.
     others: OnceLock<Arc<dyn OtherNodes>>,
@@ -222,6 +227,7 @@ impl Dist {
                 .label("reason", "group_fanout"),
             ),
             left_out_observer: OnceLock::new(),
+            queue_observer: OnceLock::new(),
             deliverers: OnceLock::new(),
             others: OnceLock::new(),
             leading,
@@ -252,7 +258,8 @@ impl Dist {
         self.0.online_members.told(from, members, &self.0.loads);
     }
 
-    /// Passes all persistent members of groups that this node serves to `tell`, for a node that has just started.
+    /// Passes all persistent members of groups that this node serves to `tell`, for a node that may have missed news
+    /// of them.
     pub fn tell_online_members(&self, tell: impl FnMut(Bytes)) {
         self.0.online_members.tell_again(tell);
     }
@@ -320,7 +327,7 @@ impl Dist {
         let ack = match &receiver {
             // Such a route is void once the node's process ends, so it need not survive a crash.
             Receiver::Live { .. } | Receiver::Member { .. } => Ack::Applied,
-            Receiver::Inbox { .. } => Ack::Durable,
+            Receiver::Inbox { .. } | Receiver::Queue { .. } => Ack::Durable,
         };
         let row = route_key::encode(tenant, filter, &ReceiverKey::of(&receiver));
         if row.len() > KEY_BYTES_MAX {
@@ -334,10 +341,10 @@ impl Dist {
         let now = self.0.stamps.next();
         self.forget(self.0.removals.take_due(now));
         let stamp = match &receiver {
-            Receiver::Inbox { as_of, .. } => *as_of,
+            Receiver::Inbox { as_of, .. } | Receiver::Queue { as_of, .. } => *as_of,
             Receiver::Live { .. } | Receiver::Member { .. } => now,
         };
-        let key = row.clone();
+        let (key, is_queue) = (row.clone(), matches!(receiver, Receiver::Queue { .. }));
         let command = match receiver {
             Receiver::Live { shard, .. } if shard >= SHARDS_MAX => {
                 return done(Err(RouteError::NoSuchShard(shard)));
@@ -351,7 +358,14 @@ impl Dist {
                     stamp,
                 }
             }
-            Receiver::Inbox { .. } | Receiver::Member { .. } => Command::DropInbox { key, stamp },
+            Receiver::Queue { route, .. } if adds => Command::PutInbox {
+                key,
+                options: route.to_options(),
+                stamp,
+            },
+            Receiver::Inbox { .. } | Receiver::Member { .. } | Receiver::Queue { .. } => {
+                Command::DropInbox { key, stamp }
+            }
         };
         let inner = self.0.clone();
         let filter = filter.clone();
@@ -375,6 +389,9 @@ impl Dist {
                 inner.cache.invalidate(tenant, &filter);
                 if let Some(key) = added {
                     inner.absent.added(tenant, &key);
+                }
+                if is_queue {
+                    inner.note_queue(Some((tenant, &filter)));
                 }
             }
             done(result.map(|_| ()));
@@ -436,7 +453,7 @@ impl Dist {
         let has_live = !matched.live.is_empty() || of_groups.live;
         let has_persistent = !matched.inboxes.is_empty() || of_groups.durable;
         let live = self.live();
-        let is_full = || (self.durable().full_session(publication, matched, &picks)).is_some();
+        let is_full = || (self.durable().full_receiver(publication, matched, &picks)).is_some();
         if has_persistent && (!self.durable().admits() || is_full()) {
             return done(Err(PublishError::Refused));
         }

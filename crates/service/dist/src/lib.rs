@@ -56,8 +56,8 @@ mod store;
 mod topic_walk;
 
 pub use bifrust_kv::Then;
-pub use client::Dist;
 pub use client::listing::{MemberPage, SessionRoute, SessionRoutes};
+pub use client::{Dist, QueueObserver};
 pub use config::Config;
 pub use done::share_done;
 pub use error::{MatchError, OpenError, PublishError, RouteError};
@@ -69,8 +69,8 @@ pub use recent::Recent;
 pub use route_calls::RouteCalls;
 pub use route_index::Steps;
 pub use share::{
-    FullGuard, Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Pick, Picks,
-    Readiness, StoredPick, Taken, hash_publisher,
+    FullGuard, Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Order, Pick,
+    Picks, QueueRoute, Readiness, StoredPick, Taken, hash_publisher,
 };
 
 /// Applies the commands of this service to its rows, for a backup of a node that is not running.

@@ -7,7 +7,7 @@ use bifrust_model::{ClientId, Message, NodeRef, SubscriptionOptions};
 use smallvec::SmallVec;
 
 use crate::share::pick::pick;
-use crate::{Group, Member, MemberId, Pick, Picks, hash_publisher};
+use crate::{Group, Member, MemberId, Pick, Picks};
 
 /// A persistent session that receives a topic's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,11 +134,10 @@ impl Matched {
 
     /// Picks a member of each of the first `groups_max` groups.
     pub fn pick_members(&self, message: &Message, seed: u64, groups_max: usize) -> Picks {
-        let publisher = hash_publisher(&message.publisher);
         let groups = self.groups.iter().take(groups_max).enumerate();
         groups
             .filter_map(|(at, group)| {
-                let member = group.pick((publisher, message.qos), seed ^ at as u64, |_| true)?;
+                let member = group.choose(message, seed ^ at as u64, |_| true)?;
                 pick(at, member)
             })
             .collect()
@@ -148,6 +147,6 @@ impl Matched {
     /// match.
     pub fn picked(&self, pick: Pick) -> Option<(&Group, &Member)> {
         let group = self.groups.get(pick.group as usize)?;
-        Some((group, group.members.get(pick.member as usize)?))
+        Some((group, group.receiver(pick.member as usize)?))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_model::{ClientId, Message, Tenant};
+use bifrust_model::{Message, Tenant};
 
 use crate::{Matched, Pick, PublishError, Then};
 
@@ -66,9 +66,9 @@ pub trait Deliverer: Send + Sync {
     /// kind either: the publisher will send the refused message again, and they would get it twice.
     fn admits(&self) -> bool;
 
-    /// A receiver whose queue is full, and which wants the publisher to be refused. As with [`Self::admits`], no
-    /// subscriber may get the message then.
-    fn full_session(&self, _: &Publication, _: &Matched, _: &[Pick]) -> Option<ClientId> {
+    /// Describes a receiver whose queue is full, and which wants the publisher to be refused. As with [`Self::admits`],
+    /// no subscriber may get the message then.
+    fn full_receiver(&self, _: &Publication, _: &Matched, _: &[Pick]) -> Option<String> {
         None
     }
 }

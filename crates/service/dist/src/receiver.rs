@@ -2,7 +2,7 @@
 
 use bifrust_model::{ClientId, Hlc, NodeRef, SubscriptionOptions};
 
-use crate::LiveMember;
+use crate::{LiveMember, QueueRoute};
 
 /// The receiver of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -24,6 +24,13 @@ pub enum Receiver {
         options: SubscriptionOptions,
         /// When the subscriptions changed to what this route says. The change of the route with the
         /// latest time wins, in whatever order they arrive.
+        as_of: Hlc,
+    },
+    /// The queue of a group. The route's filter is a shared one. Needs cluster version 6.
+    Queue {
+        /// Ignored when the route is removed.
+        route: QueueRoute,
+        /// As for a persistent session.
         as_of: Hlc,
     },
     /// A live session as a member of a group. The route's filter is a shared one.

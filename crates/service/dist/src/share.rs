@@ -4,17 +4,20 @@
 //! members are sessions, each with a route of its own. `$share` picks any member for each message.
 //! `$oshare` picks the same member for all messages of a publisher, which keeps their order. The
 //! publisher's node picks the member: the result of [`Group::pick`] depends only on the members, their [`Load`] and a
-//! random number.
+//! random number. A declared group has a queue, which takes the place of its members for messages of QoS 1 and 2.
 
 mod group_set;
 mod load;
 pub(crate) mod online_members;
 pub(crate) mod pick;
+mod queue;
 mod stored;
 
 use std::sync::Arc;
 
-use bifrust_model::{ClientId, FilterScope, NodeRef, SubscriptionOptions, TopicFilter};
+use bifrust_model::{
+    ClientId, FilterScope, Message, NodeRef, Qos, SubscriptionOptions, TopicFilter,
+};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,7 +27,11 @@ use crate::Matched;
 pub(crate) use load::Loads;
 pub use load::{FullGuard, Load, OnlineGuard, Readiness};
 pub use pick::hash_publisher;
+pub use queue::{Order, QueueRoute};
 pub use stored::{KeyedPicks, StoredPick};
+
+/// In picks, the partitions of a queue have the indexes from this one on.
+const FIRST_PARTITION: usize = 1 << 30;
 
 /// A connected session as a member of a group. Each connection of a client is a separate member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -51,14 +58,21 @@ pub enum MemberId {
         /// The session's incarnation, which tells consecutive sessions of a client apart.
         incarnation: u64,
     },
+    /// A partition of the group's queue. It is never among [`Group::members`], but a pick can name it.
+    Queue(u8),
 }
 
 impl MemberId {
+    /// Whether messages for this receiver are stored.
+    pub fn is_durable(&self) -> bool {
+        self.node().is_none()
+    }
+
     /// The node of a live member.
     fn node(&self) -> Option<NodeRef> {
         match self {
             Self::Live(live) => Some(live.node),
-            Self::Inbox { .. } => None,
+            Self::Inbox { .. } | Self::Queue(_) => None,
         }
     }
 
@@ -67,6 +81,7 @@ impl MemberId {
     fn weight(&self) -> u64 {
         match self {
             Self::Inbox { client, .. } => xxh3_64(client.as_str().as_bytes()),
+            Self::Queue(_) => 0,
             Self::Live(live) => {
                 let mut bytes = [0; 34];
                 bytes[..16].copy_from_slice(&live.node.id.0.to_be_bytes());
@@ -110,8 +125,10 @@ impl Member {
 pub struct Group {
     /// The complete filter, which names the group.
     pub filter: TopicFilter,
-    /// The members, at least one, in the order of their routes' keys.
+    /// The members in the order of their routes' keys. Only a group with a queue may have none.
     pub members: Vec<Member>,
+    /// Set if the group is declared.
+    pub queue: Option<QueueRoute>,
     /// The set of this group alone.
     set: GroupSet,
     is_ordered: bool,
@@ -129,20 +146,54 @@ impl Group {
             filter,
             has_persistent_member: members.iter().any(|it| it.id.node().is_none()),
             members,
+            queue: None,
             is_ordered,
             had_reserve: false,
         }
     }
 
-    /// Whether the group's routes have a persistent session.
+    /// Whether the group's routes have a persistent session or a queue.
     pub fn has_persistent_member(&self) -> bool {
-        self.has_persistent_member
+        self.has_persistent_member || self.queue.is_some()
+    }
+
+    /// Chooses the receiver of a message: a partition of the queue, or else a member as in [`Self::pick`]. The queue
+    /// gets a message of QoS 0 only if no member does, and counts it as dropped.
+    pub fn choose(
+        &self,
+        message: &Message,
+        seed: u64,
+        may: impl Fn(&Member) -> bool,
+    ) -> Option<usize> {
+        let member = || self.pick((hash_publisher(&message.publisher), message.qos), seed, may);
+        let Some(queue) = self.queue else {
+            return member();
+        };
+        let member = (message.qos == Qos::AtMostOnce).then(member).flatten();
+        member.or_else(|| Some(FIRST_PARTITION + usize::from(queue.partition(message, seed))))
+    }
+
+    /// The receiver at an index that [`Self::choose`] has returned.
+    pub fn receiver(&self, at: usize) -> Option<&Member> {
+        match at.checked_sub(FIRST_PARTITION) {
+            Some(partition) => queue::receiver(partition),
+            None => self.members.get(at),
+        }
+    }
+
+    /// The index of a receiver.
+    fn position(&self, id: &MemberId) -> Option<usize> {
+        match id {
+            MemberId::Queue(partition) => Some(FIRST_PARTITION + usize::from(*partition)),
+            _ => self.members.iter().position(|member| member.id == *id),
+        }
     }
 
     /// A match of this group alone and the pick of `member`, to deliver one message to this member.
     pub fn only(&self, member: &Member) -> (Arc<Matched>, [Pick; 1]) {
         let group = Self {
             had_reserve: self.has_reserve(),
+            queue: self.queue,
             ..Self::new(self.filter.clone(), vec![member.clone()])
         };
         let pick = Pick {
@@ -170,7 +221,7 @@ impl Group {
         let members = self.members.iter().map(|member| {
             let named = match &member.id {
                 MemberId::Inbox { client, .. } => client.as_str().len() + 16,
-                MemberId::Live(_) => 0,
+                MemberId::Live(_) | MemberId::Queue(_) => 0,
             };
             size_of::<Member>() + size_of::<Load>() + 16 + named
         });
@@ -184,7 +235,7 @@ impl Group {
 pub struct Pick {
     /// Index of the group.
     pub group: u32,
-    /// Index of the member in the group.
+    /// Index of the member in the group, for [`Group::receiver`].
     pub member: u32,
 }
 
@@ -196,7 +247,7 @@ pub type Picks = SmallVec<[Pick; 2]>;
 pub struct Taken {
     /// Whether there are live sessions.
     pub live: bool,
-    /// Whether there are persistent sessions.
+    /// Whether there are persistent sessions or queues.
     pub durable: bool,
 }
 
@@ -207,7 +258,7 @@ impl Taken {
         for pick in picks {
             match matched.picked(*pick).map(|(_, member)| &member.id) {
                 Some(MemberId::Live(_)) => taken.live = true,
-                Some(MemberId::Inbox { .. }) => taken.durable = true,
+                Some(MemberId::Inbox { .. } | MemberId::Queue(_)) => taken.durable = true,
                 None => {}
             }
         }

@@ -5,12 +5,15 @@ mod deliver;
 mod dormant;
 mod end;
 mod fanout;
+mod group_messages;
+mod groups;
 mod inbound;
 mod leader_change;
 mod listing;
 mod queue;
 mod reconcile;
 mod restore;
+mod seats;
 mod subscribe;
 
 pub use leader_change::LeaderChange;
@@ -23,7 +26,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 
 use bifrust_dist::{Deliverer, Dist};
 use bifrust_kv::{Ack, Client, Clock, ExecuteError, Node, Then};
-use bifrust_model::{Durability, NodeRef, SessionKey, Settings, TenantNumber};
+use bifrust_model::{Durability, NodeRef, SessionKey, Settings, TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Events, Meters};
 use bifrust_registry::Registry;
 use bifrust_session_dict::Dict;
@@ -39,7 +42,9 @@ use crate::server::{
     count_effects,
 };
 use crate::store::{Bounds, Command, HeadMemory, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store};
-use crate::{Config, InboxError, OtherNodes, Owner, SessionLimits, SessionRanges, WillSender};
+use crate::{
+    Config, GroupNews, InboxError, OtherNodes, Owner, SessionLimits, SessionRanges, WillSender,
+};
 
 /// Longest client identifier of a persistent session, in bytes. The tenants' setting allows at most
 /// half of this.
@@ -187,6 +192,17 @@ impl Inbox {
     pub fn bind(&self, owner: Arc<dyn Owner>, wills: Arc<dyn WillSender>) {
         let _ = self.inner.hub.owner.set(owner);
         let _ = self.inner.wills.set(wills);
+        let hub = Arc::downgrade(&self.inner.hub);
+        let observer = move |group: Option<(TenantNumber, &TopicFilter)>| {
+            if let Some(hub) = hub.upgrade() {
+                hub.tell_members(group.map_or(GroupNews::AnyChanged, |(tenant, filter)| {
+                    GroupNews::Changed(tenant, filter.clone())
+                }));
+            }
+        };
+        if let Some(routes) = self.hub().routes.upgrade() {
+            routes.observe_queues(Box::new(observer));
+        }
     }
 
     /// Sets the function that is called when a session does not get a message. Only the first call has an effect.
@@ -258,6 +274,7 @@ impl Inbox {
         if hub.others.get().is_none() {
             hub.timer.add_now(Task::SCAN);
             hub.timer.add_now(Task::SURVEY);
+            hub.timer.add_now(Task::FIND_GROUPS);
         }
         hub.timer.start();
     }
@@ -393,11 +410,15 @@ pub(crate) fn bounds(settings: &Settings) -> Bounds {
 }
 
 impl Inbox {
+    fn has_queue_space(&self, tenant: TenantNumber) -> bool {
+        let usage = self.hub().reporting.usage.as_ref();
+        usage.is_none_or(|usage| usage.has_queue_space(tenant))
+    }
+
     /// The bounds for a message that no publisher can be told to keep. While the tenant's queues are at their quota,
     /// only sessions that have little queued get it.
     fn bounds_of_unrefusable(&self, tenant: TenantNumber, bounds: Bounds, len: usize) -> Bounds {
-        let usage = self.hub().reporting.usage.as_ref();
-        if usage.is_none_or(|usage| usage.has_queue_space(tenant)) {
+        if self.has_queue_space(tenant) {
             return bounds;
         }
         Bounds {

@@ -12,6 +12,9 @@ pub struct Config {
     /// A queue is long from this many messages on, or from 512 times as many bytes; 1 to 16,384. A long queue is
     /// never read as a whole, but costs a few more writes.
     pub long_queue_min: u32,
+    /// Number of messages that one command to a group's queue lends, moves or deletes, at least 1. A message counts
+    /// once more for each 2 KiB. Other tenants wait during a command, and further commands cost a round of consensus.
+    pub group_work_max: u32,
     /// Maximum number of sessions per insert command, 16 to 4,096. Large commands delay others;
     /// small ones store more copies of the message in the log.
     pub targets_max: NonZeroUsize,
@@ -34,6 +37,7 @@ impl Default for Config {
         Self {
             heads_bytes_max: 64 << 20,
             long_queue_min: 4_096,
+            group_work_max: 1_024,
             targets_max: positive(512),
             insert_bytes_max: 8 << 20,
             shared_payload_min: 4 << 10,

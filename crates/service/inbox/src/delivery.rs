@@ -6,6 +6,8 @@ use bifrust_model::{Message, Qos};
 use bifrust_session_dict::ConnectionRef;
 use smallvec::SmallVec;
 
+use crate::{GroupNews, LoanPush};
+
 /// A message for one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
@@ -160,6 +162,12 @@ pub trait Owner: Send + Sync {
             self.push(push.to, push.epoch, push.deliveries);
         }
     }
+
+    /// Sends members of groups their loans, in order. Must not block.
+    fn lend(&self, pushes: Vec<LoanPush>);
+
+    /// Passes news to all connections of this node that are members of groups. Must not block.
+    fn tell_members(&self, news: GroupNews);
 }
 
 /// Entries pushed to one session.

@@ -1,5 +1,5 @@
-//! Persistent sessions: subscriptions, queue, in-flight state, timers; and the wills of every
-//! client.
+//! Persistent sessions: subscriptions, queue, in-flight state, timers; the wills of every
+//! client; and the queues of declared groups.
 //!
 //! ```text
 //! connection --attach, subscribe, settle ...--> client --commands--> store (apply, rows)
@@ -20,11 +20,13 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod gather;
+mod group;
 mod latest;
 mod loss;
 mod metrics;
 pub mod saved;
 mod schema;
+mod seat;
 mod server;
 mod session;
 mod session_ranges;
@@ -41,8 +43,16 @@ pub use config::Config;
 pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Skipped, Source, packet_id};
 pub use ended_connection::{EndReason, EndReport, EndedConnection};
 pub use error::{InboxError, PicksError};
+pub use group::{
+    AsideMessage, AsidePosition, Declaration, DeclaredGroup, GroupError, GroupMember, GroupSize,
+    GroupState, MeasuredPartition, PartitionKey, Purged,
+};
 pub use latest::last_attached;
 pub use loss::{Loss, LossObserver, Lost};
+pub use seat::{
+    EarlierLoan, GroupNews, IdBlock, Leave, Loan, LoanPush, Offer, Outcomes, Report, SeatKey,
+    SeatRef, SeatReply, Turn,
+};
 pub use server::{Move, Moved, OtherNodes, WillClaim};
 
 pub use session::{
@@ -73,5 +83,5 @@ pub fn keyspaces() -> &'static [bifrust_storage::Keyspace] {
 
 /// Those of [`keyspaces`] whose rows contain messages.
 pub fn message_keyspaces() -> &'static [bifrust_storage::Keyspace] {
-    &[schema::BODY, schema::PAYLOAD]
+    &[schema::BODY, schema::PAYLOAD, schema::GROUP_ENTRY]
 }

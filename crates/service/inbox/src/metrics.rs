@@ -50,6 +50,10 @@ pub(crate) struct Metrics {
     pub(crate) unfinished: Drops,
     /// Messages that have moved from the queue of a group's member to another member.
     pub(crate) moved: Counter,
+    /// Messages that the queues of groups have set aside.
+    pub(crate) set_aside: Counter,
+    /// Messages that operators have deleted from the queues of groups.
+    pub(crate) group_purged: Counter,
     /// Messages that were queued when their session ended.
     pub(crate) session_ended: Counter,
     /// Queued messages that expired before they were sent.
@@ -127,7 +131,12 @@ impl Metrics {
                 "bifrust_inbox_group_moved",
                 "Messages of shared subscriptions moved from a persistent member that was behind or absent to another.",
             )),
-            session_ended: dropped("session_ended"),
+            set_aside: meters.counter(Meter::new(
+"bifrust_inbox_group_set_aside",
+"Messages that a declared group has set aside because they came back too often.",
+)),
+group_purged: dropped("group_purged"),
+session_ended: dropped("session_ended"),
             expired: dropped("expired"),
             wills_sent: meters.counter(Meter::new("bifrust_inbox_wills_sent", "Wills sent.")),
             wills_failed: meters.counter(Meter::new(

@@ -1,4 +1,6 @@
-//! Sessions in a backup, for a running node that takes them over.
+//! Sessions and groups in a backup, for a running node that takes them over.
+
+mod groups;
 
 use std::sync::Arc;
 
@@ -7,6 +9,7 @@ use bifrust_model::{ClientId, Qos, SessionKey, Subscription, TenantNumber, Topic
 use bifrust_storage::Keyspace;
 use bytes::Bytes;
 
+pub use self::groups::{GROUP_MESSAGES, GROUPS, SavedGroupMessage, SavedPartition};
 use crate::schema::{self, Entry, EntryRow, Meta, Prefix, SubscriptionRow};
 use crate::{EndedConnection, SessionLimits};
 

@@ -31,6 +31,7 @@ mod deadline;
 mod ended_connection;
 mod entry;
 mod field;
+mod group_key;
 mod inbound;
 mod index;
 mod key;
@@ -50,6 +51,7 @@ pub(crate) use ended_connection::{
 };
 pub(crate) use entry::{Entry, EntryHeader, EntryRow, SharedPayload};
 pub(crate) use field::{Reader, put_bytes, put_varint};
+pub(crate) use group_key::{EntryId, GROUP, GROUP_ENTRY, GroupPrefix, lane_at_end};
 pub(crate) use inbound::Inbound;
 pub(crate) use index::{Block, IndexRoot};
 pub(crate) use key::{

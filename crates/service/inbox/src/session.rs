@@ -51,6 +51,9 @@ pub struct Opened {
     /// Those of `subscriptions` whose retained messages may not all be in the queue. Queue these
     /// messages again.
     pub owed: Vec<Subscription>,
+    /// The groups in which the session may have unfinished loans, including groups that it has left. Send nothing with a
+    /// packet identifier before these loans are known.
+    pub seated: Vec<TopicFilter>,
     /// QoS 2 publishes from the client whose packet identifier it has not released yet.
     pub inbound: Vec<InboundId>,
     /// Positions of messages for which PUBREC was received. Send their PUBREL again, in this order.

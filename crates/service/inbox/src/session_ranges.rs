@@ -42,6 +42,12 @@ impl SessionRanges {
             .any(|keys| !is_before(&keys.start) && keys.end.as_ref().is_none_or(is_before))
     }
 
+    /// Whether one of the ranges has this partition of a group's queue.
+    pub fn has_partition(&self, key: &crate::PartitionKey) -> bool {
+        let prefix = crate::schema::GroupPrefix::new(key);
+        self.0.iter().any(|keys| keys.contains(prefix.as_bytes()))
+    }
+
     /// Encodes at least one range for another node.
     pub fn encode(&self) -> Bytes {
         let ranges = self.0.iter().cloned();

@@ -9,6 +9,7 @@ mod end;
 mod entries;
 mod entry_values;
 mod expire;
+pub(crate) mod group;
 mod head;
 mod heads;
 mod inbound;
@@ -35,6 +36,8 @@ mod usage_counters;
 mod will;
 mod wire;
 
+pub(crate) use wire::Row;
+
 #[cfg(test)]
 mod tests;
 
@@ -49,15 +52,15 @@ use bifrust_storage::{Keyspace, Read, StorageError};
 use bifrust_usage::RangeRows;
 use bytes::Bytes;
 
-use crate::schema::{BODY, DEADLINE, HOLDERS, META, PAYLOAD, SUB};
+use crate::schema::{BODY, DEADLINE, GROUP, GROUP_ENTRY, HOLDERS, META, PAYLOAD, SUB};
 use crate::{Delivery, EndedConnection};
 
 pub(crate) use command::{
     AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
     ConfirmRoutes, Detach, End, EndRetained, Expire, Forget, Hold, IndexQueue, Insert, InsertMoved,
-    InsertRetained, Keyed, PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill, Reply,
-    SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe,
-    WillFate, WillSent,
+    InsertRetained, Keyed, MarkSeated, PublisherRecord, Purge, Reconcile, ReleaseInbound,
+    ReleaseWill, Reply, SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy,
+    Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
@@ -65,8 +68,8 @@ pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
 pub(crate) use payloads::check as check_payloads;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
-pub(crate) use query::{Answer, Due, MovablePage, Page, Query, RouteChange, has_rows};
-pub(crate) use wire::{Pushed, decode_pushes, encode_pushes};
+pub(crate) use query::{Answer, Due, Marks, MovablePage, Page, Query, RouteChange, has_rows};
+pub(crate) use wire::{Pushed, decode_loans, decode_pushes, encode_loans, encode_pushes};
 
 use heads::Heads;
 pub(crate) use heads::{HeadMemory, Named};
@@ -75,6 +78,7 @@ pub(crate) use usage_counters::{Change, count};
 /// The sessions of a range.
 pub(crate) struct Store {
     heads: Heads,
+    queues: group::Queues,
     /// Whether other nodes share the range, so that a new leader has to search for what is due.
     is_replicated: bool,
     /// The storage of the rows, if what tenants have stored is counted.
@@ -95,7 +99,10 @@ pub(crate) enum Effect {
     /// This node no longer leads the range.
     Resigned,
     /// A persistent session has a connection. `is_new` tells whether the session was just created.
-    Attached { ownership: Ownership, is_new: bool },
+    Attached {
+        ownership: Ownership,
+        is_new: bool,
+    },
     /// A message to send to the connection that owns the session.
     Deliver {
         session: SessionKey,
@@ -111,15 +118,24 @@ pub(crate) enum Effect {
         topic: Option<Topic>,
     },
     /// Expired messages were deleted from a queue.
-    Expired { session: SessionKey, messages: u64 },
+    Expired {
+        session: SessionKey,
+        messages: u64,
+    },
     /// A queued message expires at `at_ms`.
-    PurgeDue { session: SessionKey, at_ms: u64 },
+    PurgeDue {
+        session: SessionKey,
+        at_ms: u64,
+    },
     /// A queue has got its first paged entries.
     BecameLong(SessionKey),
     /// A queue cannot be paged before it is indexed.
     IndexDue(SessionKey),
     /// Copies of QoS 0 messages were not queued, because their sessions are offline.
-    Unqueued { tenant: TenantNumber, copies: u64 },
+    Unqueued {
+        tenant: TenantNumber,
+        copies: u64,
+    },
     /// A message for a member of a group was not queued, because the member's session has ended.
     MemberEnded {
         member: SessionKey,
@@ -163,6 +179,7 @@ pub(crate) enum Effect {
         session: SessionKey,
         incarnation: u64,
     },
+    Group(group::GroupEffect),
     /// A session has records of many publishers. Some may no longer be needed.
     TidyDue {
         session: SessionKey,
@@ -225,7 +242,8 @@ impl Store {
     /// Creates a store that keeps the state of sessions in this memory.
     pub(crate) fn within(memory: Arc<HeadMemory>) -> Self {
         Self {
-            heads: Heads::within(memory),
+            heads: Heads::within(memory.clone()),
+            queues: group::Queues::within(memory),
             is_replicated: false,
             counted: None,
             keys: None,
@@ -261,13 +279,22 @@ impl Coprocessor for Store {
     const BUSY_RANGES_PER_NODE: u32 = 2;
     /// They include the claims and releases of connections.
     const READS_ARE_WORK: bool = true;
-    const KEYSPACES: &'static [Keyspace] = &[BODY, SUB, META, DEADLINE, PAYLOAD, HOLDERS];
-    const ADDED_KEYSPACES: usize = 2;
+    const KEYSPACES: &'static [Keyspace] = &[
+        BODY,
+        SUB,
+        META,
+        DEADLINE,
+        PAYLOAD,
+        HOLDERS,
+        GROUP,
+        GROUP_ENTRY,
+    ];
+    const ADDED_KEYSPACES: usize = 4;
     const COUNTED: &'static [Keyspace] = &[SUB];
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
         let heads = &mut self.heads;
-        let mut subscribed = None;
+        let mut changed = None;
         let reply = match command {
             Command::Attach(command) => attach::apply(heads, rows, *command, effects),
             Command::TakeOver(command) => take_over::apply(heads, rows, *command, effects),
@@ -275,19 +302,19 @@ impl Coprocessor for Store {
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
             Command::Subscribe(command) => {
                 let head = heads.owned(rows, &command.session, command.epoch);
-                subscribe::add(head, rows, &command, &mut subscribed)
+                subscribe::add(head, rows, &command, &mut changed)
             }
             Command::SubscribeStored(command) => {
                 let head = heads.left(rows, &command.session, command.epoch);
-                subscribe::add(head, rows, &command, &mut subscribed)
+                subscribe::add(head, rows, &command, &mut changed)
             }
             Command::Unsubscribe(command) => {
                 let head = heads.owned(rows, &command.session, command.epoch);
-                subscribe::remove(head, rows, &command, &mut subscribed)
+                subscribe::remove(head, rows, &command, &mut changed)
             }
             Command::UnsubscribeStored(command) => {
                 let head = heads.left(rows, &command.session, command.epoch);
-                subscribe::remove(head, rows, &command, &mut subscribed)
+                subscribe::remove(head, rows, &command, &mut changed)
             }
             Command::End(command) => end::apply(heads, rows, &command, effects),
             Command::ConfirmRoutes(command) => subscribe::confirm(heads, rows, &command),
@@ -323,8 +350,16 @@ impl Coprocessor for Store {
             Command::SetDormant(command) => dormant::set(heads, rows, &command),
             Command::Hold(command) => dormant::hold(heads, rows, &command),
             Command::Forget(command) => tidy::forget(rows, &command),
+            Command::MarkSeated(command) => subscribe::mark_seated(heads, rows, &command),
+            Command::Group(command) => Reply::Group(group::apply(
+                &mut self.queues,
+                rows,
+                *command,
+                effects,
+                &mut changed,
+            )),
         };
-        if let Some((tenant, change)) = subscribed.or_else(|| self.heads.changed.take())
+        if let Some((tenant, change)) = changed.or_else(|| self.heads.changed.take())
             && change != Change::default()
             && self.counted.is_some()
         {
@@ -382,7 +417,11 @@ impl Coprocessor for Store {
     }
 
     fn constant_reply(command: &Command) -> Option<Reply> {
-        matches!(command, Command::Insert(_)).then_some(Reply::Done)
+        let is_insert = match command {
+            Command::Group(command) => matches!(command.action, group::Action::Insert(_)),
+            other => matches!(other, Command::Insert(_)),
+        };
+        is_insert.then_some(Reply::Done)
     }
 
     fn repetition(command: Command) -> Command {
@@ -409,6 +448,7 @@ impl Coprocessor for Store {
             Command::Insert(insert) => {
                 insert.key.is_some() || insert.message.qos == Qos::AtLeastOnce
             }
+            Command::Group(command) => command.action.may_repeat(),
             _ => true,
         }
     }
@@ -477,6 +517,7 @@ impl Coprocessor for Store {
             Command::ConfirmRoutes(confirm) => confirm.gone.len(),
             Command::SetDormant(set) => set.filters.len(),
             Command::Forget(forget) => forget.records.len(),
+            Command::Group(command) => command.action.rows(),
             Command::Purge(_) | Command::IndexQueue(_) => crate::schema::Block::ENTRIES as usize,
             Command::SettleExpired { settle, .. } => settle.done.len().div_ceil(4),
             // Removing a row costs less than writing one.
@@ -504,6 +545,7 @@ impl Coprocessor for Store {
             | Command::BeginInbound(_)
             | Command::BeginPublish(_)
             | Command::StorePicks(_) => false,
+            Command::Group(command) => command.action.frees_space(),
             Command::Detach(_)
             | Command::Unsubscribe(_)
             | Command::UnsubscribeStored(_)
@@ -529,6 +571,7 @@ impl Coprocessor for Store {
             | Command::SetDormant(_)
             | Command::Hold(_)
             | Command::Forget(_)
+            | Command::MarkSeated(_)
             | Command::Tidy(_) => true,
         }
     }

@@ -15,6 +15,7 @@ use crate::exports::DeliveryStep;
 use crate::mailbox::Completion;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::inbound::Seen;
+use crate::session::seats::Acknowledgement;
 use crate::session::window::{Pubrec, WrongAck};
 
 /// Maximum number of waiting acknowledgements in addition to the Receive Maximum.
@@ -22,9 +23,14 @@ const ANSWERS_EXTRA: usize = 4096;
 
 impl Client<'_, Connected> {
     pub(super) fn handle_puback(&mut self, ack: &Ack) -> Result<(), Ending> {
-        let id = ack.packet_id.get();
-        if let Some(seq) = self.state.window.puback(id).map_err(wrong)? {
-            self.finish(seq, Qos::AtLeastOnce, ack);
+        match self
+            .state
+            .window
+            .puback(ack.packet_id.get())
+            .map_err(wrong)?
+        {
+            Some(seq) => self.finish(seq, Qos::AtLeastOnce, ack),
+            None => self.finish_loan(Acknowledgement::Puback, Qos::AtLeastOnce, ack)?,
         }
         Ok(())
     }
@@ -32,13 +38,22 @@ impl Client<'_, Connected> {
     pub(super) fn handle_pubrec(&mut self, ack: &Ack) -> Result<(), Ending> {
         let id = ack.packet_id.get();
         if ack.reason.is_error() {
-            if let Some(seq) = self.state.window.pubrec_failed(id).map_err(wrong)? {
-                self.finish(seq, Qos::ExactlyOnce, ack);
+            match self.state.window.pubrec_failed(id).map_err(wrong)? {
+                Some(seq) => self.finish(seq, Qos::ExactlyOnce, ack),
+                None => self.finish_loan(Acknowledgement::Refusal, Qos::ExactlyOnce, ack)?,
             }
             return Ok(());
         }
-        let pubrec = self.state.window.pubrec(id).map_err(wrong)?;
+        let own = self.state.window.pubrec(id).map_err(wrong)?;
+        let pubrec = match self.state.seats_mut().filter(|_| own == Pubrec::Unknown) {
+            // The message is sent again, and PUBREL now would let the client take it twice.
+            Some(seats) if seats.is_resuming() && !seats.has_flight(id) => Pubrec::Pending,
+            Some(seats) => seats.pubrec(id).map_err(wrong)?,
+            None => own,
+        };
         match pubrec {
+            // PUBREL waits until the loan's partition has stored the receipt.
+            Pubrec::New(_) if own == Pubrec::Unknown => self.mark_dirty(),
             Pubrec::New(seq) => match &mut self.state.persistent {
                 // PUBREL waits until the receipt is durable.
                 Some(persistent) => {
@@ -65,15 +80,33 @@ impl Client<'_, Connected> {
     }
 
     pub(super) fn handle_pubcomp(&mut self, ack: &Ack) -> Result<(), Ending> {
-        let id = ack.packet_id.get();
-        if let Some(seq) = self.state.window.pubcomp(id).map_err(wrong)? {
-            self.finish(seq, Qos::ExactlyOnce, ack);
+        match self
+            .state
+            .window
+            .pubcomp(ack.packet_id.get())
+            .map_err(wrong)?
+        {
+            Some(seq) => self.finish(seq, Qos::ExactlyOnce, ack),
+            None => self.finish_loan(Acknowledgement::Pubcomp, Qos::ExactlyOnce, ack)?,
         }
         Ok(())
     }
 
-    /// The client has acknowledged a message completely.
-    fn finish(&mut self, seq: u64, qos: Qos, ack: &Ack) {
+    /// The client has acknowledged a message that is not in the session's window, and may be a loan of a group.
+    fn finish_loan(&mut self, packet: Acknowledgement, qos: Qos, ack: &Ack) -> Result<(), Ending> {
+        if let Some(seats) = self.state.seats_mut()
+            && seats
+                .acknowledge(ack.packet_id.get(), packet)
+                .map_err(wrong)?
+        {
+            self.observe_confirmation(qos, ack);
+            self.mark_dirty();
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn observe_confirmation(&mut self, qos: Qos, ack: &Ack) {
         if self.state.has_delivery_events {
             self.report_acknowledged(DeliveryStep::confirmed(qos), ack);
         }
@@ -81,6 +114,11 @@ impl Client<'_, Connected> {
         if self.state.window.end_timing(ack.packet_id.get()) {
             self.cx.time_confirmation(self.id, counter, qos);
         }
+    }
+
+    /// The client has acknowledged a message completely.
+    fn finish(&mut self, seq: u64, qos: Qos, ack: &Ack) {
+        self.observe_confirmation(qos, ack);
         match &mut self.state.persistent {
             Some(persistent) => persistent.settle(Settle::Done(seq)),
             None => {

@@ -2,6 +2,7 @@
 
 mod balance;
 mod held;
+mod loans;
 mod member;
 mod persistent;
 mod queue;

@@ -32,6 +32,10 @@ impl Client<'_, Phase> {
         if let Some(mut client) = self.in_phase::<Connected>() {
             return client.complete(what);
         }
+        if let (Completion::SeatLeft, Phase::Closing(closing)) = (&what, &mut *self.state) {
+            closing.seats_to_leave -= 1;
+            return Ok(Next::Continue);
+        }
         if let Some(mut client) = self.in_phase::<Leaving>() {
             return client.complete_publish(what);
         }
@@ -44,6 +48,7 @@ impl Client<'_, Phase> {
                 Completion::Tenant(result) => client.tenant_found(result)?,
                 Completion::Claimed(claim) => client.claimed(claim)?,
                 Completion::LookedUp(result) => client.looked_up(result)?,
+                Completion::GroupsFound(has_groups) => client.groups_found(has_groups)?,
                 Completion::Attached(result) => {
                     let opened = result.map_err(|error| client.attach_failed(error))?;
                     self.open_session(opened)?;
@@ -135,6 +140,8 @@ impl Client<'_, Connected> {
             Completion::Fetched(result) => self.fetched(result)?,
             Completion::Settled(results, stored) => self.settled(results, stored)?,
             Completion::Moved(moved) => self.moved(moved),
+            Completion::GroupFound(found) => self.group_found(&found.0, found.1)?,
+            Completion::Seat(seat, result) => self.seat_replied(seat, *result)?,
             Completion::ScanReady(number) => self.scan_ready(number),
             Completion::RetainedPage(_, number, result) => self.retained_page(number, *result),
             Completion::RuledOut(_, numbers) => self.scans_ruled_out(&numbers),

@@ -105,7 +105,8 @@ impl Client<'_, Closing> {
             leaving.session.acks.drop_decided();
             leaving.session.inbound.is_clear() && leaving.session.acks.is_empty()
         };
-        let done = self.state.leaving.take_if(is_done);
+        let has_seats = self.state.seats_to_leave > 0;
+        let done = self.state.leaving.take_if(|it| is_done(it) && !has_seats);
         done.map(|leaving| self.leave(leaving)).is_some()
     }
 

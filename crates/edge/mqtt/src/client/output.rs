@@ -271,6 +271,7 @@ impl Client<'_, Connected> {
     pub(super) fn flush_connection(&mut self) {
         if self.flush_open(Self::fill) {
             self.pump_persistent();
+            self.pump_seats();
             self.pump_scans();
             self.state.note_load();
         }

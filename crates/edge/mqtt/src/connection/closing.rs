@@ -24,6 +24,8 @@ pub(crate) struct Closing {
     /// The session, while its publishes are still being delivered.
     pub(crate) leaving: Option<Leaving>,
     pub(crate) detach: Option<(SessionRef, Detach)>,
+    /// Number of seats in groups' queues whose end has not been answered yet.
+    pub(crate) seats_to_leave: u32,
     /// The WebSocket close code.
     pub(crate) close_code: u16,
     pub(crate) has_said_all: bool,

@@ -46,6 +46,8 @@ pub(crate) enum Timer {
     Room,
     /// Looks whether a member of a group keeps up.
     Balance,
+    /// Ends the waits of the seats in groups' queues.
+    Seats,
     /// Checks whether dormant subscriptions may wake, or have to end.
     Dormancy,
     /// A queued message may have waited too long for its packet identifier.

@@ -15,7 +15,7 @@ impl Fanout<'_> {
         if !client.state.is_closing() {
             let mut session = client.begin_close(ending);
             if let Some(session) = &mut session {
-                self.leave_groups(id, session);
+                self.leave_groups(id, session, ending);
             }
             if let Some(mut client) = self.in_flow::<Closing>(id) {
                 client.finish_close(session, ending);

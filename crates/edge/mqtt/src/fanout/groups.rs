@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use bifrust_dist::{
     LiveMember, MatchError, Matched, MemberId, Pick, Picks, Publication, PublishError,
-    hash_publisher,
 };
+use bifrust_inbox::GroupNews;
 use bifrust_model::Qos;
 
 use super::Fanout;
 use crate::client::Connected;
+use crate::connection::closing::Closing;
+use crate::connection::ending::Ending;
 use crate::id::{ConnectionId, id_of};
 use crate::mailbox::{Handoff, Mail};
 use crate::metrics::Drop;
@@ -157,8 +159,6 @@ impl Fanout<'_> {
     }
 
     fn pass_to(&mut self, matched: &Matched, mut shared: Shared) {
-        let message = &shared.publication.message;
-        let message = (hash_publisher(&message.publisher), message.qos);
         let is_stopping = self.cx.is_stopping;
         let (own, others) = (
             self.cx.edge.services.node,
@@ -172,15 +172,19 @@ impl Fanout<'_> {
         while shared.avoid.len() <= MEMBERS_TRIED_MAX {
             let seed = self.cx.next_seed();
             let member = group.and_then(|group| {
-                let picked = group.pick(message, seed, |member| match &member.id {
-                    // The server is stopping, so all members that are connected to it are about to leave.
-                    MemberId::Live(live) => {
-                        let is_leaving = is_stopping && live.node == own;
-                        !is_leaving && !away.contains(&live.node) && !shared.avoid.contains(live)
+                let picked = group.choose(&shared.publication.message, seed, |member| {
+                    match &member.id {
+                        // The server is stopping, so all members that are connected to it are about to leave.
+                        MemberId::Live(live) => {
+                            let is_leaving = is_stopping && live.node == own;
+                            !is_leaving
+                                && !away.contains(&live.node)
+                                && !shared.avoid.contains(live)
+                        }
+                        MemberId::Inbox { .. } | MemberId::Queue(_) => true,
                     }
-                    MemberId::Inbox { .. } => true,
                 });
-                Some((group, group.members.get(picked?)?))
+                Some((group, group.receiver(picked?)?))
             });
             let Some((group, member)) = member else {
                 break;
@@ -213,7 +217,7 @@ impl Fanout<'_> {
                     let mailboxes = &self.cx.edge.mailboxes;
                     return mailboxes.post(usize::from(live.shard), Handoff::mail(*live, shared));
                 }
-                MemberId::Inbox { .. } => {
+                MemberId::Inbox { .. } | MemberId::Queue(_) => {
                     return self.pass_to_persistent(shared, group.only(member));
                 }
             }
@@ -249,12 +253,30 @@ impl Fanout<'_> {
         (edge.services.dist.durable()).deliver(&publication, &only, &picks, done);
     }
 
+    /// Passes news to the members of groups in this shard.
+    pub(crate) fn tell_members(&mut self, news: &GroupNews) {
+        for slot in Vec::from_iter(self.cx.agenda.members.iter().copied()) {
+            if let Some(mut client) = self.in_flow_at::<Connected>(slot) {
+                client.hear(news);
+            }
+        }
+    }
+
     /// Handles the group messages of an ended session. Messages that were never sent and those with
     /// QoS 1 go to other members; QoS 2 messages that were sent must not (MQTT-4.8.2-5).
-    pub(super) fn leave_groups(&mut self, id: ConnectionId, session: &mut Session) {
+    pub(super) fn leave_groups(
+        &mut self,
+        id: ConnectionId,
+        session: &mut Session,
+        ending: &Ending,
+    ) {
         let Some(mut shares) = session.shares.take() else {
             return;
         };
+        self.cx.agenda.members.remove(&id.slot);
+        if let Some(mut client) = self.in_flow::<Closing>(id) {
+            client.leave_seats(session, &mut shares.seats, ending);
+        }
         if session.persistent.is_some() {
             return;
         }

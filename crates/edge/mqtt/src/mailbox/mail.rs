@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use bifrust_dist::{LiveMember, MatchError, Matched, Publication, PublishError, RouteError};
 use bifrust_inbox::{
-    Delivery, Fetched, InboundId, InboxError, ListedSubscription, Moved, Opened, PicksError,
-    Queued, Settle, Subscribed,
+    Declaration, Delivery, Fetched, GroupNews, InboundId, InboxError, ListedSubscription, LoanPush,
+    Moved, Opened, PicksError, Queued, SeatReply, Settle, Subscribed,
 };
 use bifrust_model::{Hlc, Subscription, Tenant, TenantNumber, Topic, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
@@ -21,6 +21,7 @@ use super::stores::Ticket;
 use crate::chain::ChainAnswer;
 use crate::id::{ConnectionId, id_of};
 use crate::session::orphan::Orphan;
+use crate::session::seats::SeatId;
 use crate::session::share::Shared;
 
 /// An accepted connection.
@@ -82,6 +83,10 @@ pub(crate) enum Mail {
         epoch: u64,
         deliveries: Vec<Delivery>,
     },
+    /// Messages for a member of a declared group.
+    Lent(ConnectionId, Box<LoanPush>),
+    /// For all members of groups in this shard.
+    GroupNews(Arc<GroupNews>),
     /// A newer connection claims the session.
     Kick {
         to: ConnectionId,
@@ -145,6 +150,8 @@ pub(crate) enum Completion {
     TopicReviewed(Topic, Access),
     /// Whether a client that connects has a stored session.
     LookedUp(Result<bifrust_inbox::Lookup, InboxError>),
+    /// Whether a tenant whose queues are at their quota has a declared group.
+    GroupsFound(bool),
     /// The subscriptions of a persistent session that wants more, near a quota.
     HeldRead(Result<Vec<ListedSubscription>, InboxError>),
     /// The subscriptions of a persistent session, to be checked again.
@@ -165,6 +172,11 @@ pub(crate) enum Completion {
     Fetched(Result<Fetched, InboxError>),
     Settled(Vec<Settle>, Result<(), InboxError>),
     Moved(Moved),
+    /// A group, and its declaration if it has one.
+    GroupFound(Box<(TopicFilter, Result<Option<Declaration>, InboxError>)>),
+    Seat(SeatId, Box<Result<SeatReply, InboxError>>),
+    /// A connection that has ended has given up one of its seats.
+    SeatLeft,
     /// The retained copies that a scan waited for are stored.
     ScanReady(u64),
     RetainedPage(TenantNumber, u64, Box<Result<Page, RetainError>>),

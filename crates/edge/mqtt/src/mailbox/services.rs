@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_dist::{Deliverer, Matched, MemberId, Pick, Publication, PublishError};
-use bifrust_inbox::{Delivery, Owner, Push};
+use bifrust_inbox::{Delivery, GroupNews, LoanPush, Owner, Push};
 use bifrust_model::{NodeRef, SessionKey, TenantNumber};
 use bifrust_session_dict::{ConnectionRef, Connections};
 
@@ -22,23 +22,54 @@ impl Owner for Mailboxes {
     }
 
     fn push_all(&self, pushes: Vec<Push>) {
+        self.post_by_shard(pushes.into_iter().map(
+            |Push {
+                 to,
+                 epoch,
+                 deliveries,
+             }| {
+                (
+                    to.shard,
+                    Mail::Push {
+                        to: id(to),
+                        epoch,
+                        deliveries,
+                    },
+                )
+            },
+        ));
+    }
+
+    fn lend(&self, pushes: Vec<LoanPush>) {
+        self.post_by_shard(
+            pushes
+                .into_iter()
+                .map(|push| (push.to.shard, Mail::Lent(id(push.to), Box::new(push)))),
+        );
+    }
+
+    fn tell_members(&self, news: GroupNews) {
+        let news = Arc::new(news);
+        for shard in 0..self.boxes.len() {
+            self.post(shard, Mail::GroupNews(news.clone()));
+        }
+    }
+}
+
+impl Mailboxes {
+    /// Wakes each shard only once.
+    fn post_by_shard(&self, mails: impl Iterator<Item = (u16, Mail)>) {
         let mut by_shard: Vec<Vec<Mail>> = self.boxes.iter().map(|_| Vec::new()).collect();
-        for push in pushes {
-            if let Some(mails) = by_shard.get_mut(usize::from(push.to.shard)) {
-                mails.push(Mail::Push {
-                    to: id(push.to),
-                    epoch: push.epoch,
-                    deliveries: push.deliveries,
-                });
+        for (shard, mail) in mails {
+            if let Some(mails) = by_shard.get_mut(usize::from(shard)) {
+                mails.push(mail);
             }
         }
         for (shard, mut mails) in by_shard.into_iter().enumerate() {
             self.post_all(shard, &mut mails);
         }
     }
-}
 
-impl Mailboxes {
     /// Whether publishers of this tenant on other nodes should wait.
     pub fn is_crowded_for(&self, tenant: TenantNumber) -> bool {
         (self.boxes.iter()).any(|mailbox| self.is_crowded(mailbox, tenant))

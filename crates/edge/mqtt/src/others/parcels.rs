@@ -135,7 +135,7 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Vec
     let filter = members.first()?.filter.clone();
     let members = members.into_iter().map(|pick| match pick.member {
         MemberId::Live(live) => Some(live),
-        MemberId::Inbox { .. } => None,
+        MemberId::Inbox { .. } | MemberId::Queue(_) => None,
     });
     let mut members: Vec<LiveMember> = members.collect::<Option<_>>()?;
     let to = members.remove(0);

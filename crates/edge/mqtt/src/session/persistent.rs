@@ -88,6 +88,8 @@ pub(crate) struct Persistent {
     pub(crate) blocked: Option<NonZeroU64>,
     ready: VecDeque<Delivery>,
     loan: Loan,
+    /// Sequence number of the first entry when the connection began.
+    first: u64,
     /// Sequence number of the first entry that is not loaded.
     next: u64,
     /// The queue has reached at least this sequence number.
@@ -135,6 +137,7 @@ impl Persistent {
             blocked: None,
             ready: VecDeque::new(),
             loan,
+            first: next,
             next,
             end,
             moving: None,
@@ -292,6 +295,17 @@ impl Persistent {
     /// Sequence number of the first entry that was neither written to the socket nor dropped.
     pub(crate) fn first_unsent(&self) -> u64 {
         self.front().map_or(self.next, |front| front.seq)
+    }
+
+    /// The next entry, and those that this connection has not sent although an earlier one may have. The earlier
+    /// connections have sent nothing from `sent_before` on.
+    pub(crate) fn possibly_sent(&self, sent_before: u64) -> Range<u64> {
+        let next = self.first_unsent();
+        match self.passing {
+            // Held entries are passed over.
+            Some(_) if self.first < sent_before => self.first..sent_before,
+            _ => next..sent_before.max(next + 1),
+        }
     }
 
     pub(crate) fn front(&self) -> Option<&Delivery> {

@@ -8,6 +8,7 @@ use bifrust_model::{Qos, Tenant, TopicFilter};
 
 use super::balance::{Backlog, Balance};
 use super::charge::{Loan, lent};
+use super::seats::Seats;
 
 /// Maximum capacity, in messages, that is kept while none is in flight.
 const OUT_KEPT: usize = 64;
@@ -51,6 +52,7 @@ impl Shared {
 pub(crate) struct Shares {
     pub(super) online: OnlineGuard,
     pub(crate) balance: Balance,
+    pub(crate) seats: Seats,
     /// Messages of groups that were sent and not acknowledged, by sequence number. Those of a
     /// persistent session are in its queue.
     out: VecDeque<(u64, Qos, Shared)>,
@@ -63,6 +65,7 @@ impl Shares {
         Self {
             online,
             balance,
+            seats: Seats::new(loan.room().lend()),
             out: VecDeque::new(),
             loan,
         }

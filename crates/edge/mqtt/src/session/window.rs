@@ -99,6 +99,20 @@ impl Window {
         self.in_flight < self.limit() && !self.has_room(seq)
     }
 
+    /// Whether an unfinished message has this packet identifier.
+    pub(crate) fn has_id(&self, id: u16) -> bool {
+        self.find(id).is_some()
+    }
+
+    /// The packet identifiers of the unfinished messages.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = u16> {
+        let unfinished = self
+            .entries
+            .iter()
+            .filter(|(_, progress)| *progress != Progress::Free);
+        unfinished.map(|(seq, _)| packet_id(*seq))
+    }
+
     /// Number of messages that count against the client's Receive Maximum.
     pub(crate) fn in_flight(&self) -> u32 {
         self.in_flight

@@ -248,6 +248,17 @@ impl Shard {
                     late::drop_pushed(&mut self.cx, phase, &deliveries);
                 }
             },
+            // The partition takes back the loans of a connection that has ended.
+            Mail::Lent(to, push) => {
+                if let Some(mut client) = self
+                    .fanout()
+                    .client::<Connected>(to)
+                    .filter(|it| it.state.epoch == push.epoch)
+                {
+                    client.lent(*push);
+                }
+            }
+            Mail::GroupNews(news) => self.fanout().tell_members(&news),
             Mail::Kick { to } => self.reader().kicked(to),
             Mail::Ready { slot } => self.register_again(slot),
             Mail::Completed { to, what, ticket } => {

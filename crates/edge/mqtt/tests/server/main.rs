@@ -6,6 +6,7 @@
 mod catching_up;
 mod client;
 mod connections;
+mod declared;
 mod deliveries;
 mod delivery_events;
 mod dormant;

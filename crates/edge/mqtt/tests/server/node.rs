@@ -168,7 +168,7 @@ impl Node {
         let now = move || started + Duration::from_millis(time.boot_ms());
         let services = Services {
             auth: provider.clone(),
-            acls: None,
+            acls: Some(provider.clone()),
             bans: None,
             balancer: setup.balancer,
             quotas: Arc::new(Unlimited),

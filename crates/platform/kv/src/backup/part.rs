@@ -159,7 +159,7 @@ impl LocalPart {
     }
 
     /// Like [`Part::header`], if the keyspaces that are `changed` have rows beside the stored ones. The header leaves
-    /// out added keyspaces while they are empty, so that older programs can restore the backup.
+    /// out the last added keyspaces while they are empty, so that older programs can restore the backup.
     pub(super) fn header_of(&self, changed: impl Fn(Keyspace) -> bool) -> RangeHeader {
         let all = self.service.keyspaces;
         let (known, added) = all.split_at(all.len() - self.service.added_keyspaces);
@@ -168,11 +168,8 @@ impl LocalPart {
             let mut stored = self.rows.range(*ks, start, end, Direction::Forward);
             changed(*ks) || stored.next().is_some()
         };
-        let keyspaces = if added.iter().any(is_used) {
-            all
-        } else {
-            known
-        };
+        let keyspaces =
+            &all[..known.len() + added.iter().rposition(is_used).map_or(0, |last| last + 1)];
         RangeHeader {
             service: self.service.name.to_owned(),
             id: self.id,

@@ -6,18 +6,19 @@ use std::sync::atomic::Ordering;
 use bifrust_model::{Message, Qos, TenantNumber, TopicFilter};
 use bytes::Bytes;
 
+use super::joining::Joining;
 use super::{Dist, Inner, Unbound};
 use crate::schema::route_key::{self, ReceiverKey};
 use crate::share::{Group, GroupRoutes, Member, Picks};
 use crate::store::{Answer, Query, RoomQuery};
 use crate::{
     Deliverer, Load, MatchError, Matched, MemberId, OnlineGuard, Publication, PublishError,
-    Receiver, RouteError, Then, hash_publisher,
+    QueueObserver, QueueRoute, Receiver, RouteError, Then,
 };
 
 impl Dist {
-    /// Adds a member's route to the group that `filter` names, unless the group already has
-    /// `members_max` other members. Members that join at the same moment may exceed this bound.
+    /// Adds a member's route to the group that `filter` names, unless the group already has `members_max` other
+    /// connected members, or ten times as many in all. Members that join at the same moment may exceed these bounds.
     pub fn join_group(
         &self,
         tenant: TenantNumber,
@@ -33,12 +34,30 @@ impl Dist {
             members_max,
         });
         let (dist, filter) = (self.clone(), filter.clone());
+        let position = prefix.slice(size_of::<TenantNumber>()..);
         let answered = move |answer| match answer {
             Ok(Answer::Room(true)) => dist.add_route(tenant, &filter, receiver, done),
-            Ok(Answer::Room(false)) => done(Err(RouteError::GroupFull)),
+            Ok(Answer::Room(false)) => {
+                let joining = Joining {
+                    dist,
+                    tenant,
+                    filter,
+                    receiver,
+                    members_max,
+                    counts: (0, 0),
+                    done,
+                };
+                joining.count_from(&position);
+            }
             _ => done(Err(RouteError::Unread)),
         };
         self.0.range.ask(&prefix, query, Box::new(answered));
+    }
+
+    /// Sets the function that is told when the queue of a group gets or loses its route, on whichever node. Further
+    /// calls have no effect.
+    pub fn observe_queues(&self, observer: QueueObserver) {
+        let _ = self.0.queue_observer.set(observer);
     }
 
     /// Marks a member as online until the returned value is dropped. Call this before its route is
@@ -114,12 +133,12 @@ impl Dist {
         done: Then<Result<bool, PublishError>>,
     ) {
         let message = &publication.message;
-        let message = (hash_publisher(&message.publisher), message.qos);
+
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
         let group = matched.groups.iter().find(|group| group.filter == *filter);
         let picked = group.and_then(|group| {
-            let picked = group.pick(message, seed, |member| member.id != *from);
-            Some((group, group.members.get(picked?)?))
+            let picked = group.choose(message, seed, |member| member.id != *from);
+            Some((group, group.receiver(picked?)?))
         });
         let Some((group, member)) = picked else {
             return done(Ok(false));
@@ -129,7 +148,9 @@ impl Dist {
         let done: Then<Result<(), PublishError>> = Box::new(|result| done(result.map(|()| true)));
         match member.id {
             MemberId::Live(_) => self.live().deliver(publication, &only, &picks, done),
-            MemberId::Inbox { .. } => self.durable().deliver(publication, &only, &picks, done),
+            MemberId::Inbox { .. } | MemberId::Queue(_) => {
+                self.durable().deliver(publication, &only, &picks, done)
+            }
         }
     }
 
@@ -160,14 +181,23 @@ impl Dist {
 }
 
 impl Inner {
+    pub(super) fn note_queue(&self, group: Option<(TenantNumber, &TopicFilter)>) {
+        if let Some(observe) = self.queue_observer.get() {
+            observe(group);
+        }
+    }
+
     /// Adds to each group what this node knows about its members' load. Leaves out live sessions of
     /// earlier incarnations of this node, which have ended.
     pub(super) fn groups(&self, tenant: TenantNumber, found: Vec<GroupRoutes>) -> Vec<Group> {
         let is_over = |id: &MemberId| match id {
             MemberId::Live(live) => live.node.id == self.this.id && live.node != self.this,
-            MemberId::Inbox { .. } => false,
+            MemberId::Inbox { .. } | MemberId::Queue(_) => false,
         };
-        let of_routes = |routes: GroupRoutes| {
+        let of_routes = |mut routes: GroupRoutes| {
+            let queue = routes
+                .members
+                .pop_if(|(id, _)| matches!(id, MemberId::Queue(_)));
             let members = routes.members.into_iter();
             let members = members.filter(|(id, _)| !is_over(id)).map(|(id, options)| {
                 let load = self.loads.of(tenant, &id);
@@ -176,9 +206,13 @@ impl Inner {
             let mut members: Vec<_> = members.collect();
             // It may have the spare capacity of the list that it was made of, which the cache would not count.
             members.shrink_to_fit();
-            Group::new(routes.filter, members)
+            let mut group = Group::new(routes.filter, members);
+            group.queue = queue.map(|(_, options)| QueueRoute::from_options(&options));
+            group
         };
         let groups = found.into_iter().map(of_routes);
-        groups.filter(|group| !group.members.is_empty()).collect()
+        groups
+            .filter(|group| !group.members.is_empty() || group.queue.is_some())
+            .collect()
     }
 }

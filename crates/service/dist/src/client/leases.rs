@@ -224,6 +224,9 @@ impl Inner {
         if let Some(row) = added {
             self.absent.added(key.tenant, &row);
         }
+        if key.receiver == route_key::ReceiverKey::Queue {
+            self.note_queue(Some((key.tenant, &key.filter)));
+        }
     }
 
     fn forget_all(&self) {
@@ -231,5 +234,6 @@ impl Inner {
         self.indexes.clear();
         self.cache.clear();
         self.absent.clear();
+        self.note_queue(None);
     }
 }

@@ -113,7 +113,7 @@ fn members_of(Page { rows, mut next }: Page, limit: usize) -> MemberPage {
                 client,
                 incarnation,
             },
-            ReceiverKey::Live(_) => continue,
+            ReceiverKey::Live(_) | ReceiverKey::Queue => continue,
         };
         members.push((route.filter, member));
     }

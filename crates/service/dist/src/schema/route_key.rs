@@ -7,6 +7,7 @@
 //!                                                        | 2, client, incarnation 8      inbox
 //!                                                        | 3, node 16, incarnation 8,
 //!                                                          shard 2, slot 4, generation 4 member
+//!                                                        | 4                             queue
 //! ```
 //!
 //! The key contains the incarnation, so a command for one session or node never changes a route of
@@ -27,6 +28,7 @@ const ORDERED_SHARE: u8 = 3;
 const LIVE: u8 = 1;
 const INBOX: u8 = 2;
 const MEMBER: u8 = 3;
+const QUEUE: u8 = 4;
 
 /// The receiver's part of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,15 +39,17 @@ pub(crate) enum ReceiverKey {
     Inbox { client: ClientId, incarnation: u64 },
     /// A live session as a member of a group.
     Member(LiveMember),
+    /// The queue of a group.
+    Queue,
 }
 
 impl ReceiverKey {
-    /// The node with whose process the route ends; `None` for persistent sessions.
+    /// The node with whose process the route ends; `None` for persistent sessions and queues.
     pub(crate) fn node(&self) -> Option<NodeRef> {
         match self {
             Self::Live(node) => Some(*node),
             Self::Member(session) => Some(session.node),
-            Self::Inbox { .. } => None,
+            Self::Inbox { .. } | Self::Queue => None,
         }
     }
 
@@ -62,6 +66,7 @@ impl ReceiverKey {
                 incarnation: *incarnation,
             },
             Receiver::Member { session, .. } => Self::Member(*session),
+            Receiver::Queue { .. } => Self::Queue,
         }
     }
 }
@@ -124,6 +129,7 @@ pub(super) fn push_receiver(key: &mut Vec<u8>, receiver: &ReceiverKey) {
             key.extend_from_slice(&session.slot.to_be_bytes());
             key.extend_from_slice(&session.generation.to_be_bytes());
         }
+        ReceiverKey::Queue => key.push(QUEUE),
     }
 }
 
@@ -138,6 +144,11 @@ pub(crate) fn prefix(tenant: TenantNumber, filter: &TopicFilter) -> Vec<u8> {
         FilterScope::OrderedShare(group) => push_group(&mut key, ORDERED_SHARE, group),
     }
     key
+}
+
+/// The key of the route to the queue of the group with this [`prefix`].
+pub(crate) fn of_queue(prefix: &[u8]) -> Vec<u8> {
+    [prefix, &[QUEUE]].concat()
 }
 
 fn push_group(key: &mut Vec<u8>, kind: u8, group: &str) {
@@ -238,6 +249,7 @@ pub(super) fn decode_receiver(part: &[u8]) -> Option<ReceiverKey> {
                 incarnation: u64::from_be_bytes(*incarnation),
             })
         }
+        QUEUE if rest.is_empty() => Some(ReceiverKey::Queue),
         MEMBER => {
             let (node, rest) = rest.split_first_chunk::<24>()?;
             let (shard, rest) = rest.split_first_chunk::<2>()?;

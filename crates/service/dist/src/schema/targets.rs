@@ -97,6 +97,7 @@ fn encode_receiver(receiver: &ReceiverKey) -> Bytes {
 fn encode_member((id, options): &(MemberId, SubscriptionOptions)) -> ReceiverRecord {
     let receiver = match id {
         MemberId::Live(session) => ReceiverKey::Member(*session),
+        MemberId::Queue(_) => ReceiverKey::Queue,
         MemberId::Inbox {
             client,
             incarnation,
@@ -163,6 +164,7 @@ fn member_id(receiver: ReceiverKey) -> Option<MemberId> {
             incarnation,
         }),
         ReceiverKey::Member(session) => Some(MemberId::Live(session)),
+        ReceiverKey::Queue => Some(MemberId::Queue(0)),
     }
 }
 
@@ -198,7 +200,7 @@ pub(crate) mod tests {
                         incarnation,
                         subscriptions: subscriptions.into(),
                     }),
-                    ReceiverKey::Member(_) => {} // only in groups
+                    ReceiverKey::Member(_) | ReceiverKey::Queue => {} // only in groups
                 }
             }
             for (filter, members) in groups {

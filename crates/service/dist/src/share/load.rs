@@ -234,7 +234,7 @@ impl Loads {
     fn is_elsewhere(&self, id: &MemberId) -> bool {
         match id {
             MemberId::Live(live) => self.this.get().is_some_and(|this| live.node != *this),
-            MemberId::Inbox { .. } => false,
+            MemberId::Inbox { .. } | MemberId::Queue(_) => false,
         }
     }
 

@@ -114,22 +114,33 @@ impl OnlineMembers {
     fn tell_all(&self, key: &Key, status: Option<Status>) {
         if let Some(others) = self.others.get() {
             let member = (key, status.unwrap_or_default());
-            others.tell_all(encode([member], status.is_some()));
+            others.tell_all(encode(
+                [member],
+                if status.is_some() {
+                    News::Online
+                } else {
+                    News::Left
+                },
+            ));
         }
     }
 
-    /// Passes all members that this node serves to `tell`, for a node that has just started.
+    /// Passes all members that this node serves to `tell`, for a node that may have missed news of them.
     pub(crate) fn tell_again(&self, mut tell: impl FnMut(Bytes)) {
         let state = self.lock();
         let here = state.here.iter().map(|(key, it)| (key, it.status));
-        for some in here.collect::<Vec<_>>().chunks(MEMBERS_MAX) {
-            tell(encode(some.iter().copied(), true));
-        }
+        let here = Vec::from_iter(here);
+        let mut parts = here.chunks(MEMBERS_MAX);
+        tell(encode(
+            parts.next().into_iter().flatten().copied(),
+            News::Only,
+        ));
+        parts.for_each(|some| tell(encode(some.iter().copied(), News::Online)));
     }
 
     /// Handles a message of another node.
     pub(crate) fn told(&self, from: NodeRef, members: Bytes, loads: &Loads) {
-        let (members, is_online) = match decode(members, from) {
+        let (members, news) = match decode(members, from) {
             Ok(members) => members,
             Err(error) => {
                 return tracing::error!(node = %from.id, %error, "could not decode another node's list of members of shared subscriptions");
@@ -137,8 +148,10 @@ impl OnlineMembers {
         };
         let mut state = self.lock();
         let known = state.elsewhere.entry(from).or_default();
+        // Kept until the end, so that members that stay never seem absent.
+        let _replaced = (news == News::Only).then(|| std::mem::take(known));
         for (key, status) in members {
-            if is_online {
+            if news != News::Left {
                 let load = loads.of(key.0, &key.1);
                 known.insert(key, Elsewhere::new(load, status));
             } else {
@@ -158,6 +171,15 @@ impl OnlineMembers {
     }
 }
 
+/// What a message says about its members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum News {
+    Left,
+    Online,
+    /// They are online, and all other members of the sending node have left.
+    Only,
+}
+
 #[derive(Clone, PartialEq, prost::Message)]
 struct Record {
     #[prost(message, repeated, tag = "1")]
@@ -167,6 +189,9 @@ struct Record {
     /// Live members of the sending node. Releases before 0.3.0 skip this field.
     #[prost(message, repeated, tag = "3")]
     live: Vec<LiveRecord>,
+    /// Releases before 0.4.0 skip this field.
+    #[prost(bool, tag = "4")]
+    replaces_all: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -198,9 +223,10 @@ struct LiveRecord {
     readiness: u32,
 }
 
-fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Status)>, is_online: bool) -> Bytes {
+fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Status)>, news: News) -> Bytes {
     let mut all = Record {
-        is_online,
+        is_online: news != News::Left,
+        replaces_all: news == News::Only,
         ..Record::default()
     };
     for ((TenantNumber(tenant), id), status) in members {
@@ -223,13 +249,13 @@ fn encode<'a>(members: impl IntoIterator<Item = (&'a Key, Status)>, is_online: b
                 generation: live.generation,
                 readiness,
             }),
+            MemberId::Queue(_) => {}
         }
     }
     record::encode(VERSION, &all)
 }
 
-/// Members, and whether they are online.
-type Told = (Vec<(Key, Status)>, bool);
+type Told = (Vec<(Key, Status)>, News);
 
 fn decode(bytes: Bytes, node: NodeRef) -> Result<Told, RecordError> {
     let all: Record = record::decode(bytes, VERSION)?;
@@ -258,7 +284,12 @@ fn decode(bytes: Bytes, node: NodeRef) -> Result<Told, RecordError> {
         };
         members.push(((TenantNumber(record.tenant), id), status));
     }
-    Ok((members, all.is_online))
+    let news = match (all.is_online, all.replaces_all) {
+        (false, _) => News::Left,
+        (true, false) => News::Online,
+        (true, true) => News::Only,
+    };
+    Ok((members, news))
 }
 
 /// Fuzz check of messages about members.
@@ -269,8 +300,8 @@ pub(crate) fn check(bytes: &Bytes) {
         incarnation: bifrust_model::Incarnation(1),
     };
     let decode = |bytes| decode(bytes, node);
-    bifrust_model::fuzz::check_record(bytes, decode, |(members, is_online): &Told| {
-        encode(members.iter().map(|(key, it)| (key, *it)), *is_online)
+    bifrust_model::fuzz::check_record(bytes, decode, |(members, news): &Told| {
+        encode(members.iter().map(|(key, it)| (key, *it)), *news)
     });
 }
 
@@ -337,6 +368,38 @@ mod tests {
         (here.online_members)
             .tell_again(|members| there.online_members.told(from, members, &there.loads));
         assert!(load.is_online());
+    }
+
+    #[test]
+    fn a_repeated_list_removes_the_members_that_have_left() {
+        let from = NodeRef {
+            id: NodeId(1),
+            incarnation: Incarnation(1),
+        };
+        let ids = ["left", "stayed"].map(|name| MemberId::Inbox {
+            client: ClientId::new(name).unwrap(),
+            incarnation: 7,
+        });
+        let (here, there) = (Node::default(), Node::default());
+        // The other node hears only the repeated lists.
+        here.online_members.share(Arc::new(Line {
+            from,
+            to: Arc::default(),
+        }));
+        let repeat = || {
+            (here.online_members)
+                .tell_again(|members| there.online_members.told(from, members, &there.loads));
+            ids.each_ref()
+                .map(|id| there.loads.of(TENANT, id).is_online())
+        };
+        let [left, stayed] = ids
+            .each_ref()
+            .map(|id| here.online_members.mark_online(TENANT, id));
+        assert_eq!(repeat(), [true, true]);
+        drop(left);
+        assert_eq!(repeat(), [false, true]);
+        drop(stayed);
+        assert_eq!(repeat(), [false, false]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Group, GroupSet, Member, MemberId, Pick, Readiness};
 
-/// Random members checked before all members are checked in order.
+/// Random members checked before all members are checked.
 const PROBES: usize = 4;
 
 /// The hash of a publisher, which ordered groups use to pick a member.
@@ -43,6 +43,7 @@ impl Member {
             (None, MemberId::Inbox { .. }) if is_queued && !is_full => Some(Rank::Absent),
             (None, MemberId::Inbox { .. }) => Some(Rank::AbsentWithoutRoom),
             (None, MemberId::Live(_)) => self.load.is_remote.then_some(Rank::Unreachable),
+            (None, MemberId::Queue(_)) => None,
         }
     }
 }
@@ -113,15 +114,15 @@ impl Group {
     fn by_chance(&self, seed: u64, may: impl Fn(usize, &Member) -> bool) -> Option<usize> {
         let count = self.members.len();
         let may = |at: &usize| self.members.get(*at).is_some_and(|member| may(*at, member));
-        let (mut chance, mut at) = (seed, 0);
-        for _ in 0..PROBES {
+        let mut chance = seed;
+        let mut below = |count: usize| {
             chance = mix(chance);
-            at = ((u128::from(chance) * count as u128) >> 64) as usize;
-            if may(&at) {
-                return Some(at);
-            }
-        }
-        (at..count).chain(0..at).find(may)
+            ((u128::from(chance) * count as u128) >> 64) as usize
+        };
+        let probed = (0..PROBES).map(|_| below(count)).find(may);
+        // The n-th candidate replaces the choice with a chance of 1 in n, so that each is equally likely.
+        let candidates = (1..).zip((0..count).filter(may));
+        probed.or_else(|| Some(candidates.filter(|(seen, _)| below(*seen) == 0).last()?.1))
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{
-    ClientId, Incarnation, NodeId, NodeRef, Qos, SubscriptionOptions, TopicFilter,
+    ClientId, Incarnation, Message, NodeId, NodeRef, Qos, SubscriptionOptions, TopicFilter,
 };
 use bytes::Bytes;
 
-use super::pick::{hash_publisher, pick};
+use super::pick::pick;
 use super::{Group, LiveMember, Load, Member, MemberId, Picks};
 use crate::Matched;
 
@@ -59,6 +59,9 @@ struct PickRecord {
     /// The subscription identifier, or 0.
     #[prost(uint32, tag = "10")]
     id: u32,
+    /// Set instead of a session if the group has a queue. Needs cluster version 6.
+    #[prost(uint32, optional, tag = "11")]
+    partition: Option<u32>,
 }
 
 impl StoredPick {
@@ -91,6 +94,10 @@ impl StoredPick {
                     generation: live.generation,
                     ..record
                 },
+                MemberId::Queue(partition) => PickRecord {
+                    partition: Some((*partition).into()),
+                    ..record
+                },
             }
         };
         let picks = picks.iter().map(of).collect();
@@ -118,6 +125,9 @@ impl StoredPick {
             });
         let filter = TopicFilter::new(record.filter.into());
         let member = match record.client {
+            _ if let Some(partition) = record.partition => MemberId::Queue(
+                u8::try_from(partition).map_err(|_| RecordError::Invalid("partition"))?,
+            ),
             Some(client) => MemberId::Inbox {
                 client: ClientId::new(&client).map_err(|_| RecordError::Invalid("client"))?,
                 incarnation: record.incarnation,
@@ -193,7 +203,7 @@ impl KeyedPicks {
     pub fn extend(
         &mut self,
         matched: &Arc<Matched>,
-        publisher: &ClientId,
+        message: &Message,
         seed: u64,
         groups_max: usize,
         is_live: impl Fn(NodeRef) -> bool,
@@ -202,7 +212,7 @@ impl KeyedPicks {
             None => (0, self.with_former(matched)),
             Some(before) => (before.groups.len(), merge(before, matched)),
         };
-        let message = (hash_publisher(publisher), Qos::ExactlyOnce);
+
         let known = self.stored.len();
         let groups = merged.groups.iter().enumerate();
         for (at, group) in groups.take(groups_max).skip(first) {
@@ -212,13 +222,13 @@ impl KeyedPicks {
                 // publish up.
                 Some(MemberId::Live(_)) if !self.reaches_live => None,
                 // Deliver to the same session again: it accepts each routing key only once.
-                Some(old) => group.members.iter().position(|member| member.id == *old),
+                Some(old) => group.position(old),
                 None => {
                     let seed = seed ^ at as u64;
                     let picked = (group
-                        .pick(message, seed, |it| it.id.node().is_none_or(&is_live)))
-                    .or_else(|| group.pick(message, seed, |_| true));
-                    if let Some(member) = picked.and_then(|picked| group.members.get(picked)) {
+                        .choose(message, seed, |it| it.id.node().is_none_or(&is_live)))
+                    .or_else(|| group.choose(message, seed, |_| true));
+                    if let Some(member) = picked.and_then(|picked| group.receiver(picked)) {
                         member.load.add();
                         self.stored.push(StoredPick {
                             filter: group.filter.clone(),
@@ -242,7 +252,7 @@ impl KeyedPicks {
         let is_member = |old: &StoredPick| {
             let mut groups = matched.groups.iter();
             let group = groups.find(|group| group.filter == old.filter);
-            group.is_some_and(|group| group.members.iter().any(|member| member.id == old.member))
+            group.is_some_and(|group| group.position(&old.member).is_some())
         };
         let gone = self.resumed.iter().filter(|old| !is_member(old));
         let mut gone = gone

@@ -72,6 +72,19 @@ fn no_member_is_picked_if_none_is_online() {
 }
 
 #[test]
+fn connected_members_get_equal_shares_behind_many_absent_ones() {
+    let members = [vec![(true, false); 180], vec![(true, true); 6]].concat();
+    let (bed, mut counts) = (Bed::new("$share/g/a", &members), [0; 6]);
+    for seed in 0..6_000 {
+        counts[bed.pick(1, seed).unwrap() - 180] += 1;
+    }
+    assert!(
+        counts.iter().all(|count| (850..1_150).contains(count)),
+        "{counts:?}"
+    );
+}
+
+#[test]
 fn less_busy_members_get_more() {
     let bed = Bed::new("$share/g/a", &[(false, true); 5]);
     for seed in 0..10_000 {
@@ -138,25 +151,25 @@ fn ids(picks: &KeyedPicks) -> Vec<MemberId> {
 
 #[test]
 fn picks_of_one_publish_only_grow() {
-    let publisher = ClientId::new("p").unwrap();
+    let message = message_of("p", "t");
     let first = Bed::new("$share/g/a", &[(false, true); 4]);
     let second = Bed::new("$share/h/a", &[(true, false)]);
     let mut picks = KeyedPicks::default();
     let one = matched(vec![first.group.clone()]);
-    assert!(picks.extend(&one, &publisher, 1, 9, |_| true));
+    assert!(picks.extend(&one, &message, 1, 9, |_| true));
     let before = ids(&picks);
-    assert!(!picks.extend(&one, &publisher, 2, 9, |_| true));
+    assert!(!picks.extend(&one, &message, 2, 9, |_| true));
     assert_eq!(ids(&picks), before, "whatever the seed");
     // In the later match, the first group is gone and another one is new.
     let other = matched(vec![second.group.clone()]);
-    assert!(picks.extend(&other, &publisher, 3, 9, |_| true));
+    assert!(picks.extend(&other, &message, 3, 9, |_| true));
     assert_eq!(ids(&picks), [before[0].clone(), inbox(0)]);
     assert_eq!(picks.stored().len(), 2);
 }
 
 #[test]
 fn a_retry_goes_to_the_same_member() {
-    let publisher = ClientId::new("p").unwrap();
+    let message = message_of("p", "t");
     let live_group = Bed::new("$share/g/a", &[(false, true); 4]);
     let inboxes = Bed::new("$share/h/a", &[(true, true); 4]);
     let left = Bed::new("$share/i/a", &[(true, true); 2]);
@@ -179,7 +192,7 @@ fn a_retry_goes_to_the_same_member() {
     assert_eq!(decoded, resumed);
     let mut picks = KeyedPicks::resume(decoded, false);
     let groups = [&live_group, &inboxes, &left, &new].map(|bed| bed.group.clone());
-    assert!(picks.extend(&matched(groups.into()), &publisher, 1, 9, |_| true));
+    assert!(picks.extend(&matched(groups.into()), &message, 1, 9, |_| true));
     // A session that has left its group may have the message, so it gets the repetition too.
     let found = ids(&picks);
     assert_eq!((found.len(), &found[..2]), (3, &[inbox(3), inbox(9)][..]));
@@ -195,8 +208,8 @@ fn a_retry_goes_to_the_last_member_of_a_group_that_has_ended() {
         options: Some(SubscriptionOptions::default()),
     };
     let mut picks = KeyedPicks::resume(vec![left], false);
-    let publisher = ClientId::new("p").unwrap();
-    assert!(!picks.extend(&matched(Vec::new()), &publisher, 1, 9, |_| true));
+    let message = message_of("p", "t");
+    assert!(!picks.extend(&matched(Vec::new()), &message, 1, 9, |_| true));
     assert_eq!(ids(&picks), [inbox(1)]);
 }
 
@@ -208,11 +221,11 @@ fn a_retry_goes_to_the_node_of_a_live_member_that_has_left_only_if_that_remember
         member: live(7),
         options: Some(SubscriptionOptions::default()),
     };
-    let publisher = ClientId::new("p").unwrap();
+    let message = message_of("p", "t");
     for (remembers, expected) in [(true, vec![live(7)]), (false, vec![])] {
         let mut picks = KeyedPicks::resume(vec![left.clone()], true).remembered_by(|_| remembers);
         assert!(
-            !picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
+            !picks.extend(&matched(vec![bed.group.clone()]), &message, 1, 9, |_| {
                 true
             })
         );
@@ -224,25 +237,19 @@ fn a_retry_goes_to_the_node_of_a_live_member_that_has_left_only_if_that_remember
 fn a_stored_pick_prefers_an_offline_session_to_a_node_that_is_out_of_reach() {
     let bed = Bed::new("$share/g/a", &[(false, true), (true, false)]);
     let (mut picks, publisher) = (KeyedPicks::default(), ClientId::new("p").unwrap());
-    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
-        false
-    });
+    picks.extend(&matched(vec![bed.group.clone()]), &message, 1, 9, |_| false);
     assert_eq!(ids(&picks), [inbox(1)]);
 }
 
 #[test]
 fn a_match_that_the_cache_does_not_know_is_never_kept_for_later_publishes() {
-    let publisher = ClientId::new("p").unwrap();
+    let message = message_of("p", "t");
     let is_stale = |picks: &KeyedPicks| picks.targets().unwrap().0.is_stale();
     let bed = Bed::new("$share/g/a", &[(false, true)]);
     let mut picks = KeyedPicks::default();
-    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
-        true
-    });
+    picks.extend(&matched(vec![bed.group.clone()]), &message, 1, 9, |_| true);
     assert!(!is_stale(&picks), "the cache's own match");
-    picks.extend(&matched(vec![bed.group.clone()]), &publisher, 1, 9, |_| {
-        true
-    });
+    picks.extend(&matched(vec![bed.group.clone()]), &message, 1, 9, |_| true);
     assert!(is_stale(&picks), "merged from two matches");
 
     let mut picks = KeyedPicks::resume(
@@ -253,7 +260,7 @@ fn a_match_that_the_cache_does_not_know_is_never_kept_for_later_publishes() {
         }],
         false,
     );
-    picks.extend(&matched(Vec::new()), &publisher, 1, 9, |_| true);
+    picks.extend(&matched(Vec::new()), &message, 1, 9, |_| true);
     assert!(is_stale(&picks), "with a former member");
 }
 
@@ -316,5 +323,72 @@ proptest! {
     #[test]
     fn any_bytes_are_picks_or_an_error(bytes: Vec<u8>) {
         let _ = StoredPick::decode(bytes.into());
+    }
+}
+
+fn message_of(publisher: &str, topic: &str) -> Message {
+    Message {
+        topic: bifrust_model::Topic::new(topic.into()).unwrap(),
+        payload: bytes::Bytes::new(),
+        qos: Qos::ExactlyOnce,
+        retain: false,
+        stamp: bifrust_model::Hlc(1),
+        expiry_seconds: None,
+        properties: bytes::Bytes::new(),
+        publisher: ClientId::new(publisher).unwrap(),
+    }
+}
+
+fn declared(partitions: u8, order: Order) -> Group {
+    let mut group = Group::new(TopicFilter::new("$share/g/#".into()).unwrap(), Vec::new());
+    group.queue = Some(QueueRoute::from_options(
+        &QueueRoute::new(partitions, order).to_options(),
+    ));
+    group
+}
+
+#[test]
+fn messages_that_must_stay_in_order_go_to_one_partition() {
+    let partitions = |order, message: fn(u64) -> Message| {
+        let group = declared(8, order);
+        let chosen = (0..200).map(|n| {
+            group
+                .receiver(group.choose(&message(n), n, |_| true).unwrap())
+                .unwrap()
+                .id
+                .clone()
+        });
+        chosen.collect::<std::collections::HashSet<_>>().len()
+    };
+    let (one_publisher, one_topic): (fn(_) -> _, fn(_) -> _) = (
+        |n| message_of("p", &format!("t/{n}")),
+        |n| message_of(&format!("p{n}"), "t"),
+    );
+    assert_eq!(
+        [Order::Publisher, Order::Topic, Order::None].map(|it| partitions(it, one_publisher)),
+        [1, 8, 8]
+    );
+    assert_eq!(
+        [Order::Publisher, Order::Topic, Order::None].map(|it| partitions(it, one_topic)),
+        [8, 1, 8]
+    );
+}
+
+#[test]
+fn a_repeated_publish_goes_to_its_stored_partition_although_the_group_has_grown_or_is_gone() {
+    let (message, mut picks) = (message_of("p", "t"), KeyedPicks::default());
+    assert!(picks.extend(
+        &matched(vec![declared(4, Order::None)]),
+        &message,
+        3,
+        9,
+        |_| true
+    ));
+    let stored = StoredPick::decode(StoredPick::encode(picks.stored())).unwrap();
+    for groups in [vec![declared(64, Order::None)], Vec::new()] {
+        let mut picks = KeyedPicks::resume(stored.clone(), true);
+        assert!(!picks.extend(&matched(groups), &message, 42, 9, |_| true));
+        let (matched, picks) = picks.targets().unwrap();
+        assert_eq!(matched.picked(picks[0]).unwrap().1.id, MemberId::Queue(3));
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn routes(
         let receiver = route_key::decode(&key).map(|key| key.receiver);
         let stamp = match receiver {
             Some(ReceiverKey::Live(_)) => LiveRoute::decode(value).map(|route| route.latest()),
-            Some(ReceiverKey::Inbox { .. } | ReceiverKey::Member(_)) => {
+            Some(ReceiverKey::Inbox { .. } | ReceiverKey::Member(_) | ReceiverKey::Queue) => {
                 InboxRoute::decode(value).map(|route| route.stamp)
             }
             None => Err(RecordError::Invalid("route key")),

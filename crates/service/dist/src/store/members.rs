@@ -6,6 +6,7 @@ use bifrust_kv::prefix_end;
 use bifrust_storage::{Direction, Read, StorageError};
 
 use super::{ROUTES, RoomQuery};
+use crate::schema::route_key;
 
 /// Reads at most as many rows as the group may have members.
 pub(super) fn has_room(read: &dyn Read, query: &RoomQuery) -> Result<bool, StorageError> {
@@ -15,7 +16,12 @@ pub(super) fn has_room(read: &dyn Read, query: &RoomQuery) -> Result<bool, Stora
     if found.is_some_and(|(key, _)| key == query.key) {
         return Ok(true);
     }
-    let start = Bound::Included(&query.prefix[..]);
+    // The route to the group's queue follows those of all members.
+    let queue = route_key::of_queue(&query.prefix);
+    let (start, end) = (
+        Bound::Included(&query.prefix[..]),
+        Bound::Excluded(&queue[..]),
+    );
     let rows = read.range(ROUTES, start, end, Direction::Forward);
     let mut count = 0;
     for row in rows.take(query.members_max) {

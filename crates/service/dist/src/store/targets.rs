@@ -100,6 +100,9 @@ impl Gathered {
             (ReceiverKey::Member(session), RouteValue::Options(options)) if !is_plain => {
                 (MemberId::Live(session), options)
             }
+            (ReceiverKey::Queue, RouteValue::Options(options)) if !is_plain => {
+                (MemberId::Queue(0), options)
+            }
             _ => return Err(RecordError::Invalid("receiver of a group")),
         };
         let group = self.group(path, scope, first_group)?;

@@ -25,6 +25,7 @@ struct Held {
     all: Vec<ListedSubscription>,
     /// Those of `all` whose retained messages may not all be in the queue yet.
     owed: Vec<Subscription>,
+    seated: Vec<TopicFilter>,
 }
 
 impl Inbox {
@@ -78,6 +79,7 @@ impl Inbox {
             is_durable: false,
             subscriptions: Vec::new(),
             owed: Vec::new(),
+            seated: Vec::new(),
             inbound: Vec::new(),
             released: Vec::new(),
             next_seq: 1,
@@ -265,11 +267,12 @@ impl Inbox {
                 subscriptions,
                 owed,
                 last,
-                dormant,
+                marks,
                 ..
             }) => {
                 read.all
-                    .extend(ListedSubscription::join(subscriptions, dormant.0));
+                    .extend(ListedSubscription::join(subscriptions, marks.0.dormant));
+                read.seated.extend(marks.0.seated);
                 read.owed.extend(owed);
                 if last.is_some() {
                     inbox.read_subscriptions(session, incarnation, last, read, done);
@@ -382,6 +385,7 @@ fn opened(attached: Attached, held: Held) -> Opened {
         is_durable: attached.is_durable,
         subscriptions: held.all,
         owed: held.owed,
+        seated: held.seated,
         inbound: inbound
             .map(|(packet_id, generation, is_routed)| InboundId {
                 packet_id,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Deliverer, Group, Matched, MemberId, Pick, Publication, PublishError};
+use bifrust_dist::{Deliverer, Group, Matched, Member, MemberId, Pick, Publication, PublishError};
 use bifrust_kv::Then;
 use bifrust_model::{ClientId, Event, EventKind, Message, Qos, Settings, SubscriptionOptions};
 use bifrust_planted::{planted, ranges::Fault};
@@ -11,8 +11,12 @@ use super::fanout::Fanout;
 use super::{Inbox, acknowledged, bounds};
 use crate::schema::{EntryHeader, message_len};
 use crate::server::Pushes;
+use crate::store::group::{Action, GroupInsert};
 use crate::store::{AtEnd, Bounds, Command, Insert, Keyed, Target, sort_by_key};
-use crate::{Delivery, Loss, Lost};
+use crate::{Delivery, Loss, Lost, PartitionKey};
+
+/// The partitions that get a message, each with the hash that chooses its lane.
+type Partitions = smallvec::SmallVec<[(PartitionKey, u32); 1]>;
 
 /// A payload is stored once if its copies would have this many times [`Config::shared_payload_min`](crate::Config::shared_payload_min)
 /// bytes, because a shared payload costs a few reads for each session.
@@ -56,11 +60,14 @@ impl Deliverer for Inbox {
             } = &member.id
             {
                 sorting.sort(client, *incarnation, &[member.options], Some(group));
+            } else if let MemberId::Queue(number) = member.id {
+                sorting.sort_for_queue(group, number);
             }
         }
         let Sorting {
             pushes,
             targets,
+            partitions,
             message,
             offline,
             ..
@@ -69,10 +76,17 @@ impl Deliverer for Inbox {
             self.hub().unqueued(publication.tenant.number, offline);
         }
         self.hub().push(pushes.list);
-        let Some(message) = message.filter(|_| !targets.is_empty()) else {
+        let Some(message) = message.filter(|_| !targets.is_empty() || !partitions.is_empty())
+        else {
             return done(Ok(()));
         };
-        self.insert(publication, message, targets, (ack, bounds), done);
+        self.insert(
+            publication,
+            message,
+            (targets, partitions),
+            (ack, bounds),
+            done,
+        );
     }
 
     /// Returns false while free disk space is below its minimum, unless fitter nodes lead all ranges.
@@ -82,6 +96,39 @@ impl Deliverer for Inbox {
 
     /// Wills and copies of QoS 0 have no publisher that could be told.
     #[inline]
+    fn full_receiver(
+        &self,
+        publication: &Publication,
+        matched: &Matched,
+        picks: &[Pick],
+    ) -> Option<String> {
+        if publication.key.is_some_and(|key| key.will().is_some()) {
+            return None;
+        }
+        if let Some(client) = self.full_session(publication, matched, picks) {
+            return Some(format!("the session {client:?}"));
+        }
+        let partitions = picks
+            .iter()
+            .filter_map(|pick| match matched.picked(*pick)? {
+                (
+                    group,
+                    Member {
+                        id: MemberId::Queue(number),
+                        ..
+                    },
+                ) if publication.message.qos > Qos::AtMostOnce => {
+                    Some(partition(publication, group, *number))
+                }
+                _ => None,
+            });
+        let full = self.hub().full_groups.find(partitions)?;
+        Some(format!("the group {}", full.filter))
+    }
+}
+
+impl Inbox {
+    #[inline]
     fn full_session(
         &self,
         publication: &Publication,
@@ -89,9 +136,6 @@ impl Deliverer for Inbox {
         picks: &[Pick],
     ) -> Option<ClientId> {
         self.hub().full.find(publication.tenant.number, |full| {
-            if publication.key.is_some_and(|key| key.will().is_some()) {
-                return None;
-            }
             let plain = matched
                 .inboxes
                 .iter()
@@ -117,14 +161,12 @@ impl Deliverer for Inbox {
             found.map(|(client, ..)| client.clone())
         })
     }
-}
 
-impl Inbox {
     fn insert(
         &self,
         publication: &Publication,
         mut message: Arc<Message>,
-        mut targets: Vec<Target>,
+        (mut targets, partitions): (Vec<Target>, Partitions),
         (ack, mut bounds): (bifrust_kv::Ack, Bounds),
         done: Then<Result<(), PublishError>>,
     ) {
@@ -143,7 +185,8 @@ impl Inbox {
         }
         bounds = self.hub().timed(bounds);
         let len = message_len(&message);
-        if is_unrefusable(publication, &targets) {
+        if is_unrefusable(publication) || targets.iter().all(|it| it.header.qos == Qos::AtMostOnce)
+        {
             bounds = self.bounds_of_unrefusable(tenant, bounds, len);
         }
         let done = if planted(Fault::InsertsUnconfirmed) {
@@ -161,7 +204,21 @@ impl Inbox {
             // Each part then lies in few ranges, and a split has to copy few payloads.
             sort_by_key(&mut targets);
         }
+        let is_beyond_quota = is_unrefusable(publication) && !self.has_queue_space(tenant);
+        let to_partition = |(partition, hash): (PartitionKey, u32)| {
+            let insert = GroupInsert {
+                message: message.clone(),
+                key,
+                hash,
+                is_beyond_quota,
+            };
+            (
+                partition.clone(),
+                self.hub().group_command(partition, Action::Insert(insert)),
+            )
+        };
         let fanout = Fanout {
+            to_groups: partitions.into_iter().map(to_partition).collect(),
             publication,
             message_len: len,
             is_stored_once,
@@ -177,7 +234,7 @@ impl Inbox {
                 is_stored_once: AtEnd(is_stored_once),
             })
         };
-        self.submit(&fanout, targets, command, done);
+        self.submit(fanout, targets, command, done);
     }
 
     /// The number of matching sessions that get the message. Sessions beyond the tenant's bounds
@@ -244,6 +301,7 @@ struct Sorting<'a> {
     message: Option<Arc<Message>>,
     pushes: Pushes,
     targets: Vec<Target>,
+    partitions: Partitions,
     /// The number of offline sessions that do not get the QoS 0 message.
     offline: u64,
 }
@@ -257,6 +315,7 @@ impl<'a> Sorting<'a> {
             message: None,
             pushes: Pushes::default(),
             targets: Vec::new(),
+            partitions: Partitions::new(),
             offline: 0,
         }
     }
@@ -317,6 +376,23 @@ impl<'a> Sorting<'a> {
         self.targets.insert(at, target);
     }
 
+    /// Handles the copy for the queue of a group, which stores no message of QoS 0.
+    fn sort_for_queue(&mut self, group: &Group, number: u8) {
+        if self.publication.message.qos == Qos::AtMostOnce {
+            self.offline += 1;
+            return;
+        }
+        let hash = group
+            .queue
+            .map(|queue| queue.order().hash(self.message()))
+            .unwrap_or(0);
+        self.message();
+        self.partitions.push((
+            partition(self.publication, group, number),
+            (hash >> 32) as u32,
+        ));
+    }
+
     fn message(&mut self) -> &Arc<Message> {
         let message = &self.publication.message;
         self.message
@@ -324,12 +400,19 @@ impl<'a> Sorting<'a> {
     }
 }
 
-/// Whether the quota of queue space has let the message pass: it is a will, clears a retained message, or has QoS 0.
-fn is_unrefusable(publication: &Publication, targets: &[Target]) -> bool {
+/// Whether the quota of queue space has let the message pass: it is a will, or clears a retained message.
+fn is_unrefusable(publication: &Publication) -> bool {
     let message = &publication.message;
     publication.key.is_some_and(|key| key.will().is_some())
         || message.retain && message.payload.is_empty()
-        || targets.iter().all(|it| it.header.qos == Qos::AtMostOnce)
+}
+
+fn partition(publication: &Publication, group: &Group, number: u8) -> PartitionKey {
+    PartitionKey {
+        tenant: publication.tenant.number,
+        filter: group.filter.clone(),
+        number,
+    }
 }
 
 fn unqueued(header: EntryHeader, message: Arc<Message>) -> Delivery {

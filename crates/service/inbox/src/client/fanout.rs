@@ -4,9 +4,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bifrust_dist::{Publication, PublishError};
 use bifrust_kv::{Ack, CommandSet, ExecuteError, Progress, ROW_BYTES, Related, Then};
+use smallvec::{SmallVec, smallvec};
 
 use super::Inbox;
-use crate::schema::Prefix;
+use crate::PartitionKey;
+use crate::schema::{GroupPrefix, Prefix};
+use crate::store::group::GroupReply;
 use crate::store::{Command, Reply, Target};
 
 /// A part fills at most this share of its tenant's window, so that the range applies one part while another is synced.
@@ -27,6 +30,8 @@ pub(super) struct Fanout<'a> {
     /// Whether each command stores the payload once, and only a small row for each of its sessions.
     pub(super) is_stored_once: bool,
     pub(super) ack: Ack,
+    /// The commands that store the message for groups.
+    pub(super) to_groups: SmallVec<[(PartitionKey, Command); 1]>,
 }
 
 impl Inbox {
@@ -35,47 +40,61 @@ impl Inbox {
         self.inner.client.progress()
     }
 
-    /// Executes the `command` for each part of the `targets`, which must not be empty. Targets of one session that
-    /// follow each other stay in one part. The queue of the range accepts all parts or none.
+    /// Executes the `command` for each part of the `targets`, and the commands to groups. There must be at least one of
+    /// either. Targets of one session that follow each other stay in one part. The queue of the range accepts all
+    /// commands or none.
     pub(super) fn submit(
         &self,
-        fanout: &Fanout<'_>,
+        fanout: Fanout<'_>,
         targets: Vec<Target>,
         command: impl Fn(Vec<Target>) -> Command,
         done: Then<Result<(), PublishError>>,
     ) {
         let tenant = fanout.publication.tenant.number;
-        let targets_max = self.targets_max(fanout, targets.len());
-        let is_divided = part_end(&targets, targets_max) < targets.len();
-        let set = is_divided.then(CommandSet::default);
+        let targets_max = self.targets_max(&fanout, targets.len());
+        let count = parts(&targets, targets_max) + fanout.to_groups.len();
+        let set = (count > 1).then(CommandSet::default);
         let related = Related {
             chain: fanout.publication.chain.as_ref(),
             set: set.as_ref(),
         };
-        let execute = |targets: Vec<Target>, answer: Replied| {
-            let first = Prefix::of(tenant, &targets[0].client);
-            let (client, key, command) = (&self.inner.client, first.as_bytes(), command(targets));
-            client.execute_patiently(related, tenant, key, command, fanout.ack, answer);
+        let mut answers = Parts::share(count, done);
+        let mut execute = |key: &[u8], command, partition: Option<PartitionKey>| {
+            let (hub, answer) = (self.inner.hub.clone(), answers.pop());
+            let replied = Box::new(move |result| {
+                match (partition, &result) {
+                    (Some(partition), Ok(Reply::Group(GroupReply::Full))) => {
+                        hub.note_full_group(partition)
+                    }
+                    _ => hub.note_full(tenant, &result),
+                }
+                if let Some(answer) = answer {
+                    answer(published(result));
+                }
+            });
+            (self.inner.client)
+                .execute_patiently(related, tenant, key, command, fanout.ack, replied);
         };
-        if !is_divided {
-            let hub = self.inner.hub.clone();
-            let answer = Box::new(move |result| {
-                hub.note_full(tenant, &result);
-                done(published(result));
-            });
-            return execute(targets, answer);
-        }
-        let answers = Parts::share(parts(&targets, targets_max), done);
         let mut rest = targets.into_iter();
-        for answer in answers {
-            let len = part_end(rest.as_slice(), targets_max);
-            let part = rest.by_ref().take(len).collect();
-            let hub = self.inner.hub.clone();
-            let answer = Box::new(move |result| {
-                hub.note_full(tenant, &result);
-                answer(result);
-            });
-            execute(part, answer);
+        while let Some(first) = rest.as_slice().first() {
+            let (first, len) = (
+                Prefix::of(tenant, &first.client),
+                part_end(rest.as_slice(), targets_max),
+            );
+            // The last part takes the list's memory over.
+            let part = if len == rest.len() {
+                std::mem::take(&mut rest).collect()
+            } else {
+                rest.by_ref().take(len).collect()
+            };
+            execute(first.as_bytes(), command(part), None);
+        }
+        for (partition, command) in fanout.to_groups {
+            execute(
+                GroupPrefix::new(&partition).as_bytes(),
+                command,
+                Some(partition),
+            );
         }
     }
 
@@ -128,11 +147,14 @@ struct Parts {
     done: Option<Then<Result<(), PublishError>>>,
 }
 
-type Replied = Then<Result<Reply, ExecuteError>>;
+type Replied = Then<Result<(), PublishError>>;
 
 impl Parts {
     /// Creates one callback per command.
-    fn share(parts: usize, done: Then<Result<(), PublishError>>) -> Vec<Replied> {
+    fn share(parts: usize, done: Then<Result<(), PublishError>>) -> SmallVec<[Replied; 1]> {
+        if parts == 1 {
+            return smallvec![done];
+        }
         let all = Arc::new(Mutex::new(Self {
             left: parts,
             applied: 0,
@@ -142,7 +164,7 @@ impl Parts {
         }));
         let part = |_| -> Replied {
             let all = all.clone();
-            Box::new(move |result| Self::take(&all, published(result)))
+            Box::new(move |result| Self::take(&all, result))
         };
         (0..parts).map(part).collect()
     }

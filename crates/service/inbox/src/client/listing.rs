@@ -147,10 +147,10 @@ impl Inbox {
             Answer::Subscriptions {
                 subscriptions,
                 last,
-                dormant,
+                marks,
                 ..
             } => Some((
-                ListedSubscription::join(subscriptions, dormant.0).collect(),
+                ListedSubscription::join(subscriptions, marks.0.dormant).collect(),
                 last,
             )),
             _ => None,

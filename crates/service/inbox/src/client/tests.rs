@@ -95,6 +95,18 @@ impl FakeRoutes {
 }
 
 impl Routes for FakeRoutes {
+    fn set_queue(
+        &self,
+        _: &crate::PartitionKey,
+        _: Option<bifrust_dist::QueueRoute>,
+        _: Hlc,
+        _: Then<Result<(), RouteError>>,
+    ) {
+        panic!("these tests declare no group");
+    }
+
+    fn observe_queues(&self, _: bifrust_dist::QueueObserver) {}
+
     fn has(&self, end: &RouteEnd, subscription: &Subscription) -> bool {
         let (client, filter) = (end.client.to_string(), subscription.filter.to_string());
         self.stand().contains(&(client, end.incarnation, filter))
@@ -228,6 +240,12 @@ struct Ends {
 }
 
 impl Owner for Ends {
+    fn lend(&self, _: Vec<crate::LoanPush>) {
+        panic!("these tests declare no group");
+    }
+
+    fn tell_members(&self, _: crate::GroupNews) {}
+
     fn push(&self, to: ConnectionRef, epoch: u64, deliveries: Vec<Delivery>) {
         let push = Push {
             to,

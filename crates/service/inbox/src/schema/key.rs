@@ -49,7 +49,7 @@ pub(crate) struct KeyRange {
 }
 
 impl KeyRange {
-    fn of(prefix: Vec<u8>) -> Self {
+    pub(super) fn of(prefix: Vec<u8>) -> Self {
         let end = prefix_end(&prefix);
         Self { start: prefix, end }
     }

@@ -21,6 +21,9 @@ pub(crate) struct SubscriptionRow {
     pub(crate) owed_since: u64,
     /// `None` before cluster version 6.
     pub(crate) dormant: Option<DormantMark>,
+    /// Whether the session may have seats in the group's queue. The row then outlasts its route, so that the next
+    /// connection finds the unfinished loans. False before cluster version 6.
+    pub(crate) is_seated: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -37,6 +40,8 @@ struct Record {
     dormant_counted_ms: Option<u64>,
     #[prost(uint32, tag = "6")]
     dormant_repeats: u32,
+    #[prost(bool, tag = "7")]
+    is_seated: bool,
 }
 
 impl SubscriptionRow {
@@ -46,6 +51,7 @@ impl SubscriptionRow {
             id: self.options.id.map_or(0, NonZeroU32::get),
             is_leaving: self.is_leaving,
             owed_since: self.owed_since,
+            is_seated: self.is_seated,
             dormant_counted_ms: self.dormant.map(|it| it.counted_ms),
             dormant_repeats: self.dormant.map_or(0, |it| it.repeats),
         };
@@ -61,6 +67,7 @@ impl SubscriptionRow {
             options,
             is_leaving: record.is_leaving,
             owed_since: record.owed_since,
+            is_seated: record.is_seated,
             dormant: record.dormant_counted_ms.map(|counted_ms| DormantMark {
                 counted_ms,
                 repeats: record.dormant_repeats,
@@ -77,10 +84,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_survives_its_row(flags in 0u8..0x40, id: u32, is_leaving: bool, owed_since: u64) {
+        fn it_survives_its_row(flags in 0u8..0x40, id: u32, is_leaving: bool, is_seated: bool, owed_since: u64) {
             if let Some(options) = SubscriptionOptions::from_flags(flags, NonZeroU32::new(id)) {
                 let dormant = owed_since.checked_mul(2).map(|counted_ms| DormantMark { counted_ms, repeats: id });
-                let row = SubscriptionRow { options, is_leaving, owed_since, dormant };
+                let row = SubscriptionRow { options, is_leaving, is_seated, owed_since, dormant };
                 prop_assert_eq!(SubscriptionRow::decode(row.encode()).unwrap(), row);
             }
         }

@@ -14,6 +14,7 @@ use hashbrown::HashMap;
 use super::absent_members::AbsentMembers;
 use super::full::FullSessions;
 use super::full_members::FullMembers;
+use super::groups::{FullGroups, Lending, Watched};
 use super::long_queues::LongQueues;
 use super::moves::PassingOn;
 use super::others::{Away, OtherNodes};
@@ -35,6 +36,10 @@ pub(crate) struct Hub {
     pub(crate) online: Online,
     pub(crate) full: FullSessions,
     pub(crate) full_members: FullMembers,
+    pub(crate) full_groups: FullGroups,
+    pub(crate) watched: Watched,
+    /// See [`Config::group_work_max`].
+    pub(crate) group_work_max: u32,
     pub(crate) led: Leads,
     pub(crate) long_queues: LongQueues,
     /// See [`Config::long_queue_min`].
@@ -75,6 +80,9 @@ impl Hub {
             online: Online::new(),
             full: Default::default(),
             full_members: Default::default(),
+            full_groups: Default::default(),
+            watched: Default::default(),
+            group_work_max: config.group_work_max,
             absent_members: Default::default(),
             led: Leads::new(node.is_replicated()),
             long_queues: Default::default(),
@@ -118,6 +126,10 @@ impl Hub {
             from: from.clone(),
             until: until.clone(),
         });
+        self.timer.add_now(Task::FindGroups {
+            from: from.clone(),
+            until: until.clone(),
+        });
         self.timer.add_now(Task::Survey { from, until });
     }
 
@@ -131,6 +143,7 @@ impl Hub {
     pub(crate) fn handle(self: &Arc<Self>, range: RangeId, effects: Vec<Effect>) {
         let mut pushes = Pushes::default();
         let mut away = Away::default();
+        let mut lending = Lending::default();
         // The latest consecutive deliveries to one connection: its session, its epoch, and the next number.
         let mut durable = None;
         for effect in effects {
@@ -221,6 +234,7 @@ impl Hub {
                     incarnation,
                 } => self.plan_tidying(session, incarnation),
                 Effect::Expired { session, messages } => self.expired(&session, messages),
+                Effect::Group(effect) => self.handle_group_effect(effect, &mut lending),
                 Effect::BecameLong(session) => self.watch_queue(session),
                 Effect::IndexDue(session) => self.plan_indexing(&session),
                 Effect::PurgeDue { session, at_ms } => self.plan_purge(session, at_ms),
@@ -230,6 +244,7 @@ impl Hub {
         self.note_run(durable);
         self.push(pushes.list);
         self.send_away(away);
+        self.push_loans(lending);
     }
 
     fn note_run(&self, run: Option<(SessionKey, u64, u64)>) {

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use bifrust_kv::Then;
-use bifrust_model::SessionKey;
+use bifrust_kv::{Client, Then};
+use bifrust_model::{SessionKey, TenantNumber};
 
 use super::{Hub, Outcome, Task, Tasks};
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
-use crate::store::{Answer, Command, Forget, PublisherRecord, Query};
+use crate::store::{Answer, Command, Forget, PublisherRecord, Query, Store};
 
 /// Milliseconds before a pass through the records. Passes are rare, because each record costs a query.
 const DELAY_MS: u64 = 300_000;
@@ -67,18 +67,7 @@ impl Tasks {
         done: Then<Outcome>,
     ) {
         let (ranges, tenant, last) = (self.client.clone(), session.tenant, records.last().cloned());
-        let if_gone: Start<PublisherRecord, Option<PublisherRecord>> =
-            Arc::new(move |record, done| {
-                let client = record.publisher.clone();
-                let key = Prefix::of(tenant, &client);
-                let query = Query::HasRows(SessionKey { tenant, client });
-                let answered = move |answer| {
-                    done(matches!(answer, Ok(Answer::Exists(false))).then_some(record));
-                };
-                ranges.query(key.as_bytes(), query, Box::new(answered));
-            });
-        let checked = move |gone: Vec<Option<PublisherRecord>>| {
-            let records: Vec<_> = gone.into_iter().flatten().collect();
+        let checked = move |records: Vec<PublisherRecord>| {
             if records.is_empty() {
                 return self.forget(session, incarnation, last, done);
             }
@@ -94,6 +83,29 @@ impl Tasks {
             };
             self.settle(&lane, command, Box::new(deleted));
         };
-        gather(records, if_gone, Box::new(checked));
+        keep_gone(ranges, tenant, records, Box::new(checked));
     }
+}
+
+/// Returns the records of those publishers that have neither a session nor a will.
+pub(super) fn keep_gone(
+    ranges: Client<Store>,
+    tenant: TenantNumber,
+    records: Vec<PublisherRecord>,
+    done: Then<Vec<PublisherRecord>>,
+) {
+    let if_gone: Start<PublisherRecord, Option<PublisherRecord>> = Arc::new(move |record, done| {
+        let client = record.publisher.clone();
+        let key = Prefix::of(tenant, &client);
+        let query = Query::HasRows(SessionKey { tenant, client });
+        let answered = move |answer| {
+            done(matches!(answer, Ok(Answer::Exists(false))).then_some(record));
+        };
+        ranges.query(key.as_bytes(), query, Box::new(answered));
+    });
+    gather(
+        records,
+        if_gone,
+        Box::new(move |gone| done(gone.into_iter().flatten().collect())),
+    );
 }

@@ -210,7 +210,7 @@ fn dropped(reason: &'static str, count: u64) -> Lost<'static> {
 }
 
 /// The kind of event for a message that did not reach a receiver.
-fn dropped_kind(qos: Qos) -> EventKind {
+pub(super) fn dropped_kind(qos: Qos) -> EventKind {
     match qos {
         Qos::AtMostOnce => EventKind::Qos0Dropped,
         Qos::AtLeastOnce => EventKind::Qos1Dropped,

@@ -8,7 +8,7 @@ use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
 use super::{Hub, Pushes, Task};
-use crate::store::{Pushed, decode_pushes, encode_pushes};
+use crate::store::{Pushed, decode_loans, decode_pushes, encode_pushes};
 use crate::{Delivery, Push, SessionRanges};
 
 /// Reaches the nodes that share sessions with this one.
@@ -100,6 +100,7 @@ impl Hub {
     pub(crate) fn look_for_lost(&self) {
         if self.leads.load(Ordering::Relaxed) {
             self.timer.add_now(Task::SCAN);
+            self.look_for_lost_members();
         }
     }
 
@@ -115,6 +116,7 @@ impl Hub {
             deliveries: Vec::new(),
         });
         self.push(pushes.collect());
+        self.tell_members(crate::GroupNews::PushesLost(sessions.clone()));
     }
 
     pub(super) fn send_away(&self, away: Away) {
@@ -132,6 +134,13 @@ impl Hub {
 
     /// Passes messages from the node that leads the range to connections on this one.
     pub(crate) fn handle_pushes(&self, frame: Bytes) {
+        match decode_loans(&frame) {
+            Some(Ok(pushes)) => return self.lend_here(pushes),
+            Some(Err(error)) => {
+                return tracing::error!(%error, "could not decode another node's messages for members of groups");
+            }
+            None => {}
+        }
         let pushed = match decode_pushes(frame) {
             Ok(pushed) => pushed,
             Err(error) => {

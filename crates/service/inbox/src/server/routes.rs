@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bifrust_dist::{
-    Dist, FullGuard, Member, MemberId, Publication, PublishError, Receiver, RouteError,
+    Dist, FullGuard, Member, MemberId, Order, Publication, PublishError, QueueObserver, QueueRoute,
+    Receiver, RouteError,
 };
 use bifrust_kv::Then;
 use bifrust_model::{
@@ -12,7 +13,7 @@ use bifrust_model::{
 };
 use bifrust_registry::Registry;
 
-use crate::InboxError;
+use crate::{InboxError, PartitionKey};
 
 /// A session as the receiver of routes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -98,6 +99,18 @@ pub(crate) trait Routes: Send + Sync {
 
     /// Makes this node avoid a member until the result is dropped.
     fn mark_full(&self, end: &RouteEnd) -> FullGuard;
+
+    /// Adds the route to a group's queue, or removes it if there is no `route`.
+    fn set_queue(
+        &self,
+        group: &PartitionKey,
+        route: Option<QueueRoute>,
+        as_of: Hlc,
+        done: Then<Result<(), RouteError>>,
+    );
+
+    /// See [`Dist::observe_queues`].
+    fn observe_queues(&self, observer: QueueObserver);
 }
 
 /// Finds tenants by number, and knows which commands all nodes can read.
@@ -198,6 +211,32 @@ impl Routes for Dist {
 
     fn mark_full(&self, end: &RouteEnd) -> FullGuard {
         FullGuard::new(self.load_of(end.tenant, &end.member()))
+    }
+
+    fn set_queue(
+        &self,
+        group: &PartitionKey,
+        route: Option<QueueRoute>,
+        as_of: Hlc,
+        done: Then<Result<(), RouteError>>,
+    ) {
+        let change = if route.is_some() {
+            Self::add_route
+        } else {
+            Self::remove_route
+        };
+        let route = route.unwrap_or_else(|| QueueRoute::new(1, Order::None));
+        change(
+            self,
+            group.tenant,
+            &group.filter,
+            Receiver::Queue { route, as_of },
+            done,
+        );
+    }
+
+    fn observe_queues(&self, observer: QueueObserver) {
+        Self::observe_queues(self, observer);
     }
 }
 

@@ -9,7 +9,7 @@ use bifrust_model::{SessionKey, TenantNumber};
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
 
-use crate::Config;
+use crate::{Config, PartitionKey};
 
 /// Maximum number of scheduled tasks.
 const WAITING_MAX: usize = 1_000_000;
@@ -76,9 +76,31 @@ pub(crate) enum Task {
         session: SessionKey,
         incarnation: u64,
     },
+    /// Find the partitions of groups between two keys.
+    FindGroups { from: Bytes, until: Option<Bytes> },
+    /// Check whether the cluster version allows groups to have queues.
+    AwaitGroupQueues,
+    /// Read and measure a partition.
+    WatchGroup(PartitionKey),
+    /// Let a partition do what is due.
+    TendGroup(PartitionKey),
+    /// Make a group's route and partitions agree with its declaration.
+    SettleGroup(PartitionKey),
+    /// Ask whether a partition for which this node refuses publishers has room again.
+    CheckGroupRoom(PartitionKey),
+    /// Delete a partition's records of publishers that are gone.
+    ForgetInGroup(PartitionKey),
+    /// Repeat the encoded command by which a connection gives up its seat.
+    LeaveGroup(PartitionKey, Bytes),
 }
 
 impl Task {
+    /// The search for all partitions of groups.
+    pub(crate) const FIND_GROUPS: Self = Self::FindGroups {
+        from: Bytes::new(),
+        until: None,
+    };
+
     /// The scan of all keys.
     pub(crate) const SCAN: Self = Self::Scan {
         from: Bytes::new(),
@@ -103,6 +125,13 @@ impl Task {
                 | Self::CheckRoom { .. }
                 | Self::CheckMember { .. }
                 | Self::Move { .. }
+                | Self::FindGroups { .. }
+                | Self::AwaitGroupQueues
+                | Self::WatchGroup(_)
+                | Self::TendGroup(_)
+                | Self::SettleGroup(_)
+                | Self::CheckGroupRoom(_)
+                | Self::LeaveGroup(..)
         )
     }
 }
@@ -113,6 +142,12 @@ pub(crate) enum Outcome {
     Done,
     /// Try again. The delay grows with each failure.
     Failed,
+}
+
+impl Outcome {
+    pub(crate) fn of(is_done: bool) -> Self {
+        if is_done { Self::Done } else { Self::Failed }
+    }
 }
 
 /// Tasks that wait, ordered by time.

@@ -8,7 +8,7 @@ use bifrust_kv::{Ack, Client, ExecuteError, Then};
 use bifrust_model::{ClientId, NodeRef, SessionKey, TopicFilter};
 use bytes::Bytes;
 
-use super::{AsOf, Hub, Outcome, RouteEnd, RouteRepair, Task};
+use super::{AsOf, Groups, Hub, Outcome, RouteEnd, RouteRepair, Task};
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
 use crate::store::{
@@ -55,18 +55,9 @@ impl Tasks {
             Task::Sweep {
                 session,
                 incarnation,
-            } => {
-                let tasks = self.clone();
-                let done = self.reporting(task);
-                let end = RouteEnd::of(&session, incarnation);
-                self.route_repair.locks.take(end, move |lock| {
-                    let done = Box::new(move |outcome| {
-                        done(outcome);
-                        drop(lock);
-                    });
-                    tasks.sweep(session, incarnation, done);
-                });
-            }
+            } => self
+                .clone()
+                .lock_and_sweep(session, incarnation, self.reporting(task)),
             Task::Tidy {
                 session,
                 incarnation,
@@ -74,7 +65,10 @@ impl Tasks {
             Task::Route {
                 session,
                 incarnation,
-            } => self.route(&session, incarnation, self.reporting(task)),
+            } => self.route_repair.repair(
+                RouteEnd::of(&session, incarnation),
+                self.reporting_success(task),
+            ),
             Task::CheckRoom {
                 session,
                 incarnation,
@@ -94,6 +88,19 @@ impl Tasks {
             Task::Survey { from, until } => self.survey(from, until, self.reporting(task)),
             Task::MeasureQueues => self.measure_queues(self.reporting(task)),
             Task::Purge { session } => self.purge(session, self.reporting(task)),
+            Task::FindGroups { from, until } => {
+                self.groups().find(from, until, self.reporting(task))
+            }
+            Task::AwaitGroupQueues => self.hub.check_group_queues(self.reporting(task)),
+            Task::WatchGroup(key) => self.groups().watch(key, self.reporting(task)),
+            Task::TendGroup(key) => self.groups().tend(key, self.reporting(task)),
+            Task::SettleGroup(key) => self.groups().settle(&key, self.reporting_success(task)),
+            Task::CheckGroupRoom(key) => self.groups().check_room(&key, self.reporting(task)),
+            Task::ForgetInGroup(key) => self.groups().forget(key, None, self.reporting(task)),
+            Task::LeaveGroup(key, command) => {
+                self.groups()
+                    .leave_again(&key, command, self.reporting(task))
+            }
             Task::CallRoutes { tenant } => {
                 self.route_repair.routes.wake(tenant);
                 self.hub.timer.finish(task, Outcome::Done);
@@ -104,6 +111,32 @@ impl Tasks {
     fn reporting(&self, task: Task) -> Then<Outcome> {
         let hub = self.hub.clone();
         Box::new(move |outcome| hub.timer.finish(task, outcome))
+    }
+
+    fn reporting_success(&self, task: Task) -> Then<bool> {
+        let done = self.reporting(task);
+        Box::new(move |is_done| done(Outcome::of(is_done)))
+    }
+
+    fn groups(&self) -> Groups {
+        Groups {
+            hub: self.hub.clone(),
+            client: self.client.clone(),
+        }
+    }
+
+    fn lock_and_sweep(self, session: SessionKey, incarnation: u64, done: Then<Outcome>) {
+        let (locks, end) = (
+            self.route_repair.locks.clone(),
+            RouteEnd::of(&session, incarnation),
+        );
+        locks.take(end, move |lock| {
+            let done = Box::new(move |outcome| {
+                done(outcome);
+                drop(lock);
+            });
+            self.sweep(session, incarnation, done);
+        });
     }
 
     pub(super) fn execute(
@@ -348,18 +381,5 @@ impl Tasks {
             tasks.execute(&lane, command, Box::new(tidied));
         };
         self.client.query(key.as_bytes(), query, Box::new(found));
-    }
-
-    /// Repairs the routes of a session, which may differ from its subscriptions.
-    fn route(&self, session: &SessionKey, incarnation: u64, done: Then<Outcome>) {
-        let agree = move |agree: bool| {
-            done(if agree {
-                Outcome::Done
-            } else {
-                Outcome::Failed
-            });
-        };
-        let end = RouteEnd::of(session, incarnation);
-        self.route_repair.repair(end, Box::new(agree));
     }
 }

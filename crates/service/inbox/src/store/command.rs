@@ -10,6 +10,7 @@ use bifrust_model::{
 use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 
+use super::group::{GroupCommand, GroupReply};
 use crate::schema::{EntryHeader, Prefix};
 use crate::{Cause, DormantMark, EarlierWill, EndReport, SessionLimits, Subscribed, Will};
 
@@ -72,6 +73,8 @@ pub(crate) enum Command {
     IndexQueue(IndexQueue),
     /// Like `Sweep`, and continues where the previous step has ended.
     ResumeSweep(Sweep),
+    Group(Box<GroupCommand>),
+    MarkSeated(MarkSeated),
 }
 
 /// Gives a session to a connection.
@@ -407,6 +410,15 @@ pub(crate) struct SetDormant {
     pub(crate) mark: Option<DormantMark>,
 }
 
+/// Records whether a session may have seats in the queue of a group.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct MarkSeated {
+    pub(crate) session: SessionKey,
+    pub(crate) epoch: u64,
+    pub(crate) filter: TopicFilter,
+    pub(crate) is_seated: bool,
+}
+
 /// Holds unsent entries for dormant subscriptions, or releases them.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Hold {
@@ -491,6 +503,7 @@ pub(crate) enum Reply {
     },
     /// These entries of a [`Hold`] are no longer in the queue.
     Gone(Vec<u64>),
+    Group(GroupReply),
 }
 
 /// Clients, each with the incarnation of its session.

@@ -25,12 +25,12 @@ const COSTLY_KEPT_USES: u64 = 1 << 20;
 /// An eviction removes one in this many states.
 const PART_GIVEN_UP: usize = 4;
 
-/// The memory for the caches of all ranges of a node. While it is exceeded, ranges with more than an equal share evict.
+/// The memory for the caches of all ranges of a node. While it is exceeded, caches with more than an equal share evict.
 #[derive(Debug)]
 pub(crate) struct HeadMemory {
     bytes_max: usize,
     bytes: AtomicUsize,
-    ranges: AtomicUsize,
+    caches: AtomicUsize,
 }
 
 impl HeadMemory {
@@ -38,13 +38,42 @@ impl HeadMemory {
         Arc::new(Self {
             bytes_max,
             bytes: AtomicUsize::new(0),
-            ranges: AtomicUsize::new(0),
+            caches: AtomicUsize::new(0),
         })
     }
+}
 
-    fn is_exceeded_by(&self, own_bytes: usize) -> bool {
-        self.bytes.load(Ordering::Relaxed) > self.bytes_max
-            && own_bytes > self.bytes_max / self.ranges.load(Ordering::Relaxed).max(1)
+/// The part of a [`HeadMemory`] that one cache takes.
+#[derive(Debug)]
+pub(super) struct MemoryShare {
+    memory: Arc<HeadMemory>,
+    reported: usize,
+}
+
+impl MemoryShare {
+    pub(super) fn of(memory: Arc<HeadMemory>) -> Self {
+        memory.caches.fetch_add(1, Ordering::Relaxed);
+        Self {
+            memory,
+            reported: 0,
+        }
+    }
+
+    /// Sets the bytes that the cache takes. Returns whether it has to evict.
+    pub(super) fn report(&mut self, bytes: usize) -> bool {
+        let (memory, before) = (&self.memory, std::mem::replace(&mut self.reported, bytes));
+        memory
+            .bytes
+            .fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        memory.bytes.load(Ordering::Relaxed) > memory.bytes_max
+            && bytes > memory.bytes_max / memory.caches.load(Ordering::Relaxed).max(1)
+    }
+}
+
+impl Drop for MemoryShare {
+    fn drop(&mut self) {
+        self.report(0);
+        self.memory.caches.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -58,9 +87,7 @@ pub(crate) struct Heads {
     /// Memory of all states in bytes, each as measured at its latest use. Measuring all of them
     /// anew would take longer the more sessions there are.
     bytes: usize,
-    memory: Arc<HeadMemory>,
-    /// The bytes that `memory` counts for this cache.
-    reported: usize,
+    share: MemoryShare,
     /// What the command that is being applied has changed, and of which tenant.
     pub(super) changed: Option<(TenantNumber, Change)>,
 }
@@ -95,26 +122,15 @@ impl Equivalent<SessionKey> for Named<'_> {
     }
 }
 
-impl Drop for Heads {
-    fn drop(&mut self) {
-        self.memory
-            .bytes
-            .fetch_sub(self.reported, Ordering::Relaxed);
-        self.memory.ranges.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 impl Heads {
     /// Creates an empty cache.
     pub(crate) fn within(memory: Arc<HeadMemory>) -> Self {
-        memory.ranges.fetch_add(1, Ordering::Relaxed);
         Self {
             map: HashMap::default(),
             tick: 0,
             uses_until_look: USES_BETWEEN_LOOKS,
             bytes: 0,
-            memory,
-            reported: 0,
+            share: MemoryShare::of(memory),
             changed: None,
         }
     }
@@ -223,8 +239,7 @@ impl Heads {
             return;
         }
         self.uses_until_look = USES_BETWEEN_LOOKS;
-        self.report();
-        if !self.memory.is_exceeded_by(self.bytes) {
+        if !self.share.report(self.bytes) {
             return;
         }
         let mut ticks: Vec<u64> = self.map.values().map(|used| used.tick).collect();
@@ -241,13 +256,6 @@ impl Heads {
             is_kept
         });
         self.bytes -= given_up;
-        self.report();
-    }
-
-    fn report(&mut self) {
-        let before = std::mem::replace(&mut self.reported, self.bytes);
-        self.memory
-            .bytes
-            .fetch_add(self.bytes.wrapping_sub(before), Ordering::Relaxed);
+        self.share.report(self.bytes);
     }
 }

@@ -10,6 +10,7 @@ use bifrust_storage::{Direction, Read, StorageError};
 use bifrust_text::search::Search;
 use bytes::Bytes;
 
+use super::group::{self, GroupAnswer, GroupQuery};
 use super::old_queues::{self, Survey};
 use super::{AtEnd, PublisherRecord, listing, movable, skipping};
 use crate::schema::{
@@ -61,9 +62,15 @@ pub(crate) enum Query {
         after: Option<PublisherRecord>,
     },
     /// Reads a will that is due.
-    Will { session: SessionKey, epoch: u64 },
+    Will {
+        session: SessionKey,
+        epoch: u64,
+    },
     /// Reads deadlines, from the given key on.
-    Deadlines { from: Option<Bytes>, limit: usize },
+    Deadlines {
+        from: Option<Bytes>,
+        limit: usize,
+    },
     /// Reads sessions whose keys start with `prefix`, from the given key on.
     Sessions {
         prefix: Bytes,
@@ -83,9 +90,13 @@ pub(crate) enum Query {
         incarnation: u64,
     },
     /// Finds long queues, and queues that are not indexed, between two keys. Needs cluster version 6.
-    Survey { from: Bytes, until: Option<Bytes> },
+    Survey {
+        from: Bytes,
+        until: Option<Bytes>,
+    },
     /// Reads the limits of a long queue, and its size without the tail. Needs cluster version 6.
     LongQueue(SessionKey),
+    Group(GroupQuery),
     /// Reads the limits of a session. Needs cluster version 4.
     Limits(SessionKey),
     /// Reads entries from `from` and below `before` that may move to another member of their group. Needs cluster version 5.
@@ -125,8 +136,8 @@ pub(crate) enum Answer {
         leaving: Vec<TopicFilter>,
         /// The filter after which to continue; `None` after the last page.
         last: Option<TopicFilter>,
-        /// The dormant ones among `subscriptions`, each with its mark. Empty before cluster version 6.
-        dormant: AtEnd<Vec<(TopicFilter, crate::DormantMark)>>,
+        /// Empty before cluster version 6.
+        marks: AtEnd<Marks>,
     },
     RouteChange(Option<RouteChange>),
     Entries {
@@ -153,6 +164,16 @@ pub(crate) enum Answer {
     Movable(MovablePage),
     Survey(Survey),
     LongQueue(Option<(SessionLimits, QueueSize)>),
+    Group(GroupAnswer),
+}
+
+/// The subscriptions of a page that have a mark.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Marks {
+    /// The dormant ones, each with its mark.
+    pub(crate) dormant: Vec<(TopicFilter, crate::DormantMark)>,
+    /// The groups in which the session may have seats, including those that it has left.
+    pub(crate) seated: Vec<TopicFilter>,
 }
 
 /// Entries that may move to another member of their group.
@@ -210,6 +231,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             limit,
         } => subscriptions(read, &session, incarnation, after.as_ref(), limit),
         Query::Entries(page) => entries(read, &page),
+        Query::Group(query) => group::answer(read, query).map(Answer::Group),
         Query::Skipping(page) => skipping::entries(read, page),
         Query::Shared {
             session,
@@ -301,7 +323,7 @@ pub(super) fn subscriptions(
     let mut rows = read.range(SUB, start, range.end(), Direction::Forward);
     let mut subscriptions = Vec::new();
     let mut owed = Vec::new();
-    let mut dormant = Vec::new();
+    let mut marks = Marks::default();
     let mut leaving = Vec::new();
     let mut last = None;
     for row in rows.by_ref().take(limit) {
@@ -311,11 +333,14 @@ pub(super) fn subscriptions(
             .ok_or_else(|| unreadable(RecordError::Invalid("filter")))?;
         let row = readable(SubscriptionRow::decode(value))?;
         last = Some(filter.clone());
+        marks.seated.extend(row.is_seated.then(|| filter.clone()));
         if row.is_leaving {
             leaving.push(filter);
         } else {
             let options = row.options;
-            dormant.extend(row.dormant.map(|mark| (filter.clone(), mark)));
+            marks
+                .dormant
+                .extend(row.dormant.map(|mark| (filter.clone(), mark)));
             let subscription = Subscription { filter, options };
             if row.owed_since > 0 {
                 owed.push(subscription.clone());
@@ -331,7 +356,7 @@ pub(super) fn subscriptions(
         owed,
         leaving,
         last,
-        dormant: AtEnd(dormant),
+        marks: AtEnd(marks),
     })
 }
 

@@ -134,7 +134,7 @@ fn filters(read: &dyn Read, page: &Page) -> Result<Vec<(TopicFilter, bool)>, Sto
     let answer = query::subscriptions(read, &page.session, page.incarnation, None, COMPARED_MAX)?;
     let Answer::Subscriptions {
         subscriptions,
-        dormant,
+        marks,
         last: None,
         ..
     } = answer
@@ -142,7 +142,11 @@ fn filters(read: &dyn Read, page: &Page) -> Result<Vec<(TopicFilter, bool)>, Sto
         return Ok(Vec::new());
     };
     let filters = subscriptions.into_iter().map(|it| {
-        let is_dormant = dormant.0.iter().any(|(filter, _)| *filter == it.filter);
+        let is_dormant = marks
+            .0
+            .dormant
+            .iter()
+            .any(|(filter, _)| *filter == it.filter);
         (it.filter, is_dormant)
     });
     Ok(filters.collect())

@@ -6,7 +6,7 @@ use bifrust_kv::Rows;
 use bifrust_model::{RetainHandling, TenantNumber, TopicFilter};
 
 use super::Reply;
-use super::command::{ConfirmRoutes, EndRetained, Subscribe, Unsubscribe};
+use super::command::{ConfirmRoutes, EndRetained, MarkSeated, Subscribe, Unsubscribe};
 use super::head::{Head, readable};
 use super::heads::Heads;
 use super::usage_counters::Change;
@@ -31,7 +31,9 @@ pub(super) fn add(
     let (_, change) = changed.insert((command.session.tenant, Change::default()));
     let mut results = Vec::with_capacity(command.subscriptions.len());
     for subscription in &command.subscriptions {
-        let row = find(head, rows, &subscription.filter).filter(|row| !row.is_leaving);
+        let row = find(head, rows, &subscription.filter);
+        let is_seated = row.is_some_and(|row| row.is_seated);
+        let row = row.filter(|row| !row.is_leaving);
         let result = if row.is_some() {
             Subscribed::Replaced
         } else if count >= command.max_filters {
@@ -52,6 +54,7 @@ pub(super) fn add(
                 options: subscription.options,
                 is_leaving: false,
                 dormant: None,
+                is_seated,
                 owed_since: if is_owed && !subscription.filter.is_shared() {
                     command.stamp.0
                 } else {
@@ -141,13 +144,46 @@ pub(super) fn confirm(heads: &mut Heads, rows: &mut Rows<'_>, command: &ConfirmR
         return Reply::Done;
     }
     for filter in &command.gone {
-        if find(head, rows, filter).is_some_and(|row| row.is_leaving) {
+        if find(head, rows, filter).is_some_and(|row| row.is_leaving && !row.is_seated) {
             let key = head.prefix.subscription(head.meta.incarnation, filter);
             rows.delete(SUB, key);
         }
     }
     head.deadline.is_unrouted = false;
     head.write_deadline(rows);
+    Reply::Done
+}
+
+/// Records whether the session may have seats in a group's queue. The mark stays while the subscription does.
+pub(super) fn mark_seated(heads: &mut Heads, rows: &mut Rows<'_>, command: &MarkSeated) -> Reply {
+    let MarkSeated {
+        session,
+        epoch,
+        filter,
+        is_seated,
+    } = command;
+    let Some(head) = heads.owned(rows, session, *epoch) else {
+        return Reply::Fenced;
+    };
+    match find(head, rows, filter) {
+        None if *is_seated => return Reply::Refused,
+        // Its route is gone, so no confirmation will delete the row.
+        Some(row) if !is_seated && row.is_leaving && !head.deadline.is_unrouted => {
+            rows.delete(SUB, head.prefix.subscription(head.meta.incarnation, filter));
+        }
+        Some(row) if *is_seated || row.is_leaving => {
+            put(
+                head,
+                rows,
+                filter,
+                SubscriptionRow {
+                    is_seated: *is_seated,
+                    ..row
+                },
+            );
+        }
+        _ => {}
+    }
     Reply::Done
 }
 

@@ -34,6 +34,15 @@ impl Queued {
 }
 
 impl Change {
+    /// The change of a group's queue, from its messages and bytes before and after.
+    pub(super) fn of_group(before: (u64, u64), after: (u64, u64)) -> Self {
+        Self {
+            messages: after.0.wrapping_sub(before.0).cast_signed(),
+            bytes: after.1.wrapping_sub(before.1).cast_signed(),
+            ..Self::default()
+        }
+    }
+
     /// A session has begun.
     pub(super) fn begin(&mut self) {
         self.sessions += 1;
@@ -135,5 +144,6 @@ pub(crate) fn count(rows: &RangeRows) -> Result<Counts, StorageError> {
         levels[Level::QueuedBytes] += EntryRow::peek_len(&value) as i64;
         Ok(())
     })?;
+    super::group::count(rows, &mut counts)?;
     Ok(counts)
 }

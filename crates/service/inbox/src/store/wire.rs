@@ -5,6 +5,7 @@ mod answer;
 mod command;
 mod delivery;
 mod field;
+mod group;
 mod push;
 mod query;
 mod reply;
@@ -18,6 +19,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::schema::Reader;
 
 use field::Field;
+pub(crate) use group::{Row, decode_loans, encode_loans};
 pub(crate) use push::{Pushed, decode_pushes, encode_pushes};
 
 /// Encodes the version and then the value. `size_hint` is the estimated length in bytes.

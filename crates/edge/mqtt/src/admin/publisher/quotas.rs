@@ -1,6 +1,6 @@
 //! Applies a tenant's quotas to a message of the API or of the broker. Where a client would pause, the message is refused.
 
-use bifrust_dist::{Matched, MemberId};
+use bifrust_dist::Matched;
 use bifrust_model::{EventKind, Message, Qos};
 use bifrust_registry::Quota;
 use bifrust_usage::Level;
@@ -24,7 +24,7 @@ impl Publisher<'_> {
         }
         let picks = matched.pick_members(message, message.stamp.0, usize::MAX);
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
-        let persistent = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
+        let persistent = members.filter(|(_, member)| member.id.is_durable());
         let persistent_members = persistent.count();
         let copies = matched.inboxes.len() + persistent_members;
         let has_live = !matched.live.is_empty() || picks.len() > persistent_members;

@@ -108,9 +108,7 @@ impl Client<'_, Connected> {
         self.hold_for_wills(opened.earlier_wills);
         self.send_packet(&Packet::Connack(connack));
         self.load_dormant(&opened.subscriptions);
-        if (opened.subscriptions.iter()).any(|subscription| subscription.filter.is_shared()) {
-            self.mark_persistent_online();
-        }
+        self.resume_groups(&opened.subscriptions, opened.seated);
         let released = if planted(Fault::PubrelNotRepeated) {
             Vec::new()
         } else {

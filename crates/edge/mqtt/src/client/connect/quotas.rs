@@ -82,9 +82,30 @@ impl Client<'_, Connecting> {
         let (account, limits) = (&limited.account, &limited.limits);
         if (limits.get(SPACE)).is_some_and(|limit| !account.has_room(Level::QueuedBytes, 1, limit))
         {
-            return Err(self.refuse_for(SPACE));
+            let tenant = self.state.accepted().map(|it| it.tenant.number);
+            let done = self.cx.reply(self.id, |groups: Result<Vec<_>, _>| {
+                Completion::GroupsFound(groups.is_ok_and(|it| !it.is_empty()))
+            });
+            self.cx.edge.services.inbox.declared_groups(tenant, done);
+            return Ok(());
         }
-        let limit = limits.get(SESSIONS);
+        self.attach_new()
+    }
+
+    /// Only members can drain a group's queue, and they may come with new client ids. So a tenant with groups gets new
+    /// sessions although its queues are full.
+    pub(crate) fn groups_found(&mut self, has_groups: bool) -> Result<(), Ending> {
+        match has_groups {
+            true => self.attach_new(),
+            false => Err(self.refuse_for(SPACE)),
+        }
+    }
+
+    fn attach_new(&mut self) -> Result<(), Ending> {
+        let Some(limited) = self.limited() else {
+            return self.attach(None);
+        };
+        let (account, limit) = (&limited.account, limited.limits.get(SESSIONS));
         let reserved = limit.map(|limit| account.reserve(Level::PersistentSessions, 1, limit));
         match reserved.transpose() {
             Ok(reserved) => self.attach(reserved),

@@ -115,10 +115,11 @@ impl Client<'_, Connected> {
                 }
                 return;
             }
-            if is_full {
+            let needs_id = front.qos > Qos::AtMostOnce;
+            if is_full || needs_id && self.waits_for_loans(seq) {
                 return;
             }
-            let Some(delivery) = persistent.pop() else {
+            let Some(delivery) = self.persistent().and_then(Persistent::pop) else {
                 return;
             };
             self.cx.work += DELIVERY_WORK;
@@ -129,6 +130,16 @@ impl Client<'_, Connected> {
                 self.skip(&delivery, true);
             }
         }
+    }
+
+    /// Whether the loans of groups have the place or the packet identifier that an entry needs.
+    #[inline]
+    fn waits_for_loans(&mut self, seq: u64) -> bool {
+        let must_wait = !self.state.loans_leave_room(seq, 1);
+        if let Some(seats) = self.state.seats_mut().filter(|_| must_wait) {
+            seats.vacate(packet_id(seq));
+        }
+        must_wait
     }
 
     fn wait_for_id(&mut self, seq: u64) {

@@ -10,6 +10,7 @@ use crate::connection::ending::Ending;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::metrics::Drop;
 use crate::reports::dropped_kind;
+use crate::session::Session;
 use crate::session::charge::Charge;
 use crate::session::queue::{Body, Offered, Outgoing};
 
@@ -63,6 +64,7 @@ impl Client<'_, Connected> {
 
     /// Moves queued messages to the socket's buffer while there is room.
     pub(crate) fn fill(&mut self) {
+        self.fill_loans();
         self.fill_queue();
         self.fill_persistent();
     }
@@ -106,7 +108,15 @@ impl Client<'_, Connected> {
 
     /// The next sequence number, if a message can be written now.
     fn free_seq(&mut self, qos: Qos) -> Option<u64> {
-        while qos > Qos::AtMostOnce && self.state.window.lacks_id(self.state.next_seq) {
+        let lacks_id = |state: &Session| {
+            state.window.lacks_id(state.next_seq)
+                || state.free_places() > 0 && !state.loans_leave_room(state.next_seq, 1)
+        };
+        // Loans and the window together may have all identifiers.
+        for _ in (0..u16::MAX).take_while(|_| qos > Qos::AtMostOnce) {
+            if !lacks_id(self.state) {
+                break;
+            }
             self.state.next_seq += 1;
         }
         let has_room = self.connection.has_room();

@@ -31,10 +31,10 @@ impl<P: WithSession> Client<'_, P> {
         let Some(waiting) = self.state.inbound.get(number) else {
             return;
         };
-        let publisher = waiting.publication.message.publisher.clone();
+
         let picks = waiting.picks.get_or_insert_default();
         let before = picks.targets().map_or(0, |(_, picks)| picks.len());
-        let is_new = picks.extend(matched, &publisher, seed, max, is_live);
+        let is_new = picks.extend(matched, &waiting.publication.message, seed, max, is_live);
         waiting.matched = picks.targets().map(|(matched, _)| matched.clone());
         let (Some(key), Some(reference), true) = (waiting.publication.key, reference, is_new)
         else {

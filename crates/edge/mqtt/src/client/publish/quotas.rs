@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{MatchError, Matched, MemberId, Pick};
+use bifrust_dist::{MatchError, Matched, Pick};
 use bifrust_model::Message;
 use bifrust_registry::Quota;
 use bifrust_usage::Level;
@@ -114,7 +114,7 @@ impl<P: WithSession> Client<'_, P> {
             return true;
         };
         let members = picks.iter().filter_map(|pick| matched.picked(*pick));
-        let persistent = members.filter(|(_, member)| matches!(member.id, MemberId::Inbox { .. }));
+        let persistent = members.filter(|(_, member)| member.id.is_durable());
         let persistent_members = persistent.count();
         let space = Quota::TotalPersistentSessionSpaceBytes;
         if let Some(limit) = limited.limits.get(space)

@@ -175,7 +175,7 @@ impl<P: WithSession> Client<'_, P> {
         let is_kept = || token.is_some() && is_kept(&matched, &picks);
         // Connected subscribers do not get a refused message either, because the publisher will send it again.
         if is_persistent && !self.cx.edge.services.dist.durable().admits() && is_kept()
-            || is_persistent && self.meets_full_session(&publication, &matched, &picks)
+            || is_persistent && self.meets_full_receiver(&publication, &matched, &picks)
             || self.cx.usage_counters.has_limits()
                 && !self.admit_copies(message, (&matched, &picks), is_kept)
         {
@@ -210,27 +210,25 @@ impl<P: WithSession> Client<'_, P> {
         })
     }
 
-    /// Whether a full session wants the publish to be refused.
+    /// Whether a full session or group wants the publish to be refused.
     #[inline]
-    fn meets_full_session(
+    fn meets_full_receiver(
         &mut self,
         publication: &Publication,
         matched: &Matched,
         picks: &Picks,
     ) -> bool {
-        let Some(client) = self
+        let Some(receiver) = self
             .cx
             .edge
             .services
             .inbox
-            .full_session(publication, matched, picks)
+            .full_receiver(publication, matched, picks)
         else {
             return false;
         };
         self.emit(EventKind::ResourceThrottled, |event| {
-            let why = format!(
-                "the queue of the session {client:?} is full, and its limits refuse publishers"
-            );
+            let why = format!("the queue of {receiver} is full, and its limits refuse publishers");
             event.topic(&publication.message.topic).detail(why)
         });
         true

@@ -121,6 +121,7 @@ impl Client<'_, Connected> {
     /// Removes a subscription whose route could not be added.
     pub(super) fn take_back(&mut self, tenant: TenantNumber, filter: &TopicFilter) {
         self.state.subscriptions.remove(filter);
+        self.quit_group(filter);
         // The removal of its route is already under way.
         self.remove_filter(tenant, filter);
         self.emit(EventKind::MatchError, |event| {

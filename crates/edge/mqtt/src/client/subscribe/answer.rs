@@ -45,6 +45,20 @@ impl Client<'_, Connected> {
             return Ok(());
         };
         self.note_changed_filters(&request.items);
+        for item in request
+            .items
+            .iter()
+            .filter(|item| item.reason.is_some_and(|it| !it.is_error()))
+        {
+            match (
+                item.filter.as_ref().filter(|it| it.is_shared()),
+                request.operation,
+            ) {
+                (Some(filter), Operation::Subscribe) => self.enter_group(filter, item.options),
+                (Some(filter), Operation::Unsubscribe) => self.quit_group(filter),
+                (None, _) => {}
+            }
+        }
         let reasons = answers(&request.items, self.connection.is_v5());
         let (kind, event) = match request.operation {
             Operation::Subscribe => (AckKind::Suback(reasons), EventKind::SubAcked),

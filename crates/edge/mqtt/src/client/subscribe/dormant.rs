@@ -95,6 +95,7 @@ impl Client<'_, Connected> {
         for subscription in refused {
             let filter = &subscription.filter;
             let existed = self.state.subscriptions.remove(filter);
+            self.quit_group(filter);
             if let Some((at, step)) = self.remove_filter(self.state.tenant.number, filter) {
                 self.cx.step_route(at, step);
             }
@@ -134,6 +135,7 @@ impl Client<'_, Connected> {
                 Outcome::Marked(mark) => marked.entry(mark).or_default().push(subscription.filter),
                 Outcome::Overdue => {
                     self.end_dormant(&subscription.filter);
+                    self.quit_group(&subscription.filter);
                     ended.push(subscription.filter);
                 }
             }

@@ -37,6 +37,10 @@ impl Client<'_, Connected> {
         if let (Review::NewRules, Some(last_topic)) = (&review, &mut self.state.last_topic) {
             last_topic.access = (0, 0);
         }
+        if self.state.has_acl && self.state.seats().is_some_and(|seats| !seats.is_idle()) {
+            // The groups have to learn that the client may now be allowed their withheld messages.
+            self.mark_dirty();
+        }
         match review {
             Review::Same => {
                 if self.state.recheck().is_some_and(|it| it.is_outdated) {

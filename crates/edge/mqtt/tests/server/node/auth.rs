@@ -28,6 +28,8 @@ pub(crate) struct Provider {
     changes: AtomicU64,
     /// The topics that no client may publish to.
     closed_topics: Mutex<Vec<&'static str>>,
+    /// Clients, each with a topic that its ACL does not let it receive.
+    unreadable: Mutex<Vec<(&'static str, &'static str)>>,
     /// The identifiers of clients that must be disconnected.
     banned: Mutex<Vec<String>>,
     /// The questions without an answer, oldest first.
@@ -65,6 +67,12 @@ impl Provider {
 
     pub(crate) fn allow(&self, filter: &str) {
         self.allow_unannounced(filter);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Replaces the ACLs, which name the topics that clients may not receive.
+    pub(crate) fn set_unreadable(&self, unreadable: &[(&'static str, &'static str)]) {
+        *self.unreadable.lock().unwrap() = unreadable.to_vec();
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -150,5 +158,32 @@ impl Auth for Provider {
         } else {
             Review::NewRules
         }
+    }
+}
+
+impl bifrust_mqtt::Acls for Provider {
+    fn has_acl(&self, client: &ClientInfo) -> bool {
+        self.unreadable
+            .lock()
+            .unwrap()
+            .iter()
+            .any(|(id, _)| *id == client.client.as_str())
+    }
+
+    fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool {
+        !self
+            .unreadable
+            .lock()
+            .unwrap()
+            .iter()
+            .any(|it| *it == (client.client.as_str(), topic))
+    }
+
+    fn is_unnamed(&self, _: &ClientInfo, _: Action<'_>) -> bool {
+        false
+    }
+
+    fn role_verdict(&self, _: &ClientInfo, _: Action<'_>) -> Option<bifrust_mqtt::RoleVerdict> {
+        None
     }
 }

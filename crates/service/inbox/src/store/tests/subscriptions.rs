@@ -76,7 +76,7 @@ fn subscriptions_are_bounded_replaced_and_read_in_pages() {
     };
     let filter = |name: &str| subscription(name, 0).filter;
     let found = |stands: &[&str], leaves: &[&str], last: Option<&str>| Answer::Subscriptions {
-        dormant: AtEnd::default(),
+        marks: AtEnd::default(),
         subscriptions: stands.iter().map(|name| subscription(name, 1)).collect(),
         owed: stands.iter().map(|name| subscription(name, 1)).collect(),
         leaving: leaves.iter().map(|name| filter(name)).collect(),

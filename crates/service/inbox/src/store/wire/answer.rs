@@ -10,6 +10,7 @@ use crate::schema::{
     Entry, Reader, SessionDeadline, WillDeadline, message_len, put_address, take_address,
 };
 use crate::store::AtEnd;
+use crate::store::Marks;
 use crate::store::old_queues::Survey;
 use crate::store::query::{Answer, Due, MovablePage, RouteChange};
 use crate::{QueueSize, SessionPage, Skipped, StoredSession};
@@ -67,7 +68,7 @@ by_kind! {
     Answer, "kind of answer" {
         1 => Exists(exists)
         2 => RouteChange(change)
-        3 => Subscriptions { subscriptions, owed, leaving, last, dormant }
+        3 => Subscriptions { subscriptions, owed, leaving, last, marks }
         4 => Entries { deliveries, expired, next, skipped }
         5 => Shared(entries)
         6 => Publishers(publishers)
@@ -80,6 +81,7 @@ by_kind! {
         13 => Records(records)
         14 => Survey(survey)
         15 => LongQueue(queue)
+        16 => Group(answer)
     }
     Due, "kind of deadline" {
         1 => Session(deadline)
@@ -91,6 +93,7 @@ by_kind! {
 
 in_order! {
     RouteChange { incarnation, changed_at, epoch }
+    Marks { dormant, seated }
     Entry { header, message }
     MovablePage { absent_epoch, entries, next }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }

@@ -10,9 +10,9 @@ use crate::schema::{Reader, message_len, put_address, put_reason, take_address, 
 use crate::store::command::{
     Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
     Detach, End, EndRetained, Expire, Forget, Hold, IndexQueue, Insert, InsertMoved,
-    InsertRetained, Keyed, PublisherRecord, Purge, Reconcile, ReleaseInbound, ReleaseWill,
-    SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe,
-    WillFate, WillSent,
+    InsertRetained, Keyed, MarkSeated, PublisherRecord, Purge, Reconcile, ReleaseInbound,
+    ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy,
+    Unsubscribe, WillFate, WillSent,
 };
 use crate::{DormantMark, EndReport, SessionLimits};
 
@@ -30,9 +30,11 @@ impl Wire for Command {
 
     fn size(&self) -> usize {
         match self {
-            Self::Insert(_) | Self::InsertRetained(_) | Self::InsertMoved(_) | Self::Settle(_) => {
-                self.size_hint()
-            }
+            Self::Insert(_)
+            | Self::InsertRetained(_)
+            | Self::InsertMoved(_)
+            | Self::Settle(_)
+            | Self::Group(_) => self.size_hint(),
             _ => self.encode().len(),
         }
     }
@@ -56,6 +58,7 @@ impl Command {
             | Self::InsertMoved(InsertMoved { messages, .. }) => (messages.iter())
                 .map(|(_, message)| message_len(message) + TARGET_BYTES)
                 .sum(),
+            Self::Group(command) => command.key.filter.as_str().len() + command.action.size_hint(),
             Self::Settle(settle) => 3 * (settle.received.len() + settle.done.len()),
             _ => 0,
         };
@@ -103,6 +106,8 @@ by_kind! {
         36 => Forget(forget)
         37 => IndexQueue(index)
         38 => ResumeSweep(sweep)
+        39 => Group(command)
+        40 => MarkSeated(mark)
     }
 }
 
@@ -134,6 +139,7 @@ in_order! {
     SetLimits { session, incarnation, limits }
     CheckRoom { session, incarnation, bounds }
     Purge { session, now_ms }
+    MarkSeated { session, epoch, filter, is_seated }
     SetDormant { session, epoch, filters, mark }
     DormantMark { counted_ms, repeats }
     IndexQueue { session, long_from }

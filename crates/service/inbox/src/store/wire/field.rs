@@ -113,7 +113,7 @@ macro_rules! numbers {
     )+};
 }
 
-numbers! { u16 u32 }
+numbers! { u8 u16 u32 }
 
 impl Field for usize {
     fn put(&self, out: &mut BytesMut) {

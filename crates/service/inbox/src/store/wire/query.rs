@@ -45,6 +45,7 @@ by_kind! {
         16 => Survey { from, until }
         17 => LongQueue(session)
         18 => Skipping(page)
+        19 => Group(query)
     }
 }
 

@@ -54,6 +54,7 @@ by_kind! {
         14 => Late
         15 => FullMembers { refusing, members }
         16 => Gone(seqs)
+        17 => Group(reply)
     }
     Subscribed, "result of a subscription" {
         1 => New

@@ -29,7 +29,10 @@ fn any_subscriptions() -> impl Strategy<Value = Answer> {
                 repeats: 2,
             };
             Answer::Subscriptions {
-                dormant: AtEnd(filters.iter().cloned().zip([mark]).collect()),
+                marks: AtEnd(crate::store::query::Marks {
+                    dormant: filters.iter().cloned().zip([mark]).collect(),
+                    seated: leaving.clone(),
+                }),
                 subscriptions: subscribed(filters),
                 owed: subscribed(owed),
                 last: leaving.pop(),

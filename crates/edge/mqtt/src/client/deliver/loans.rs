@@ -1,0 +1,141 @@
+//! Sends a member the messages that the queues of its declared groups have lent it.
+
+use bifrust_inbox::{Loan, LoanPush};
+use bifrust_model::{Message, Qos};
+use bifrust_mqtt_codec::PacketId;
+use bifrust_plugin_api::{Action, Answer};
+
+use crate::client::{Client, Connected};
+use crate::context::scheduler::DELIVERY_WORK;
+use crate::session::seats::SeatId;
+
+/// What happens to the next loan of a seat.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Send,
+    Wait,
+    /// The client may not get the message.
+    Forbidden,
+}
+
+impl Client<'_, Connected> {
+    /// Takes loans that have become durable.
+    pub(crate) fn lent(&mut self, push: LoanPush) {
+        if let Some(seats) = self.state.seats_mut() {
+            seats.take_push(push, self.cx.now_ms);
+            self.mark_dirty();
+        }
+    }
+
+    /// Writes loans while the window and the socket have room.
+    #[inline]
+    pub(super) fn fill_loans(&mut self) {
+        let mut seat = None;
+        while let Some(next) = self
+            .state
+            .seats()
+            .and_then(|seats| seats.next_with_unsent(seat))
+        {
+            while self.send_loan(next) {}
+            seat = Some(next);
+        }
+    }
+
+    /// Handles a seat's next loan. Returns whether the seat may go on.
+    fn send_loan(&mut self, seat: SeatId) -> bool {
+        if self.state.awaits_review() || self.state.awaits_removal() {
+            return false;
+        }
+        let verdict = self.judge_loan(seat);
+        let Some(front) = self
+            .state
+            .seats()
+            .and_then(|seats| seats.front(seat))
+            .filter(|_| verdict != Verdict::Wait)
+        else {
+            return false;
+        };
+        let (is_repeated, options) = (front.is_repeated, front.options.unwrap_or_default());
+        let Some(loan) = self
+            .state
+            .seats_mut()
+            .and_then(|seats| seats.pop(seat, self.cx.now_ms))
+        else {
+            return false;
+        };
+        self.cx.work += DELIVERY_WORK;
+        let message = &loan.message;
+        if verdict == Verdict::Forbidden || self.withholds(message) {
+            self.skip_loan(&loan, is_repeated);
+            return true;
+        }
+        if let Some(scans) = self.state.scans.as_mut().filter(|_| message.retain) {
+            scans.note_shared(&message.topic, message.stamp);
+        }
+        let id = PacketId::new(loan.packet_id).filter(|_| loan.qos > Qos::AtMostOnce);
+        let (retain, ids) = (
+            message.retain && options.retain_as_published,
+            options.id.map(u32::from),
+        );
+        let written = self.write_stored(message, loan.qos, retain, ids.as_slice(), is_repeated, id);
+        match self.state.seats_mut() {
+            Some(seats) if written.is_ok() => seats.sent(&loan),
+            // The message has expired or is too large for the client.
+            Some(seats) if is_repeated && loan.qos == Qos::ExactlyOnce => {
+                seats.release(loan.packet_id)
+            }
+            Some(seats) => seats.finish(loan.packet_id),
+            None => {}
+        }
+        true
+    }
+
+    fn judge_loan(&self, seat: SeatId) -> Verdict {
+        let Some(front) = self.state.seats().and_then(|seats| seats.front(seat)) else {
+            return Verdict::Wait;
+        };
+        let (loan, is_dormant) = (front.loan, self.state.is_dormant(front.filter));
+        let is_bound = front.is_repeated && loan.qos == Qos::ExactlyOnce;
+        match (front.options.is_some() && !is_dormant, front.is_repeated) {
+            (true, _) => {}
+            // The seat recalls the loan, or it stays with the seat until the client's right returns.
+            (false, false) => return Verdict::Wait,
+            (false, true) if is_bound && is_dormant => return Verdict::Wait,
+            (false, true) if is_bound && self.may_get(&loan.message) => {}
+            (false, true) => return Verdict::Forbidden,
+        }
+        let window = &self.state.window;
+        let has_place =
+            front.has_room && self.state.free_places() > 0 && !window.has_id(loan.packet_id);
+        if self.connection.has_room() && (has_place || loan.qos == Qos::AtMostOnce) {
+            Verdict::Send
+        } else {
+            Verdict::Wait
+        }
+    }
+
+    /// Whether the client is known to be allowed a message of a group that it has left.
+    fn may_get(&self, message: &Message) -> bool {
+        let action = Action::Subscribe {
+            filter: message.topic.as_str(),
+            qos: message.qos,
+        };
+        matches!(
+            self.cx.edge.services.session_access(self.state, action),
+            Answer::Now(Ok(true))
+        )
+    }
+
+    /// Gives back a message that the client may not get. If the client may have it with QoS 2, no other member may get it.
+    fn skip_loan(&mut self, loan: &Loan, is_repeated: bool) {
+        let is_bound = is_repeated && loan.qos == Qos::ExactlyOnce;
+        if is_bound {
+            self.report_forbidden(&loan.message, loan.qos);
+        }
+        match self.state.seats_mut() {
+            Some(seats) if is_bound => seats.release(loan.packet_id),
+            Some(seats) => seats.withhold(loan.packet_id),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! A connection's seats in the queues of declared groups: which requests they need, and which messages they have.
+//!
+//! A group is looked up when the client subscribes, and again when the node learns of a change. The connection then joins
+//! each partition, sends the unfinished loans of the session's earlier connections, and offers credit. Each seat has one
+//! request under way at a time.
+
+mod flights;
+mod groups;
+mod ids;
+mod plan;
+mod seat;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bifrust_inbox::{Leave, Loan, LoanPush, PartitionKey, SeatReply, SessionRanges};
+use bifrust_model::{SubscriptionOptions, TopicFilter};
+
+pub(crate) use flights::Acknowledgement;
+pub(crate) use ids::OwnIds;
+pub(crate) use plan::{Capacity, Request};
+pub(crate) use seat::SeatId;
+
+use super::charge::Loan as Memory;
+use flights::Flight;
+use groups::Group;
+use seat::Seat;
+
+/// Bytes of memory for a group, a seat and a message in flight, without their texts.
+const GROUP_BYTES: usize = 128;
+const SEAT_BYTES: usize = 384;
+const FLIGHT_BYTES: usize = 64;
+
+/// The groups of one connection.
+#[derive(Debug)]
+pub(crate) struct Seats {
+    groups: BTreeMap<TopicFilter, Group>,
+    /// The groups whose declaration has to be read.
+    unknown: BTreeSet<TopicFilter>,
+    /// The groups in which earlier connections may have left loans that are not known yet. Any packet identifier may be
+    /// theirs.
+    resuming: BTreeSet<TopicFilter>,
+    seats: BTreeMap<SeatId, Seat>,
+    next_seat: SeatId,
+    /// The loans that have a packet identifier here.
+    flights: BTreeMap<u16, Flight>,
+    /// Number of those that count against the client's Receive Maximum.
+    in_flight: u32,
+    /// Seats without credit, because they had more messages than the client could take. They get credit in turn.
+    paused: VecDeque<SeatId>,
+    /// The last [`bifrust_inbox::Turn::serial`].
+    serial: u64,
+
+    /// No request is sent until the next tick, because one has failed.
+    is_retrying: bool,
+    is_timed: bool,
+    /// The unsent messages.
+    memory: Memory,
+}
+
+/// The next unsent loan of a seat.
+pub(crate) struct Front<'a> {
+    pub(crate) filter: &'a TopicFilter,
+    pub(crate) loan: &'a Loan,
+    /// Whether an earlier connection may have sent the message.
+    pub(crate) is_repeated: bool,
+    /// `None` after the subscription has ended.
+    pub(crate) options: Option<SubscriptionOptions>,
+    /// Whether the group's declaration allows another message in flight.
+    pub(crate) has_room: bool,
+}
+
+/// What the connection has to do after a reply.
+pub(crate) enum Sequel {
+    /// Send PUBREL for these packet identifiers.
+    Release(Vec<u16>),
+    /// End the connection, because it has lost its seat.
+    Close,
+}
+
+impl Seats {
+    pub(crate) fn new(memory: Memory) -> Self {
+        Self {
+            groups: BTreeMap::new(),
+            unknown: BTreeSet::new(),
+            resuming: BTreeSet::new(),
+            seats: BTreeMap::new(),
+            next_seat: SeatId::default(),
+            flights: BTreeMap::new(),
+            in_flight: 0,
+            paused: VecDeque::new(),
+            serial: 0,
+
+            is_retrying: false,
+            is_timed: false,
+            memory,
+        }
+    }
+
+    /// Whether no group has a queue, and none has to be looked up.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.seats.is_empty() && self.unknown.is_empty()
+    }
+
+    /// Number of loans that count against the client's Receive Maximum.
+    pub(crate) fn in_flight(&self) -> u32 {
+        self.in_flight
+    }
+
+    /// Memory in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.memory.bytes()
+            + GROUP_BYTES * self.groups.len()
+            + SEAT_BYTES * self.seats.len()
+            + FLIGHT_BYTES * self.flights.len()
+    }
+
+    /// The first seat after this one that has unsent loans.
+    pub(crate) fn next_with_unsent(&self, after: Option<SeatId>) -> Option<SeatId> {
+        let mut later = self
+            .seats
+            .range(after.map_or_else(SeatId::default, SeatId::next)..);
+        later
+            .find(|(_, seat)| !seat.unsent.is_empty())
+            .map(|(id, _)| *id)
+    }
+
+    /// Takes pushed loans. After a gap, the seat has its loans pushed again.
+    pub(crate) fn take_push(&mut self, push: LoanPush, now_ms: u64) {
+        let Some((id, seat)) = self
+            .seats
+            .iter_mut()
+            .find(|(_, seat)| seat.key == push.partition)
+        else {
+            return;
+        };
+        seat.has_backlog = push.has_backlog;
+        for loan in push.loans {
+            if seat.accepts(&loan, now_ms) {
+                self.memory.take(&loan.message);
+                // A finished loan may still have this identifier, if the push has overtaken the reply to its report.
+                let replaced = self
+                    .flights
+                    .insert(loan.packet_id, Flight::unsent(*id, loan.number));
+                self.in_flight -= u32::from(replaced.is_some_and(|it| it.is_in_flight()));
+                seat.unsent.push_back(loan);
+            }
+        }
+    }
+
+    /// Has the seats in these ranges ask for the loans that they may have missed.
+    pub(crate) fn doubt_pushes(&mut self, ranges: &SessionRanges) {
+        for seat in self
+            .seats
+            .values_mut()
+            .filter(|seat| ranges.has_partition(&seat.key))
+        {
+            seat.misses_loans = true;
+        }
+    }
+
+    pub(crate) fn front(&self, id: SeatId) -> Option<Front<'_>> {
+        let seat = self.seats.get(&id)?;
+        let (loan, group) = (seat.unsent.front()?, self.groups.get(&seat.key.filter)?);
+        Some(Front {
+            filter: &seat.key.filter,
+            loan,
+            is_repeated: loan.number < seat.first_own_loan,
+            options: group.options,
+            has_room: group.in_flight < group.window.into(),
+        })
+    }
+
+    /// Takes the reply to a request of [`Self::plan`]; `None` if the request has failed.
+    pub(crate) fn take_reply(
+        &mut self,
+        id: SeatId,
+        reply: Option<SeatReply>,
+        now_ms: u64,
+    ) -> Sequel {
+        let Some(seat) = self.seats.get_mut(&id) else {
+            return Sequel::Release(Vec::new());
+        };
+        Sequel::Release(match reply {
+            None => {
+                seat.call_failed();
+                self.is_retrying = true;
+                Vec::new()
+            }
+            Some(SeatReply::Fenced) => return Sequel::Close,
+            Some(SeatReply::Gone) => {
+                let filter = seat.key.filter.clone();
+                // The declaration may have come before its partition.
+                self.is_retrying = true;
+                self.look_again(&filter);
+                self.remove_seat(id)
+            }
+            Some(SeatReply::Joined { earlier, next_loan }) => {
+                seat.joined(&earlier, next_loan, now_ms);
+                let filter = seat.key.filter.clone();
+                let released = self.add_earlier(id, &earlier);
+                self.end_resuming(&filter);
+                released
+            }
+            Some(SeatReply::Reported {
+                last_loan,
+                next_loan,
+            }) => {
+                let stored = seat.reported(last_loan, next_loan, now_ms);
+                self.take_stored(id, &stored)
+            }
+        })
+    }
+
+    /// Whether the caller has to set the timer for [`Self::tick`].
+    pub(crate) fn needs_timer(&mut self) -> bool {
+        let needs_timer =
+            !self.is_timed && (self.is_retrying || self.seats.values().any(Seat::is_waiting));
+        self.is_timed |= needs_timer;
+        needs_timer
+    }
+
+    /// Ends the waits that have lasted long enough.
+    pub(crate) fn tick(&mut self, now_ms: u64) {
+        (self.is_timed, self.is_retrying) = (false, false);
+        for id in Vec::from_iter(self.seats.keys().copied()) {
+            if self
+                .seats
+                .get_mut(&id)
+                .is_some_and(|seat| seat.tick(now_ms))
+            {
+                self.recall(id);
+                self.pause(id);
+            }
+        }
+    }
+
+    /// Gives back the loans that a seat has not sent, so that other members get them.
+    fn recall(&mut self, id: SeatId) {
+        for loan in self
+            .seats
+            .get_mut(&id)
+            .map(Seat::recall)
+            .unwrap_or_default()
+        {
+            self.memory.give_back(&loan.message);
+            self.flights.remove(&loan.packet_id);
+        }
+    }
+
+    fn pause(&mut self, id: SeatId) {
+        if self
+            .seats
+            .get_mut(&id)
+            .is_some_and(|seat| !std::mem::replace(&mut seat.is_paused, true))
+        {
+            self.paused.push_back(id);
+        }
+    }
+
+    /// The last requests of a connection that has ended, each with its serial number.
+    pub(crate) fn leave_all(
+        &mut self,
+        ends_session: bool,
+    ) -> impl Iterator<Item = (PartitionKey, u64, Leave)> + use<> {
+        let serial = self.serial + 1;
+        std::mem::take(&mut self.seats)
+            .into_values()
+            .map(move |seat| (seat.key.clone(), serial, seat.leave(ends_session)))
+    }
+}

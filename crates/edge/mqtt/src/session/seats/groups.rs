@@ -1,0 +1,158 @@
+//! Which of a connection's groups have a queue, and the seats that follow from that.
+
+use bifrust_inbox::{Declaration, PartitionKey};
+use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
+
+use super::{Seat, Seats};
+
+/// The window of a member that has no Receive Maximum, unless its group declares one. Such a member would take the whole
+/// backlog, and leave nothing to members that join later.
+const WINDOW_DEFAULT: u16 = 128;
+
+/// A shared subscription of the session, or one that has ended and still has loans.
+#[derive(Debug, Default)]
+pub(super) struct Group {
+    /// `None` after the subscription has ended.
+    pub(super) options: Option<SubscriptionOptions>,
+    /// Whether the persistent session has recorded that it may have seats in the group.
+    pub(super) is_marked: bool,
+    pub(super) is_looked_up: bool,
+    /// Number of partitions; 0 if the group has no queue.
+    pub(super) partitions: u8,
+    /// Maximum number of the group's messages in flight to the client.
+    pub(super) window: u16,
+    pub(super) in_flight: u32,
+}
+
+impl Seats {
+    /// Adds a subscription or replaces its options.
+    pub(crate) fn subscribe(&mut self, filter: &TopicFilter, options: SubscriptionOptions) {
+        // A filter from a packet would keep the memory of the whole packet alive.
+        let Ok(filter) = TopicFilter::new(filter.as_str().into()) else {
+            return;
+        };
+        let group = self.groups.entry(filter.clone()).or_default();
+        if group.options.replace(options).is_none() {
+            self.unknown.insert(filter);
+        }
+    }
+
+    /// Ends a subscription. Its seats stay until the client has acknowledged what they have sent.
+    pub(crate) fn unsubscribe(&mut self, filter: &TopicFilter) {
+        if let Some(group) = self.groups.get_mut(filter) {
+            group.options = None;
+            // The group may have no seat whose end would remove it.
+            self.unknown.insert(filter.clone());
+        }
+    }
+
+    /// Adds a group in which an earlier connection of the session may have left loans.
+    pub(crate) fn resume(&mut self, filter: TopicFilter) {
+        self.groups.entry(filter.clone()).or_default().is_marked = true;
+        self.unknown.insert(filter.clone());
+        self.resuming.insert(filter);
+    }
+
+    /// Whether loans of earlier connections may still be unknown.
+    pub(crate) fn is_resuming(&self) -> bool {
+        !self.resuming.is_empty()
+    }
+
+    /// Has a group's declaration read again, if the session is in that group.
+    pub(crate) fn look_again(&mut self, filter: &TopicFilter) {
+        self.unknown.extend(
+            self.groups
+                .get_key_value(filter)
+                .map(|(own, _)| own.clone()),
+        );
+    }
+
+    /// Has the declarations of all groups read again.
+    pub(crate) fn look_at_all(&mut self) {
+        self.unknown.extend(self.groups.keys().cloned());
+    }
+
+    /// Takes a group's declaration. `window` is the client's Receive Maximum.
+    pub(crate) fn take_declaration(
+        &mut self,
+        (tenant, filter): (TenantNumber, &TopicFilter),
+        found: Option<Declaration>,
+        window: u16,
+    ) {
+        let Some(group) = self.groups.get_mut(filter) else {
+            return;
+        };
+        group.is_looked_up = false;
+        group.is_marked |= found.is_some();
+        group.partitions = found.map_or(0, |it| it.partitions);
+        let default = if window == u16::MAX {
+            WINDOW_DEFAULT
+        } else {
+            window
+        };
+        group.window = found
+            .and_then(|it| it.max_inflight)
+            .unwrap_or(default)
+            .clamp(1, window);
+        let (partitions, needs_seats) = (
+            group.partitions,
+            group.options.is_some() || self.resuming.contains(filter),
+        );
+        // A deletion takes the seats, also if the group was declared again since. Their next report tells.
+        let mut missing = Vec::from_iter((0..partitions).filter(|_| needs_seats));
+        for seat in self
+            .seats
+            .values_mut()
+            .filter(|seat| seat.key.filter == *filter)
+        {
+            seat.misses_loans = true;
+            missing.retain(|number| *number != seat.key.number);
+        }
+        for number in missing {
+            let key = PartitionKey {
+                tenant,
+                filter: filter.clone(),
+                number,
+            };
+            self.seats.insert(self.next_seat, Seat::new(key));
+            self.next_seat = self.next_seat.next();
+        }
+        self.end_resuming(filter);
+        if !self.is_needed(filter) {
+            self.unknown.insert(filter.clone());
+        }
+    }
+
+    /// Records that a group's declaration could not be read.
+    pub(crate) fn lookup_failed(&mut self, filter: &TopicFilter) {
+        if let Some(group) = self.groups.get_mut(filter) {
+            group.is_looked_up = false;
+            self.is_retrying = true;
+            self.look_again(filter);
+        }
+    }
+
+    /// Ends the wait for a group's earlier loans once all its partitions have told theirs.
+    pub(super) fn end_resuming(&mut self, filter: &TopicFilter) {
+        let seats = self
+            .seats
+            .values()
+            .filter(|seat| seat.key.filter == *filter && seat.is_joined());
+        if self
+            .groups
+            .get(filter)
+            .is_none_or(|group| seats.count() >= group.partitions.into())
+        {
+            self.resuming.remove(filter);
+        }
+    }
+
+    /// Whether a group has a subscription or seats, or may have loans.
+    pub(super) fn is_needed(&self, filter: &TopicFilter) -> bool {
+        self.groups
+            .get(filter)
+            .is_some_and(|group| group.options.is_some())
+            || self.resuming.contains(filter)
+            || self.seats.values().any(|seat| seat.key.filter == *filter)
+    }
+}

@@ -1,0 +1,279 @@
+//! Decides what a connection asks of its groups next.
+//!
+//! Each seat offers its share of its group's window, so together the seats may offer more than the client takes. That
+//! costs nothing while few messages wait. A seat whose loans stay unsent gives them back and is paused, and from then on
+//! the seats take turns.
+
+use bifrust_inbox::{IdBlock, Leave, Offer, PartitionKey, Report};
+use bifrust_model::TopicFilter;
+
+use super::seat::Stage;
+use super::{OwnIds, Seat, SeatId, Seats};
+
+/// Maximum credit of all seats together. Their blocks have twice as many identifiers.
+const CREDIT_MAX: usize = 8_192;
+
+/// Bytes of loans for one seat, and the same while the shard's memory is short.
+const BYTES: u32 = 8 << 20;
+const SHORT_BYTES: u32 = 64 << 10;
+
+/// Maximum number of acknowledgements that wait to be stored together. The client's group gets their messages again if the
+/// node fails.
+const HELD_MAX: u32 = 32;
+
+/// Maximum number of declarations that are read at a time.
+const LOOKUPS_MAX: usize = 16;
+
+/// What the connection can take at the moment.
+pub(crate) struct Capacity<'a> {
+    /// Free places in the client's window; 0 while its socket is full.
+    pub(crate) room: u32,
+    pub(crate) own_ids: OwnIds<'a>,
+    /// Whether the client's rules forbid this subscription.
+    pub(crate) is_dormant: &'a dyn Fn(&TopicFilter) -> bool,
+    /// See [`Offer::rights`].
+    pub(crate) rights: u64,
+    /// Whether acknowledgements may wait for further ones.
+    pub(crate) holds_outcomes: bool,
+}
+
+/// A call to the inbox service. Those for a seat have their serial number.
+pub(crate) enum Request {
+    Find {
+        filter: TopicFilter,
+        is_marked: bool,
+    },
+    /// The session has no seats in this group any more.
+    Forget(TopicFilter),
+    Join(SeatId, PartitionKey, u64),
+    Report(SeatId, PartitionKey, u64, Report),
+    Leave(PartitionKey, u64, Leave),
+}
+
+impl Seats {
+    /// The requests that are due. They count as under way from now on.
+    pub(crate) fn plan(&mut self, capacity: &Capacity<'_>) -> Vec<Request> {
+        let mut requests = Vec::new();
+        if self.is_retrying {
+            return requests;
+        }
+
+        self.take_turns(capacity.room);
+        let mut next = SeatId::default();
+        while let Some(id) = self.seats.range(next..).next().map(|(id, _)| *id) {
+            requests.extend(self.plan_seat(id, capacity));
+            next = id.next();
+        }
+        self.plan_lookups(&mut requests);
+        requests
+    }
+
+    fn plan_lookups(&mut self, requests: &mut Vec<Request>) {
+        if self.unknown.is_empty() {
+            return;
+        }
+        let running = self
+            .groups
+            .values()
+            .filter(|group| group.is_looked_up)
+            .count();
+        let is_due = |filter: &&TopicFilter| {
+            self.groups
+                .get(*filter)
+                .is_none_or(|group| !group.is_looked_up)
+        };
+        for filter in Vec::from_iter(
+            self.unknown
+                .iter()
+                .filter(is_due)
+                .take(LOOKUPS_MAX.saturating_sub(running))
+                .cloned(),
+        ) {
+            self.unknown.remove(&filter);
+            if !self.is_needed(&filter) {
+                let removed = self.groups.remove(&filter);
+                requests.extend(
+                    removed
+                        .filter(|group| group.is_marked)
+                        .map(|_| Request::Forget(filter)),
+                );
+            } else if let Some(group) = self.groups.get_mut(&filter) {
+                group.is_looked_up = true;
+
+                requests.push(Request::Find {
+                    filter,
+                    is_marked: group.is_marked,
+                });
+            }
+        }
+    }
+
+    /// The credit of a seat that is not paused.
+    fn share_of(&self, seat: &Seat) -> u16 {
+        let group = self.groups.get(&seat.key.filter);
+        let share = group.map_or(0, |group| {
+            group.window.div_ceil(group.partitions.max(1).into())
+        });
+        share.min((CREDIT_MAX / self.seats.len().max(2)).max(1) as u16)
+    }
+
+    /// While seats are paused, those that have had their turn are paused too, and the first ones get the free places.
+    fn take_turns(&mut self, mut room: u32) {
+        if self.paused.is_empty() {
+            return;
+        }
+        let served = self
+            .seats
+            .iter()
+            .filter(|(_, seat)| !seat.outcomes.is_empty())
+            .map(|(id, _)| *id);
+        Vec::from_iter(served)
+            .into_iter()
+            .for_each(|id| self.pause(id));
+        // The places that are promised, for each group.
+        let mut promised: Vec<(TopicFilter, u32)> = Vec::new();
+        for seat in self.seats.values() {
+            let expected = if seat.expects_loans() && !seat.is_paused {
+                self.share_of(seat).into()
+            } else {
+                0
+            };
+            promised.push((
+                seat.key.filter.clone(),
+                (seat.unsent.len() as u32).max(expected),
+            ));
+        }
+        room = room.saturating_sub(promised.iter().map(|(_, places)| places).sum());
+        for id in Vec::from_iter(self.paused.iter().copied()) {
+            let Some(seat) = self
+                .seats
+                .get(&id)
+                .filter(|seat| room > 0 && seat.recall_from.is_none())
+            else {
+                continue;
+            };
+            let (filter, share) = (seat.key.filter.clone(), u32::from(self.share_of(seat)));
+            let of_group: u32 = promised
+                .iter()
+                .filter(|(of, _)| *of == filter)
+                .map(|(_, places)| places)
+                .sum();
+            if self
+                .groups
+                .get(&filter)
+                .is_some_and(|group| group.in_flight + of_group < group.window.into())
+            {
+                self.paused.retain(|paused| *paused != id);
+                self.seats
+                    .entry(id)
+                    .and_modify(|seat| seat.is_paused = false);
+                room = room.saturating_sub(share);
+                promised.push((filter, share));
+            }
+        }
+    }
+
+    fn plan_seat(&mut self, id: SeatId, capacity: &Capacity<'_>) -> Option<Request> {
+        let seat = self.seats.get_mut(&id)?;
+        if seat.stage == Stage::New {
+            self.serial += 1;
+            (seat.stage, seat.serial) = (Stage::Joining, self.serial);
+            return Some(Request::Join(id, seat.key.clone(), seat.serial));
+        }
+        if !seat.is_joined() || seat.reporting.is_some() {
+            return None;
+        }
+        let offer = self.offer_of(id, capacity);
+        let seat = self.seats.get(&id)?;
+        let is_subscribed = self
+            .groups
+            .get(&seat.key.filter)
+            .is_some_and(|group| group.options.is_some());
+        if offer.is_none() && (seat.offer.is_some() || !seat.unsent.is_empty()) {
+            self.recall(id);
+        }
+        let seat = self.seats.get_mut(&id)?;
+        if !is_subscribed
+            && seat.loans == 0
+            && !seat.repeats_loans()
+            && seat.offer.is_none()
+            && !seat.is_in_doubt
+        {
+            let (key, leave) = (seat.key.clone(), Leave::default());
+            self.remove_seat(id);
+            self.look_again(&key.filter);
+            self.serial += 1;
+            return Some(Request::Leave(key, self.serial, leave));
+        }
+        let is_change = offer != seat.offer || seat.recall_from.is_some();
+        let has_outcomes = !(seat.outcomes.is_empty() || capacity.holds_outcomes && may_hold(seat));
+        if !is_change && !has_outcomes && !seat.misses_loans {
+            return None;
+        }
+        if is_change {
+            self.serial += 1;
+            (seat.serial, seat.offer) = (self.serial, offer);
+        }
+        seat.are_outcomes_due = false;
+        let report = Report {
+            outcomes: std::mem::take(&mut seat.outcomes),
+            offer,
+            recall_from: seat.recall_from,
+            push_after: (std::mem::take(&mut seat.misses_loans) && seat.recall_from.is_none())
+                .then_some(seat.arrived),
+        };
+        seat.reporting = Some(report.clone());
+        Some(Request::Report(id, seat.key.clone(), seat.serial, report))
+    }
+
+    /// What a seat should offer now. Gives it the block for that.
+    fn offer_of(&mut self, id: SeatId, capacity: &Capacity<'_>) -> Option<Offer> {
+        let seat = self.seats.get(&id)?;
+        let options = self
+            .groups
+            .get(&seat.key.filter)?
+            .options
+            .filter(|_| !(capacity.is_dormant)(&seat.key.filter));
+        let share = self.share_of(seat);
+        let is_ready = options.is_some() && !self.is_resuming() && !seat.repeats_loans();
+        let has_credit = is_ready && !seat.is_paused && seat.recall_from.is_none();
+        let fits = seat.ids.len >= share && seat.ids.len / 4 <= share.max(16);
+        if (seat.must_move || is_ready && !fits) && seat.former_ids.len == 0 {
+            let ids = if is_ready {
+                self.find_block(2 * share, &capacity.own_ids)
+            } else {
+                IdBlock::default()
+            };
+            let seat = self.seats.get_mut(&id)?;
+            // A block that is too short stays until a longer one is free.
+            if seat.must_move || ids.len > seat.ids.len || ids.len >= share {
+                seat.former_ids = std::mem::replace(&mut seat.ids, ids);
+                // Its reply frees the former block, also of a seat without an offer.
+                (seat.must_move, seat.misses_loans) =
+                    (false, seat.misses_loans || seat.former_ids.len > 0);
+            }
+        }
+        let seat = self.seats.get(&id)?;
+        Some(Offer {
+            credit: if has_credit { share } else { 0 },
+            bytes: if self.memory.is_over() {
+                SHORT_BYTES
+            } else {
+                BYTES
+            },
+            ids: seat.ids,
+            qos: options?.qos,
+            rights: capacity.rights,
+        })
+    }
+}
+
+/// Whether a seat's outcomes may wait for further ones. In a cluster, each report costs a log entry and a sync on every
+/// replica. They wait only while they hold up no message, and a PUBREC never does, because the client waits for PUBREL.
+fn may_hold(seat: &Seat) -> bool {
+    let credit = seat.offer.map_or(0, |offer| u32::from(offer.credit));
+    !seat.are_outcomes_due
+        && !seat.has_backlog
+        && seat.outcomes.len() == seat.outcomes.done.len()
+        && seat.loans <= (credit / 4).min(HELD_MAX)
+}

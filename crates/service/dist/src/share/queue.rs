@@ -1,0 +1,107 @@
+//! The route to the queue of a declared group. A message of QoS 1 or 2 goes to one partition of that queue, instead
+//! of to a member.
+
+use std::num::NonZeroU32;
+use std::sync::{Arc, LazyLock};
+
+use bifrust_model::{Message, Qos, SubscriptionOptions};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Member, MemberId, hash_publisher};
+
+/// Which messages of a queue stay in order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Order {
+    /// Any member with room gets the next message.
+    #[default]
+    None,
+    /// One member at a time gets the messages of a publisher.
+    Publisher,
+    /// One member at a time gets the messages of a topic.
+    Topic,
+}
+
+impl Order {
+    /// The number that stands for the order in rows and commands.
+    pub fn number(self) -> u8 {
+        self as u8
+    }
+
+    /// The order with this [number](Self::number).
+    pub fn of_number(number: u8) -> Option<Self> {
+        [Self::None, Self::Publisher, Self::Topic]
+            .into_iter()
+            .find(|order| order.number() == number)
+    }
+
+    /// A hash that is equal for messages that must stay in order. All nodes must compute the same hash.
+    pub fn hash(self, message: &Message) -> u64 {
+        match self {
+            Self::None => 0,
+            Self::Publisher => hash_publisher(&message.publisher),
+            Self::Topic => xxh3_64(message.topic.as_str().as_bytes()),
+        }
+    }
+}
+
+/// What publishers need to know about the queue of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct QueueRoute {
+    partitions: u8,
+    order: u8,
+}
+
+impl QueueRoute {
+    /// Maximum number of partitions of a queue.
+    pub const PARTITIONS_MAX: u8 = 64;
+
+    /// The route to a queue with 1 to [`Self::PARTITIONS_MAX`] partitions.
+    pub fn new(partitions: u8, order: Order) -> Self {
+        Self {
+            partitions: partitions.clamp(1, Self::PARTITIONS_MAX),
+            order: order.number(),
+        }
+    }
+
+    /// Which messages stay in order.
+    pub fn order(self) -> Order {
+        Order::of_number(self.order).unwrap_or_default()
+    }
+
+    /// The route takes the place of a subscription identifier, so that it needs no commands, rows or notices of its own.
+    pub(crate) fn to_options(self) -> SubscriptionOptions {
+        SubscriptionOptions {
+            id: NonZeroU32::new(u16::from_le_bytes([self.partitions, self.order]).into()),
+            ..SubscriptionOptions::default()
+        }
+    }
+
+    /// Decodes the result of [`Self::to_options`].
+    pub(crate) fn from_options(options: &SubscriptionOptions) -> Self {
+        let [partitions, order, ..] = options.id.map_or(0, NonZeroU32::get).to_le_bytes();
+        Self::new(partitions, Order::of_number(order).unwrap_or_default())
+    }
+
+    /// The partition for a message. Without an order, the seed decides.
+    pub(super) fn partition(self, message: &Message, seed: u64) -> u8 {
+        let number = match self.order() {
+            Order::None => seed,
+            order => order.hash(message),
+        };
+        // The upper half of the hash chooses the lane within the partition.
+        (number as u32 % u32::from(self.partitions)) as u8
+    }
+}
+
+/// A partition as the receiver of a pick. All groups share these values, so that a match stays small.
+pub(super) fn receiver(partition: usize) -> Option<&'static Member> {
+    static ALL: LazyLock<Vec<Member>> = LazyLock::new(|| {
+        let options = SubscriptionOptions {
+            qos: Qos::ExactlyOnce,
+            ..SubscriptionOptions::default()
+        };
+        let member = |number| Member::new(MemberId::Queue(number), options, Arc::default());
+        (0..QueueRoute::PARTITIONS_MAX).map(member).collect()
+    });
+    ALL.get(partition)
+}

@@ -1,0 +1,240 @@
+//! Declares, reads and deletes groups, for operators.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bifrust_dist::{Order, QueueRoute};
+use bifrust_kv::Then;
+use bifrust_model::{FilterScope, TenantNumber, TopicFilter};
+use bytes::Bytes;
+
+use super::{FILTER_BYTES_MAX, Inbox};
+use crate::gather::{Start, gather};
+use crate::schema::GroupPrefix;
+use crate::server::Groups;
+use crate::store::group::{
+    Action, Declared, GroupAnswer, GroupQuery, GroupReply, HeadRow, PartitionState,
+};
+use crate::store::{Answer, Query};
+use crate::{
+    Declaration, DeclaredGroup, GroupError, GroupMember, GroupSize, GroupState, MeasuredPartition,
+    PartitionKey,
+};
+
+type Listed = Result<Vec<DeclaredGroup>, GroupError>;
+
+impl Inbox {
+    pub(super) fn groups(&self) -> Groups {
+        Groups {
+            hub: self.inner.hub.clone(),
+            client: self.inner.client.clone(),
+        }
+    }
+
+    /// Gives a group a queue, or changes its declaration. When `done` runs, all nodes store the group's messages there.
+    pub fn declare_group(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        declaration: Declaration,
+        done: Then<Result<(), GroupError>>,
+    ) {
+        if !fits(&filter, &declaration) {
+            return done(Err(GroupError::Invalid));
+        }
+        if !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES) {
+            return done(Err(GroupError::Unsupported));
+        }
+        let (groups, key) = (self.groups(), PartitionKey::first(tenant, filter));
+        let (first, stamp) = (key.clone(), self.hub().clock.stamp().0);
+        let declared = move |reply| match reply {
+            Ok(GroupReply::Refused) => done(Err(GroupError::Conflict)),
+            Ok(_) => groups.settle(&first, completed(done)),
+            Err(_) => done(Err(GroupError::Unavailable)),
+        };
+        self.groups().execute(
+            &key,
+            Action::Declare { declaration, stamp },
+            Box::new(declared),
+        );
+    }
+
+    /// Deletes a group's declaration and all its messages. Its members stay subscribed.
+    pub fn delete_group(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        done: Then<Result<(), GroupError>>,
+    ) {
+        let groups = self.groups();
+        self.with_group(tenant, filter, done, move |first, declared, done| {
+            let (next, key, stamp) = (groups.clone(), first.clone(), groups.hub.clock.stamp().0);
+            let deleted = move |reply: Result<_, _>| {
+                if reply.is_err() {
+                    return done(Err(GroupError::Unavailable));
+                }
+                let (last, first) = (next.clone(), key.clone());
+                let unrouted = move |is_done| match is_done {
+                    true => last.spread(&first, declared.deleted(), completed(done)),
+                    false => done(Err(GroupError::Unavailable)),
+                };
+                next.settle(&key, Box::new(unrouted));
+            };
+            groups.execute(&first, Action::Delete { stamp }, Box::new(deleted));
+        });
+    }
+
+    /// Reads a declared group with all its partitions.
+    pub fn group(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        done: Then<Result<GroupState, GroupError>>,
+    ) {
+        let groups = self.groups();
+        self.with_group(
+            tenant,
+            filter,
+            done,
+            move |first, Declared { declaration, .. }, done| {
+                let keys = (0..declaration.partitions)
+                    .map(|number| first.with_number(number))
+                    .collect();
+                let read: Start<PartitionKey, _> =
+                    Arc::new(move |key, done| groups.state(&key, true, done));
+                let combine = move |states: Vec<Result<Option<Box<PartitionState>>, _>>| {
+                    let states: Result<Vec<_>, _> = states.into_iter().collect();
+                    let states = states.map_err(|_| GroupError::Unavailable);
+                    done(states.map(|states| {
+                        combined(first.filter, declaration, states.into_iter().flatten())
+                    }));
+                };
+                gather(keys, read, Box::new(combine));
+            },
+        );
+    }
+
+    /// Reads the declared groups of a tenant, or of all tenants.
+    pub fn declared_groups(&self, tenant: Option<TenantNumber>, done: Then<Listed>) {
+        if !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES) {
+            return done(Ok(Vec::new()));
+        }
+        let from = tenant.map_or_else(Bytes::new, GroupPrefix::of_tenant);
+        self.clone().list_groups(
+            (from, tenant.map(GroupPrefix::after_tenant)),
+            Vec::new(),
+            done,
+        );
+    }
+
+    /// Adds the groups between two keys to `groups`, a page at a time.
+    fn list_groups(
+        self,
+        (from, until): (Bytes, Option<Bytes>),
+        mut groups: Vec<DeclaredGroup>,
+        done: Then<Listed>,
+    ) {
+        let client = self.inner.client.clone();
+        let query = Query::Group(GroupQuery::Partitions {
+            from: from.clone(),
+            until: until.clone(),
+        });
+        let answered = move |answer| {
+            let Ok((Answer::Group(GroupAnswer::Partitions { found, next }), end)) = answer else {
+                return done(Err(GroupError::Unavailable));
+            };
+            let declared = found
+                .into_iter()
+                .filter(|(key, declared)| key.number == 0 && !declared.is_deleted);
+            groups.extend(declared.map(|(key, declared)| DeclaredGroup {
+                tenant: key.tenant,
+                filter: key.filter,
+                declaration: declared.declaration,
+            }));
+            match next
+                .or(end)
+                .filter(|next| until.as_ref().is_none_or(|until| next < until))
+            {
+                Some(next) => self.list_groups((next, until), groups, done),
+                None => done(Ok(groups)),
+            }
+        };
+        client.query_range(&from, query, Box::new(answered));
+    }
+
+    /// The partitions that this node leads, as they were at most some seconds ago.
+    pub fn measured_partitions(&self) -> Vec<MeasuredPartition> {
+        self.hub().measured_partitions()
+    }
+
+    /// Reads a group's declaration, and passes it to `then` with the group's first partition.
+    pub(super) fn with_group<T: 'static>(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        done: Then<Result<T, GroupError>>,
+        then: impl FnOnce(PartitionKey, Declared, Then<Result<T, GroupError>>) + Send + 'static,
+    ) {
+        if !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES)
+            || filter.as_str().len() > FILTER_BYTES_MAX
+        {
+            return done(Err(GroupError::NotDeclared));
+        }
+        let key = PartitionKey::first(tenant, filter);
+        let first = key.clone();
+        let read = move |head: Result<Option<HeadRow>, _>| match head {
+            Ok(Some(head)) => then(first, head.declared, done),
+            Ok(None) => done(Err(GroupError::NotDeclared)),
+            Err(_) => done(Err(GroupError::Unavailable)),
+        };
+        self.groups().head(&key, Box::new(read));
+    }
+}
+
+/// The key of a record has a group's filter and a client identifier, and the engine limits keys to 64 KiB.
+fn fits(filter: &TopicFilter, declaration: &Declaration) -> bool {
+    let is_ordered = matches!(filter.scope(), FilterScope::OrderedShare(_));
+    filter.is_shared()
+        && filter.as_str().len() <= FILTER_BYTES_MAX
+        && (1..=QueueRoute::PARTITIONS_MAX).contains(&declaration.partitions)
+        && !(is_ordered && declaration.order == Order::None)
+}
+
+fn completed(done: Then<Result<(), GroupError>>) -> Then<bool> {
+    Box::new(move |is_done| {
+        done(if is_done {
+            Ok(())
+        } else {
+            Err(GroupError::Unavailable)
+        })
+    })
+}
+
+fn combined(
+    filter: TopicFilter,
+    declaration: Declaration,
+    partitions: impl Iterator<Item = Box<PartitionState>>,
+) -> GroupState {
+    let (mut size, mut members) = (GroupSize::default(), BTreeMap::new());
+    for partition in partitions {
+        size.add(&partition.size);
+        for seat in partition.seats {
+            let client = seat.row.key.client;
+            let member = members.entry(client.clone()).or_insert(GroupMember {
+                client,
+                node: None,
+                lent: 0,
+            });
+            member.node = member
+                .node
+                .or_else(|| seat.row.connection.map(|it| it.node));
+            member.lent += seat.loans;
+        }
+    }
+    GroupState {
+        filter,
+        declaration,
+        size,
+        members: members.into_values().collect(),
+    }
+}

@@ -1,0 +1,148 @@
+//! What the connection of a member does with the queue of its group.
+
+use bifrust_kv::{Then, Wire as _};
+use bifrust_model::TopicFilter;
+use bifrust_session_dict::ConnectionRef;
+
+use super::Inbox;
+use crate::server::Task;
+use crate::store::group::{Action, GroupReply, HeadRow};
+use crate::store::{Command, MarkSeated};
+use crate::{Declaration, InboxError, Leave, PartitionKey, Report, SeatRef, SeatReply, SessionRef};
+
+impl Inbox {
+    /// Reads the declaration of a group; `None` if it has none. If it has one, a persistent session records that it may
+    /// have seats in the group, which [`Opened::seated`](crate::Opened::seated) tells its next connections. `is_marked`
+    /// says that it has done so before.
+    pub fn find_group(
+        &self,
+        session: &SessionRef,
+        filter: &TopicFilter,
+        is_marked: bool,
+        done: Then<Result<Option<Declaration>, InboxError>>,
+    ) {
+        if !is_marked && !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES) {
+            self.hub().await_group_queues();
+            return done(Ok(None));
+        }
+        let marks = !is_marked
+            && self
+                .hub()
+                .online
+                .session_state(&session.key(), session.epoch)
+                .is_some();
+        let key = PartitionKey::first(session.tenant.number, filter.clone());
+        let (inbox, session, filter) = (self.clone(), session.clone(), filter.clone());
+        let read = move |head: Result<Option<HeadRow>, _>| match head {
+            Ok(Some(head)) if marks => {
+                let marked = move |result: Result<(), _>| {
+                    done(result.map(|()| Some(head.declared.declaration)))
+                };
+                inbox.mark_seated(&session, filter, true, Box::new(marked));
+            }
+            Ok(head) => done(Ok(head.map(|head| head.declared.declaration))),
+            Err(error) => done(Err(InboxError::from(error))),
+        };
+        self.groups().head(&key, Box::new(read));
+    }
+
+    /// Records that a persistent session has no seats in a group from which it has unsubscribed. If this is lost, the
+    /// session's next connection repeats it.
+    pub fn forget_seats(&self, session: &SessionRef, filter: TopicFilter) {
+        self.mark_seated(session, filter, false, Box::new(drop));
+    }
+
+    fn mark_seated(
+        &self,
+        session: &SessionRef,
+        filter: TopicFilter,
+        is_seated: bool,
+        done: Then<Result<(), InboxError>>,
+    ) {
+        let (key, epoch) = (session.key(), session.epoch);
+        let command = MarkSeated {
+            session: key.clone(),
+            epoch,
+            filter,
+            is_seated,
+        };
+        self.expect_done(&key, Command::MarkSeated(command), done);
+    }
+
+    /// The entries of the session's own queue below this number may have been sent by an earlier connection.
+    pub fn sent_before(&self, session: &SessionRef) -> u64 {
+        let state = self
+            .hub()
+            .online
+            .session_state(&session.key(), session.epoch);
+        state.map_or(0, |state| state.sent_before)
+    }
+
+    /// Gives the session's seat in a partition to this connection. After an error, the call can be repeated.
+    pub fn join_partition(
+        &self,
+        key: &PartitionKey,
+        seat: SeatRef,
+        (connection, is_persistent): (ConnectionRef, bool),
+        done: Then<Result<SeatReply, InboxError>>,
+    ) {
+        // Before the seat is stored: seats of other nodes count as left behind on a node without a cluster.
+        let _ = self.hub().node.set(connection.node);
+        self.call_seat(
+            key,
+            Action::Join {
+                seat,
+                connection,
+                is_persistent,
+            },
+            done,
+        );
+    }
+
+    /// Stores outcomes and the offer of a seat. The loans that this allows are pushed. After an error, the next report
+    /// has to contain these outcomes again.
+    pub fn report_seat(
+        &self,
+        key: &PartitionKey,
+        seat: SeatRef,
+        report: Report,
+        done: Then<Result<SeatReply, InboxError>>,
+    ) {
+        self.call_seat(key, Action::Report { seat, report }, done);
+    }
+
+    /// Gives up a seat. `done` runs after the first attempt. If that has failed, the service repeats it.
+    pub fn leave_partition(&self, key: &PartitionKey, seat: SeatRef, leave: Leave, done: Then<()>) {
+        let command = self
+            .hub()
+            .group_command(key.clone(), Action::Leave { seat, leave });
+        let (hub, again) = (
+            self.inner.hub.clone(),
+            Task::LeaveGroup(key.clone(), command.encode()),
+        );
+        let replied = move |result: Result<_, _>| {
+            if result.is_err() {
+                hub.timer.add_now(again);
+            }
+            done(());
+        };
+        self.groups()
+            .execute_command(key, command, Box::new(replied));
+    }
+
+    fn call_seat(
+        &self,
+        key: &PartitionKey,
+        action: Action,
+        done: Then<Result<SeatReply, InboxError>>,
+    ) {
+        let replied = move |result: Result<GroupReply, _>| {
+            done(match result {
+                Ok(GroupReply::Seat(reply)) => Ok(reply),
+                Ok(_) => Err(InboxError::Unknown),
+                Err(error) => Err(InboxError::from(error)),
+            });
+        };
+        self.groups().execute(key, action, Box::new(replied));
+    }
+}

@@ -1,0 +1,208 @@
+//! The queue of a declared group, as operators see it.
+
+use std::sync::Arc;
+
+use bifrust_dist::Order;
+use bifrust_model::{ClientId, Message, NodeRef, TenantNumber, TopicFilter};
+
+/// One partition of a group's queue. Each partition is a whole queue with a part of the limits.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct PartitionKey {
+    /// The tenant of the group.
+    pub tenant: TenantNumber,
+    /// The complete filter, which names the group.
+    pub filter: TopicFilter,
+    /// The number of the partition. Partition 0 has the group's declaration, which the other partitions copy.
+    pub number: u8,
+}
+
+impl PartitionKey {
+    /// Partition 0 of a group.
+    pub fn first(tenant: TenantNumber, filter: TopicFilter) -> Self {
+        Self {
+            tenant,
+            filter,
+            number: 0,
+        }
+    }
+
+    /// Another partition of the same group.
+    #[must_use]
+    pub fn with_number(&self, number: u8) -> Self {
+        Self {
+            number,
+            ..self.clone()
+        }
+    }
+}
+
+/// What an operator has declared about a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Declaration {
+    /// Maximum number of messages in all partitions together.
+    pub messages: u64,
+    /// Maximum size of these messages in bytes.
+    pub bytes: u64,
+    /// Whether publishers are refused while the queue is full. Otherwise their messages are dropped for this group.
+    pub refuses_publishers: bool,
+    /// Which messages stay in order. It cannot be changed.
+    pub order: Order,
+    /// Number of partitions, 1 to 64. It can only grow, and only without an order.
+    pub partitions: u8,
+    /// Maximum number of unacknowledged messages of one member. `None` leaves that to the member's Receive Maximum.
+    pub max_inflight: Option<u16>,
+    /// A message is set aside when it comes back unacknowledged more often than this.
+    pub max_returns: Option<u32>,
+}
+
+impl Declaration {
+    /// Whether `new` may replace this declaration. Other changes would move waiting messages out of their order, or
+    /// leave them in a partition that no member reads.
+    pub fn allows(&self, new: &Self) -> bool {
+        new.order == self.order
+            && (new.partitions == self.partitions
+                || new.partitions > self.partitions && self.order == Order::None)
+    }
+
+    /// The limits of one partition: messages and bytes.
+    pub(crate) fn partition_limits(&self) -> (u64, u64) {
+        let partitions = u64::from(self.partitions.max(1));
+        (
+            self.messages.div_ceil(partitions),
+            self.bytes.div_ceil(partitions),
+        )
+    }
+}
+
+/// The messages of a queue or of one partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupSize {
+    /// Messages that wait for a member with room.
+    pub waiting: u64,
+    /// Messages that members have got and not acknowledged.
+    pub lent: u64,
+    /// Messages that wait because a member's topic rules forbid them.
+    pub withheld: u64,
+    /// Messages that came back too often, and wait for an operator.
+    pub set_aside: u64,
+    /// Size of all these messages in bytes.
+    pub bytes: u64,
+    /// When the oldest waiting or lent message was published, in milliseconds of the node's time.
+    pub oldest_ms: Option<u64>,
+}
+
+impl GroupSize {
+    /// Number of messages that count against the limit.
+    pub fn messages(&self) -> u64 {
+        self.waiting + self.lent + self.withheld + self.set_aside
+    }
+
+    /// Adds the messages of another partition.
+    pub fn add(&mut self, other: &Self) {
+        self.waiting += other.waiting;
+        self.lent += other.lent;
+        self.withheld += other.withheld;
+        self.set_aside += other.set_aside;
+        self.bytes += other.bytes;
+        self.oldest_ms = self.oldest_ms.into_iter().chain(other.oldest_ms).min();
+    }
+}
+
+/// A session that takes messages from a queue, or still has some.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupMember {
+    /// The client identifier.
+    pub client: ClientId,
+    /// The node of its connection; `None` if it has none.
+    pub node: Option<NodeRef>,
+    /// Number of messages that it has not finished.
+    pub lent: u64,
+}
+
+/// A declared group, with all its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupState {
+    /// The complete filter, which names the group.
+    pub filter: TopicFilter,
+    /// Its declaration.
+    pub declaration: Declaration,
+    /// Its messages.
+    pub size: GroupSize,
+    /// Its members, ordered by client identifier.
+    pub members: Vec<GroupMember>,
+}
+
+/// The latest measurement of a partition that this node leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MeasuredPartition {
+    /// The partition.
+    pub key: PartitionKey,
+    /// Its messages.
+    pub size: GroupSize,
+    /// Number of connected members.
+    pub members: u64,
+    /// The used share of its message or byte limit, whichever is higher, in per cent.
+    pub fill_percent: u64,
+}
+
+/// A group with its declaration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeclaredGroup {
+    /// The tenant of the group.
+    pub tenant: TenantNumber,
+    /// The complete filter, which names the group.
+    pub filter: TopicFilter,
+    /// Its declaration.
+    pub declaration: Declaration,
+}
+
+/// Names a message that is set aside. Positions order the messages of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AsidePosition {
+    /// The partition.
+    pub partition: u8,
+    /// The number of the message among those that the partition has set aside.
+    pub number: u64,
+}
+
+/// A message that came back too often.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AsideMessage {
+    /// Its place in the queue.
+    pub position: AsidePosition,
+    /// How often it came back.
+    pub returns: u32,
+    /// The message.
+    pub message: Arc<Message>,
+}
+
+/// The messages that a purge deletes. Lent messages always stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purged {
+    /// Waiting and withheld messages.
+    Waiting,
+    /// Messages that are set aside.
+    SetAside,
+}
+
+/// Why a group could not be read or changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GroupError {
+    /// The group is not declared.
+    #[error("the group is not declared")]
+    NotDeclared,
+    /// The filter is not shared or too long, or an `$oshare` group has no order, or the number of partitions is invalid.
+    #[error("the declaration does not fit the group's filter")]
+    Invalid,
+    /// See [`Declaration::allows`].
+    #[error(
+        "the order of a declared group cannot change, and only a group without an order can get more partitions"
+    )]
+    Conflict,
+    /// The cluster version is below [`bifrust_versions::GROUP_QUEUES`].
+    #[error("not all nodes of the cluster support declared groups")]
+    Unsupported,
+    /// A range has not answered. A change may have taken effect, and can be repeated.
+    #[error("the group's queue has not answered; try again")]
+    Unavailable,
+}

@@ -1,0 +1,121 @@
+//! The leader's work on the queues of declared groups, and what a node remembers about them.
+
+mod effects;
+mod full;
+mod publishers;
+mod settle;
+mod watch;
+
+use std::sync::Arc;
+
+use bifrust_kv::{Ack, Client, ExecuteError, QueryError, Then};
+
+pub(crate) use effects::Lending;
+pub(crate) use full::FullGroups;
+pub(crate) use watch::Watched;
+
+use super::Hub;
+use crate::PartitionKey;
+use crate::schema::GroupPrefix;
+use crate::store::group::{
+    Action, GroupAnswer, GroupCommand, GroupQuery, GroupReply, HeadRow, PartitionState,
+};
+use crate::store::{Answer, Command, Query, Reply, Store};
+
+/// Sends commands and queries to the partitions of groups.
+#[derive(Clone)]
+pub(crate) struct Groups {
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) client: Client<Store>,
+}
+
+impl Hub {
+    pub(crate) fn group_command(&self, key: PartitionKey, action: Action) -> Command {
+        Command::Group(Box::new(GroupCommand {
+            key,
+            now_ms: self.expiry_time_ms(),
+            work_max: self.group_work_max,
+            action,
+        }))
+    }
+}
+
+impl Groups {
+    pub(crate) fn execute(
+        &self,
+        key: &PartitionKey,
+        action: Action,
+        done: Then<Result<GroupReply, ExecuteError>>,
+    ) {
+        self.execute_command(key, self.hub.group_command(key.clone(), action), done);
+    }
+
+    pub(crate) fn execute_command(
+        &self,
+        key: &PartitionKey,
+        command: Command,
+        done: Then<Result<GroupReply, ExecuteError>>,
+    ) {
+        let replied = move |result: Result<Reply, _>| {
+            done(result.map(|reply| match reply {
+                Reply::Group(reply) => reply,
+                _ => GroupReply::Done,
+            }));
+        };
+        let prefix = GroupPrefix::new(key);
+        (self.client).execute(
+            key.tenant,
+            prefix.as_bytes(),
+            command,
+            Ack::Durable,
+            Box::new(replied),
+        );
+    }
+
+    pub(crate) fn query(
+        &self,
+        key: &PartitionKey,
+        query: GroupQuery,
+        done: Then<Result<GroupAnswer, QueryError>>,
+    ) {
+        let answered = move |answer| match answer {
+            Ok(Answer::Group(answer)) => done(Ok(answer)),
+            Ok(_) => done(Err(QueryError::Failed)),
+            Err(error) => done(Err(error)),
+        };
+        (self.client).query(
+            GroupPrefix::new(key).as_bytes(),
+            Query::Group(query),
+            Box::new(answered),
+        );
+    }
+
+    /// Reads the head of a partition. `None` if the partition does not exist or is being deleted.
+    pub(crate) fn head(&self, key: &PartitionKey, done: Then<Result<Option<HeadRow>, QueryError>>) {
+        let answered = move |answer| match answer {
+            Ok(GroupAnswer::Head(head)) => done(Ok(head.filter(|head| !head.declared.is_deleted))),
+            other => done(Err(other.err().unwrap_or(QueryError::Failed))),
+        };
+        self.query(key, GroupQuery::Head(key.clone()), Box::new(answered));
+    }
+
+    pub(crate) fn state(
+        &self,
+        key: &PartitionKey,
+        counts_loans: bool,
+        done: Then<Result<Option<Box<PartitionState>>, QueryError>>,
+    ) {
+        let answered = move |answer| match answer {
+            Ok(GroupAnswer::State(state)) => done(Ok(state)),
+            other => done(Err(other.err().unwrap_or(QueryError::Failed))),
+        };
+        self.query(
+            key,
+            GroupQuery::State {
+                key: key.clone(),
+                counts_loans,
+            },
+            Box::new(answered),
+        );
+    }
+}

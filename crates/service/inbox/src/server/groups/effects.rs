@@ -1,0 +1,184 @@
+//! Acts on the effects of commands to groups: pushes loans, plans tasks, and reports drops.
+
+use std::collections::BTreeMap;
+
+use bifrust_model::{Event, EventKind, NodeRef, Qos, TenantNumber, Topic};
+use bifrust_planted::{planted, ranges::Fault};
+
+use crate::server::losses::dropped_kind;
+use crate::server::{Hub, Task};
+use crate::store::group::{Cause, GroupEffect};
+use crate::store::{Overflow, encode_loans};
+use crate::{GroupNews, LoanPush, Loss, Lost, PartitionKey};
+
+/// A frame of loans ends when its messages have this many bytes, so that a link can carry it.
+const FRAME_BYTES: usize = 1 << 20;
+
+/// Milliseconds before a pass through the records of publishers. Passes are rare, because each record costs a query.
+const FORGET_DELAY_MS: u64 = 300_000;
+
+/// The loans of a batch of commands.
+#[derive(Default)]
+pub(crate) struct Lending {
+    here: Vec<LoanPush>,
+    elsewhere: BTreeMap<(NodeRef, TenantNumber), Vec<LoanPush>>,
+}
+
+impl Hub {
+    pub(crate) fn handle_group_effect(&self, effect: GroupEffect, lending: &mut Lending) {
+        match effect {
+            GroupEffect::Lent(push) => {
+                let list = if self.is_elsewhere(&push.to) {
+                    lending
+                        .elsewhere
+                        .entry((push.to.node, push.partition.tenant))
+                        .or_default()
+                } else {
+                    &mut lending.here
+                };
+                add(list, push);
+            }
+            GroupEffect::Dropped {
+                key,
+                cause,
+                count,
+                message,
+            } => self.dropped_by_group(&key, cause, count, message),
+            GroupEffect::SetAside => self.reporting.metrics.set_aside.add(1),
+            GroupEffect::Declared(key) => self.watch_partition(key),
+            GroupEffect::Missing(key) => self.timer.add_now(Task::SettleGroup(key.with_number(0))),
+            GroupEffect::TendDue { key, at_ms } => {
+                self.timer.add_urgent(at_ms, Task::TendGroup(key))
+            }
+            GroupEffect::ForgetDue(key) => self.timer.add(
+                self.clock.now_ms() + FORGET_DELAY_MS,
+                Task::ForgetInGroup(key),
+            ),
+        }
+    }
+
+    pub(crate) fn push_loans(&self, Lending { here, elsewhere }: Lending) {
+        self.lend_here(here);
+        let Some(others) = self.others.get() else {
+            return;
+        };
+        for ((node, tenant), pushes) in elsewhere {
+            frames(pushes)
+                .iter()
+                .for_each(|frame| others.push(node, tenant, encode_loans(frame), 0));
+        }
+    }
+
+    pub(crate) fn lend_here(&self, pushes: Vec<LoanPush>) {
+        if let Some(owner) = self.owner.get().filter(|_| !pushes.is_empty()) {
+            owner.lend(pushes);
+        }
+    }
+
+    pub(crate) fn tell_members(&self, news: GroupNews) {
+        if let Some(owner) = self.owner.get().filter(|_| !planted(Fault::GroupNewsLost)) {
+            owner.tell_members(news);
+        }
+    }
+
+    fn dropped_by_group(
+        &self,
+        key: &PartitionKey,
+        cause: Cause,
+        count: u64,
+        message: Option<(Topic, Qos)>,
+    ) {
+        let metrics = &self.reporting.metrics;
+        let (topic, qos) =
+            message.map_or((None, Qos::AtLeastOnce), |(topic, qos)| (Some(topic), qos));
+        match cause {
+            Cause::Full => metrics.overflowed(qos, Overflow::Newest),
+            Cause::Displaced => metrics.overflowed(qos, Overflow::Oldest),
+            Cause::Expired | Cause::Damaged => metrics.expired.add(count),
+            Cause::Unfinished => metrics.unfinished.add(count),
+            Cause::Purged | Cause::Deleted => metrics.group_purged.add(count),
+        }
+        let (full, lost) = (Some(EventKind::Overflowed), Some(dropped_kind(qos)));
+        let (reason, kind, why) = match cause {
+            Cause::Full => (
+                "persistent_full",
+                full,
+                "the group's queue is full and refused the newest message",
+            ),
+            Cause::Displaced => (
+                "persistent_oldest",
+                full,
+                "the group's queue is full and removed a withheld or set-aside message",
+            ),
+            Cause::Expired => ("expired", None, "the message expired in the group's queue"),
+            Cause::Damaged => ("expired", None, "the message was lost with damaged data"),
+            Cause::Unfinished => (
+                "member_ended",
+                lost,
+                "a member may have received the message, so no other member may get it",
+            ),
+            Cause::Purged => ("group_purged", lost, "an operator purged the group's queue"),
+            Cause::Deleted => ("group_purged", lost, "an operator deleted the group"),
+        };
+        let (Some(tenant), group) = (self.tenants.tenant(key.tenant), &key.filter) else {
+            return;
+        };
+        self.observe(Loss {
+            tenant: &tenant.name,
+            client: None,
+            kind,
+            topic: topic.as_ref().map(Topic::as_str),
+            why: format_args!("{group}: {why}"),
+            lost: Lost::Messages { reason, count },
+        });
+        if let Some(kind) = kind {
+            self.reporting.events.emit(kind, || {
+                let mut event = Event::new(kind, self.clock.event_stamp()).tenant(&tenant.name);
+                event.topic = topic;
+                event.detail(match count {
+                    1 => format!("{group}: {why}"),
+                    _ => format!("{group}: {why}, which had {count} messages"),
+                })
+            });
+        }
+    }
+}
+
+/// Adds a push to an earlier one for the same seat. The search ends early, because a large group has few repetitions.
+fn add(list: &mut Vec<LoanPush>, mut push: LoanPush) {
+    const SEARCHED: usize = 16;
+    let is_same = |other: &&mut LoanPush| {
+        other.to == push.to && other.epoch == push.epoch && other.partition == push.partition
+    };
+    match list.iter_mut().rev().take(SEARCHED).find(is_same) {
+        Some(earlier) => {
+            earlier.loans.append(&mut push.loans);
+            earlier.has_backlog = push.has_backlog;
+        }
+        None => list.push(push),
+    }
+}
+
+/// Divides pushes among frames. A frame exceeds [`FRAME_BYTES`] only if it has a single message.
+fn frames(pushes: Vec<LoanPush>) -> Vec<Vec<LoanPush>> {
+    let (mut frames, mut frame, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for mut push in pushes {
+        for loan in std::mem::take(&mut push.loans) {
+            let weight = loan.message.weight();
+            if bytes > 0 && bytes + weight > FRAME_BYTES {
+                let loans = std::mem::take(&mut push.loans);
+                frame.push(LoanPush {
+                    loans,
+                    ..push.clone()
+                });
+                frames.push(std::mem::take(&mut frame));
+                bytes = 0;
+            }
+            bytes += weight;
+            push.loans.push(loan);
+        }
+        frame.push(push);
+    }
+    frames.push(frame);
+    frames
+}

@@ -1,0 +1,77 @@
+//! The partitions for which this node refuses publishers. As with [sessions](crate::server::full), the reply to an
+//! insert tells the node, which then asks until the partition has room again.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{PoisonError, RwLock};
+
+use bifrust_kv::Then;
+
+use super::Groups;
+use crate::PartitionKey;
+use crate::server::{Hub, Outcome, Task};
+use crate::store::group::HeadRow;
+
+/// Milliseconds between two questions about a full partition.
+const CHECK_EVERY_MS: u64 = 500;
+
+/// Each entry has one [`Task::CheckGroupRoom`], which removes it.
+#[derive(Default)]
+pub(crate) struct FullGroups {
+    /// Saves publishers the lock while no partition is full.
+    has_any: AtomicBool,
+    keys: RwLock<BTreeSet<PartitionKey>>,
+}
+
+impl FullGroups {
+    /// The first full partition among these.
+    #[inline]
+    pub(crate) fn find(
+        &self,
+        mut keys: impl Iterator<Item = PartitionKey>,
+    ) -> Option<PartitionKey> {
+        if !self.has_any.load(Ordering::Acquire) {
+            return None;
+        }
+        let full = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        keys.find(|key| full.contains(key))
+    }
+
+    fn change(&self, change: impl FnOnce(&mut BTreeSet<PartitionKey>) -> bool) -> bool {
+        let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = change(&mut keys);
+        self.has_any.store(!keys.is_empty(), Ordering::Release);
+        has_changed
+    }
+}
+
+impl Hub {
+    pub(crate) fn note_full_group(&self, key: PartitionKey) {
+        if self.full_groups.change(|keys| keys.insert(key.clone())) {
+            self.check_group_room_later(key);
+        }
+    }
+
+    fn check_group_room_later(&self, key: PartitionKey) {
+        self.timer.add_urgent(
+            self.clock.now_ms() + CHECK_EVERY_MS,
+            Task::CheckGroupRoom(key),
+        );
+    }
+}
+
+impl Groups {
+    pub(crate) fn check_room(&self, key: &PartitionKey, done: Then<Outcome>) {
+        let (hub, asked) = (self.hub.clone(), key.clone());
+        let answered = move |head: Result<Option<HeadRow>, _>| {
+            // First, because the schedule drops a task that is still running.
+            done(Outcome::Done);
+            if head.is_ok_and(|head| !head.is_some_and(|head| head.refuses_publishers())) {
+                hub.full_groups.change(|keys| keys.remove(&asked));
+            } else {
+                hub.check_group_room_later(asked);
+            }
+        };
+        self.head(key, Box::new(answered));
+    }
+}

@@ -1,0 +1,279 @@
+//! The leader reads each of its partitions regularly. It measures them, and finds the members whose node or session has
+//! ended.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bifrust_kv::{Then, Wire as _};
+use bifrust_model::{SessionKey, TenantNumber};
+use bytes::Bytes;
+
+use super::Groups;
+use crate::gather::{Start, gather};
+use crate::schema::{GroupPrefix, Prefix};
+use crate::server::{Hub, Outcome, Task};
+use crate::store::group::{Action, GroupAnswer, GroupQuery, PartitionState};
+use crate::store::{Answer, Command, Query};
+use crate::{GroupNews, MeasuredPartition, PartitionKey, SeatKey};
+
+/// Milliseconds between two reads of a partition.
+const WATCH_EVERY_MS: u64 = 5_000;
+
+/// Sessions of absent members, and the declaration in partition 0, are checked at one in this many reads.
+const READS_PER_CHECK: u64 = 12;
+
+/// Milliseconds until a failed [`Action::Tend`] is repeated.
+const RETRY_MS: u64 = 1_000;
+
+/// Milliseconds between checks whether the cluster version allows groups to have queues.
+const VERSION_EVERY_MS: u64 = 2_000;
+
+/// The partitions that this node leads. Each has one [`Task::WatchGroup`], which removes it.
+#[derive(Default)]
+pub(crate) struct Watched(Mutex<BTreeMap<PartitionKey, Watch>>);
+
+#[derive(Default)]
+struct Watch {
+    /// Number of reads since this node began to lead the partition, or its declaration changed.
+    reads: u64,
+    measured: Option<MeasuredPartition>,
+}
+
+impl Watched {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, Watch>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Hub {
+    /// Begins to watch a partition, and completes what an earlier leader or a crashed caller has left undone.
+    pub(super) fn watch_partition(&self, key: PartitionKey) {
+        self.watched.lock().entry(key.clone()).or_default().reads = 0;
+        if key.number == 0 {
+            self.timer.add_now(Task::SettleGroup(key.clone()));
+        }
+        self.timer.add_urgent(0, Task::TendGroup(key.clone()));
+        self.timer.add_now(Task::WatchGroup(key));
+    }
+
+    /// Has the members and the leader look for groups once this node knows that the cluster may have some.
+    pub(crate) fn await_group_queues(&self) {
+        self.timer.add(
+            self.clock.now_ms() + VERSION_EVERY_MS,
+            Task::AwaitGroupQueues,
+        );
+    }
+
+    /// Handles [`Task::AwaitGroupQueues`].
+    pub(crate) fn check_group_queues(&self, done: Then<Outcome>) {
+        done(Outcome::Done);
+        if !self.cluster_has(bifrust_versions::GROUP_QUEUES) {
+            return self.await_group_queues();
+        }
+        self.timer.add_now(Task::FIND_GROUPS);
+        self.tell_members(GroupNews::AnyChanged);
+    }
+
+    /// Reads all partitions now, because a node has ended.
+    pub(crate) fn look_for_lost_members(&self) {
+        for key in Vec::from_iter(self.watched.lock().keys().cloned()) {
+            self.timer.add_now(Task::WatchGroup(key));
+        }
+    }
+
+    pub(crate) fn measured_partitions(&self) -> Vec<MeasuredPartition> {
+        let mut all = Vec::from_iter(
+            self.watched
+                .lock()
+                .values()
+                .filter_map(|it| it.measured.clone()),
+        );
+        all.retain(|it| self.leads_partition(&it.key));
+        all
+    }
+
+    fn leads_partition(&self, key: &PartitionKey) -> bool {
+        self.led.contains(GroupPrefix::new(key).as_bytes())
+    }
+
+    /// Keeps the figures of a partition. Returns how often it was read before.
+    fn note_read(&self, key: &PartitionKey, state: &PartitionState) -> u64 {
+        let (size, (messages, bytes)) = (state.size, state.declared.declaration.partition_limits());
+        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+        let mut watched = self.watched.lock();
+        let watch = watched.entry(key.clone()).or_default();
+        watch.measured = (!state.declared.is_deleted).then(|| MeasuredPartition {
+            key: key.clone(),
+            size,
+            members: state
+                .seats
+                .iter()
+                .filter(|seat| seat.row.offer.is_some())
+                .count() as u64,
+            fill_percent: percent(size.messages(), messages).max(percent(size.bytes, bytes)),
+        });
+        watch.reads += 1;
+        watch.reads - 1
+    }
+}
+
+impl Groups {
+    /// Finds a page of the partitions between two keys, as far as this node leads their ranges.
+    pub(crate) fn find(&self, from: Bytes, until: Option<Bytes>, done: Then<Outcome>) {
+        let hub = self.hub.clone();
+        if !hub.cluster_has(bifrust_versions::GROUP_QUEUES) {
+            done(Outcome::Done);
+            return hub.await_group_queues();
+        }
+        let key = hub.led.first_from(from);
+        let Some(key) = key.filter(|key| until.as_ref().is_none_or(|until| key < until)) else {
+            return done(Outcome::Done);
+        };
+        let query = Query::Group(GroupQuery::Partitions {
+            from: key.clone(),
+            until: until.clone(),
+        });
+        let answered = move |answer| {
+            let Ok((Answer::Group(GroupAnswer::Partitions { found, next }), end)) = answer else {
+                return done(Outcome::Failed);
+            };
+            found
+                .into_iter()
+                .for_each(|(key, _)| hub.watch_partition(key));
+            if let Some(from) = next.or(end) {
+                hub.timer.add_now(Task::FindGroups { from, until });
+            }
+            done(Outcome::Done);
+        };
+        self.client.query_range(&key, query, Box::new(answered));
+    }
+
+    pub(crate) fn watch(&self, key: PartitionKey, done: Then<Outcome>) {
+        if !self.hub.leads_partition(&key) {
+            self.hub.watched.lock().remove(&key);
+            return done(Outcome::Done);
+        }
+        let (groups, hub, watched) = (self.clone(), self.hub.clone(), key.clone());
+        let go_on: Then<()> = Box::new(move |()| {
+            // First, because the schedule drops a task that is still running.
+            done(Outcome::Done);
+            if hub.watched.lock().contains_key(&watched) {
+                hub.timer.add(
+                    hub.clock.now_ms() + WATCH_EVERY_MS,
+                    Task::WatchGroup(watched),
+                );
+            }
+        });
+        let read = key.clone();
+        let answered = move |state: Result<Option<Box<PartitionState>>, _>| match state {
+            Ok(Some(state)) => groups.examine(key, &state, go_on),
+            Ok(None) => {
+                // A partition that was declared again meanwhile has no reads.
+                let mut watched = groups.hub.watched.lock();
+                match watched.get_mut(&key) {
+                    Some(watch) if watch.reads == 0 => watch.reads = 1,
+                    _ => drop(watched.remove(&key)),
+                }
+                drop(watched);
+                go_on(());
+            }
+            Err(_) => go_on(()),
+        };
+        self.state(&read, false, Box::new(answered));
+    }
+
+    fn examine(self, key: PartitionKey, state: &PartitionState, done: Then<()>) {
+        let is_checked = self
+            .hub
+            .note_read(&key, state)
+            .is_multiple_of(READS_PER_CHECK);
+        if is_checked && key.number > 0 && !state.declared.is_deleted {
+            self.follow_first(&key, state.declared, Box::new(drop)); // A later check repeats a failure.
+        }
+        let seats = || state.seats.iter().map(|seat| &seat.row);
+        let lost =
+            seats().filter(|seat| seat.connection.is_some_and(|it| self.hub.is_lost(&it.node)));
+        let lost: Vec<_> = lost
+            .map(|seat| (seat.key.clone(), seat.turn.epoch))
+            .collect();
+        let absent = seats()
+            .filter(|seat| is_checked && seat.connection.is_none())
+            .map(|seat| seat.key.clone())
+            .collect();
+        let is_due = state
+            .due_ms
+            .is_some_and(|at_ms| at_ms <= self.hub.expiry_time_ms());
+        let (groups, tenant) = (self.clone(), key.tenant);
+        let checked = move |ended: Vec<SeatKey>| {
+            if is_due || !lost.is_empty() || !ended.is_empty() {
+                groups.execute(
+                    &key,
+                    Action::Tend { lost, ended },
+                    Box::new(move |_| done(())),
+                );
+            } else {
+                done(());
+            }
+        };
+        self.keep_ended(tenant, absent, Box::new(checked));
+    }
+
+    /// Returns the seats whose session is known to have ended.
+    fn keep_ended(self, tenant: TenantNumber, seats: Vec<SeatKey>, done: Then<Vec<SeatKey>>) {
+        let if_ended: Start<SeatKey, Option<SeatKey>> = Arc::new(move |seat, done| {
+            let session = SessionKey {
+                tenant,
+                client: seat.client.clone(),
+            };
+            let key = Prefix::new(&session);
+            let answered = move |answer| {
+                let has_ended = matches!(answer, Ok(Answer::RouteChange(stored)) if stored.is_none_or(|it| it.incarnation != seat.incarnation));
+                done(has_ended.then_some(seat));
+            };
+            self.client.query(
+                key.as_bytes(),
+                Query::RouteChange(session),
+                Box::new(answered),
+            );
+        });
+        gather(
+            seats,
+            if_ended,
+            Box::new(move |ended| done(ended.into_iter().flatten().collect())),
+        );
+    }
+
+    /// Sends [`Action::Tend`]. The task ends at once, because the command's effects may ask for the next one.
+    pub(crate) fn tend(&self, key: PartitionKey, done: Then<Outcome>) {
+        done(Outcome::Done);
+        if !self.hub.leads_partition(&key) {
+            return;
+        }
+        let (hub, again) = (self.hub.clone(), Task::TendGroup(key.clone()));
+        let replied = move |result: Result<_, _>| {
+            if result.is_err() {
+                hub.timer.add(hub.clock.now_ms() + RETRY_MS, again);
+            }
+        };
+        self.execute(
+            &key,
+            Action::Tend {
+                lost: Vec::new(),
+                ended: Vec::new(),
+            },
+            Box::new(replied),
+        );
+    }
+
+    /// Repeats the encoded [`Action::Leave`] of a connection that no longer waits for it.
+    pub(crate) fn leave_again(&self, key: &PartitionKey, command: Bytes, done: Then<Outcome>) {
+        let Ok(command) = Command::decode(command) else {
+            return done(Outcome::Done);
+        };
+        self.execute_command(
+            key,
+            command,
+            Box::new(move |result| done(Outcome::of(result.is_ok()))),
+        );
+    }
+}

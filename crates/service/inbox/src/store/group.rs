@@ -1,0 +1,199 @@
+//! The queues of declared groups. A message is stored once, and lent to a member that has room.
+//!
+//! Each command ends by lending what it has made possible, so a message takes two commands: its insert, and the report
+//! of its acknowledgement. All replicas must lend alike. The choice therefore depends only on the rows and the command,
+//! and a released rule can be changed only by a new command.
+
+mod cache;
+mod command;
+mod declare;
+mod entries;
+mod insert;
+mod lanes;
+mod lend;
+mod loans;
+mod query;
+mod queue;
+mod rows;
+mod seats;
+mod tend;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bifrust_kv::Rows;
+use bifrust_model::{Message, TenantNumber};
+
+pub(crate) use cache::Queues;
+pub(crate) use command::{Action, Cause, GroupCommand, GroupEffect, GroupInsert, GroupReply};
+pub(crate) use query::{GroupAnswer, GroupQuery, PartitionState, SeatState, answer, count};
+pub(crate) use rows::{Declared, EntryValue, HeadRow, LaneRow, LoanRow, ReturnedRow, SeatRow};
+
+use super::{Change, Effect};
+use crate::schema::EntryId;
+use crate::{Loan, LoanPush, PartitionKey, SeatReply};
+use queue::Queue;
+
+/// Bytes of a message that count as one further unit of a command's work.
+const WORK_BYTES: usize = 2 << 10;
+
+/// One command at work on its partition.
+struct Work<'a, 'r> {
+    key: &'a PartitionKey,
+    queue: &'a mut Queue,
+    rows: &'a mut Rows<'r>,
+    effects: &'a mut Vec<Effect>,
+    now_ms: u64,
+    /// How many more entries the command may read or move. A later command does the rest.
+    budget: usize,
+    /// The message that the command has inserted, which need not be read to be lent.
+    inserted: Option<(EntryId, Arc<Message>)>,
+    /// The loans to push, by the number of their seat.
+    pushes: BTreeMap<u64, Vec<Loan>>,
+    expired: u64,
+    /// When the leader has to send [`Action::Tend`].
+    due_ms: Option<u64>,
+}
+
+/// Applies a command, and sets `changed` to how the tenant's stored messages have changed.
+pub(super) fn apply(
+    queues: &mut Queues,
+    rows: &mut Rows<'_>,
+    command: GroupCommand,
+    effects: &mut Vec<Effect>,
+    changed: &mut Option<(TenantNumber, Change)>,
+) -> GroupReply {
+    let GroupCommand {
+        key,
+        now_ms,
+        work_max,
+        action,
+    } = command;
+    let Some(queue) = queues.find(rows, &key, action.creates_partition()) else {
+        return without_partition(&key, action, effects);
+    };
+    let before = (queue.head.messages, queue.head.bytes);
+    let mut work = Work {
+        key: &key,
+        queue,
+        rows,
+        effects,
+        now_ms,
+        budget: work_max as usize,
+        inserted: None,
+        pushes: BTreeMap::new(),
+        expired: 0,
+        due_ms: None,
+    };
+    let reply = work.act(action);
+    let after = (work.queue.head.messages, work.queue.head.bytes);
+    *changed = Some((key.tenant, Change::of_group(before, after)));
+    let is_gone = work.queue.is_gone;
+    work.finish();
+    queues.release(&key, is_gone);
+    reply
+}
+
+/// The reply of a partition that does not exist, or is being deleted.
+fn without_partition(key: &PartitionKey, action: Action, effects: &mut Vec<Effect>) -> GroupReply {
+    match action {
+        Action::Insert(insert) => {
+            effects.push(GroupEffect::dropped(key, Cause::Deleted, &insert.message).into());
+            effects.push(GroupEffect::Missing(key.clone()).into());
+            GroupReply::Done
+        }
+        Action::Join { .. } | Action::Report { .. } | Action::Leave { .. } => {
+            GroupReply::Seat(SeatReply::Gone)
+        }
+        _ => GroupReply::Missing,
+    }
+}
+
+impl Work<'_, '_> {
+    fn act(&mut self, action: Action) -> GroupReply {
+        let reply = match action {
+            Action::Declare { declaration, stamp } => self.declare(declaration, stamp),
+            Action::Delete { stamp } => self.delete(stamp),
+            Action::Follow(declared) => self.follow(declared),
+            Action::Tend { lost, ended } => self.tend(&lost, &ended),
+            action if self.queue.head.declared.is_deleted => {
+                without_partition(self.key, action, self.effects)
+            }
+            Action::Insert(insert) => self.insert(insert),
+            Action::Join {
+                seat,
+                connection,
+                is_persistent,
+            } => GroupReply::Seat(self.join(seat, connection, is_persistent)),
+            Action::Report { seat, report } => return GroupReply::Seat(self.report(&seat, report)),
+            Action::Leave { seat, leave } => GroupReply::Seat(self.leave(&seat, leave)),
+            Action::Purge(which) => self.purge(which),
+            Action::Requeue { from, before } => self.requeue(from..before),
+            Action::Forget(records) => self.forget(&records),
+        };
+        self.lend();
+        reply
+    }
+
+    /// Counts the reading or writing of a message with this many bytes.
+    fn spend(&mut self, bytes: usize) {
+        self.budget = self.budget.saturating_sub(1 + bytes / WORK_BYTES);
+    }
+
+    /// Whether the command may go on. If not, the leader is asked for another one.
+    fn has_budget(&mut self) -> bool {
+        if self.budget == 0 {
+            self.plan(0);
+        }
+        self.budget > 0
+    }
+
+    /// Asks the leader for [`Action::Tend`] at this time.
+    fn plan(&mut self, at_ms: u64) {
+        self.due_ms = Some(self.due_ms.map_or(at_ms, |due_ms| due_ms.min(at_ms)));
+    }
+
+    fn note(&mut self, effect: GroupEffect) {
+        self.effects.push(effect.into());
+    }
+
+    fn note_drops(&mut self, cause: Cause, count: u64) {
+        if count > 0 {
+            let key = self.key.clone();
+            self.note(GroupEffect::Dropped {
+                key,
+                cause,
+                count,
+                message: None,
+            });
+        }
+    }
+
+    fn finish(mut self) {
+        let has_backlog = self.queue.waiting() > 0;
+        for (seat, loans) in std::mem::take(&mut self.pushes) {
+            let Some(seat) = self.queue.seats.get(&seat).map(|seat| &seat.row) else {
+                continue;
+            };
+            if let Some(to) = seat.connection {
+                let (partition, epoch) = (self.key.clone(), seat.turn.epoch);
+                self.note(GroupEffect::Lent(LoanPush {
+                    partition,
+                    to,
+                    epoch,
+                    loans,
+                    has_backlog,
+                }));
+            }
+        }
+        self.note_drops(Cause::Expired, self.expired);
+        if let Some(at_ms) = self.due_ms {
+            let key = self.key.clone();
+            self.note(GroupEffect::TendDue { key, at_ms });
+        }
+        self.queue.write_changes(self.rows);
+    }
+}

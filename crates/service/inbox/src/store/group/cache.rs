@@ -1,0 +1,91 @@
+//! The partitions in use, within the memory that they share with the states of sessions.
+
+use std::sync::Arc;
+
+use ahash::RandomState;
+use bifrust_kv::Rows;
+use hashbrown::HashMap;
+
+use super::queue::Queue;
+use crate::PartitionKey;
+use crate::schema::GroupPrefix;
+use crate::store::heads::{HeadMemory, MemoryShare};
+
+/// Number of uses between checks of the memory bound. A check keeps the partitions that were used since the previous one.
+const USES_BETWEEN_CHECKS: u64 = 256;
+
+/// A cache of partitions. Evicted ones are read from their rows again.
+#[derive(Debug)]
+pub(crate) struct Queues {
+    map: HashMap<PartitionKey, Used, RandomState>,
+    uses: u64,
+    memory: Arc<HeadMemory>,
+    /// Taken with the first partition, so that a range without groups leaves the memory to sessions.
+    share: Option<MemoryShare>,
+}
+
+#[derive(Debug)]
+struct Used {
+    /// The value of [`Queues::uses`] at the latest use.
+    at: u64,
+    queue: Box<Queue>,
+}
+
+impl Queues {
+    pub(crate) fn within(memory: Arc<HeadMemory>) -> Self {
+        Self {
+            map: HashMap::default(),
+            uses: 0,
+            memory,
+            share: None,
+        }
+    }
+
+    /// Returns a partition, reading it if necessary. `None` if it has no rows and is not to be created.
+    pub(super) fn find(
+        &mut self,
+        rows: &Rows<'_>,
+        key: &PartitionKey,
+        creates: bool,
+    ) -> Option<&mut Queue> {
+        self.uses += 1;
+        let used = match self.map.entry_ref(key) {
+            hashbrown::hash_map::EntryRef::Occupied(entry) => entry.into_mut(),
+            hashbrown::hash_map::EntryRef::Vacant(entry) => {
+                let prefix = GroupPrefix::new(key);
+                let queue = Queue::load(rows, &prefix)
+                    .or_else(|| creates.then(|| Queue::undeclared(prefix)))?;
+                // A key from a command would keep the whole log entry in memory.
+                let key = GroupPrefix::parse(queue.prefix.as_bytes())?;
+                entry.insert_with_key(
+                    key,
+                    Used {
+                        at: 0,
+                        queue: Box::new(queue),
+                    },
+                )
+            }
+        };
+        used.at = self.uses;
+        Some(&mut used.queue)
+    }
+
+    /// Ends the use of a partition.
+    pub(super) fn release(&mut self, key: &PartitionKey, is_gone: bool) {
+        if is_gone {
+            self.map.remove(key);
+        }
+        if !self.uses.is_multiple_of(USES_BETWEEN_CHECKS) {
+            return;
+        }
+        let share = self
+            .share
+            .get_or_insert_with(|| MemoryShare::of(self.memory.clone()));
+        let weight = |map: &HashMap<_, Used, _>| map.values().map(|used| used.queue.weight()).sum();
+        if share.report(weight(&self.map)) {
+            self.map
+                .retain(|_, used| self.uses - used.at < USES_BETWEEN_CHECKS);
+            share.report(weight(&self.map));
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Commands to a partition of a group's queue, their replies and their effects. They need cluster version 6.
+
+use std::sync::Arc;
+
+use bifrust_model::{Message, Qos, Topic};
+use bifrust_session_dict::ConnectionRef;
+
+use super::Declared;
+use crate::schema::message_len;
+use crate::store::{Effect, Keyed, PublisherRecord};
+use crate::{
+    Declaration, Leave, LoanPush, PartitionKey, Purged, Report, SeatKey, SeatRef, SeatReply,
+};
+
+/// A command to one partition.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct GroupCommand {
+    pub(crate) key: PartitionKey,
+    /// The time by which messages expire, and from which a member counts as absent.
+    pub(crate) now_ms: u64,
+    /// How many entries the command may read, move or delete on its own account.
+    pub(crate) work_max: u32,
+    pub(crate) action: Action,
+}
+
+/// What a command does.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Action {
+    /// Declares the group, or changes its declaration. Only for partition 0.
+    Declare {
+        declaration: Declaration,
+        stamp: u64,
+    },
+    /// Deletes the group with its messages. Only for partition 0.
+    Delete {
+        stamp: u64,
+    },
+    /// Gives another partition the declaration of partition 0, unless it has a later one.
+    Follow(Declared),
+    Insert(GroupInsert),
+    /// Gives the session's seat to a connection, without credit.
+    Join {
+        seat: SeatRef,
+        connection: ConnectionRef,
+        is_persistent: bool,
+    },
+    Report {
+        seat: SeatRef,
+        report: Report,
+    },
+    Leave {
+        seat: SeatRef,
+        leave: Leave,
+    },
+    /// Does what is due, and continues what an earlier command had no budget for.
+    Tend {
+        /// Seats whose connection ended with its node, each with the number of that connection.
+        lost: Vec<(SeatKey, u64)>,
+        /// Seats whose session has ended.
+        ended: Vec<SeatKey>,
+    },
+    Purge(Purged),
+    /// Puts some of the set-aside messages with these numbers back into the queue.
+    Requeue {
+        from: u64,
+        before: u64,
+    },
+    /// Deletes records of publishers that are gone, unless the records have changed since they were read.
+    Forget(Vec<PublisherRecord>),
+}
+
+/// A published message.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct GroupInsert {
+    pub(crate) message: Arc<Message>,
+    pub(crate) key: Option<Keyed>,
+    /// Equal for messages that must stay in order.
+    pub(crate) hash: u32,
+    /// Whether the tenant is at its quota, and the message has no publisher that could be refused.
+    pub(crate) is_beyond_quota: bool,
+}
+
+impl Action {
+    pub(super) fn creates_partition(&self) -> bool {
+        match self {
+            Self::Declare { .. } => true,
+            Self::Follow(declared) => !declared.is_deleted,
+            _ => false,
+        }
+    }
+
+    /// Whether the command may be applied twice. A second purge would delete newer messages.
+    pub(crate) fn may_repeat(&self) -> bool {
+        match self {
+            Self::Insert(insert) => insert.key.is_some() || insert.message.qos == Qos::AtLeastOnce,
+            Self::Purge(_) => false,
+            _ => true,
+        }
+    }
+
+    /// The estimated length of the encoded action without its fixed fields, in bytes.
+    pub(crate) fn size_hint(&self) -> usize {
+        match self {
+            Self::Insert(insert) => message_len(&insert.message),
+            Self::Join { seat, .. } => seat.key.client.as_str().len(),
+            Self::Report {
+                seat,
+                report: Report { outcomes, .. },
+            }
+            | Self::Leave {
+                seat,
+                leave: Leave { outcomes, .. },
+            } => seat.key.client.as_str().len() + 3 * outcomes.len(),
+            Self::Tend { lost, ended } => 64 * (lost.len() + ended.len()),
+            Self::Forget(records) => 64 * records.len(),
+            _ => 0,
+        }
+    }
+
+    /// The estimated number of rows that the command writes. Each ended loan lets the partition read another message.
+    pub(crate) fn rows(&self) -> usize {
+        match self {
+            Self::Insert(insert) => 1 + message_len(&insert.message) / bifrust_kv::ROW_BYTES,
+            Self::Report {
+                report: Report { outcomes, .. },
+                ..
+            }
+            | Self::Leave {
+                leave: Leave { outcomes, .. },
+                ..
+            } => 1 + outcomes.len() / 2,
+            Self::Tend { .. } | Self::Requeue { .. } | Self::Forget(_) => 64,
+            _ => 1,
+        }
+    }
+
+    /// Whether the command is allowed on a disk that is nearly full. Members must be able to empty the queue.
+    pub(crate) fn frees_space(&self) -> bool {
+        !matches!(self, Self::Insert(_) | Self::Requeue { .. })
+    }
+}
+
+/// The reply to a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum GroupReply {
+    Done,
+    /// The partition does not exist.
+    Missing,
+    /// Nothing has changed, because the declaration or an unfinished purge forbids it.
+    Refused,
+    /// The message is stored, and the partition refuses further publishers.
+    Full,
+    Seat(SeatReply),
+    /// The number of messages that were purged or requeued, and whether the command has to be repeated for more.
+    Counted {
+        messages: u64,
+        more: bool,
+    },
+}
+
+/// Why a queue has dropped messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The queue had no room for a new message.
+    Full,
+    /// A withheld or set-aside message has made room for a new one.
+    Displaced,
+    Expired,
+    /// A member may have got the message, which no other member may therefore get, and its session has ended.
+    Unfinished,
+    /// An operator has purged the queue.
+    Purged,
+    /// An operator has deleted the group.
+    Deleted,
+    /// The salvage of damaged data has lost the message's row.
+    Damaged,
+}
+
+/// What the leader has to do after a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum GroupEffect {
+    Lent(LoanPush),
+    Dropped {
+        key: PartitionKey,
+        cause: Cause,
+        count: u64,
+        /// The topic and QoS, if a single message is dropped.
+        message: Option<(Topic, Qos)>,
+    },
+    /// A message came back too often.
+    SetAside,
+    /// The partition has a new declaration.
+    Declared(PartitionKey),
+    /// A route leads to a partition that does not exist.
+    Missing(PartitionKey),
+    TendDue {
+        key: PartitionKey,
+        at_ms: u64,
+    },
+    /// The partition has records of many new publishers. Some may no longer be needed.
+    ForgetDue(PartitionKey),
+}
+
+impl GroupEffect {
+    pub(super) fn dropped(key: &PartitionKey, cause: Cause, message: &Message) -> Self {
+        Self::Dropped {
+            key: key.clone(),
+            cause,
+            count: 1,
+            message: Some((message.topic.clone(), message.qos)),
+        }
+    }
+}
+
+impl From<GroupEffect> for Effect {
+    fn from(effect: GroupEffect) -> Self {
+        Self::Group(effect)
+    }
+}

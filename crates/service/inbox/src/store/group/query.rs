@@ -1,0 +1,322 @@
+//! Answers queries about the queues of groups.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bifrust_model::record::RecordError;
+use bifrust_storage::{Direction, Keyspace, Read, StorageError};
+use bifrust_usage::{Counts, Level, RangeRows};
+use bytes::Bytes;
+
+use super::rows::{Declared, LANES, SET_ASIDE, WITHHELD};
+use super::{EntryValue, HeadRow, LaneRow, LoanRow, SeatRow};
+use crate::schema::{
+    EntryId, GROUP, GROUP_ENTRY, GroupPrefix, KeyRange, lane_at_end, number_at_end,
+};
+use crate::store::PublisherRecord;
+use crate::store::query::readable;
+use crate::store::wire::Row;
+use crate::{AsideMessage, AsidePosition, GroupSize, PartitionKey};
+
+/// Maximum number of messages that are read to find the oldest one.
+const OLDEST_READS_MAX: usize = 16;
+
+/// Maximum number of partitions, or of records of publishers, in one answer.
+const PAGE: usize = 256;
+
+/// A page of set-aside messages ends when they have this many bytes.
+const ASIDE_BYTES_MAX: usize = 1 << 20;
+
+/// Queries about groups. They need cluster version 6.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum GroupQuery {
+    /// Reads the head of a partition.
+    Head(PartitionKey),
+    /// Reads the size and the seats of a partition. Counting the loans of each seat reads a row for each.
+    State {
+        key: PartitionKey,
+        counts_loans: bool,
+    },
+    /// Finds partitions between two keys.
+    Partitions { from: Bytes, until: Option<Bytes> },
+    /// Reads set-aside messages from this number on.
+    SetAside {
+        key: PartitionKey,
+        from: u64,
+        limit: usize,
+    },
+    /// Reads records of publishers, after the given one.
+    Records {
+        key: PartitionKey,
+        after: Option<PublisherRecord>,
+    },
+}
+
+/// Answers to these queries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum GroupAnswer {
+    Head(Option<HeadRow>),
+    State(Option<Box<PartitionState>>),
+    Partitions {
+        found: Vec<(PartitionKey, Declared)>,
+        /// The key from which to continue; `None` after the last page of the range.
+        next: Option<Bytes>,
+    },
+    SetAside(Vec<AsideMessage>),
+    Records(Vec<PublisherRecord>),
+}
+
+/// What operators and the leader need to know about a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PartitionState {
+    pub(crate) declared: Declared,
+    pub(crate) size: GroupSize,
+    pub(crate) seats: Vec<SeatState>,
+    /// From this time on, a message may have expired, or a seat's loans may have lapsed.
+    pub(crate) due_ms: Option<u64>,
+    /// The number of the next message that is set aside.
+    pub(crate) set_aside_end: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SeatState {
+    pub(crate) row: SeatRow,
+    pub(crate) loans: u64,
+}
+
+pub(crate) fn answer(read: &dyn Read, query: GroupQuery) -> Result<GroupAnswer, StorageError> {
+    Ok(match query {
+        GroupQuery::Head(key) => {
+            GroupAnswer::Head(get(read, GROUP, &GroupPrefix::new(&key).head())?)
+        }
+        GroupQuery::State { key, counts_loans } => {
+            GroupAnswer::State(state(read, &GroupPrefix::new(&key), counts_loans)?)
+        }
+        GroupQuery::Partitions { from, until } => partitions(read, from, until.as_deref())?,
+        GroupQuery::SetAside { key, from, limit } => {
+            GroupAnswer::SetAside(set_aside(read, &key, from, limit)?)
+        }
+        GroupQuery::Records { key, after } => {
+            GroupAnswer::Records(records(read, &GroupPrefix::new(&key), after)?)
+        }
+    })
+}
+
+fn get<R: Row>(read: &dyn Read, keyspace: Keyspace, key: &[u8]) -> Result<Option<R>, StorageError> {
+    readable(read.get(keyspace, key)?.map(R::from_row).transpose())
+}
+
+/// The rows in a range, each with the end of its key.
+fn scan<'a, K, R: Row>(
+    read: &'a dyn Read,
+    (keyspace, range): (Keyspace, &KeyRange),
+    parse: fn(&[u8]) -> Option<K>,
+) -> impl Iterator<Item = Result<(K, R), StorageError>> + use<'a, K, R> {
+    read.range(keyspace, range.start(), range.end(), Direction::Forward)
+        .map(move |row| {
+            let (key, value) = row?;
+            let end = readable(parse(&key).ok_or(RecordError::Invalid("key of a group")))?;
+            Ok((end, readable(R::from_row(value))?))
+        })
+}
+
+fn state(
+    read: &dyn Read,
+    prefix: &GroupPrefix,
+    counts_loans: bool,
+) -> Result<Option<Box<PartitionState>>, StorageError> {
+    let Some(head) = get::<HeadRow>(read, GROUP, &prefix.head())? else {
+        return Ok(None);
+    };
+    let lanes: BTreeMap<u16, LaneRow> =
+        scan(read, (GROUP, &prefix.all_lanes()), lane_at_end).collect::<Result<_, _>>()?;
+    let seats = scan(read, (GROUP, &prefix.all_seats()), number_at_end);
+    let seats = seats.map(|seat| seat.map(|(number, row)| (number, SeatState { row, loans: 0 })));
+    let mut seats: BTreeMap<u64, SeatState> = seats.collect::<Result<_, _>>()?;
+    let mut oldest_lent = None;
+    for loan in scan::<_, LoanRow>(
+        read,
+        (GROUP, &prefix.loans_from(head.first_loan)),
+        number_at_end,
+    ) {
+        let (_, loan) = loan?;
+        oldest_lent = oldest_lent.or_else(|| (!loan.is_received).then_some(loan.entry));
+        if !counts_loans && oldest_lent.is_some() {
+            break;
+        }
+        seats.entry(loan.seat).and_modify(|seat| seat.loans += 1);
+    }
+    let messages = |lane| lanes.get(&lane).map_or(0, |row| row.messages);
+    let (withheld, set_aside) = (messages(WITHHELD), messages(SET_ASIDE));
+    let size = GroupSize {
+        waiting: head
+            .messages
+            .saturating_sub(head.lent + withheld + set_aside),
+        lent: head.lent,
+        withheld,
+        set_aside,
+        bytes: head.bytes,
+        oldest_ms: oldest_ms(read, prefix, (&head, &lanes), oldest_lent)?,
+    };
+    let expiries = lanes
+        .values()
+        .filter_map(|lane| lane.expires_ms.filter(|_| head.messages > head.lent));
+    Ok(Some(Box::new(PartitionState {
+        declared: head.declared,
+        size,
+        due_ms: expiries
+            .chain(seats.values().filter_map(|seat| seat.row.lapses_ms))
+            .min(),
+        seats: seats.into_values().collect(),
+        set_aside_end: lanes.get(&SET_ASIDE).map_or(0, |lane| lane.next),
+    })))
+}
+
+/// When the oldest message was published, among the first loan, some returned entries and the fronts of the lanes.
+fn oldest_ms(
+    read: &dyn Read,
+    prefix: &GroupPrefix,
+    (head, lanes): (&HeadRow, &BTreeMap<u16, LaneRow>),
+    lent: Option<EntryId>,
+) -> Result<Option<u64>, StorageError> {
+    // Each with a time before which it was not published.
+    let mut candidates = Vec::from_iter(lent.map(|entry| (0, entry)));
+    if head.returned > 0 {
+        let range = prefix.all_returned();
+        for row in read
+            .range(GROUP, range.start(), range.end(), Direction::Forward)
+            .take(OLDEST_READS_MAX / 2)
+        {
+            candidates.extend(EntryId::at_end(&row?.0).map(|entry| (0, entry)));
+        }
+    }
+    let waiting = lanes.range(..LANES).filter(|(_, row)| row.messages > 0);
+    candidates.extend(waiting.map(|(lane, row)| {
+        (
+            row.published_ms,
+            EntryId {
+                lane: *lane,
+                number: row.first,
+            },
+        )
+    }));
+    candidates.sort_unstable();
+    let mut oldest = None;
+    for (earliest_ms, entry) in candidates.into_iter().take(OLDEST_READS_MAX) {
+        if oldest.is_some_and(|oldest| oldest <= earliest_ms) {
+            break;
+        }
+        let value = get::<EntryValue>(read, GROUP_ENTRY, &prefix.entry(entry))?;
+        oldest = oldest
+            .into_iter()
+            .chain(value.map(|it| it.message.stamp.millis()))
+            .min();
+    }
+    Ok(oldest)
+}
+
+/// Seeks from one partition to the next, so that their other rows are not read.
+fn partitions(
+    read: &dyn Read,
+    mut from: Bytes,
+    until: Option<&[u8]>,
+) -> Result<GroupAnswer, StorageError> {
+    let (mut found, end) = (Vec::new(), until.map_or(Bound::Unbounded, Bound::Excluded));
+    for _ in 0..PAGE {
+        let Some((key, value)) = read.seek(GROUP, &from, end)? else {
+            return Ok(GroupAnswer::Partitions { found, next: None });
+        };
+        let partition =
+            readable(GroupPrefix::parse(&key).ok_or(RecordError::Invalid("key of a group")))?;
+        let prefix = GroupPrefix::new(&partition);
+        from = prefix.after();
+        if key == prefix.head() {
+            found.push((partition, readable(HeadRow::from_row(value))?.declared));
+        }
+    }
+    Ok(GroupAnswer::Partitions {
+        found,
+        next: Some(from),
+    })
+}
+
+fn set_aside(
+    read: &dyn Read,
+    key: &PartitionKey,
+    from: u64,
+    limit: usize,
+) -> Result<Vec<AsideMessage>, StorageError> {
+    let prefix = GroupPrefix::new(key);
+    let lane = get::<LaneRow>(read, GROUP, &prefix.lane(SET_ASIDE))?.unwrap_or_default();
+    let range = prefix.entries_from(EntryId {
+        lane: SET_ASIDE,
+        number: from.max(lane.first),
+    });
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for entry in scan(read, (GROUP_ENTRY, &range), number_at_end).take(limit) {
+        let (
+            number,
+            EntryValue {
+                returns, message, ..
+            },
+        ) = entry?;
+        bytes += message.weight();
+        if bytes > ASIDE_BYTES_MAX && !found.is_empty() {
+            break;
+        }
+        found.push(AsideMessage {
+            position: AsidePosition {
+                partition: key.number,
+                number,
+            },
+            returns,
+            message,
+        });
+    }
+    Ok(found)
+}
+
+fn records(
+    read: &dyn Read,
+    prefix: &GroupPrefix,
+    after: Option<PublisherRecord>,
+) -> Result<Vec<PublisherRecord>, StorageError> {
+    let (range, after) = (
+        prefix.all_seen(),
+        after.map(|it| prefix.seen(&it.publisher, it.is_of_wills)),
+    );
+    let start = after
+        .as_deref()
+        .map_or_else(|| range.start(), Bound::Excluded);
+    let record = |row: Result<(Bytes, Bytes), StorageError>| {
+        let (key, value) = row?;
+        let publisher = readable(
+            prefix
+                .publisher_of(&key)
+                .ok_or(RecordError::Invalid("publisher key")),
+        )?;
+        Ok(PublisherRecord {
+            publisher,
+            is_of_wills: key.ends_with(&[0]),
+            value,
+        })
+    };
+    read.range(GROUP, start, range.end(), Direction::Forward)
+        .take(PAGE)
+        .map(record)
+        .collect()
+}
+
+/// Adds the messages of groups to what their tenants have stored. No message is read.
+pub(crate) fn count(rows: &RangeRows, counts: &mut Counts) -> Result<(), StorageError> {
+    rows.each(GROUP, |tenant, key, value| {
+        if GroupPrefix::is_head(&key)
+            && let Ok(head) = HeadRow::from_row(value)
+        {
+            let levels = counts.entry(tenant).or_default();
+            levels[Level::QueuedMessages] += head.messages.cast_signed();
+            levels[Level::QueuedBytes] += head.bytes.cast_signed();
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,302 @@
+//! A partition in memory: its rows except for the messages, and indexes that follow from these rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bifrust_dist::Order;
+use bifrust_kv::Rows;
+use bifrust_storage::Direction;
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::rows::{SET_ASIDE, WITHHELD};
+use super::{Declared, HeadRow, LaneRow, LoanRow, ReturnedRow, SeatRow};
+use crate::schema::{EntryId, GROUP, GroupPrefix, KeyRange, lane_at_end, number_at_end};
+use crate::store::head::{damaged, readable};
+use crate::store::wire::Row;
+use crate::{Declaration, SeatKey};
+
+/// Estimated bytes of memory for the parts of a partition.
+const QUEUE_BYTES: usize = 1_024;
+const SEAT_BYTES: usize = 512;
+const LANE_BYTES: usize = 256;
+const LOAN_BYTES: usize = 128;
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    pub(super) prefix: GroupPrefix,
+    pub(super) head: HeadRow,
+    /// The head as its row has it.
+    written_head: Option<HeadRow>,
+    pub(super) lanes: BTreeMap<u16, Lane>,
+    changed_lanes: SmallVec<[u16; 2]>,
+    pub(super) seats: BTreeMap<u64, Seat>,
+    pub(super) seat_numbers: BTreeMap<SeatKey, u64>,
+    pub(super) loans: BTreeMap<u64, LoanRow>,
+    /// The seats that can be lent a message of an ordinary lane, each after its number of loans.
+    pub(super) ready: BTreeSet<(usize, u64)>,
+    /// The numbers of withheld entries that are lent.
+    pub(super) lent_withheld: BTreeSet<u64>,
+    /// Set once all rows are deleted.
+    pub(super) is_gone: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Lane {
+    pub(super) row: LaneRow,
+    is_changed: bool,
+    pub(super) returned: BTreeMap<u64, ReturnedRow>,
+    /// The seat whose loans hold the lane, and the number of these loans.
+    pub(super) holder: u64,
+    pub(super) holds: u32,
+    /// The member that gets the lane's messages; `None` if that is not computed yet.
+    pub(super) owner: Option<u64>,
+    /// The seat that has the lane among its [`Seat::lanes`], and the lane's place there.
+    pub(super) listed: Option<(u64, u64)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Seat {
+    pub(super) row: SeatRow,
+    pub(super) loans: BTreeSet<u64>,
+    pub(super) packet_ids: BTreeSet<u16>,
+    pub(super) bytes: u64,
+    /// In a queue with an order, the lanes from which the seat can be lent a message, each after its last loan.
+    pub(super) lanes: BTreeSet<(u64, u16)>,
+    /// The seat's place in [`Queue::ready`].
+    pub(super) listed: Option<usize>,
+}
+
+impl Lane {
+    pub(super) fn waiting(&self) -> u64 {
+        self.row.messages + self.returned.len() as u64
+    }
+}
+
+impl Seat {
+    pub(super) fn new(row: SeatRow) -> Self {
+        Self {
+            row,
+            loans: BTreeSet::new(),
+            packet_ids: BTreeSet::new(),
+            bytes: 0,
+            lanes: BTreeSet::new(),
+            listed: None,
+        }
+    }
+
+    /// Whether the offer allows another loan. A block with more identifiers than loans has a free one.
+    pub(super) fn has_room(&self) -> bool {
+        self.row.offer.is_some_and(|offer| {
+            self.loans.len() < offer.credit.min(offer.ids.len).into()
+                && self.bytes < offer.bytes.into()
+        })
+    }
+}
+
+impl Queue {
+    fn new(prefix: GroupPrefix, head: HeadRow) -> Self {
+        Self {
+            prefix,
+            head,
+            written_head: None,
+            lanes: BTreeMap::new(),
+            changed_lanes: SmallVec::new(),
+            seats: BTreeMap::new(),
+            seat_numbers: BTreeMap::new(),
+            loans: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            lent_withheld: BTreeSet::new(),
+            is_gone: false,
+        }
+    }
+
+    /// A partition without rows, which counts as deleted until it gets a declaration.
+    pub(super) fn undeclared(prefix: GroupPrefix) -> Self {
+        let declaration = Declaration {
+            messages: 0,
+            bytes: 0,
+            refuses_publishers: false,
+            order: Order::None,
+            partitions: 1,
+            max_inflight: None,
+            max_returns: None,
+        };
+        let head = HeadRow {
+            declared: Declared {
+                declaration,
+                created: 0,
+                changed: 0,
+                is_deleted: true,
+            },
+            messages: 0,
+            bytes: 0,
+            lent: 0,
+            returned: 0,
+            first_loan: 1,
+            next_loan: 1,
+            next_seat: 1,
+            last_seat: 0,
+            new_publishers: 0,
+        };
+        Self::new(prefix, head)
+    }
+
+    /// Reads a partition. The work does not grow with the number of waiting messages.
+    pub(super) fn load(rows: &Rows<'_>, prefix: &GroupPrefix) -> Option<Self> {
+        let head = readable(HeadRow::from_row(rows.get(GROUP, &prefix.head())?));
+        let mut queue = Self::new(prefix.clone(), head);
+        queue.written_head = Some(head);
+        for (lane, row) in scan(rows, &prefix.all_lanes(), lane_at_end) {
+            queue.lanes.entry(lane).or_default().row = row;
+        }
+        for (number, row) in scan(rows, &prefix.all_seats(), number_at_end) {
+            queue.add_seat(number, row);
+        }
+        for (number, loan) in scan(rows, &prefix.loans_from(head.first_loan), number_at_end) {
+            queue.add_loan(number, loan);
+        }
+        if head.returned > 0 {
+            for (EntryId { lane, number }, row) in
+                scan(rows, &prefix.all_returned(), EntryId::at_end)
+            {
+                queue
+                    .lanes
+                    .entry(lane)
+                    .or_default()
+                    .returned
+                    .insert(number, row);
+            }
+        }
+        queue.assign_lanes();
+        Some(queue)
+    }
+
+    pub(super) fn declaration(&self) -> &Declaration {
+        &self.head.declared.declaration
+    }
+
+    pub(super) fn is_ordered(&self) -> bool {
+        self.declaration().order != Order::None
+    }
+
+    /// Number of entries in a lane that are not lent.
+    pub(super) fn waiting_in(&self, lane: u16) -> u64 {
+        self.lanes.get(&lane).map_or(0, Lane::waiting)
+    }
+
+    /// Number of entries in the ordinary lanes that are not lent.
+    pub(super) fn waiting(&self) -> u64 {
+        let others = self.head.lent + self.waiting_in(WITHHELD) + self.waiting_in(SET_ASIDE);
+        self.head.messages.saturating_sub(others)
+    }
+
+    /// A lane whose row is about to change.
+    pub(super) fn change_lane(&mut self, number: u16) -> &mut Lane {
+        let lane = self.lanes.entry(number).or_default();
+        if !std::mem::replace(&mut lane.is_changed, true) {
+            self.changed_lanes.push(number);
+        }
+        lane
+    }
+
+    /// Removes messages from the totals. After the salvage of damaged data, the totals may be too low.
+    pub(super) fn subtract(&mut self, messages: u64, bytes: u64) {
+        self.head.messages = self.head.messages.saturating_sub(messages);
+        self.head.bytes = self.head.bytes.saturating_sub(bytes);
+    }
+
+    pub(super) fn add_seat(&mut self, number: u64, row: SeatRow) {
+        self.seat_numbers.insert(row.key.clone(), number);
+        self.seats.insert(number, Seat::new(row));
+    }
+
+    /// Adds a loan to the indexes.
+    pub(super) fn add_loan(&mut self, number: u64, loan: LoanRow) {
+        self.loans.insert(number, loan);
+        if let Some(seat) = self.seats.get_mut(&loan.seat) {
+            seat.loans.insert(number);
+            seat.packet_ids.insert(loan.packet_id);
+            seat.bytes += u64::from(loan.bytes);
+        }
+        if loan.entry.lane == WITHHELD && !loan.is_received {
+            self.lent_withheld.insert(loan.entry.number);
+        }
+        if loan.holds_lane {
+            let lane = self.lanes.entry(loan.entry.lane).or_default();
+            (lane.holder, lane.holds) = (loan.seat, lane.holds + 1);
+            self.list_lane(loan.entry.lane);
+        }
+        self.list_seat(loan.seat);
+    }
+
+    /// Removes a loan from the indexes.
+    pub(super) fn remove_loan(&mut self, number: u64) -> Option<LoanRow> {
+        let loan = self.loans.remove(&number)?;
+        if let Some(seat) = self.seats.get_mut(&loan.seat) {
+            seat.loans.remove(&number);
+            seat.packet_ids.remove(&loan.packet_id);
+            seat.bytes -= u64::from(loan.bytes);
+        }
+        if loan.entry.lane == WITHHELD {
+            self.lent_withheld.remove(&loan.entry.number);
+        }
+        if let Some(lane) = self
+            .lanes
+            .get_mut(&loan.entry.lane)
+            .filter(|_| loan.holds_lane)
+        {
+            lane.holds -= 1;
+            self.list_lane(loan.entry.lane);
+        }
+        self.list_seat(loan.seat);
+        Some(loan)
+    }
+
+    /// Writes the head and the lanes that a command has changed.
+    pub(super) fn write_changes(&mut self, rows: &mut Rows<'_>) {
+        if self.is_gone {
+            return;
+        }
+        for number in std::mem::take(&mut self.changed_lanes) {
+            if let Some(lane) = self.lanes.get_mut(&number) {
+                lane.is_changed = false;
+                rows.put(GROUP, self.prefix.lane(number), lane.row.to_row());
+            }
+        }
+        self.head.first_loan = self
+            .loans
+            .keys()
+            .next()
+            .copied()
+            .unwrap_or(self.head.next_loan);
+        if self.written_head.replace(self.head) != Some(self.head) {
+            rows.put(GROUP, self.prefix.head(), self.head.to_row());
+        }
+    }
+
+    /// Estimated memory in bytes.
+    pub(super) fn weight(&self) -> usize {
+        QUEUE_BYTES
+            + 2 * self.prefix.as_bytes().len()
+            + SEAT_BYTES * self.seats.len()
+            + LANE_BYTES * self.lanes.len()
+            + LOAN_BYTES * (self.loans.len() + self.head.returned as usize)
+    }
+}
+
+/// The rows in a range, each with the end of its key.
+fn scan<K, R: Row>(
+    rows: &Rows<'_>,
+    range: &KeyRange,
+    parse: fn(&[u8]) -> Option<K>,
+) -> Vec<(K, R)> {
+    let decode = |(key, value): (Bytes, Bytes)| {
+        (
+            parse(&key).unwrap_or_else(|| damaged("key of a group")),
+            readable(R::from_row(value)),
+        )
+    };
+    rows.range(GROUP, range.start(), range.end(), Direction::Forward)
+        .map(decode)
+        .collect()
+}

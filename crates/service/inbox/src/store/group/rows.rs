@@ -1,0 +1,142 @@
+//! The rows of a partition. `schema/group_key.rs` has their keys, and `store/wire/group.rs` their encoding.
+
+use std::sync::Arc;
+
+use bifrust_model::{Message, Qos};
+use bifrust_session_dict::ConnectionRef;
+
+use crate::schema::EntryId;
+use crate::{Declaration, Offer, SeatKey, Turn};
+
+/// Number of lanes among which a queue with an order divides its messages. Other queues use only lane 0.
+pub(super) const LANES: u16 = 1_024;
+/// The lane of messages that a member's topic rules forbid. Entries leave it in any order.
+pub(super) const WITHHELD: u16 = LANES;
+/// The lane of messages that came back too often. Entries leave it in any order.
+pub(super) const SET_ASIDE: u16 = LANES + 1;
+
+/// A declaration with its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Declared {
+    pub(crate) declaration: Declaration,
+    /// Tells the group from an earlier one with the same filter.
+    pub(crate) created: u64,
+    /// Rises with each change.
+    pub(crate) changed: u64,
+    /// Set while the rows of a deleted group are removed.
+    pub(crate) is_deleted: bool,
+}
+
+impl Declared {
+    /// The change that deletes the group, unless another change has followed this one.
+    pub(crate) fn deleted(self) -> Self {
+        Self {
+            changed: self.changed + 1,
+            is_deleted: true,
+            ..self
+        }
+    }
+}
+
+/// The declaration and the totals of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HeadRow {
+    pub(crate) declared: Declared,
+    /// All messages, including the lent ones, and their bytes.
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    /// Loans that still have their message.
+    pub(crate) lent: u64,
+    /// Entries that have come back.
+    pub(crate) returned: u64,
+    /// No loan has a lower number, so a scan from here passes few deleted rows.
+    pub(crate) first_loan: u64,
+    pub(crate) next_loan: u64,
+    pub(crate) next_seat: u64,
+    /// The seat that got the last loan. Equal seats take turns.
+    pub(crate) last_seat: u64,
+    /// Records of publishers that were added since the last check for those that are gone.
+    pub(crate) new_publishers: u32,
+}
+
+impl HeadRow {
+    /// Whether the partition is full, and wants publishers to be refused.
+    pub(crate) fn refuses_publishers(&self) -> bool {
+        let declaration = &self.declared.declaration;
+        let (messages, bytes) = declaration.partition_limits();
+        declaration.refuses_publishers && (self.messages >= messages || self.bytes >= bytes)
+    }
+}
+
+/// The entries of a lane that were never lent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LaneRow {
+    /// They have numbers from `first` and below `next`. An ordinary lane has all these numbers.
+    pub(crate) first: u64,
+    pub(crate) next: u64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    /// The first entry was not published before this time.
+    pub(crate) published_ms: u64,
+    /// From this time on, the first entry may have expired.
+    pub(crate) expires_ms: Option<u64>,
+    /// The lane's last loan. A seat serves the lane first that has waited longest.
+    pub(crate) last_loan: u64,
+    /// The seat that has the lane because another member may not read its messages, or 0.
+    pub(crate) preferred: u64,
+    /// The numbers of purged entries whose rows still exist, as pairs of first and end.
+    pub(crate) garbage: Vec<(u64, u64)>,
+}
+
+/// A session that takes messages, or has unfinished loans.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SeatRow {
+    pub(crate) key: SeatKey,
+    pub(crate) turn: Turn,
+    pub(crate) connection: Option<ConnectionRef>,
+    pub(crate) is_persistent: bool,
+    /// Set only while the seat has a connection.
+    pub(crate) offer: Option<Offer>,
+    /// Earlier connections may have sent the loans below this number.
+    pub(crate) first_own_loan: u64,
+    /// The seat has been through the withheld entries below this number.
+    pub(crate) withheld_from: u64,
+    /// When the loans of a seat without an offer stop holding up other members.
+    pub(crate) lapses_ms: Option<u64>,
+}
+
+/// A message that a seat has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LoanRow {
+    pub(crate) seat: u64,
+    pub(crate) entry: EntryId,
+    pub(crate) packet_id: u16,
+    /// The QoS of the delivery.
+    pub(crate) qos: Qos,
+    pub(crate) bytes: u32,
+    /// How often the message has come back after it was sent.
+    pub(crate) returns: u32,
+    /// Whether PUBREC has arrived. The entry is then deleted.
+    pub(crate) is_received: bool,
+    /// Whether no other seat may get messages of the entry's lane.
+    pub(crate) holds_lane: bool,
+}
+
+/// An entry whose loan has ended without an acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReturnedRow {
+    pub(crate) bytes: u32,
+    pub(crate) returns: u32,
+}
+
+/// A message in a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EntryValue {
+    /// The ordinary lane of the message.
+    pub(crate) home: u16,
+    /// How often the message had come back when the row was written.
+    pub(crate) returns: u32,
+    /// The [rights](Offer::rights) of members that may not get the message.
+    pub(crate) withheld_from: Vec<u64>,
+    pub(crate) message: Arc<Message>,
+}

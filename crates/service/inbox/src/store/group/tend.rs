@@ -1,0 +1,93 @@
+//! What the leader has a partition do without a client: absent members, expiry, and the rows of purged messages.
+
+use bifrust_storage::Direction;
+
+use super::{GroupReply, Work};
+use crate::SeatKey;
+use crate::schema::{EntryId, GROUP, GROUP_ENTRY};
+
+/// Rows that are deleted for each unit of the budget, because deleting needs no read.
+const DELETES_PER_UNIT: u64 = 2;
+
+impl Work<'_, '_> {
+    pub(super) fn tend(&mut self, lost: &[(SeatKey, u64)], ended: &[SeatKey]) -> GroupReply {
+        let lost = lost.iter().map(|(key, epoch)| (key, Some(*epoch)));
+        for (key, epoch) in lost.chain(ended.iter().map(|key| (key, None))) {
+            let number = self.queue.seat_numbers.get(key).copied();
+            let Some((number, seat)) =
+                number.and_then(|it| Some((it, &self.queue.seats.get(&it)?.row)))
+            else {
+                continue;
+            };
+            match (epoch, seat.connection) {
+                (Some(epoch), Some(_)) if epoch == seat.turn.epoch => {
+                    self.vacate(number, !seat.is_persistent)
+                }
+                (None, None) => self.vacate(number, true),
+                _ => {}
+            }
+        }
+        let lapses = self
+            .queue
+            .seats
+            .iter()
+            .filter_map(|(number, seat)| Some((*number, seat.row.lapses_ms?)));
+        for (seat, at_ms) in Vec::from_iter(lapses) {
+            if at_ms > self.now_ms {
+                self.plan(at_ms);
+            } else {
+                self.lapse(seat);
+            }
+        }
+        // First, so that members do not wait for a long cleanup.
+        self.lend();
+        for lane in Vec::from_iter(self.queue.lanes.keys().copied()) {
+            self.expire(lane);
+            self.delete_garbage(lane);
+        }
+        if self.queue.head.declared.is_deleted && self.has_budget() {
+            self.delete_rest();
+        }
+        GroupReply::Done
+    }
+
+    fn delete_garbage(&mut self, lane: u16) {
+        while let Some(&(first, end)) = self
+            .queue
+            .lanes
+            .get(&lane)
+            .and_then(|it| it.row.garbage.first())
+            && self.has_budget()
+        {
+            let next = end.min(first.saturating_add(self.budget as u64 * DELETES_PER_UNIT));
+            for id in (first..next).map(|number| EntryId { lane, number }) {
+                if !self.is_still_lent(id) {
+                    self.rows.delete(GROUP_ENTRY, self.queue.prefix.entry(id));
+                }
+            }
+            self.budget -= (next - first).div_ceil(DELETES_PER_UNIT) as usize;
+            let garbage = &mut self.queue.change_lane(lane).row.garbage;
+            garbage[0].0 = next;
+            garbage.retain(|(first, end)| first < end);
+        }
+    }
+
+    /// Deletes the records of publishers, and then the last rows of a deleted partition.
+    fn delete_rest(&mut self) {
+        let range = self.queue.prefix.all_seen();
+        let records = self
+            .rows
+            .range(GROUP, range.start(), range.end(), Direction::Forward);
+        for (key, _) in Vec::from_iter(records.take(self.budget)) {
+            self.rows.delete(GROUP, key);
+            self.spend(0);
+        }
+        if self.has_budget() {
+            for lane in self.queue.lanes.keys() {
+                self.rows.delete(GROUP, self.queue.prefix.lane(*lane));
+            }
+            self.rows.delete(GROUP, self.queue.prefix.head());
+            self.queue.is_gone = true;
+        }
+    }
+}

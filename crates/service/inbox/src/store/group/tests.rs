@@ -1,0 +1,514 @@
+mod model;
+
+use std::sync::Arc;
+
+use bifrust_dist::{Order, RoutingKey};
+use bifrust_kv::testing::Bed;
+use bifrust_model::{ClientId, Message, Qos, TenantNumber, TopicFilter};
+
+use super::*;
+use crate::schema::{GROUP, GROUP_ENTRY};
+use crate::store::tests::{connection, message};
+use crate::store::{Answer, Command, Keyed, Query, Reply, Store};
+use crate::{
+    Declaration, GroupSize, IdBlock, Leave, Offer, Outcomes, Purged, Report, SeatKey, SeatRef, Turn,
+};
+
+const DECLARATION: Declaration = Declaration {
+    messages: 100,
+    bytes: 1 << 20,
+    refuses_publishers: false,
+    order: Order::None,
+    partitions: 1,
+    max_inflight: None,
+    max_returns: None,
+};
+
+/// A partition on two replicas, of which the second forgets its memory before each command.
+struct Partition {
+    replicas: [Bed<Store>; 2],
+    now_ms: u64,
+    work_max: u32,
+    /// The effects that no test has taken yet.
+    effects: Vec<GroupEffect>,
+    serial: u64,
+}
+
+fn key() -> PartitionKey {
+    PartitionKey::first(
+        TenantNumber(7),
+        TopicFilter::new("$share/g/#".into()).unwrap(),
+    )
+}
+
+fn offer(seat: u64, credit: u16) -> Offer {
+    let ids = IdBlock { first: 16, len: 16 };
+    Offer {
+        credit,
+        bytes: 1 << 20,
+        ids,
+        qos: Qos::ExactlyOnce,
+        rights: seat,
+    }
+}
+
+fn done(loans: &[Loan]) -> Outcomes {
+    Outcomes {
+        done: loans.iter().map(|loan| loan.number).collect(),
+        ..Outcomes::default()
+    }
+}
+
+fn texts(loans: &[Loan]) -> Vec<&str> {
+    loans
+        .iter()
+        .map(|loan| str::from_utf8(&loan.message.payload).unwrap())
+        .collect()
+}
+
+impl Partition {
+    fn declared(declaration: Declaration) -> Self {
+        let replicas = [(); 2].map(|()| Bed::new(Store::default()));
+        let mut partition = Self {
+            replicas,
+            now_ms: 2_000,
+            work_max: 1_000,
+            effects: Vec::new(),
+            serial: 0,
+        };
+        assert_eq!(
+            partition.apply(Action::Declare {
+                declaration,
+                stamp: 1
+            }),
+            GroupReply::Done
+        );
+        partition
+    }
+
+    /// Applies a command, and checks that it has the same result on both replicas.
+    fn apply(&mut self, action: Action) -> GroupReply {
+        let command = Command::Group(Box::new(GroupCommand {
+            key: key(),
+            now_ms: self.now_ms,
+            work_max: self.work_max,
+            action,
+        }));
+        self.replicas[1].reopen();
+        let [one, other] = self
+            .replicas
+            .each_mut()
+            .map(|bed| bed.apply(command.clone()));
+        assert_eq!(one, other, "{command:?}");
+        for keyspace in [GROUP, GROUP_ENTRY] {
+            assert_eq!(
+                self.replicas[0].rows(keyspace),
+                self.replicas[1].rows(keyspace),
+                "{command:?}"
+            );
+        }
+        self.effects
+            .extend(one.1.into_iter().filter_map(|effect| match effect {
+                Effect::Group(effect) => Some(effect),
+                _ => None,
+            }));
+        match one.0 {
+            Reply::Group(reply) => reply,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn insert(&mut self, message: Arc<Message>, hash: u32) -> GroupReply {
+        self.apply(Action::Insert(GroupInsert {
+            message,
+            key: None,
+            hash,
+            is_beyond_quota: false,
+        }))
+    }
+
+    fn publish(&mut self, texts: &[&str], qos: Qos) {
+        for text in texts {
+            self.insert(message(text, qos), 0);
+        }
+    }
+
+    /// The sender of the next request from this connection of a session.
+    fn seat(&mut self, session: u64, epoch: u64) -> SeatRef {
+        self.serial += 1;
+        SeatRef {
+            key: SeatKey {
+                incarnation: session,
+                client: ClientId::new(&format!("m{session}")).unwrap(),
+            },
+            turn: Turn {
+                epoch,
+                serial: self.serial,
+            },
+        }
+    }
+
+    fn join(&mut self, session: u64, epoch: u64) -> SeatReply {
+        let (seat, connection) = (self.seat(session, epoch), connection(1, session as u32));
+        match self.apply(Action::Join {
+            seat,
+            connection,
+            is_persistent: true,
+        }) {
+            GroupReply::Seat(reply) => reply,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Reports for the first connection of a session. Returns its new loans.
+    fn report(&mut self, session: u64, credit: u16, outcomes: Outcomes) -> Vec<Loan> {
+        let seat = self.seat(session, 1);
+        let report = Report {
+            outcomes,
+            offer: Some(offer(session, credit)),
+            ..Report::default()
+        };
+        self.apply(Action::Report { seat, report });
+        self.lent(session)
+    }
+
+    fn member(&mut self, session: u64, credit: u16) -> Vec<Loan> {
+        self.join(session, 1);
+        self.report(session, credit, Outcomes::default())
+    }
+
+    fn leave(&mut self, session: u64, ends_session: bool) {
+        let (seat, leave) = (
+            self.seat(session, 1),
+            Leave {
+                ends_session,
+                ..Leave::default()
+            },
+        );
+        self.apply(Action::Leave { seat, leave });
+    }
+
+    /// Takes the loans that were pushed to a session.
+    fn lent(&mut self, session: u64) -> Vec<Loan> {
+        let is_own = |effect: &mut GroupEffect| matches!(effect, GroupEffect::Lent(push) if u64::from(push.to.slot) == session);
+        let loans = |effect| match effect {
+            GroupEffect::Lent(push) => push.loans,
+            _ => Vec::new(),
+        };
+        self.effects
+            .extract_if(.., is_own)
+            .flat_map(loans)
+            .collect()
+    }
+
+    fn dropped(&self, wanted: Cause) -> u64 {
+        let count = |effect: &GroupEffect| match effect {
+            GroupEffect::Dropped { cause, count, .. } if *cause == wanted => *count,
+            _ => 0,
+        };
+        self.effects.iter().map(count).sum()
+    }
+
+    /// Lets time pass, and sends the commands that the partition asks for, as its leader does.
+    fn pass(&mut self, ms: u64) {
+        self.now_ms += ms;
+        loop {
+            self.effects
+                .retain(|effect| !matches!(effect, GroupEffect::TendDue { .. }));
+            self.apply(Action::Tend {
+                lost: Vec::new(),
+                ended: Vec::new(),
+            });
+            if !self.is_due() {
+                return;
+            }
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.effects.iter().any(
+            |effect| matches!(effect, GroupEffect::TendDue { at_ms, .. } if *at_ms <= self.now_ms),
+        )
+    }
+
+    fn size(&self) -> GroupSize {
+        match self.replicas[0].query(Query::Group(GroupQuery::State {
+            key: key(),
+            counts_loans: true,
+        })) {
+            Answer::Group(GroupAnswer::State(Some(state))) => state.size,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn members_with_equal_loads_take_turns_and_a_busy_one_waits() {
+    let mut partition = Partition::declared(DECLARATION);
+    for session in 1..=3 {
+        partition.member(session, 4);
+    }
+    partition.publish(&["a", "b", "c"], Qos::AtLeastOnce);
+    for (session, text) in [(2, "b"), (3, "c")] {
+        let loans = partition.lent(session);
+        assert_eq!(texts(&loans), [text]);
+        partition.report(session, 4, done(&loans));
+    }
+    partition.publish(&["d", "e"], Qos::AtLeastOnce);
+    assert_eq!(
+        [1, 2, 3].map(|it| texts(&partition.lent(it)).concat()),
+        ["a", "d", "e"]
+    );
+}
+
+#[test]
+fn an_absent_member_keeps_qos_1_for_ten_seconds_and_qos_2_until_its_session_ends() {
+    let mut partition = Partition::declared(DECLARATION);
+    partition.publish(&["once"], Qos::ExactlyOnce);
+    partition.publish(&["at least"], Qos::AtLeastOnce);
+    assert_eq!(partition.member(1, 2).len(), 2);
+    partition.member(2, 2);
+    partition.leave(1, false);
+    partition.pass(9_999);
+    assert_eq!(partition.lent(2), []);
+    partition.pass(1);
+    assert_eq!(texts(&partition.lent(2)), ["at least"]);
+    partition.pass(1 << 40);
+    assert_eq!(partition.dropped(Cause::Unfinished), 0);
+    let ended = vec![partition.seat(1, 1).key];
+    partition.apply(Action::Tend {
+        lost: Vec::new(),
+        ended,
+    });
+    assert_eq!(
+        (partition.lent(2), partition.dropped(Cause::Unfinished)),
+        (Vec::new(), 1)
+    );
+}
+
+#[test]
+fn a_late_request_of_an_earlier_connection_changes_nothing() {
+    let mut partition = Partition::declared(DECLARATION);
+    partition.publish(&["a"], Qos::ExactlyOnce);
+    let loans = partition.member(1, 1);
+    let SeatReply::Joined { earlier, .. } = partition.join(1, 2) else {
+        panic!("the newer connection has no seat");
+    };
+    assert_eq!(earlier[0].packet_id, loans[0].packet_id);
+    let rows = partition.replicas[0].rows(GROUP);
+    assert_eq!(partition.join(1, 1), SeatReply::Fenced);
+    partition.report(1, 1, done(&loans));
+    partition.leave(1, true);
+    assert_eq!(partition.replicas[0].rows(GROUP), rows);
+}
+
+#[test]
+fn a_repeated_qos_2_publish_and_a_repeated_will_are_stored_once() {
+    let mut partition = Partition::declared(DECLARATION);
+    let publish = RoutingKey {
+        session: 5,
+        packet_id: 1,
+        generation: 3,
+    };
+    for key in [
+        publish,
+        RoutingKey::of_will(9),
+        publish,
+        RoutingKey::of_will(9),
+    ] {
+        let (message, key) = (
+            message("a", Qos::ExactlyOnce),
+            Some(Keyed { key, floor: 0 }),
+        );
+        partition.apply(Action::Insert(GroupInsert {
+            message,
+            key,
+            hash: 0,
+            is_beyond_quota: false,
+        }));
+    }
+    assert_eq!(partition.size().waiting, 2);
+}
+
+#[test]
+fn a_message_that_comes_back_too_often_is_set_aside_until_it_is_requeued() {
+    let mut partition = Partition::declared(Declaration {
+        max_returns: Some(2),
+        ..DECLARATION
+    });
+    partition.publish(&["poison"], Qos::AtLeastOnce);
+    for session in 1..=3 {
+        assert_eq!(texts(&partition.member(session, 1)), ["poison"]);
+        partition.leave(session, true);
+    }
+    assert_eq!(partition.member(4, 1), []);
+    assert_eq!(
+        (partition.size().set_aside, partition.size().oldest_ms),
+        (1, None)
+    );
+    let requeued = partition.apply(Action::Requeue {
+        from: 0,
+        before: u64::MAX,
+    });
+    assert_eq!(
+        requeued,
+        GroupReply::Counted {
+            messages: 1,
+            more: false
+        }
+    );
+    assert_eq!(texts(&partition.lent(4)), ["poison"]);
+}
+
+#[test]
+fn a_full_queue_drops_expired_then_withheld_and_only_then_new_messages() {
+    let mut partition = Partition::declared(Declaration {
+        messages: 3,
+        ..DECLARATION
+    });
+    partition.publish(&["forbidden"], Qos::AtLeastOnce);
+    let withheld = done(&partition.member(1, 1)).done;
+    partition.report(
+        1,
+        0,
+        Outcomes {
+            withheld,
+            ..Outcomes::default()
+        },
+    );
+    partition.insert(
+        Arc::new(Message {
+            expiry_seconds: Some(5),
+            ..Message::clone(&message("brief", Qos::AtLeastOnce))
+        }),
+        0,
+    );
+    partition.publish(&["a"], Qos::AtLeastOnce);
+    partition.now_ms += 10_000;
+    let causes = |partition: &Partition| {
+        [Cause::Expired, Cause::Displaced, Cause::Full].map(|it| partition.dropped(it))
+    };
+    for (text, dropped) in [("b", [1, 0, 0]), ("c", [1, 1, 0]), ("d", [1, 1, 1])] {
+        partition.publish(&[text], Qos::AtLeastOnce);
+        assert_eq!(causes(&partition), dropped);
+    }
+    assert_eq!(texts(&partition.member(2, 9)), ["a", "b", "c"]);
+}
+
+#[test]
+fn a_queue_that_refuses_publishers_stores_what_was_already_under_way() {
+    let mut partition = Partition::declared(Declaration {
+        messages: 2,
+        refuses_publishers: true,
+        ..DECLARATION
+    });
+    let replies = ["a", "b", "c"].map(|text| partition.insert(message(text, Qos::AtLeastOnce), 0));
+    assert_eq!(
+        replies,
+        [GroupReply::Done, GroupReply::Full, GroupReply::Full]
+    );
+    assert_eq!(partition.size().waiting, 3);
+}
+
+#[test]
+fn the_lanes_of_a_stuck_member_leave_room_for_the_others() {
+    let mut partition = Partition::declared(Declaration {
+        messages: 20,
+        order: Order::Topic,
+        ..DECLARATION
+    });
+    partition.member(1, 0);
+    partition.member(2, 8);
+    let mut delivered = 0;
+    for hash in 0..200 {
+        partition.insert(message("a", Qos::AtLeastOnce), hash);
+        let loans = partition.lent(2);
+        delivered += loans.len() as u64;
+        partition.report(2, 8, done(&loans));
+    }
+    assert!(delivered > 70, "{delivered}");
+    assert_eq!(
+        (partition.size().waiting, partition.dropped(Cause::Full)),
+        (20, 180 - delivered)
+    );
+}
+
+#[test]
+fn a_purge_and_a_deletion_take_effect_at_once_and_delete_their_rows_in_steps() {
+    let mut partition = Partition::declared(DECLARATION);
+    partition.publish(&["a"; 50], Qos::AtLeastOnce);
+    let loans = partition.member(1, 2);
+    partition.work_max = 3;
+    let purged = partition.apply(Action::Purge(Purged::Waiting));
+    assert_eq!(
+        purged,
+        GroupReply::Counted {
+            messages: 48,
+            more: false
+        }
+    );
+    assert_eq!(partition.replicas[0].rows(GROUP_ENTRY).len(), 50);
+    assert_eq!(partition.report(1, 2, done(&loans[..1])), []);
+    partition.pass(0);
+    assert_eq!(partition.replicas[0].rows(GROUP_ENTRY).len(), 1);
+    partition.publish(&["b"; 20], Qos::AtLeastOnce);
+    partition.apply(Action::Delete { stamp: 2 });
+    assert_eq!(
+        (partition.dropped(Cause::Deleted), partition.join(1, 2)),
+        (21, SeatReply::Gone)
+    );
+    partition.pass(0);
+    assert_eq!(
+        [GROUP, GROUP_ENTRY].map(|it| partition.replicas[0].rows(it).len()),
+        [0, 0]
+    );
+}
+
+#[test]
+fn only_a_queue_without_an_order_gets_more_partitions() {
+    let ordered = Declaration {
+        order: Order::Publisher,
+        partitions: 2,
+        ..DECLARATION
+    };
+    let unordered = Declaration {
+        partitions: 2,
+        ..DECLARATION
+    };
+    for (before, after, reply) in [
+        (
+            ordered,
+            Declaration {
+                messages: 5,
+                ..ordered
+            },
+            GroupReply::Done,
+        ),
+        (
+            unordered,
+            Declaration {
+                partitions: 3,
+                ..unordered
+            },
+            GroupReply::Done,
+        ),
+        (unordered, DECLARATION, GroupReply::Refused),
+        (
+            ordered,
+            Declaration {
+                partitions: 3,
+                ..ordered
+            },
+            GroupReply::Refused,
+        ),
+        (unordered, ordered, GroupReply::Refused),
+    ] {
+        assert_eq!(
+            Partition::declared(before).apply(Action::Declare {
+                declaration: after,
+                stamp: 2
+            }),
+            reply
+        );
+    }
+}

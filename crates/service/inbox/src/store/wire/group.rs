@@ -1,0 +1,173 @@
+//! The encodings of the rows, commands and queries of groups' queues, and of the loans that leaders push.
+
+use bifrust_dist::Order;
+use bifrust_model::Qos;
+use bifrust_model::record::RecordError;
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::field::{Field, by_kind, in_order};
+use super::{decode, encode};
+use crate::schema::{EntryId, Reader, message_len};
+use crate::store::group::{
+    Action, Declared, EntryValue, GroupAnswer, GroupCommand, GroupInsert, GroupQuery, GroupReply,
+    HeadRow, LaneRow, LoanRow, PartitionState, ReturnedRow, SeatRow, SeatState,
+};
+use crate::{
+    AsideMessage, AsidePosition, Declaration, EarlierLoan, GroupSize, IdBlock, Leave, Loan,
+    LoanPush, Offer, Outcomes, PartitionKey, Purged, Report, SeatKey, SeatRef, SeatReply, Turn,
+};
+
+const ROW_VERSION: u8 = 1;
+
+/// A frame with the pushes of sessions has version 1.
+const LOANS_VERSION: u8 = 2;
+
+/// Estimated size of a row or a loan without its message, in bytes.
+const FIELDS_BYTES: usize = 64;
+
+/// A row of a partition.
+pub(crate) trait Row: Sized {
+    fn to_row(&self) -> Bytes;
+    fn from_row(row: Bytes) -> Result<Self, RecordError>;
+}
+
+macro_rules! rows {
+    ($($name:ty => $size:expr,)+) => {$(
+        impl Row for $name {
+            fn to_row(&self) -> Bytes {
+                let size: fn(&Self) -> usize = $size;
+                encode(ROW_VERSION, self, size(self))
+            }
+
+            fn from_row(row: Bytes) -> Result<Self, RecordError> {
+                decode(ROW_VERSION, row)
+            }
+        }
+    )+};
+}
+
+rows! {
+    HeadRow => |_| 2 * FIELDS_BYTES,
+    LaneRow => |_| FIELDS_BYTES,
+    SeatRow => |_| 2 * FIELDS_BYTES,
+    LoanRow => |_| FIELDS_BYTES / 2,
+    ReturnedRow => |_| FIELDS_BYTES / 4,
+    EntryValue => |it| FIELDS_BYTES / 4 + message_len(&it.message),
+}
+
+/// Encodes loans for the connections of another node.
+pub(crate) fn encode_loans(pushes: &Vec<LoanPush>) -> Bytes {
+    let loans = pushes.iter().flat_map(|push| &push.loans);
+    let bytes: usize = loans
+        .map(|loan| FIELDS_BYTES + message_len(&loan.message))
+        .sum();
+    encode(
+        LOANS_VERSION,
+        pushes,
+        bytes + 2 * FIELDS_BYTES * pushes.len(),
+    )
+}
+
+/// Decodes the result of [`encode_loans`]; `None` for a frame of another kind.
+pub(crate) fn decode_loans(frame: &Bytes) -> Option<Result<Vec<LoanPush>, RecordError>> {
+    (frame.first() == Some(&LOANS_VERSION)).then(|| decode(LOANS_VERSION, frame.clone()))
+}
+
+in_order! {
+    PartitionKey { tenant, filter, number }
+    Declaration { messages, bytes, refuses_publishers, order, partitions, max_inflight, max_returns }
+    Declared { declaration, created, changed, is_deleted }
+    HeadRow { declared, messages, bytes, lent, returned, first_loan, next_loan, next_seat, last_seat, new_publishers }
+    LaneRow { first, next, messages, bytes, published_ms, expires_ms, last_loan, preferred, garbage }
+    SeatRow { key, turn, connection, is_persistent, offer, first_own_loan, withheld_from, lapses_ms }
+    LoanRow { seat, entry, packet_id, qos, bytes, returns, is_received, holds_lane }
+    ReturnedRow { bytes, returns }
+    EntryValue { home, returns, withheld_from, message }
+    EntryId { lane, number }
+    SeatKey { incarnation, client }
+    Turn { epoch, serial }
+    SeatRef { key, turn }
+    IdBlock { first, len }
+    Offer { credit, bytes, ids, qos, rights }
+    Outcomes { received, done, withheld }
+    Report { outcomes, offer, recall_from, push_after }
+    Leave { outcomes, recall_from, ends_session }
+    EarlierLoan { number, packet_id, is_received }
+    Loan { number, previous, packet_id, qos, message }
+    LoanPush { partition, to, epoch, loans, has_backlog }
+    GroupCommand { key, now_ms, work_max, action }
+    GroupInsert { message, key, hash, is_beyond_quota }
+    GroupSize { waiting, lent, withheld, set_aside, bytes, oldest_ms }
+    PartitionState { declared, size, seats, due_ms, set_aside_end }
+    SeatState { row, loans }
+    AsidePosition { partition, number }
+    AsideMessage { position, returns, message }
+}
+
+by_kind! {
+    Action, "action on a group" {
+        1 => Declare { declaration, stamp }
+        2 => Delete { stamp }
+        3 => Follow(declared)
+        4 => Insert(insert)
+        5 => Join { seat, connection, is_persistent }
+        6 => Report { seat, report }
+        7 => Leave { seat, leave }
+        8 => Tend { lost, ended }
+        9 => Purge(which)
+        10 => Requeue { from, before }
+        11 => Forget(records)
+    }
+    Purged, "kind of purge" {
+        1 => Waiting
+        2 => SetAside
+    }
+    GroupReply, "reply of a group" {
+        1 => Done
+        2 => Missing
+        3 => Refused
+        4 => Full
+        5 => Seat(reply)
+        6 => Counted { messages, more }
+    }
+    SeatReply, "reply for a seat" {
+        1 => Joined { earlier, next_loan }
+        2 => Reported { last_loan, next_loan }
+        3 => Gone
+        4 => Fenced
+    }
+    GroupQuery, "query about a group" {
+        1 => Head(key)
+        2 => State { key, counts_loans }
+        3 => Partitions { from, until }
+        4 => SetAside { key, from, limit }
+        5 => Records { key, after }
+    }
+    GroupAnswer, "answer about a group" {
+        1 => Head(head)
+        2 => State(state)
+        3 => Partitions { found, next }
+        4 => SetAside(messages)
+        5 => Records(records)
+    }
+}
+
+impl Field for Qos {
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u8(self.level());
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        Self::from_level(from.u8()?).ok_or(RecordError::Invalid("QoS"))
+    }
+}
+
+impl Field for Order {
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u8(self.number());
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        Self::of_number(from.u8()?).ok_or(RecordError::Invalid("order"))
+    }
+}
