@@ -28,6 +28,7 @@ mod dashboard;
 mod entry;
 mod explain;
 mod features;
+mod groups;
 mod keys;
 mod lifted_limits;
 mod listeners;
@@ -85,6 +86,7 @@ pub(crate) fn routes() -> Routes {
         dashboard::routes(),
         explain::routes(),
         features::routes(),
+        groups::routes(),
         restore::routes(),
         keys::routes(),
         listeners::routes(),

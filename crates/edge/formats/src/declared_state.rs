@@ -16,7 +16,7 @@ use crate::fields::{
     Scram, Settings, Table, Tenant, Time, UserName, Weight,
 };
 use crate::plans::{self, fields_of};
-use crate::types::{PlanFields, Role, WrittenLimit};
+use crate::types::{GroupFields, PlanFields, Role, WrittenLimit};
 
 /// The objects of one kind, by name.
 pub type Objects = Table<String, Fields>;
@@ -119,6 +119,10 @@ pub struct DeclaredTenant {
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, TopicRoleFields>)]
     pub roles: Objects,
+    /// Declared groups by their filter.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, GroupFields>)]
+    pub groups: Table<String, GroupFields>,
 }
 
 /// A user with its topic rules.
@@ -189,7 +193,7 @@ impl PlacementRoles {
 }
 
 impl DeclaredState {
-    /// Everything in the registry.
+    /// Everything in the registry. Groups are not stored there.
     pub fn of(registry: &Registry) -> Self {
         let tenants = registry.tenants(None, usize::MAX).into_iter();
         let tenants = tenants.map(|tenant| {
@@ -211,6 +215,7 @@ impl DeclaredState {
                 sinks: own(Kind::Sink),
                 bans: own(Kind::Ban),
                 roles: own(Kind::Role),
+                groups: Table::default(),
                 users: users(registry, &tenant.name),
                 keys: keys(registry, Some(&tenant.name)),
             };

@@ -24,6 +24,7 @@ pub mod clients;
 pub mod cluster;
 pub mod dashboard;
 pub mod error;
+pub mod groups;
 pub mod metrics;
 pub mod node_names;
 pub mod nodes;

@@ -1,5 +1,6 @@
 //! The metrics of a node and of its tenants.
 
+mod groups;
 pub mod meters;
 pub mod process;
 pub mod scrape;

@@ -175,6 +175,8 @@ pub(crate) enum Command {
     Client(manage::clients::Arguments),
     /// List, add and remove the subscriptions of clients
     Subscription(manage::subscription::Arguments),
+    /// Declare consumer groups with a queue of their own, and see what waits in them
+    Group(manage::group::Arguments),
     /// List, read, store and delete retained messages
     Retained(manage::retained::Arguments),
     /// Watch what happens to one client or topic, on all nodes

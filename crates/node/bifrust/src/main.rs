@@ -85,6 +85,7 @@ fn main() -> ExitCode {
         },
         Command::Client(arguments) => manage::clients::run(&arguments),
         Command::Subscription(arguments) => manage::subscription::run(&arguments),
+        Command::Group(arguments) => manage::group::run(&arguments),
         Command::Retained(arguments) => manage::retained::run(&arguments),
         Command::Trace(arguments) => manage::trace::run(&arguments),
         Command::Explain(arguments) => manage::explain::run(&arguments),

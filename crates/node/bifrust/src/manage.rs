@@ -16,6 +16,7 @@ pub(crate) mod console;
 pub(crate) mod context;
 pub(crate) mod dashboard;
 pub(crate) mod explain;
+pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod key;
 pub(crate) mod object;

@@ -168,7 +168,7 @@ fn left_out(restored: &RestoredTenant) -> Vec<String> {
             restored.messages_left_out,
             "queued message",
             "the queues are full (SessionInboxSize, SessionInboxBytes) or take no QoS 0 \
-             (QoS0OfflineQueue)",
+             (QoS0OfflineQueue), or their group is declared already",
         ),
         (
             restored.retained_newer,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey, Then};
 use bifrust_inbox::{Will, WillClaim, WillSender};
-use bifrust_model::{ClientId, Tenant};
+use bifrust_model::Tenant;
 
 /// A callback target, read without a lock, that can be removed.
 #[derive(Default)]
@@ -44,15 +44,15 @@ impl Deliverer for Bridge<dyn Deliverer> {
             .is_some_and(|target| target.admits())
     }
 
-    fn full_session(
+    fn full_receiver(
         &self,
         publication: &Publication,
         matched: &Matched,
         picks: &[Pick],
-    ) -> Option<ClientId> {
+    ) -> Option<String> {
         (*self.0.load())
             .as_ref()?
-            .full_session(publication, matched, picks)
+            .full_receiver(publication, matched, picks)
     }
 }
 

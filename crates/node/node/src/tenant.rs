@@ -11,6 +11,7 @@
 //! disconnects. So ranges, leases and routes stay correct, and other nodes need not know of restores.
 
 mod backup;
+mod group;
 mod intake;
 mod selection;
 mod session;
@@ -23,7 +24,8 @@ pub(crate) use intake::{Intake, Services};
 pub use selection::{SelectError, Selection};
 
 /// Rows of a tenant on their way to the node. Each session is followed by its messages of QoS 1 and 2, its
-/// subscriptions, and its messages of QoS 0, which can continue in the next piece.
+/// subscriptions, and its messages of QoS 0, which can continue in the next piece. The partitions of groups come last,
+/// each followed by its messages.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Piece {
     #[prost(message, repeated, tag = "1")]
@@ -35,7 +37,7 @@ struct Piece {
 struct Row {
     #[prost(enumeration = "Kind", tag = "1")]
     kind: i32,
-    /// The client identifier of a session, or the filter of a subscription.
+    /// The client identifier of a session, the filter of a subscription, or the key of a partition.
     #[prost(bytes = "bytes", tag = "2")]
     name: Bytes,
     /// The row's value.
@@ -51,4 +53,6 @@ enum Kind {
     Session = 2,
     Message = 3,
     Subscription = 4,
+    Partition = 5,
+    GroupMessage = 6,
 }

@@ -3,7 +3,7 @@
 import { call } from "../api.js";
 import { h } from "../dom.js";
 import { unlessTurnedOn } from "../features.js";
-import { count, counted } from "../format.js";
+import { count, counted, duration } from "../format.js";
 import { live } from "../live.js";
 import { nodeLabel } from "../names.js";
 import {
@@ -49,10 +49,33 @@ function groupCard(view, { filter, members, queued_messages: backlog }) {
   );
 }
 
+/** @param {Schemas["Group"][]} groups */
+function declaredCard(groups) {
+  return card(
+    "Declared groups",
+    table(groups, [
+      ["Group", (it) => name(it.filter), "text"],
+      ["Waiting", (it) => count(it.waiting), "number"],
+      ["Lent", (it) => count(it.lent), "number"],
+      ["Withheld", (it) => count(it.withheld), "number"],
+      ["Set aside", (it) => count(it.set_aside), "number"],
+      ["Oldest message", (it) => (it.waiting + it.lent ? duration(it.oldest_age_seconds) : name(null)), "number"],
+      ["Connected members", (it) => count(it.connected_members), "number"],
+    ]),
+  );
+}
+
 /** @param {View} view */
 export function render(view) {
   const query = { after: view.get("after") || undefined };
-  const load = () => call("get", "/v1/tenants/{tenant}/shared-groups", { path: { tenant: view.tenant }, query });
+  const path = { tenant: view.tenant };
+  const load = async () => {
+    const [page, declared] = await Promise.all([
+      call("get", "/v1/tenants/{tenant}/shared-groups", { path, query }),
+      call("get", "/v1/tenants/{tenant}/groups", { path, query: { limit: 1000 } }),
+    ]);
+    return { ...page, declared: declared.items };
+  };
   const advice = [
     "Let several consumers subscribe to ",
     name("$share/GROUP/FILTER"),
@@ -66,9 +89,10 @@ export function render(view) {
       "Consumers that share the messages of a filter. A member's queue also has those of its other subscriptions.",
     ),
     unlessTurnedOn(view, "shared_subscriptions"),
-    live(view, REFRESH_SECONDS, load, ({ items, next, missing_nodes }) => [
+    live(view, REFRESH_SECONDS, load, ({ items, next, missing_nodes, declared }) => [
       incomplete(missing_nodes),
-      items.length ? items.map((it) => groupCard(view, it)) : card(null, nothing(next)),
+      declared.length ? declaredCard(declared) : null,
+      items.length || declared.length ? items.map((it) => groupCard(view, it)) : card(null, nothing(next)),
       pager(view, "groups", next),
     ]),
   ];

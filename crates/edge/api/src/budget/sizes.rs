@@ -41,6 +41,12 @@ const READS: &[(&str, usize)] = &[
         MIB,
     ),
     ("/v1/tenants/{tenant}/shared-groups", MIB),
+    ("/v1/tenants/{tenant}/groups", MIB),
+    ("/v1/tenants/{tenant}/groups/{filter}/set-aside", 4 * MIB),
+    (
+        "/v1/tenants/{tenant}/groups/{filter}/set-aside/{id}",
+        4 * MIB,
+    ),
     ("/v1/tenants/{tenant}/traces/{id}/entries", MIB),
     ("/v1/users", MIB),
     ("/v1/tenants/{tenant}/users", MIB),

@@ -32,7 +32,12 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(list_queued_messages))
 }
 
-fn queued_message_of(message: &Message, qos: Qos, stored: bool, clock: &Clock) -> QueuedMessage {
+pub(super) fn queued_message_of(
+    message: &Message,
+    qos: Qos,
+    stored: bool,
+    clock: &Clock,
+) -> QueuedMessage {
     let name = |text: &str| text[..text.floor_char_boundary(NAME_BYTES)].to_owned();
     let payload_bytes = message.payload.len();
     let start = whole(

@@ -1,6 +1,7 @@
 //! The registry as one document: read it, compare it with a file, make it equal to the file.
 
 mod comparison;
+mod groups;
 mod rights;
 
 use axum::extract::{FromRequest as _, Request, State};
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
 
+use self::groups::GroupChange;
 use self::rights::Namesakes;
 use super::preview::unless_empty;
 use crate::extract::{Body, Query, Running};
@@ -46,7 +48,7 @@ pub(super) fn routes() -> Routes {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Options {
-    /// Also remove what the document does not name. That includes tenants, with their sessions and messages.
+    /// Also remove what the document does not name. That includes tenants and groups, with their messages.
     #[serde(default)]
     prune: bool,
 }
@@ -59,7 +61,13 @@ struct Options {
 async fn get_state(Running(broker): Running) -> Result<impl IntoResponse, Problem> {
     let (_permit, registry) = (permit().await?, broker.services.registry.clone());
     registry::catch_up(&registry).await?;
-    json(move || DeclaredState::of(&registry)).await
+    let groups = groups::read(&broker).await?;
+    json(move || {
+        let mut state = DeclaredState::of(&registry);
+        groups::add_to(&mut state, &groups);
+        state
+    })
+    .await
 }
 
 /// Show what applying a document would change
@@ -75,7 +83,7 @@ async fn diff_state(
 ) -> Result<impl IntoResponse, Problem> {
     let _permit = permit().await?;
     let Body(body) = Body::from_request(request, &api).await?;
-    let (changes, namesakes) = changes(&broker, body, options).await?;
+    let (changes, namesakes, groups) = changes(&broker, body, options).await?;
     let (users, registry) = (Users::of(&broker), broker.services.registry.clone());
     let compared = aside(move || {
         (
@@ -86,7 +94,7 @@ async fn diff_state(
     });
     let (preview, changes, namesakes) = compared.await?;
     let effect = unless_empty(preview.with_clients(&broker).await);
-    differences(&broker, changes, namesakes, effect).await
+    differences(&broker, (changes, groups), namesakes, effect).await
 }
 
 /// Apply a document to the registry
@@ -104,7 +112,7 @@ async fn apply_state(
 ) -> Result<impl IntoResponse, Problem> {
     let (_permit, registry) = (permit().await?, &broker.services.registry);
     let Body(body) = Body::from_request(request, &api).await?;
-    let (changes, namesakes) = changes(&broker, body, options).await?;
+    let (changes, namesakes, groups) = changes(&broker, body, options).await?;
     super::objects::key_files::check(&broker, &changes).await?;
     let now = Time::now();
     caller.confirm(registry, now)?;
@@ -119,38 +127,55 @@ async fn apply_state(
             caller.name
         )));
     }
-    let (mut made, all) = (0, changes.len());
+    let (mut made, all) = (0, changes.len() + groups.len());
+    let stopped = |Problem { status, detail }, made| {
+        Problem::new(
+            status,
+            format!("{detail} ({made} of {all} changes were made before)"),
+        )
+    };
     for some in steps(&changes) {
-        if let Err(error) =
-            registry::commit(bifrust_registry::Author::Operator, registry, some.to_vec()).await
-        {
-            let Problem { status, detail } = error.into();
-
-            let detail = format!("{detail} ({made} of {all} changes were made before)");
-            return Err(Problem::new(status, detail));
-        }
+        let committed =
+            registry::commit(bifrust_registry::Author::Operator, registry, some.to_vec());
+        committed
+            .await
+            .map_err(|error| stopped(error.into(), made))?;
         made += some.len();
     }
-    differences(&broker, changes, namesakes, None).await
+    for group in &groups {
+        group
+            .make(&broker)
+            .await
+            .map_err(|problem| stopped(problem, made))?;
+        made += 1;
+    }
+    differences(&broker, (changes, groups), namesakes, None).await
 }
 
-/// The changes that make the registry as the document says.
+/// The changes that make the registry and the groups as the document says.
 async fn changes(
     broker: &Broker,
     body: Bytes,
     options: Options,
-) -> Result<(Vec<Change>, Namesakes), Problem> {
+) -> Result<(Vec<Change>, Namesakes, Vec<GroupChange>), Problem> {
     let (registry, objects) = (broker.services.registry.clone(), broker.objects.clone());
     registry::catch_up(&registry).await?;
     let prunes = options.prune;
     let planned = aside(move || {
         let source = Source::decode(body.into())?;
-        let changes = comparison::changes(&source.parse()?, &registry, &objects, prunes);
+        let state = source.parse()?;
+        let changes = comparison::changes(&state, &registry, &objects, prunes);
         changes
             .map_err(|mistake| source.locate(&mistake))
-            .map(|it| (it, source))
+            .map(|it| (it, state, source))
     });
-    let ((mut changes, urls), source) = planned.await?.map_err(Problem::invalid)?;
+    let ((mut changes, urls), state, source) = planned.await?.map_err(Problem::invalid)?;
+    let declared = match groups::are_concerned(&state, prunes) {
+        true => groups::read(broker).await?,
+        false => groups::Declarations::new(),
+    };
+    let groups = aside(move || groups::changes(&state, declared, prunes)).await?;
+    let groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
     let namesakes = Namesakes::of(&broker.nodes, &changes).await?;
     (namesakes.pass_on_rules(&mut changes, prunes))
         .map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
@@ -181,13 +206,13 @@ async fn changes(
         .next()
     {
         Some(mistake) => Err(Problem::invalid(source.locate(&mistake))),
-        None => Ok((changes, namesakes)),
+        None => Ok((changes, namesakes, groups)),
     }
 }
 
 async fn differences(
     broker: &Broker,
-    changes: Vec<Change>,
+    (changes, groups): (Vec<Change>, Vec<GroupChange>),
     namesakes: Namesakes,
     effect: Option<RightsEffect>,
 ) -> Result<impl IntoResponse + use<>, Problem> {
@@ -196,7 +221,9 @@ async fn differences(
         let all = changes.iter().zip(namesakes.warnings(&changes, &registry));
         let items = all.map(|(change, warnings)| difference_of(change, warnings));
         DifferenceList {
-            items: items.collect(),
+            items: items
+                .chain(groups.iter().map(GroupChange::difference))
+                .collect(),
             effect,
         }
     })

@@ -4,10 +4,13 @@ use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifrust_formats::paging::Paging;
+use bifrust_inbox::DeclaredGroup;
 use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
 use bifrust_management::clients::{self, Change, Outcome, Position, Target};
+use bifrust_management::groups;
 use bifrust_management::parse::{client_id, topic_filter};
-use bifrust_model::{ClientId, Qos, RetainHandling, SubscriptionOptions};
+use bifrust_model::{ClientId, Qos, RetainHandling, SubscriptionOptions, TenantNumber};
 use bifrust_mqtt::origin;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -169,8 +172,30 @@ async fn list_shared_groups(
         group.members.push(member);
         items.push(group);
     }
+    if !items.is_empty() {
+        add_declared_queues(&broker, tenant, &mut items).await?;
+    }
     let next = members.next.map(|next| URL_SAFE_NO_PAD.encode(next));
     Ok(Json(ClusterPage::new(items, next, &members.missing)))
+}
+
+/// Adds what waits in the queues of the groups that are declared.
+async fn add_declared_queues(
+    broker: &Broker,
+    tenant: TenantNumber,
+    items: &mut [SharedGroup],
+) -> Result<(), Problem> {
+    for DeclaredGroup { filter, .. } in groups::list(broker, Some(tenant)).await? {
+        if let Some(item) = items.iter_mut().find(|it| it.filter == filter.as_str()) {
+            let size = groups::call(&filter, |done| {
+                broker.services.inbox.group(tenant, filter.clone(), done)
+            })
+            .await?
+            .size;
+            item.queued_messages += size.waiting + size.withheld;
+        }
+    }
+    Ok(())
 }
 
 /// List the subscriptions of a client

@@ -216,6 +216,8 @@ pub struct NodeState {
     pub connections: usize,
     /// Resident memory of its process.
     pub memory_bytes: Option<u64>,
+    /// Age of the oldest message in the long session queues that it leads; null if it leads none.
+    pub oldest_queued_seconds: Option<u64>,
 }
 
 /// The rows of one service between two keys.

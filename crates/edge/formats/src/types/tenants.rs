@@ -232,7 +232,7 @@ pub struct DifferenceList {
 pub struct Difference {
     /// `create`, `change` or `delete`.
     pub action: String,
-    /// `tenant`, `user`, `key`, `placement`, `plan`, `host`, `authority`, `method`, `chain`, `sink` or `ban`.
+    /// `tenant`, `user`, `key`, `placement`, `plan`, `host`, `authority`, `method`, `chain`, `sink`, `ban`, `role` or `group`.
     pub kind: String,
     /// The tenant that owns the item; null for the cluster.
     pub tenant: Option<String>,

@@ -81,6 +81,7 @@ async fn find(
 ) -> Result<(Found, Option<(NodeId, NoAnswer)>), Error> {
     let mut found = Found::default();
     let connection = match member {
+        MemberId::Queue(_) => None,
         MemberId::Live(live) => Some(ConnectionRef {
             node: live.node,
             shard: live.shard,

@@ -64,7 +64,7 @@ fn clients_of(matched: &Matched) -> impl Iterator<Item = &ClientId> {
     let members = matched.groups.iter().flat_map(|group| &group.members);
     let members = members.filter_map(|member| match &member.id {
         MemberId::Inbox { client, .. } => Some(client),
-        MemberId::Live(_) => None,
+        MemberId::Live(_) | MemberId::Queue(_) => None,
     });
     (matched.inboxes.iter().map(|inbox| &inbox.client)).chain(members)
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::cluster::readiness::Health;
+use crate::metrics::meters::MeterRegistry;
 use crate::metrics::process;
 use crate::nodes::{NodeRequest, Nodes};
 
@@ -63,9 +64,17 @@ pub fn serve_survey(
     health: Health,
     mailboxes: Arc<Mailboxes>,
     ranges: bifrust_kv::Node,
+    meters: Arc<MeterRegistry>,
 ) {
     let started_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     nodes.serve(move |AskState| {
+        let gauge = |name| {
+            meters
+                .values(name)
+                .iter()
+                .map(|(_, value)| value)
+                .sum::<u64>()
+        };
         std::future::ready(NodeState {
             readiness: health.readiness().in_words().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -73,6 +82,8 @@ pub fn serve_survey(
             started_at: started_at.clone(),
             connections: mailboxes.connections(),
             memory_bytes: process::resident_bytes(),
+            oldest_queued_seconds: (gauge("bifrust_inbox_long_queues") > 0)
+                .then(|| gauge("bifrust_inbox_long_queue_age_seconds")),
         })
     });
     nodes.serve(move |AskRanges| {

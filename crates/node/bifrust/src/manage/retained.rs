@@ -155,14 +155,18 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Files and pipes get exactly the bytes of the payload. A terminal gets lines without control characters.
 fn print(message: &Answer<RetainedMessage>, output: &Output) -> anyhow::Result<()> {
     if output.is_json() {
         return output.done(message, "");
     }
-    let payload = match message.payload_encoding {
-        PayloadEncoding::Base64 => BASE64_STANDARD.decode(&message.payload)?,
-        PayloadEncoding::Text => message.payload.clone().into(),
+    print_payload(&message.payload, message.payload_encoding)
+}
+
+/// Files and pipes get exactly the bytes of the payload. A terminal gets lines without control characters.
+pub(super) fn print_payload(encoded: &str, encoding: PayloadEncoding) -> anyhow::Result<()> {
+    let payload = match encoding {
+        PayloadEncoding::Base64 => BASE64_STANDARD.decode(encoded)?,
+        PayloadEncoding::Text => encoded.into(),
     };
     let mut stdout = io::stdout().lock();
     if stdout.is_terminal() {

@@ -33,7 +33,7 @@ struct Wanted {
     /// TOML or JSON, as `bifrust get` prints it; - for stdin
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Also remove what the file does not name. That includes tenants, with their sessions and messages
+    /// Also remove what the file does not name. That includes tenants and groups, with their messages
     #[arg(long)]
     prune: bool,
 }
@@ -92,6 +92,13 @@ pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
                 "Delete these tenants with all their users, sessions and messages: {names}?"
             );
             arguments.confirm.ask(&question)?;
+        }
+        let groups = (all.items.iter()).filter(|it| it.kind == "group" && it.action == "delete");
+        let groups = Vec::from_iter(groups.map(title)).join(", ");
+        if !groups.is_empty() {
+            arguments
+                .confirm
+                .ask(&format!("Delete {groups}, with all queued messages?"))?;
         }
         if let Some(effect) = all.effect.as_ref().filter(|it| it.needs_confirmation) {
             warn(&all.items);

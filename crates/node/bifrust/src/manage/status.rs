@@ -126,6 +126,7 @@ fn nodes(client: &Client, output: &Output, wait: Duration) -> anyhow::Result<boo
         "CONNECTIONS" => it.state.as_ref().map(|state| state.connections),
         "MEMORY" => it.state.as_ref().and_then(|state| state.memory_bytes).map(mebibytes),
         "THIS NODE" => it.is_this_node,
+        "OLDEST QUEUED (S)" => it.state.as_ref().and_then(|state| state.oldest_queued_seconds),
     );
     output.table(&list.items, columns, "no nodes")?;
     Ok(are_ready)

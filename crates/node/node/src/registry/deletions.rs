@@ -75,14 +75,18 @@ impl Deletions {
         Ok(Step::Confirm(Instant::now()))
     }
 
-    /// Returns the number of sessions and retained messages that the tenant still had.
+    /// Returns the number of sessions, retained messages and groups that the tenant still had.
     async fn remove_data(&self, tenant: TenantNumber) -> Result<u64, Failure> {
         let (any_age, wills) = (Duration::ZERO, PendingWills::Discard);
         let sessions =
             ask(|done| self.inbox.end_idle_sessions(tenant, any_age, wills, done)).await?;
         let now_ms = self.clock.now_ms();
         let retained = ask(|done| self.retain.remove(tenant, None, any_age, now_ms, done)).await?;
-        Ok(sessions.ended + sessions.connected + retained)
+        let groups = ask(|done| self.inbox.declared_groups(Some(tenant), done)).await?;
+        for group in &groups {
+            ask(|done| self.inbox.delete_group(tenant, group.filter.clone(), done)).await?;
+        }
+        Ok(sessions.ended + sessions.connected + retained + groups.len() as u64)
     }
 }
 

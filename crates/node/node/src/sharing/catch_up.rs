@@ -27,11 +27,13 @@ impl Sharing {
         }
     }
 
-    /// Asks a node that is back which members of groups it serves: this node has forgotten them.
+    /// Asks a node that is back which members of groups it serves: this node has forgotten them. Also tells that node
+    /// the members here, because it has missed who left.
     pub(super) fn ask_for_members(&self, back: NodeRef) {
         if let Some(address) = self.live_address(back) {
             let done = Box::new(|()| ());
             self.ask((back, address), MEMBERS_WANTED, Bytes::new(), None, done);
+            self.tell_members((back, address));
         }
     }
 

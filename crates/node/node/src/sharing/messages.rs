@@ -40,6 +40,15 @@ const ASK_FOR: Duration = Duration::from_secs(5);
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 impl Sharing {
+    /// Tells a node all members of groups that this node serves.
+    pub(super) fn tell_members(&self, to: (NodeRef, SocketAddr)) {
+        if let Some(services) = self.services.get() {
+            (services.dist).tell_online_members(|members| {
+                self.control(to, MEMBERS, &members, Box::new(|_| ()))
+            });
+        }
+    }
+
     pub(super) fn control(
         &self,
         to: (NodeRef, SocketAddr),
@@ -152,9 +161,7 @@ impl Arrivals for Sharing {
             MEMBERS => services.dist.handle_online_members(from, body),
             MEMBERS_WANTED => {
                 if let Some(address) = self.address(from) {
-                    services.dist.tell_online_members(|members| {
-                        self.control((from, address), MEMBERS, &members, Box::new(|_| ()));
-                    });
+                    self.tell_members((from, address));
                 }
             }
             KICK => {

@@ -148,6 +148,7 @@ pub(super) fn connect(
         node.health.clone(),
         mailboxes.clone(),
         storage.ranges.clone(),
+        front.meters.clone(),
     );
     node.management = Some(management);
     let metering_rows = internal::metering_rows_per_second(config);

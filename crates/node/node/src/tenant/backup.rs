@@ -42,6 +42,8 @@ impl TenantBackup {
             saved::MESSAGES,
             saved::PAYLOADS,
             saved::SUBSCRIPTIONS,
+            saved::GROUPS,
+            saved::GROUP_MESSAGES,
         ];
         let bytes = self.excerpt.piece(piece, |keyspace, key, value| {
             if bifrust_registry::keyspaces()

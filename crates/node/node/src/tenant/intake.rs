@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use bifrust_api::{IntakeError, Restored, TenantIntake};
 use bifrust_inbox::Inbox;
-use bifrust_inbox::saved::{SavedMessage, SavedSession, SavedSubscription};
+use bifrust_inbox::saved::{
+    SavedGroupMessage, SavedMessage, SavedPartition, SavedSession, SavedSubscription,
+};
 use bifrust_kv::{COMMAND_BYTES_MAX, Clock};
 use bifrust_model::record::RecordError;
 use bifrust_model::{ClientId, Message, NodeRef, Tenant, TenantName};
@@ -18,6 +20,7 @@ use bifrust_session_dict::Dict;
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::group::RestoringGroup;
 use super::session::{Begun, wait};
 use super::{Kind, Piece, Row};
 
@@ -48,6 +51,8 @@ pub(crate) struct Intake {
     tenant: Arc<Tenant>,
     /// The last session, whose rows can continue in the next piece.
     open: Option<Begun>,
+    /// The last group.
+    group: Option<RestoringGroup>,
     restored: Restored,
 }
 
@@ -70,6 +75,7 @@ impl Intake {
             services: services.clone(),
             tenant: tenant.map_err(IntakeError::unavailable)?,
             open: None,
+            group: None,
             restored: Restored::default(),
         })
     }
@@ -173,6 +179,52 @@ impl Intake {
         Ok(())
     }
 
+    /// Restores partitions with their messages. The last group stays open.
+    fn restore_groups(&mut self, rows: &[Row]) -> Result<(), IntakeError> {
+        for rows in rows.chunk_by(|one, next| {
+            one.kind() == Kind::GroupMessage && next.kind() == Kind::GroupMessage
+        }) {
+            if rows[0].kind() == Kind::GroupMessage {
+                self.queue_in_group(rows)?;
+                continue;
+            }
+            let partition =
+                SavedPartition::decode(&rows[0].name, rows[0].value.clone()).map_err(unreadable)?;
+            let partition =
+                partition.ok_or_else(|| unreadable(RecordError::Invalid("partition")))?;
+            if partition.key.number == 0 {
+                self.group.take().map_or(Ok(()), RestoringGroup::complete)?;
+                self.group = Some(RestoringGroup::begin(
+                    &self.services,
+                    self.tenant.number,
+                    partition,
+                )?);
+            } else if let Some(group) = &mut self.group {
+                group.continue_with(&partition);
+            }
+        }
+        Ok(())
+    }
+
+    fn queue_in_group(&mut self, rows: &[Row]) -> Result<(), IntakeError> {
+        let (mut messages, now_ms) = (Vec::new(), self.services.clock.now_ms());
+        for row in rows {
+            let saved = SavedGroupMessage::decode(row.value.clone()).map_err(unreadable)?;
+            if self.is_too_large(saved.message.weight()) {
+                self.restored.too_large += 1;
+            } else if saved
+                .message
+                .expires_ms()
+                .is_none_or(|at_ms| at_ms > now_ms)
+            {
+                messages.push(saved);
+            }
+        }
+        self.group
+            .as_ref()
+            .map_or(Ok(()), |group| group.queue(&messages, &mut self.restored))
+    }
+
     /// Adds rows to a session.
     fn add(&self, part: Part, restored: &mut Restored) -> Result<Begun, IntakeError> {
         let mut begun = match part.session {
@@ -220,7 +272,7 @@ impl TenantIntake for Intake {
     fn store(&mut self, piece: Bytes) -> Result<(), IntakeError> {
         let piece = Piece::decode(piece).map_err(|error| unreadable(error.into()))?;
         let open = self.open.take().map(Beginning::Continues);
-        let (mut retained, mut parts) = (Vec::new(), Vec::new());
+        let (mut retained, mut parts, mut groups) = (Vec::new(), Vec::new(), Vec::new());
         parts.extend(open.map(|session| Part {
             session,
             rows: Vec::new(),
@@ -228,6 +280,7 @@ impl TenantIntake for Intake {
         for row in piece.rows {
             match (row.kind(), parts.last_mut()) {
                 (Kind::Retained, _) => retained.push(row),
+                (Kind::Partition | Kind::GroupMessage, _) => groups.push(row),
                 (Kind::Session, _) => {
                     let client = std::str::from_utf8(&row.name).ok();
                     let client = client.and_then(|client| ClientId::new(client).ok());
@@ -245,10 +298,12 @@ impl TenantIntake for Intake {
             }
         }
         self.retain(retained)?;
-        self.restore_sessions(parts)
+        self.restore_sessions(parts)?;
+        self.restore_groups(&groups)
     }
 
     fn finish(&mut self) -> Result<(), IntakeError> {
+        self.group.take().map_or(Ok(()), RestoringGroup::complete)?;
         match self.open.take() {
             Some(open) => complete(open, &mut self.restored),
             None => Ok(()),

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 
-use bifrust_inbox::saved::{self, SavedMessage, SavedSession};
+use bifrust_inbox::saved::{self, SavedMessage, SavedPartition, SavedSession};
 use bifrust_kv::backup::{Contents, Header, ReadError, RestoreError, Rows, Totals};
 use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
@@ -178,7 +178,42 @@ impl Selection {
                 }
             }
         }
+        self.send_groups(&mut pieces)?;
         pieces.flush()
+    }
+
+    fn send_groups<E: From<SelectError>>(
+        &self,
+        pieces: &mut Pieces<impl FnMut(Bytes) -> Result<(), E>>,
+    ) -> Result<(), E> {
+        let prefix = SavedPartition::prefix_of_tenant(self.tenant);
+        for range in self.contents.ranges(saved::GROUPS, &prefix) {
+            let mut partitions: Vec<(SavedPartition, Bytes, Bytes)> = Vec::new();
+            for row in self.contents.rows(range, saved::GROUPS, &prefix) {
+                let (key, value) = row.map_err(SelectError::from)?;
+                let added = partitions
+                    .last_mut()
+                    .map(|(last, ..)| last.add_row(&key, &value));
+                if added.transpose().map_err(SelectError::from)? != Some(true) {
+                    let found =
+                        SavedPartition::decode(&key, value.clone()).map_err(SelectError::from)?;
+                    partitions.extend(found.map(|found| (found, key, value)));
+                }
+            }
+            for (partition, key, value) in partitions {
+                pieces.add(Kind::Partition, key, value)?;
+                for row in self
+                    .contents
+                    .rows(range, saved::GROUP_MESSAGES, partition.prefix())
+                {
+                    let (key, value) = row.map_err(SelectError::from)?;
+                    if !partition.is_purged(&key) {
+                        pieces.add(Kind::GroupMessage, Bytes::new(), value)?;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 }
 

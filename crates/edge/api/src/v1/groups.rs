@@ -1,0 +1,212 @@
+//! Declared groups: shared subscriptions with a queue of their own.
+
+mod messages;
+
+use axum::http::StatusCode;
+use bifrust_formats::paging::Paging;
+use bifrust_inbox::GroupState;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::error::ErrorKind;
+use bifrust_management::groups::{
+    self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
+};
+use bifrust_model::{TenantName, TenantNumber, TopicFilter};
+use futures_util::future::join_all;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use crate::extract::{Json, OfTenant, Path, Query, Running};
+use crate::handler::{Routes, routes};
+use crate::problem::Problem;
+use crate::types::{Group, GroupFields, GroupMember, Page, Role};
+
+/// Number of groups that a list reads at once.
+const AT_ONCE: usize = 16;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_groups))
+        .routes(routes!(get_group, declare_group, delete_group))
+        .merge(messages::routes())
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct Named {
+    /// The group's filter exactly as members subscribe to it, percent-encoded.
+    #[param(min_length = 1, example = "$share/workers/jobs/#")]
+    filter: String,
+}
+
+async fn resolve(
+    broker: &Broker,
+    tenant: &TenantName,
+    filter: &str,
+) -> Result<(TenantNumber, TopicFilter), Problem> {
+    let filter = group_filter(filter)?;
+    Ok((broker.existing_tenant(tenant).await?.number, filter))
+}
+
+async fn read(
+    broker: &Broker,
+    tenant: TenantNumber,
+    filter: &TopicFilter,
+) -> Result<Group, bifrust_management::error::Error> {
+    let inbox = &broker.services.inbox;
+    let GroupState {
+        declaration,
+        size,
+        members,
+        ..
+    } = call(filter, |done| inbox.group(tenant, filter.clone(), done)).await?;
+    let members = Vec::from_iter(members.into_iter().map(|member| GroupMember {
+        client_id: member.client.to_string(),
+        node: member.node.map(|node| node.id.to_string()),
+        lent: member.lent,
+    }));
+    let age_ms = size
+        .oldest_ms
+        .map_or(0, |ms| broker.services.clock.now_ms().saturating_sub(ms));
+    Ok(Group {
+        filter: filter.to_string(),
+        declaration: fields_of(&declaration),
+        waiting: size.waiting,
+        lent: size.lent,
+        withheld: size.withheld,
+        set_aside: size.set_aside,
+        bytes: size.bytes,
+        oldest_age_seconds: age_ms / 1000,
+        connected_members: members.iter().filter(|it| it.node.is_some()).count() as u64,
+        members,
+    })
+}
+
+/// List the declared groups of a tenant, with what waits in their queues
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/groups", tag = "subscriptions", security(("key" = ["viewer"])), params(Paging),
+    responses((status = 200, description = "A page of groups, in the order of their filters", body = Page<Group>)))]
+async fn list_groups(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<Group>>, Problem> {
+    let (limit, after) = (
+        paging.limit()?,
+        paging.position(|it| group_filter(it).ok())?,
+    );
+    let tenant = broker.existing_tenant(&tenant).await?.number;
+    let mut listed = groups::list(&broker, Some(tenant)).await?;
+    listed.retain(|group| {
+        after
+            .as_ref()
+            .is_none_or(|after| group.filter.as_str() > after.as_str())
+    });
+    let next = (listed.len() > limit).then(|| listed[limit - 1].filter.to_string());
+    listed.truncate(limit);
+    let mut items = Vec::new();
+    for some in listed.chunks(AT_ONCE) {
+        for group in join_all(some.iter().map(|it| read(&broker, tenant, &it.filter))).await {
+            match group {
+                Ok(group) => items.push(Group {
+                    members: Vec::new(),
+                    ..group
+                }),
+                // It was deleted meanwhile.
+                Err(error) if matches!(error.kind, ErrorKind::NotFound) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(Json(Page { items, next }))
+}
+
+/// Show a declared group, with its queue and members
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/groups/{filter}", tag = "subscriptions", security(("key" = ["viewer"])), params(Named),
+    responses((status = 200, description = "The group", body = Group), (status = 404, description = "The group is not declared")))]
+async fn get_group(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+) -> Result<Json<Group>, Problem> {
+    let (tenant, filter) = resolve(&broker, &tenant, &named.filter).await?;
+    Ok(Json(read(&broker, tenant, &filter).await?))
+}
+
+/// Declare a group, or change its declaration
+///
+/// From the answer on, the group keeps all matching messages of QoS 1 and 2, even while it has no member.
+#[utoipa::path(put, path = "/v1/tenants/{tenant}/groups/{filter}", tag = "subscriptions",
+    security(("key" = ["operator"])), params(Named), request_body = GroupFields,
+    responses(
+        (status = 201, description = "The group is new", body = Group),
+        (status = 200, description = "The group existed, and has the new declaration", body = Group),
+        (status = 404, description = "The tenant does not exist"),
+        (status = 409, description = "The order or the partitions cannot change in this way, or a node has an older program")))]
+async fn declare_group(
+    Running(broker): Running,
+    caller: Caller,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+    Json(fields): Json<GroupFields>,
+) -> Result<(StatusCode, Json<Group>), Problem> {
+    let (filter, tenant) = (
+        group_filter(&named.filter)?,
+        broker.existing_tenant(&tenant).await?,
+    );
+    let settings = tenant.settings.load_full();
+    let ceiling = match caller.tenant.is_none() && caller.role == Role::Admin {
+        true => Ceiling::NONE,
+        false => Ceiling::of_tenant(&settings),
+    };
+    let mut others = groups::list(&broker, Some(tenant.number)).await?;
+    let before = others
+        .extract_if(.., |it| it.filter == filter)
+        .last()
+        .map(|it| it.declaration);
+    let new =
+        declaration_of(&filter, &fields, before.as_ref(), ceiling).map_err(Problem::invalid)?;
+    ceiling
+        .check(before.as_ref(), &new)
+        .map_err(Problem::forbidden)?;
+    if before.is_none() && !settings.shared_subscription_enabled {
+        return Err(Problem::conflict(
+            "no client could join the group, because the tenant's setting SharedSubscriptionEnabled is off",
+        ));
+    }
+    check_partitions(others.iter().map(|it| &it.declaration).chain([&new]))
+        .map_err(Problem::conflict)?;
+    call(&filter, |done| {
+        broker
+            .services
+            .inbox
+            .declare_group(tenant.number, filter.clone(), new, done)
+    })
+    .await?;
+    let status = if before.is_some() {
+        StatusCode::OK
+    } else {
+        StatusCode::CREATED
+    };
+    Ok((status, Json(read(&broker, tenant.number, &filter).await?)))
+}
+
+/// Delete a declared group with all its messages
+///
+/// Its members stay subscribed, and get new messages as in a group that is not declared.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/groups/{filter}", tag = "subscriptions", security(("key" = ["operator"])), params(Named),
+    responses((status = 204, description = "The group is deleted"), (status = 404, description = "The group is not declared")))]
+async fn delete_group(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+) -> Result<StatusCode, Problem> {
+    let (tenant, filter) = resolve(&broker, &tenant, &named.filter).await?;
+    call(&filter, |done| {
+        broker
+            .services
+            .inbox
+            .delete_group(tenant, filter.clone(), done)
+    })
+    .await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,168 @@
+//! The declared groups in a document. They are stored with their queues, and not in the registry.
+
+use std::collections::BTreeMap;
+
+use bifrust_formats::declared_state::{DeclaredState, Mistake};
+use bifrust_inbox::{Declaration, GroupError};
+use bifrust_management::broker::Broker;
+use bifrust_management::groups::{
+    self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
+};
+use bifrust_model::{TenantName, TopicFilter};
+use serde_json::{Value, json};
+
+use crate::problem::Problem;
+use crate::types::{Difference, FieldDifference, GroupFields};
+
+/// The declarations of each tenant's groups.
+pub(super) type Declarations = BTreeMap<TenantName, BTreeMap<TopicFilter, Declaration>>;
+
+/// A group that a document creates, changes or prunes.
+pub(super) struct GroupChange {
+    tenant: TenantName,
+    filter: TopicFilter,
+    before: Option<Declaration>,
+    after: Option<Declaration>,
+}
+
+pub(super) async fn read(broker: &Broker) -> Result<Declarations, Problem> {
+    let mut all = Declarations::new();
+    for group in groups::list(broker, None).await? {
+        if let Some(tenant) = broker.services.registry.by_number(group.tenant) {
+            all.entry(tenant.name.clone())
+                .or_default()
+                .insert(group.filter, group.declaration);
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn add_to(state: &mut DeclaredState, all: &Declarations) {
+    for (name, tenant) in &mut state.tenants.0 {
+        let own = all.get(&name.0).into_iter().flatten();
+        tenant
+            .groups
+            .0
+            .extend(own.map(|(filter, it)| (filter.to_string(), fields_of(it))));
+    }
+}
+
+/// Whether the document can change a group. Other documents can be applied while the queues do not answer.
+pub(super) fn are_concerned(state: &DeclaredState, prunes: bool) -> bool {
+    prunes
+        || state
+            .tenants
+            .0
+            .values()
+            .any(|tenant| !tenant.groups.is_empty())
+}
+
+/// The groups of a pruned tenant are not listed, because they are deleted with the tenant.
+pub(super) fn changes(
+    state: &DeclaredState,
+    mut all: Declarations,
+    prunes: bool,
+) -> Result<Vec<GroupChange>, Mistake> {
+    let mut changes = Vec::new();
+    for (name, tenant) in &state.tenants.0 {
+        let (mut unnamed, mut named) = (all.remove(&name.0).unwrap_or_default(), Vec::new());
+        let mistake = |keys: &[&str], message| Mistake {
+            path: ["tenants", name.0.as_str(), "groups"]
+                .iter()
+                .chain(keys)
+                .map(|it| (*it).to_owned())
+                .collect(),
+            message,
+        };
+        for (text, fields) in &tenant.groups.0 {
+            let filter =
+                group_filter(text).map_err(|error| mistake(&[text], error.detail.into_owned()))?;
+            let before = unnamed.remove(&filter);
+            let after = changed(&filter, fields, before.as_ref(), prunes)
+                .map_err(|why| mistake(&[text], why))?;
+            named.push(after);
+            if before != Some(after) {
+                changes.push(GroupChange {
+                    tenant: name.0.clone(),
+                    filter,
+                    before,
+                    after: Some(after),
+                });
+            }
+        }
+        check_partitions(named.iter().chain(unnamed.values().filter(|_| !prunes)))
+            .map_err(|why| mistake(&[], why))?;
+        changes.extend(
+            unnamed
+                .into_iter()
+                .filter(|_| prunes)
+                .map(|(filter, before)| GroupChange {
+                    tenant: name.0.clone(),
+                    filter,
+                    before: Some(before),
+                    after: None,
+                }),
+        );
+    }
+    Ok(changes)
+}
+
+/// Pruning returns the fields that the document leaves out to their defaults.
+fn changed(
+    filter: &TopicFilter,
+    fields: &GroupFields,
+    before: Option<&Declaration>,
+    prunes: bool,
+) -> Result<Declaration, String> {
+    let after = declaration_of(filter, fields, before.filter(|_| !prunes), Ceiling::NONE)?;
+    match before {
+        Some(before) if !before.allows(&after) => Err(GroupError::Conflict.to_string()),
+        _ => Ok(after),
+    }
+}
+
+impl GroupChange {
+    pub(super) async fn make(&self, broker: &Broker) -> Result<(), Problem> {
+        let (tenant, inbox, filter) = (
+            broker.existing_tenant(&self.tenant).await?.number,
+            &broker.services.inbox,
+            self.filter.clone(),
+        );
+        let made = call(&self.filter, |done| match self.after {
+            Some(declaration) => inbox.declare_group(tenant, filter, declaration, done),
+            None => inbox.delete_group(tenant, filter, done),
+        });
+        Ok(made.await?)
+    }
+
+    pub(super) fn difference(&self) -> Difference {
+        let [before, after] = [self.before, self.after].map(|it| json!(it.as_ref().map(fields_of)));
+        let differing = after
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, value)| before[name] != **value);
+        let fields = differing.map(|(name, value): (_, &Value)| FieldDifference {
+            name: name.clone(),
+            before: before[name].clone(),
+            after: value.clone(),
+        });
+        let action = match (self.before, self.after) {
+            (None, _) => "create",
+            (_, None) => "delete",
+            _ => "change",
+        };
+        let warning = self
+            .after
+            .is_none()
+            .then(|| "all messages in the group's queue are deleted with it".to_owned());
+        Difference {
+            action: action.to_owned(),
+            kind: "group".to_owned(),
+            tenant: Some(self.tenant.to_string()),
+            name: self.filter.to_string(),
+            fields: fields.collect(),
+            warnings: warning.into_iter().collect(),
+        }
+    }
+}

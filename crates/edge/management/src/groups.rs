@@ -1,0 +1,56 @@
+//! Declares, reads and deletes the groups of tenants.
+
+mod declaration;
+
+use std::time::Duration;
+
+use bifrust_inbox::{DeclaredGroup, GroupError, Then};
+use bifrust_model::{TenantNumber, TopicFilter};
+
+pub use self::declaration::{Ceiling, check_partitions, declaration_of, fields_of, group_filter};
+use crate::broker::Broker;
+use crate::error::Error;
+use crate::outage::{self, answer};
+
+/// A change can take several commands, in the ranges of sessions and of routes.
+const WITHIN: Duration = Duration::from_secs(25);
+
+/// Calls the inbox service about one group.
+pub async fn call<T: Send + 'static>(
+    filter: &TopicFilter,
+    begin: impl FnOnce(Then<Result<T, GroupError>>),
+) -> Result<T, Error> {
+    let result = answer(outage::DELIVERY, WITHIN, begin).await;
+    result
+        .unwrap_or(Err(GroupError::Unavailable))
+        .map_err(|error| {
+            let filter = filter.as_str();
+            match error {
+                GroupError::NotDeclared => {
+                    Error::not_found(format!("the tenant has no declared group {filter:?}"))
+                }
+                GroupError::Invalid => Error::invalid(format!("{filter:?}: {error}")),
+                GroupError::Conflict => Error::conflict(format!("{filter:?}: {error}")),
+                GroupError::Unsupported => {
+                    Error::conflict(format!("{error}; finish the upgrade first"))
+                }
+                GroupError::Unavailable => Error::unavailable(format!("{filter:?}: {error}")),
+            }
+        })
+}
+
+/// The groups of a tenant or of all tenants, in the order of their filters.
+pub async fn list(
+    broker: &Broker,
+    tenant: Option<TenantNumber>,
+) -> Result<Vec<DeclaredGroup>, Error> {
+    let listed = answer(outage::SESSIONS, WITHIN, |done| {
+        broker.services.inbox.declared_groups(tenant, done)
+    })
+    .await;
+    let mut groups = listed
+        .and_then(Result::ok)
+        .ok_or_else(|| Error::unavailable("the declared groups cannot be read now; try again"))?;
+    groups.sort_by(|one, other| one.filter.as_str().cmp(other.filter.as_str()));
+    Ok(groups)
+}

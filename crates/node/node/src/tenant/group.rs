@@ -1,0 +1,151 @@
+//! Restores a declared group: declares it without limits, fills its partitions, and then sets its limits.
+
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bifrust_api::{IntakeError, Restored};
+use bifrust_inbox::saved::{SavedGroupMessage, SavedPartition};
+use bifrust_inbox::{Declaration, GroupError, InboxError, PartitionKey};
+use bifrust_model::TenantNumber;
+
+use super::Services;
+use super::session::wait;
+
+/// The limits of a group until it is complete. No operator can declare them, so they also tell a repeated restore that
+/// an earlier one was interrupted.
+const UNLIMITED: u64 = u64::MAX;
+
+/// Number of messages that are stored at once.
+const AT_ONCE: usize = 256;
+
+/// How long the node tries to store a message before the restore ends with an error.
+const TRY_FOR: Duration = Duration::from_secs(20);
+
+const AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+/// A group of the backup, whose rows can continue in the next piece.
+pub(super) struct RestoringGroup {
+    services: Arc<Services>,
+    /// Partition 0, which has the valid declaration.
+    first: SavedPartition,
+    tenant: TenantNumber,
+    /// The partition that gets the next messages; `None` if they are left out.
+    partition: Option<u8>,
+    /// Whether the cluster has this group already, which then stays as it is.
+    is_left_out: bool,
+}
+
+impl RestoringGroup {
+    pub(super) fn begin(
+        services: &Arc<Services>,
+        tenant: TenantNumber,
+        first: SavedPartition,
+    ) -> Result<Self, IntakeError> {
+        let filter = first.key.filter.clone();
+        let is_left_out = match wait(|done| services.inbox.group(tenant, filter, done))? {
+            Ok(state) => state.declaration.messages != UNLIMITED,
+            Err(GroupError::NotDeclared) => false,
+            Err(error) => return Err(IntakeError::unavailable(error)),
+        };
+        let group = Self {
+            services: services.clone(),
+            first,
+            tenant,
+            partition: (!is_left_out).then_some(0),
+            is_left_out,
+        };
+        group.declare(Declaration {
+            messages: UNLIMITED,
+            bytes: UNLIMITED,
+            ..group.first.declaration
+        })?;
+        Ok(group)
+    }
+
+    /// Goes on with a later partition. The backup may have one that is left from a deleted group.
+    pub(super) fn continue_with(&mut self, next: &SavedPartition) {
+        let is_own = next.key.filter == self.first.key.filter
+            && next.created == self.first.created
+            && next.key.number < self.first.declaration.partitions;
+        self.partition = (is_own && !self.is_left_out).then_some(next.key.number);
+    }
+
+    pub(super) fn queue(
+        &self,
+        messages: &[SavedGroupMessage],
+        restored: &mut Restored,
+    ) -> Result<(), IntakeError> {
+        let Some(number) = self.partition else {
+            restored.messages_left_out += if self.is_left_out {
+                messages.len() as u64
+            } else {
+                0
+            };
+            return Ok(());
+        };
+        let key =
+            PartitionKey::first(self.tenant, self.first.key.filter.clone()).with_number(number);
+        for mut rest in messages.chunks(AT_ONCE) {
+            let (count, until) = (rest.len(), Instant::now() + TRY_FOR);
+            // Everything from the first failure on is stored again, so that first deliveries keep their order.
+            while let Some((index, error)) = self.first_failure(&key, rest) {
+                if !matches!(error, InboxError::Refused | InboxError::Unknown)
+                    || Instant::now() > until
+                {
+                    return Err(IntakeError::unavailable(format!(
+                        "the group {:?} cannot store more now: {error}",
+                        key.filter.as_str()
+                    )));
+                }
+                rest = &rest[index..];
+                thread::sleep(AGAIN_AFTER);
+            }
+            restored.messages += count as u64;
+        }
+        Ok(())
+    }
+
+    /// Stores the messages, and returns the first one that may not be stored.
+    fn first_failure(
+        &self,
+        key: &PartitionKey,
+        messages: &[SavedGroupMessage],
+    ) -> Option<(usize, InboxError)> {
+        let answers = messages.iter().map(|message| {
+            let (tell, told) = mpsc::channel();
+            let done = Box::new(move |result| {
+                let _ = tell.send(result); // The receiver waits below.
+            });
+            self.services
+                .inbox
+                .insert_saved_in_group(key, message.clone(), done);
+            told
+        });
+        let answers = Vec::from_iter(answers).into_iter();
+        let results =
+            Vec::from_iter(answers.map(|told| told.recv().unwrap_or(Err(InboxError::Unknown))));
+        results
+            .into_iter()
+            .enumerate()
+            .find_map(|(index, result)| Some((index, result.err()?)))
+    }
+
+    pub(super) fn complete(self) -> Result<(), IntakeError> {
+        self.declare(self.first.declaration)
+    }
+
+    fn declare(&self, declaration: Declaration) -> Result<(), IntakeError> {
+        if self.is_left_out {
+            return Ok(());
+        }
+        let (inbox, filter) = (&self.services.inbox, self.first.key.filter.clone());
+        match wait(|done| inbox.declare_group(self.tenant, filter, declaration, done))? {
+            Err(GroupError::Unsupported) => {
+                let why = "the backup has declared groups, which need the new program on all nodes; finish the upgrade first";
+                Err(IntakeError::Invalid(why.to_owned()))
+            }
+            result => result.map_err(IntakeError::unavailable),
+        }
+    }
+}
