@@ -13,7 +13,7 @@ use bifrust_storage::{Journaled, Store};
 use crate::absences::LastMessage;
 use crate::client::{BUSY_END, Client};
 use crate::connections::Connections;
-use crate::life::{Life, is_life, store_over};
+use crate::life::{Consumers, Life, has_consumers, is_life, store_over};
 use crate::links::Links;
 use crate::neighbours::DOWN_AFTER;
 use crate::program::Program;
@@ -94,6 +94,8 @@ pub(crate) struct Brokers {
     pub(crate) roles: Option<Roles>,
     /// Replaces the clients and the record in seeds of ordinary life.
     pub(crate) life: Option<Box<Life>>,
+    /// Replaces them in seeds of consumers.
+    pub(crate) consumers: Option<Box<Consumers>>,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
@@ -120,7 +122,8 @@ impl Brokers {
             last_message: LastMessage::Unsent,
             rollback: Stage::default(),
             roles: Roles::of(seed),
-            life: is_life(seed).then(|| Box::new(Life::new(seed))),
+            life: (is_life(seed) && !has_consumers(seed)).then(|| Box::new(Life::new(seed))),
+            consumers: has_consumers(seed).then(|| Box::new(Consumers::new(seed))),
             time: Arc::default(),
             zero: Instant::now(),
             // The services only ask it whether the disk has room.
@@ -253,6 +256,7 @@ impl Guest for Brokers {
     ) -> Result<bifrust_sim_kv::Program, OpenError> {
         self.end_process(running.node);
         let shared = self.life.as_ref().map(|life| &life.environment);
+        let shared = shared.or_else(|| Some(&self.consumers.as_ref()?.environment));
         let program = Program::open(
             running,
             self.seed,
@@ -283,6 +287,8 @@ impl Guest for Brokers {
         if self.scheduled == 0 && self.life.is_some() {
             self.check_payloads(world)?;
             self.step_life(world)?;
+        } else if self.scheduled == 0 && self.consumers.is_some() {
+            self.step_consumers(world)?;
         } else if self.scheduled == 0 {
             self.schedule_restarts(world);
             self.schedule_rollback(world);
@@ -347,6 +353,11 @@ impl Guest for Brokers {
         if let Some(life) = &mut self.life {
             let seen = life.check_end(&self.programs, world)?;
             self.count(|summary| summary.life = seen);
+            return Ok(());
+        }
+        if let Some(consumers) = &self.consumers {
+            let seen = consumers.check_end()?;
+            self.count(|summary| summary.consumers = seen);
             return Ok(());
         }
         for client in &self.clients {

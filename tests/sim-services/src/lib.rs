@@ -42,7 +42,10 @@ use std::time::Duration;
 pub use bifrust_sim_kv::Plan;
 use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
 pub use client::stored::has_stored_changes;
-pub use life::{FIRST_LIFE_SEED, LifeHistogram, LifeSummary};
+pub use life::{
+    ConsumerHistogram, ConsumerSummary, FIRST_CONSUMER_SEED, FIRST_LIFE_SEED, LifeHistogram,
+    LifeSummary,
+};
 pub use rollback::goes_back;
 pub use summary::{Histogram, Summary};
 

@@ -7,6 +7,7 @@
 //! A jump advances the nodes' time, their wall clocks and the timers of their shards. Membership, leases and Raft do not
 //! notice it, as if their heartbeats had gone on. `ledger.rs` checks deliveries and drops, and `remains.rs` what is left.
 
+mod consumers;
 mod device;
 mod environment;
 mod ledger;
@@ -27,11 +28,13 @@ use device::Device;
 use ledger::Ledger;
 use tenants::{TOPICS, User};
 
+pub use consumers::{ConsumerHistogram, ConsumerSummary, FIRST_CONSUMER_SEED};
+pub(crate) use consumers::{Consumers, has_consumers};
 pub(crate) use environment::Environment;
 pub(crate) use remains::store_over;
 pub use summary::{LifeHistogram, LifeSummary};
 
-/// All seeds from this one on have plans of ordinary life.
+/// All seeds from this one on have plans of ordinary life, up to those of [consumers](FIRST_CONSUMER_SEED).
 pub const FIRST_LIFE_SEED: u64 = 4_000_000_000;
 
 /// Time between two steps. In each, devices read their sockets, and one of them may act.
@@ -62,11 +65,14 @@ pub(crate) fn is_life(seed: u64) -> bool {
 
 /// Whether requests between nodes get lost at random. Each loss delays a jump, so few seeds of ordinary life have them.
 pub(crate) fn has_lost_requests(seed: u64) -> bool {
-    !is_life(seed) || seed % 8 == 6
+    !is_life(seed) || seed % 8 == 6 || has_consumers(seed) && seed % 2 == 1
 }
 
 /// The end of the plan is only a limit: a seed ends after its last round.
 pub(crate) fn plan(seed: u64) -> Plan {
+    if has_consumers(seed) {
+        return consumers::plan(seed);
+    }
     let random = Plan::from_seed(seed);
     Plan {
         services: vec![Kind::Registry, Kind::Dist, Kind::Inbox, Kind::Retain],

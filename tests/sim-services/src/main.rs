@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use bifrust_sim::seeds::Seeds;
-use bifrust_sim_services::{FIRST_LIFE_SEED, Histogram, LifeHistogram, Violation};
+use bifrust_sim_services::{
+    ConsumerHistogram, FIRST_CONSUMER_SEED, FIRST_LIFE_SEED, Histogram, LifeHistogram, Violation,
+};
 use clap::{Parser, Subcommand};
 
 /// A tenth faster than the system's.
@@ -24,6 +26,9 @@ enum Command {
     /// Runs seeds of ordinary life, in which days pass. Their numbers count from 4,000,000,000.
     #[command(subcommand)]
     Life(Seeds),
+    /// Runs seeds of consumers in declared groups. Their numbers count from 5,000,000,000.
+    #[command(subcommand)]
+    Consumers(Seeds),
     /// Runs one seed again, with what happened in it.
     Replay {
         /// Which.
@@ -54,6 +59,10 @@ fn main() -> ExitCode {
         }),
         Command::Life(seeds) => seeds.run(|seed, seen: &mut LifeHistogram| {
             seen.add(&bifrust_sim_services::run(FIRST_LIFE_SEED + seed)?);
+            Ok::<_, Violation>(())
+        }),
+        Command::Consumers(seeds) => seeds.run(|seed, seen: &mut ConsumerHistogram| {
+            seen.add(&bifrust_sim_services::run(FIRST_CONSUMER_SEED + seed)?);
             Ok::<_, Violation>(())
         }),
         Command::Replay { seed, fault } => {

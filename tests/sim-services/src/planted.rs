@@ -5,6 +5,7 @@ use bifrust_planted::{plant, ranges::Fault};
 use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standstills};
 use crate::client::stored::has_stored_changes;
 use crate::fitness::{has_sick_nodes, has_wrong_clock};
+use crate::life::{FIRST_CONSUMER_SEED, has_consumers};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
@@ -29,6 +30,10 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::OwnersUnfenced => 123,
         Fault::RetainedOvertaken => 139,
         Fault::LateAttachesAccepted => 844,
+        Fault::LanesShared
+        | Fault::LoanIdsChanged
+        | Fault::SentLoansReturned
+        | Fault::GroupNewsLost => FIRST_CONSUMER_SEED,
         _ => 0, // The first fitting seed.
     }
 }
@@ -48,9 +53,19 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused => {
             has_groups
         }
+        Fault::LanesShared
+        | Fault::LoanIdsChanged
+        | Fault::SentLoansReturned
+        | Fault::GroupNewsLost => has_consumers,
         _ => is_narrow,
     };
-    (first.unwrap_or_else(|| known_seed(fault))..).filter(move |seed| is_fitting(*seed))
+    let base = if has_consumers(known_seed(fault)) {
+        FIRST_CONSUMER_SEED
+    } else {
+        0
+    };
+    (first.map_or_else(|| known_seed(fault), |first| base + first)..)
+        .filter(move |seed| is_fitting(*seed))
 }
 
 /// Runs seeds with a fault planted, until one of them fails.

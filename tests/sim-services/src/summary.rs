@@ -5,7 +5,7 @@ use std::fmt;
 use bifrust_sim::seeds::Seen;
 use bifrust_sim_kv::Report;
 
-use crate::LifeSummary;
+use crate::{ConsumerSummary, LifeSummary};
 
 /// What happened in one seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,6 +68,8 @@ pub struct Summary {
     pub ended_dormancies: u64,
     /// What happened in a seed of ordinary life.
     pub life: LifeSummary,
+    /// What happened in a seed of consumers.
+    pub consumers: ConsumerSummary,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.

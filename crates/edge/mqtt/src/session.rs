@@ -296,11 +296,18 @@ impl Session {
             .saturating_sub(self.window.in_flight() + lent)
     }
 
+    /// The free places that the session's own messages may take.
+    #[inline]
+    pub(crate) fn own_places(&self) -> u32 {
+        self.free_places()
+            .saturating_sub(self.seats().is_some_and(Seats::claims_place).into())
+    }
+
     /// Whether the loans of groups leave places and packet identifiers for `count` own messages, from the number `seq` on.
     #[inline]
     pub(crate) fn loans_leave_room(&self, seq: u64, count: usize) -> bool {
         self.seats().is_none_or(|seats| {
-            count <= self.free_places() as usize
+            count <= self.own_places() as usize
                 && !(seq..seq + count as u64).any(|seq| seats.reserves(packet_id(seq)))
         })
     }

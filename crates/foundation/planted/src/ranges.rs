@@ -194,7 +194,11 @@ impl Fault {
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.
-    pub const OF_SERVICES: [Self; 28] = [
+    pub const OF_SERVICES: [Self; 32] = [
+        Self::LanesShared,
+        Self::LoanIdsChanged,
+        Self::SentLoansReturned,
+        Self::GroupNewsLost,
         Self::SubackUnannounced,
         Self::LeasesForgotten,
         Self::LeasesNeverEnd,

@@ -23,6 +23,8 @@
 //! | `inbox_deadline` | 2, epoch | [`WillDeadline`] |
 //! | `inbox_deadline` | 3, incarnation | an ended session whose rows have to be deleted |
 //! | `inbox_deadline` | 4 | [`IndexRoot`], with the [`Totals`] of a long queue |
+//!
+//! The rows of declared groups have keyspaces of their own; `group_key.rs` lists them.
 
 mod body;
 mod connection;

@@ -181,7 +181,7 @@ pub struct LoanPush {
     pub to: ConnectionRef,
     /// The number of that connection.
     pub epoch: u64,
-    /// The loans in order.
+    /// The loans in order. None: the connection has lost its seat.
     pub loans: Vec<Loan>,
     /// Whether further messages wait in the partition.
     pub has_backlog: bool,

@@ -9,6 +9,7 @@ mod cluster_key;
 mod console_logins;
 mod console_views;
 mod damaged_data;
+mod declared_groups;
 mod demo;
 mod deploy;
 mod diagnosis;

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use bifrust_sim::seeds::Seen as _;
 use bifrust_sim_services::{
-    FIRST_LIFE_SEED, Histogram, LifeHistogram, Summary, goes_back, has_stored_changes, run,
+    ConsumerHistogram, FIRST_CONSUMER_SEED, FIRST_LIFE_SEED, Histogram, LifeHistogram, Summary,
+    goes_back, has_stored_changes, run,
 };
 
 /// The tests here run all seeds below this one.
@@ -67,6 +68,13 @@ fn a_seed_with_a_flapping_network_finds_nothing() {
 fn seeds_of_ordinary_life_have_each_scenario_and_find_nothing() {
     let mut seen = LifeHistogram::default();
     (0..6).for_each(|seed| seen.add(&passed(FIRST_LIFE_SEED + seed)));
+    assert!(seen.is_telling(), "{seen}");
+}
+
+#[test]
+fn seeds_of_consumers_have_each_scenario_and_find_nothing() {
+    let mut seen = ConsumerHistogram::default();
+    (0..4).for_each(|seed| seen.add(&passed(FIRST_CONSUMER_SEED + seed)));
     assert!(seen.is_telling(), "{seen}");
 }
 

@@ -1,6 +1,7 @@
 //! Statistics of the seeds of ordinary life.
 
 use std::fmt;
+use std::marker::PhantomData;
 
 use bifrust_sim::seeds::Seen;
 
@@ -20,9 +21,12 @@ pub struct LifeSummary {
     pub(super) new_ids: u64,
 }
 
-/// How often each scenario has occurred in many seeds of ordinary life.
+/// How often each scenario has occurred in many seeds whose summaries have the type `S`.
 #[derive(Clone, Debug, Default)]
-pub struct LifeHistogram(Vec<(&'static str, u64)>);
+pub struct Counts<S>(Vec<(&'static str, u64)>, PhantomData<S>);
+
+/// These counts for the seeds of ordinary life.
+pub type LifeHistogram = Counts<LifeSummary>;
 
 impl LifeHistogram {
     /// Adds a seed.
@@ -50,20 +54,26 @@ impl LifeHistogram {
                 seen.has_log_on_disk.into(),
             ),
         ];
+        self.add_counts(&counts);
+    }
+}
+
+impl<S> Counts<S> {
+    pub(super) fn add_counts(&mut self, counts: &[(&'static str, u64)]) {
         self.0.resize(counts.len(), ("", 0));
-        for (sum, (name, count)) in self.0.iter_mut().zip(counts) {
+        for (sum, &(name, count)) in self.0.iter_mut().zip(counts) {
             *sum = (name, sum.1 + count);
         }
     }
 }
 
-impl Seen for LifeHistogram {
+impl<S: Default + Send> Seen for Counts<S> {
     fn is_telling(&self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|(_, count)| *count > 0)
     }
 }
 
-impl fmt::Display for LifeHistogram {
+impl<S> fmt::Display for Counts<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "in all seeds:")?;
         (self.0.iter()).try_for_each(|(name, count)| write!(f, "\n{count:>8} {name}"))

@@ -102,7 +102,7 @@ impl WillSender for Observer<dyn WillSender> {
         self.outbox.push(move |brokers, world| {
             world.report(format!("node {node} begins to send {message:?}"));
             brokers.count(|summary| summary.wills += 1);
-            if brokers.life.is_some() {
+            if crate::life::is_life(brokers.seed) {
                 return Ok(()); // The record does not know these clients.
             }
             if brokers.is_served(world, message.number) {

@@ -141,6 +141,10 @@ impl Client<'_, Connected> {
             Completion::Settled(results, stored) => self.settled(results, stored)?,
             Completion::Moved(moved) => self.moved(moved),
             Completion::GroupFound(found) => self.group_found(&found.0, found.1)?,
+            Completion::LoanJudged(id, access) => {
+                self.loan_judged(id, &access);
+                self.mark_dirty();
+            }
             Completion::Seat(seat, result) => self.seat_replied(seat, *result)?,
             Completion::ScanReady(number) => self.scan_ready(number),
             Completion::RetainedPage(_, number, result) => self.retained_page(number, *result),

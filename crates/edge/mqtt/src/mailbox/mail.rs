@@ -175,6 +175,8 @@ pub(crate) enum Completion {
     /// A group, and its declaration if it has one.
     GroupFound(Box<(TopicFilter, Result<Option<Declaration>, InboxError>)>),
     Seat(SeatId, Box<Result<SeatReply, InboxError>>),
+    /// Whether the client may get the loan with this packet identifier.
+    LoanJudged(u16, Access),
     /// A connection that has ended has given up one of its seats.
     SeatLeft,
     /// The retained copies that a scan waited for are stored.

@@ -47,6 +47,10 @@ pub(crate) struct Seats {
     in_flight: u32,
     /// Seats without credit, because they had more messages than the client could take. They get credit in turn.
     paused: VecDeque<SeatId>,
+    /// Set from when the session's own messages have kept a paused seat out of the window, until a loan is sent.
+    is_starved: bool,
+    /// The packet identifier of a repeated loan that the client needs a right for, and the provider's answer.
+    pub(crate) asked: Option<(u16, Option<bool>)>,
     /// The last [`bifrust_inbox::Turn::serial`].
     serial: u64,
 
@@ -88,6 +92,8 @@ impl Seats {
             flights: BTreeMap::new(),
             in_flight: 0,
             paused: VecDeque::new(),
+            is_starved: false,
+            asked: None,
             serial: 0,
 
             is_retrying: false,
@@ -105,6 +111,21 @@ impl Seats {
     /// Number of loans that count against the client's Receive Maximum.
     pub(crate) fn in_flight(&self) -> u32 {
         self.in_flight
+    }
+
+    /// Whether the session's own messages have to leave one place in the window to the next loan.
+    #[inline]
+    pub(crate) fn claims_place(&self) -> bool {
+        let has_turn =
+            |seat: &Seat| seat.expects_loans() && !seat.is_in_doubt && !seat.repeats_loans();
+        self.is_starved
+            && !self.is_retrying
+            && (!self.paused.is_empty() || self.seats.values().any(has_turn))
+    }
+
+    /// Asks for the right of a repeated loan again at the next tick.
+    pub(crate) fn ask_later(&mut self) {
+        self.is_retrying = true;
     }
 
     /// Memory in bytes.
@@ -135,6 +156,16 @@ impl Seats {
             return;
         };
         seat.has_backlog = push.has_backlog;
+        seat.misses_loans |= push.loans.is_empty();
+        // Each of many seats can be lent one large message.
+        if self.memory.bytes() > 2 * plan::BYTES as usize
+            && seat.is_joined()
+            && !seat.repeats_loans()
+        {
+            let id = *id;
+            self.recall(id);
+            return self.pause(id);
+        }
         for loan in push.loans {
             if seat.accepts(&loan, now_ms) {
                 self.memory.take(&loan.message);
@@ -222,6 +253,8 @@ impl Seats {
 
     /// Ends the waits that have lasted long enough.
     pub(crate) fn tick(&mut self, now_ms: u64) {
+        self.asked
+            .take_if(|(_, answer)| self.is_retrying && answer.is_none());
         (self.is_timed, self.is_retrying) = (false, false);
         for id in Vec::from_iter(self.seats.keys().copied()) {
             if self

@@ -154,3 +154,23 @@ fn nodes_that_keep_the_time_of_their_wall_clock_are_found() {
 fn sessions_that_miss_messages_unawares_are_found() {
     assert!(is_found(Fault::NoticesIgnored));
 }
+
+#[test]
+fn a_lane_of_a_group_that_two_members_work_on_is_found() {
+    assert!(is_found(Fault::LanesShared));
+}
+
+#[test]
+fn a_loan_that_is_repeated_with_another_packet_id_is_found() {
+    assert!(is_found(Fault::LoanIdsChanged));
+}
+
+#[test]
+fn qos_2_loans_that_return_to_their_queue_are_found() {
+    assert!(is_found(Fault::SentLoansReturned));
+}
+
+#[test]
+fn members_that_miss_the_declaration_of_their_group_are_found() {
+    assert!(is_found(Fault::GroupNewsLost));
+}

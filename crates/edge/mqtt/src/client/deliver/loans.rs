@@ -1,12 +1,13 @@
 //! Sends a member the messages that the queues of its declared groups have lent it.
 
 use bifrust_inbox::{Loan, LoanPush};
-use bifrust_model::{Message, Qos};
+use bifrust_model::Qos;
 use bifrust_mqtt_codec::PacketId;
-use bifrust_plugin_api::{Action, Answer};
+use bifrust_plugin_api::{Access, Action, Answer};
 
 use crate::client::{Client, Connected};
 use crate::context::scheduler::DELIVERY_WORK;
+use crate::mailbox::Completion;
 use crate::session::seats::SeatId;
 
 /// What happens to the next loan of a seat.
@@ -46,6 +47,7 @@ impl Client<'_, Connected> {
         if self.state.awaits_review() || self.state.awaits_removal() {
             return false;
         }
+        self.ask_for_right(seat);
         let verdict = self.judge_loan(seat);
         let Some(front) = self
             .state
@@ -65,7 +67,11 @@ impl Client<'_, Connected> {
         };
         self.cx.work += DELIVERY_WORK;
         let message = &loan.message;
-        if verdict == Verdict::Forbidden || self.withholds(message) {
+        // Another member may accept a larger packet. The size is a lower bound, so a message near the limit is still dropped.
+        let is_too_large = message.payload.len() + message.topic.as_str().len()
+            > self.state.client_packet_max as usize;
+        if verdict == Verdict::Forbidden || self.withholds(message) || is_too_large && !is_repeated
+        {
             self.skip_loan(&loan, is_repeated);
             return true;
         }
@@ -101,7 +107,11 @@ impl Client<'_, Connected> {
             // The seat recalls the loan, or it stays with the seat until the client's right returns.
             (false, false) => return Verdict::Wait,
             (false, true) if is_bound && is_dormant => return Verdict::Wait,
-            (false, true) if is_bound && self.may_get(&loan.message) => {}
+            (false, true) if is_bound => match self.state.seats().and_then(|seats| seats.asked) {
+                Some((id, Some(true))) if id == loan.packet_id => {}
+                Some((id, Some(false))) if id == loan.packet_id => return Verdict::Forbidden,
+                _ => return Verdict::Wait,
+            },
             (false, true) => return Verdict::Forbidden,
         }
         let window = &self.state.window;
@@ -114,16 +124,44 @@ impl Client<'_, Connected> {
         }
     }
 
-    /// Whether the client is known to be allowed a message of a group that it has left.
-    fn may_get(&self, message: &Message) -> bool {
+    /// Asks whether the client may get the next loan, if that is a repeated QoS 2 message of a group that it has left.
+    fn ask_for_right(&mut self, seat: SeatId) {
+        let Some((front, asked)) = self
+            .state
+            .seats()
+            .and_then(|seats| Some((seats.front(seat)?, seats.asked)))
+        else {
+            return;
+        };
+        let (id, message) = (front.loan.packet_id, &front.loan.message);
+        let needs_right =
+            front.options.is_none() && front.is_repeated && front.loan.qos == Qos::ExactlyOnce;
+        if !needs_right || asked.is_some_and(|(asked, answer)| asked == id || answer.is_none()) {
+            return;
+        }
         let action = Action::Subscribe {
             filter: message.topic.as_str(),
             qos: message.qos,
         };
-        matches!(
-            self.cx.edge.services.session_access(self.state, action),
-            Answer::Now(Ok(true))
-        )
+        let answer = self.cx.edge.services.session_access(self.state, action);
+        self.state
+            .seats_mut()
+            .into_iter()
+            .for_each(|seats| seats.asked = Some((id, None)));
+        match answer {
+            Answer::Now(access) => self.loan_judged(id, &access),
+            Answer::Later(answer) => self.cx.ask(self.id, answer, move |access| {
+                Completion::LoanJudged(id, access)
+            }),
+        }
+    }
+
+    pub(crate) fn loan_judged(&mut self, id: u16, access: &Access) {
+        match (self.state.seats_mut(), access) {
+            (Some(seats), Ok(is_allowed)) => seats.asked = Some((id, Some(*is_allowed))),
+            (Some(seats), Err(_)) => seats.ask_later(),
+            (None, _) => {}
+        }
     }
 
     /// Gives back a message that the client may not get. If the client may have it with QoS 2, no other member may get it.

@@ -138,6 +138,9 @@ impl Client<'_, Connected> {
         let must_wait = !self.state.loans_leave_room(seq, 1);
         if let Some(seats) = self.state.seats_mut().filter(|_| must_wait) {
             seats.vacate(packet_id(seq));
+            if seats.has_flight(packet_id(seq)) {
+                self.wait_for_id(seq);
+            }
         }
         must_wait
     }
@@ -154,10 +157,20 @@ impl Client<'_, Connected> {
     /// Ends a connection whose next entry still waits for its packet identifier, which only happens in a long queue.
     /// The next connection gets the unacknowledged message again. An entry that waits for a passed one is checked again.
     pub(crate) fn check_blocked(&mut self) -> Result<(), Ending> {
+        let next = self
+            .state
+            .persistent
+            .as_ref()
+            .map(|it| packet_id(it.first_unsent()));
+        let is_lent = self
+            .state
+            .seats()
+            .zip(next)
+            .is_some_and(|(seats, id)| seats.has_flight(id));
         if let Some(persistent) = &mut self.state.persistent
             && let Some(seq) = persistent.blocked.take().map(NonZeroU64::get)
             && persistent.first_unsent() == seq
-            && self.state.window.lacks_id(seq)
+            && (is_lent || self.state.window.lacks_id(seq))
         {
             let id = packet_id(seq);
             let why = format!(

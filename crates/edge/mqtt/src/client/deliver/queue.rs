@@ -110,7 +110,7 @@ impl Client<'_, Connected> {
     fn free_seq(&mut self, qos: Qos) -> Option<u64> {
         let lacks_id = |state: &Session| {
             state.window.lacks_id(state.next_seq)
-                || state.free_places() > 0 && !state.loans_leave_room(state.next_seq, 1)
+                || state.own_places() > 0 && !state.loans_leave_room(state.next_seq, 1)
         };
         // Loans and the window together may have all identifiers.
         for _ in (0..u16::MAX).take_while(|_| qos > Qos::AtMostOnce) {

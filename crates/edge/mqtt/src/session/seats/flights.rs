@@ -95,6 +95,7 @@ impl Seats {
 
     /// Records that the message was written to the socket.
     pub(crate) fn sent(&mut self, loan: &Loan) {
+        self.is_starved = false;
         match loan.qos {
             Qos::AtMostOnce => self.finish(loan.packet_id),
             Qos::AtLeastOnce => self.advance(loan.packet_id, Progress::AwaitPuback),

@@ -41,8 +41,9 @@ impl Seats {
             .for_each(|seat| seat.must_move |= seat.ids.contains(id));
     }
 
-    /// Finds a free block of this length, or the longest shorter one, as far as possible from the next own messages.
-    pub(super) fn find_block(&self, len: u16, own: &OwnIds<'_>) -> IdBlock {
+    /// Finds a free block of this length, or the longest shorter one, far from the next own messages. `variety` differs
+    /// between connections, because a client may still know the identifiers of loans that ended while it was away.
+    pub(super) fn find_block(&self, len: u16, own: &OwnIds<'_>, variety: u64) -> IdBlock {
         let mut is_used = [false; UNITS];
         let blocks = self
             .seats
@@ -59,9 +60,10 @@ impl Seats {
         {
             is_used[usize::from(id) / UNIT] = true;
         }
+        let skipped = (variety.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize % (UNITS / 2);
         let (wanted, next) = (
             usize::from(len).div_ceil(UNIT),
-            usize::from(packet_id(own.unsent.start)) / UNIT,
+            (usize::from(packet_id(own.unsent.start)) / UNIT + UNITS - skipped) % UNITS,
         );
         let (mut run, mut best) = (0, (0, 0));
         for unit in (0..next).rev().chain((next..UNITS).rev()) {

@@ -13,8 +13,8 @@ use super::{OwnIds, Seat, SeatId, Seats};
 /// Maximum credit of all seats together. Their blocks have twice as many identifiers.
 const CREDIT_MAX: usize = 8_192;
 
-/// Bytes of loans for one seat, and the same while the shard's memory is short.
-const BYTES: u32 = 8 << 20;
+/// Bytes of loans for all seats together, and for one seat while the shard's memory is short.
+pub(super) const BYTES: u32 = 8 << 20;
 const SHORT_BYTES: u32 = 64 << 10;
 
 /// Maximum number of acknowledgements that wait to be stored together. The client's group gets their messages again if the
@@ -58,6 +58,7 @@ impl Seats {
             return requests;
         }
 
+        self.is_starved |= !self.paused.is_empty() && capacity.room == 0 && self.in_flight == 0;
         self.take_turns(capacity.room);
         let mut next = SeatId::default();
         while let Some(id) = self.seats.range(next..).next().map(|(id, _)| *id) {
@@ -132,7 +133,8 @@ impl Seats {
             .for_each(|id| self.pause(id));
         // The places that are promised, for each group.
         let mut promised: Vec<(TopicFilter, u32)> = Vec::new();
-        for seat in self.seats.values() {
+        // Repeated loans take free places at once, unless they wait for a right.
+        for seat in self.seats.values().filter(|seat| !seat.repeats_loans()) {
             let expected = if seat.expects_loans() && !seat.is_paused {
                 self.share_of(seat).into()
             } else {
@@ -194,6 +196,7 @@ impl Seats {
         }
         let seat = self.seats.get_mut(&id)?;
         if !is_subscribed
+            && !self.resuming.contains(&seat.key.filter)
             && seat.loans == 0
             && !seat.repeats_loans()
             && seat.offer.is_none()
@@ -240,7 +243,7 @@ impl Seats {
         let fits = seat.ids.len >= share && seat.ids.len / 4 <= share.max(16);
         if (seat.must_move || is_ready && !fits) && seat.former_ids.len == 0 {
             let ids = if is_ready {
-                self.find_block(2 * share, &capacity.own_ids)
+                self.find_block(2 * share, &capacity.own_ids, capacity.rights)
             } else {
                 IdBlock::default()
             };
@@ -259,7 +262,7 @@ impl Seats {
             bytes: if self.memory.is_over() {
                 SHORT_BYTES
             } else {
-                BYTES
+                (BYTES / self.seats.len() as u32).max(SHORT_BYTES)
             },
             ids: seat.ids,
             qos: options?.qos,

@@ -143,3 +143,41 @@ fn a_lost_reply_to_any_command_of_a_member_loses_and_doubles_nothing() {
         }
     }
 }
+
+#[test]
+fn loans_take_turns_with_a_backlog_of_the_own_queue() {
+    let node = declared(GROUP, DECLARATION);
+    let mut slow = Member::join(&node, persistent("slow", 1), GROUP);
+    slow.client.subscribe("$own", Qos::AtLeastOnce);
+    let mut publisher = node.client("p");
+    publish(&mut publisher, "$own", Qos::AtLeastOnce, 101..=120);
+    publish(&mut publisher, "t", Qos::AtLeastOnce, 1..=3);
+    for _ in 0..10 {
+        for _ in 0..5 {
+            node.pass(100);
+            slow.read();
+        }
+        assert!(slow.finish_one(), "{:?}", slow.got);
+    }
+    assert_eq!(
+        slow.got.iter().filter(|number| **number <= 3).count(),
+        3,
+        "{:?}",
+        slow.got
+    );
+}
+
+#[test]
+fn a_message_that_is_too_large_for_one_member_waits_for_another() {
+    let node = declared(GROUP, DECLARATION);
+    let mut connect = clean("small", 10);
+    connect.properties.maximum_packet_size = std::num::NonZeroU32::new(100);
+    let mut small = Member::join(&node, connect, GROUP);
+    let mut publisher = node.client("p");
+    publish(&mut publisher, &"t".repeat(120), Qos::AtLeastOnce, 1..=1);
+    publish(&mut publisher, "t", Qos::AtLeastOnce, 2..=2);
+    work(&node, &mut [&mut small]);
+    let mut large = Member::join(&node, clean("large", 10), GROUP);
+    work(&node, &mut [&mut large]);
+    assert_eq!((small.got, large.got), (vec![2], vec![1]));
+}

@@ -208,6 +208,7 @@ impl Queue {
     pub(super) fn add_seat(&mut self, number: u64, row: SeatRow) {
         self.seat_numbers.insert(row.key.clone(), number);
         self.seats.insert(number, Seat::new(row));
+        self.list_seat(number);
     }
 
     /// Adds a loan to the indexes.

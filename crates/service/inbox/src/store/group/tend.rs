@@ -2,9 +2,9 @@
 
 use bifrust_storage::Direction;
 
-use super::{GroupReply, Work};
-use crate::SeatKey;
+use super::{GroupEffect, GroupReply, Work};
 use crate::schema::{EntryId, GROUP, GROUP_ENTRY};
+use crate::{LoanPush, SeatKey};
 
 /// Rows that are deleted for each unit of the budget, because deleting needs no read.
 const DELETES_PER_UNIT: u64 = 2;
@@ -20,8 +20,17 @@ impl Work<'_, '_> {
                 continue;
             };
             match (epoch, seat.connection) {
-                (Some(epoch), Some(_)) if epoch == seat.turn.epoch => {
-                    self.vacate(number, !seat.is_persistent)
+                (Some(epoch), Some(to)) if epoch == seat.turn.epoch => {
+                    // The node may only have paused. An idle member sends nothing, and would never notice the loss of its seat.
+                    let (ends_session, partition) = (!seat.is_persistent, self.key.clone());
+                    self.note(GroupEffect::Lent(LoanPush {
+                        partition,
+                        to,
+                        epoch,
+                        loans: Vec::new(),
+                        has_backlog: false,
+                    }));
+                    self.vacate(number, ends_session);
                 }
                 (None, None) => self.vacate(number, true),
                 _ => {}
