@@ -36,6 +36,7 @@ from clients import PASSWORD, PATIENCE, Client, Failure, Ledger, percentile_ms
 PERIOD_SECONDS = 5
 PAYLOAD_BYTES = 256
 CONSUMERS = 4
+GROUP = "$share/consumers/telemetry/#"
 CONNECTS_AT_ONCE = 500
 # The fleet stays below all of them.
 QUOTAS = {
@@ -67,6 +68,8 @@ def start_nodes(trial: testbed.Trial) -> None:
     trial.start(config, True, False, **links)
     for tenant in "fleet", "other":
         trial.run("tenant", "create", tenant, *(f"--quota={name}={value}" for name, value in QUOTAS.items()))
+    if trial.options.declared and trial.program == trial.options.program:
+        trial.run("group", "declare", GROUP, "--tenant", "fleet")
 
 
 class OtherTenant:
@@ -118,7 +121,7 @@ class Fleet:
         return Client(self.trial.loop, port, name, filters, take, "fleet/client", is_persistent=True, tls=self.tls)
 
     def consumer(self, index: int) -> Client:
-        return self.client(index, f"consumer-{index}", ["$share/consumers/telemetry/#"], self.telemetry.take)
+        return self.client(index, f"consumer-{index}", [GROUP], self.telemetry.take)
 
     def device(self, index: int) -> Client:
         filters = ["commands/all", f"commands/device-{index}"]
@@ -216,6 +219,7 @@ def main() -> None:
     parser = testbed.parser(__doc__)
     parser.add_argument("--devices", default=10_000, type=int)
     parser.add_argument("--seconds", default=30.0, type=float, help="length of the phase with telemetry alone")
+    parser.add_argument("--declared", action="store_true", help="declare the group, except for the program of --against")
     options = command_line.parse(parser, devices=50, seconds=1.0)
     testbed.run_all({"fleet": testbed.Load(run, (options.nodes or 3,))}, options)
 

@@ -7,6 +7,7 @@ fn heads_are_given_up_within_their_bound_and_read_again() {
     let heads = Heads::within(HeadMemory::new(100_000));
     let mut bed = Bed::new(Store {
         heads,
+        queues: crate::store::group::Queues::within(HeadMemory::new(100_000)),
         is_replicated: false,
         counted: None,
         keys: None,
