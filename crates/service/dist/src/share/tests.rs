@@ -236,7 +236,7 @@ fn a_retry_goes_to_the_node_of_a_live_member_that_has_left_only_if_that_remember
 #[test]
 fn a_stored_pick_prefers_an_offline_session_to_a_node_that_is_out_of_reach() {
     let bed = Bed::new("$share/g/a", &[(false, true), (true, false)]);
-    let (mut picks, publisher) = (KeyedPicks::default(), ClientId::new("p").unwrap());
+    let (mut picks, message) = (KeyedPicks::default(), message_of("p", "t"));
     picks.extend(&matched(vec![bed.group.clone()]), &message, 1, 9, |_| false);
     assert_eq!(ids(&picks), [inbox(1)]);
 }
