@@ -52,7 +52,7 @@ const METRICS_HEAD: &str = "\
 <!-- generated: BIFRUST_BLESS=1 ./verify test reference:: -->
 
 `/metrics` on the HTTP port has all metrics in Prometheus' text format. Cluster and link metrics exist only with a
-`[cluster]` section, TLS metrics only with a certificate, metrics with the label `method` only with [named authenticators](../tenants-and-security/auth-chains.md), and sink metrics only with an
+`[cluster]` section, TLS metrics only with a certificate, `bifrust_group_*` only with a declared group, metrics with the label `method` only with [named authenticators](../tenants-and-security/auth-chains.md), and sink metrics only with an
 [event sink](../integrating/event-sinks.md) or [OTLP](../integrating/otlp.md), which sends the same metrics to an OpenTelemetry collector. `/healthz` answers 200 while the process
 runs, `/readyz` while it serves clients.
 
@@ -235,6 +235,20 @@ fn the_page_of_metrics_is_up_to_date() {
         + "[[sinks]]\nkind = 'topic'\n"
         + &format!("[listen]\ntls = '127.0.0.1:0'\ncert = {cert:?}\nkey = {key:?}\n");
     let broker = Broker::builder().config(config).start();
+    let api = broker.api().to_string();
+    for command in [
+        "tenant create acme",
+        "group declare $share/g/t --tenant acme",
+    ] {
+        let done = broker.run_cli(&Vec::from_iter(command.split(' ').chain(["--api", &api])));
+        assert_eq!(done.code, 0, "{done:?}");
+    }
+    let mut member = broker.connect(&bifrust_e2e::Connect::v5("member").user("acme/user"));
+    member.subscribe("$share/g/t", 1);
+    broker.wait_metric(
+        r#"bifrust_group_members{tenant="acme",group="$share/g/t"}"#,
+        1.0,
+    );
     let text = broker.ask_api("GET", "/metrics");
     let mut page = METRICS_HEAD.to_owned();
     let labels = labels(&text);

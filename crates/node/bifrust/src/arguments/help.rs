@@ -27,7 +27,7 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
     (
         "Manage clients and messages",
-        &["client", "subscription", "retained"],
+        &["client", "subscription", "group", "retained"],
     ),
     (
         "Control access",

@@ -164,6 +164,19 @@ fn joins(slot: u32) -> Receiver {
 }
 
 #[test]
+fn a_group_admits_members_while_few_are_connected_up_to_ten_times_its_limit() {
+    let (bed, group) = (Bed::new(), filter("$share/g/a"));
+    let join = |number: u8| {
+        wait(|done| {
+            bed.dist
+                .join_group(TENANT, &group, inbox(&number.to_string(), 1), 2, done)
+        })
+    };
+    (0..20).for_each(|number| join(number).unwrap());
+    assert_eq!(join(20), Err(RouteError::GroupFull));
+}
+
+#[test]
 fn one_member_of_each_group_gets_a_publication() {
     let bed = Bed::new();
     let (live, persistent) = (Answering::new(Ok(())), Answering::new(Ok(())));
@@ -182,8 +195,14 @@ fn one_member_of_each_group_gets_a_publication() {
     let online = bed.dist.mark_online(TENANT, &MemberId::Live(member(1)));
     assert_eq!(publish(), (1, 0));
     join(inbox("c", 1)).unwrap();
+    let id = MemberId::Inbox {
+        client: bifrust_model::ClientId::new("c").unwrap(),
+        incarnation: 1,
+    };
+    let connected = bed.dist.mark_online(TENANT, &id);
     assert_eq!(join(joins(2)), Err(RouteError::GroupFull));
     join(inbox("c", 1)).unwrap();
+    drop(connected);
     assert_eq!(publish(), (1, 0), "online members come first");
     let found = bed.matched("a");
     assert_eq!(found.groups[0].members.len(), 2);
