@@ -168,7 +168,7 @@ fn left_out(restored: &RestoredTenant) -> Vec<String> {
             restored.messages_left_out,
             "queued message",
             "the queues are full (SessionInboxSize, SessionInboxBytes) or take no QoS 0 \
-             (QoS0OfflineQueue), or their group is declared already",
+             (QoS0OfflineQueue), or their group exists; to restore a group, drain and delete it first",
         ),
         (
             restored.retained_newer,

@@ -43,9 +43,9 @@ pub(crate) struct Arguments {
         required_unless_present = "url"
     )]
     topics: Vec<String>,
-    /// Maximum QoS of received messages
-    #[arg(short, long, default_value = "0", value_parser = parse_qos)]
-    qos: Qos,
+    /// Maximum QoS of received messages [default: 0; 1 for a shared subscription]
+    #[arg(short, long, value_parser = parse_qos)]
+    qos: Option<Qos>,
     /// End after this many messages
     #[arg(short = 'C', long, value_name = "COUNT")]
     count: Option<u64>,
@@ -129,7 +129,7 @@ fn filters(arguments: &Arguments) -> anyhow::Result<Vec<String>> {
 
 fn subscribe(arguments: &Arguments, filters: &[String], packet_id: PacketId) -> Subscribe {
     let options = SubscriptionOptions {
-        qos: arguments.qos,
+        qos: Qos::AtMostOnce,
         no_local: arguments.no_local,
         retain_as_published: arguments.retain_as_published,
         retain_handling: match arguments.retain_handling {
@@ -138,9 +138,18 @@ fn subscribe(arguments: &Arguments, filters: &[String], packet_id: PacketId) -> 
             _ => RetainHandling::DoNotSend,
         },
     };
-    let subscription = |filter: &String| Subscription {
-        filter: filter.as_str().into(),
-        options,
+    let subscription = |filter: &String| {
+        // With QoS 0, a look at one message would also take the next ones away from the group.
+        let is_shared = filter.starts_with("$share/") || filter.starts_with("$oshare/");
+        let qos = arguments.qos.unwrap_or(if is_shared {
+            Qos::AtLeastOnce
+        } else {
+            options.qos
+        });
+        Subscription {
+            filter: filter.as_str().into(),
+            options: SubscriptionOptions { qos, ..options },
+        }
     };
     Subscribe {
         packet_id,

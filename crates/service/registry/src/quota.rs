@@ -43,7 +43,7 @@ quotas! {
     TotalConnectPerSecond in PerSecond,
     /// Persistent sessions, with or without a connection.
     TotalPersistentSessions in Count,
-    /// Messages in the queues of persistent sessions.
+    /// Messages in the queues of persistent sessions and declared groups.
     TotalPersistentSessionSpaceBytes in Bytes,
     /// MQTT packets that clients send.
     TotalInboundBytesPerSecond in BytesPerSecond,

@@ -363,8 +363,8 @@ fn when_exceeded(quota: Quota) -> &'static str {
         TotalConnectPerSecond => "CONNACK 0x9F",
         TotalPersistentSessions => "CONNACK 0x97 for a new persistent session",
         TotalPersistentSessionSpaceBytes => {
-            "CONNACK 0x97 for a new persistent session. PUBACK or PUBREC 0x97 for a message that a session would \
-             store; no subscriber gets it"
+            "CONNACK 0x97 for a new persistent session, unless the tenant has a declared group. PUBACK or PUBREC 0x97 for a \
+             message that a session would store; no subscriber gets it"
         }
         TotalSharedSubscriptions
         | TotalTransientSubscriptions

@@ -251,8 +251,12 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             ask(&client, confirm, &path(group), |it| {
                 format!("Delete the group {} with {}?", it.filter, count(it))
             })?;
+            let before: Group = client.get(&path(group), &[])?;
             let answer: Unread = client.delete(&path(group), &[])?;
-            output.done(&answer, &format!("deleted the group {}", group.filter))?;
+            output.done(
+                &answer,
+                &format!("deleted the group {} with {}", group.filter, count(&before)),
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)

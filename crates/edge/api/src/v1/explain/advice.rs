@@ -12,7 +12,8 @@ pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failure
 
 pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
     load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes. At the quota \
-    TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. If the session has its own limits, raise those instead.";
+    TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. If the session has its own limits, raise those instead. \
+    For a declared group, add members, or raise its limits with `bifrust group declare`.";
 
 pub(super) const FULL_AT_OWN_LIMIT: &str = "The session has its own limit, which replaces the tenant's setting. Let the \
     client read its messages, or raise the limit with `bifrust client limit`.";
@@ -107,6 +108,11 @@ fn of_drop(reason: &str) -> Option<&'static str> {
 /// What to do about an entry.
 pub(super) fn of(entry: &Happening) -> Option<&'static str> {
     // These drops share their events with those of slow receivers.
+    if entry.drop_reason.as_deref() == Some("group_purged") {
+        return Some(
+            "An operator purged or deleted the group; the audit log says who. Only a backup has these messages.",
+        );
+    }
     if entry.drop_reason.as_deref() == Some("withheld") {
         let is_overflow = entry.event.as_deref() == Some(EventKind::Overflowed.name());
         return Some(if is_overflow {

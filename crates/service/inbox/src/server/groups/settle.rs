@@ -14,10 +14,27 @@ use crate::PartitionKey;
 use crate::gather::{Start, gather};
 use crate::store::group::{Action, Declared, HeadRow};
 
+/// The leader settles a new declaration at the same time as the operator's node, and the earlier of their two changes of
+/// the route is refused.
+const ATTEMPTS: u8 = 3;
+
 impl Groups {
     /// Adds the partitions and the route of a declared group, or removes the route of any other. The result says whether
     /// that has succeeded.
     pub(crate) fn settle(&self, first: &PartitionKey, done: Then<bool>) {
+        self.clone().settle_within(first.clone(), ATTEMPTS, done);
+    }
+
+    fn settle_within(self, first: PartitionKey, attempts: u8, done: Then<bool>) {
+        let (groups, key) = (self.clone(), first.clone());
+        let settled = move |is_done| match is_done || attempts == 1 {
+            true => done(is_done),
+            false => groups.settle_within(key, attempts - 1, done),
+        };
+        self.settle_once(&first, Box::new(settled));
+    }
+
+    fn settle_once(&self, first: &PartitionKey, done: Then<bool>) {
         // Before the read, so that the route of a later change wins.
         let (groups, key, as_of) = (self.clone(), first.clone(), self.hub.clock.stamp());
         let read = move |head: Result<Option<HeadRow>, _>| match head {

@@ -31,6 +31,8 @@ impl Work<'_, '_> {
                         has_backlog: false,
                     }));
                     self.vacate(number, ends_session);
+                    // A node counts as lost only after longer than a member may be absent.
+                    self.lapse(number);
                 }
                 (None, None) => self.vacate(number, true),
                 _ => {}
