@@ -219,7 +219,7 @@ def main() -> None:
     parser = testbed.parser(__doc__)
     parser.add_argument("--devices", default=10_000, type=int)
     parser.add_argument("--seconds", default=30.0, type=float, help="length of the phase with telemetry alone")
-    parser.add_argument("--declared", action="store_true", help="declare the group, except for the program of --against")
+    parser.add_argument("--declared", action="store_true", help="declare the group; not with the other build")
     options = command_line.parse(parser, devices=50, seconds=1.0)
     testbed.run_all({"fleet": testbed.Load(run, (options.nodes or 3,))}, options)
 

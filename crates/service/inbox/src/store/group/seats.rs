@@ -137,7 +137,7 @@ impl Work<'_, '_> {
         SeatReply::Gone
     }
 
-    /// Returns loans that the seat's connection has not sent. It cannot know that of an earlier connection's loans.
+    /// Returns loans that the seat's connection has not sent. The connection cannot know which loans an earlier one has sent.
     fn recall(&mut self, seat: u64, from: Option<u64>) {
         let (Some(seat), Some(from)) = (self.queue.seats.get(&seat), from) else {
             return;
