@@ -101,6 +101,7 @@ fn a_message_that_ends_its_members_is_set_aside_until_an_operator_requeues_it() 
         crashing.cut();
     }
     wait_for(&broker, "set_aside", 1);
+    broker.wait_metric("bifrust_inbox_group_set_aside_total", 1.0);
     let listed = &group(&broker, &["set-aside", JOBS])[0];
     assert_eq!(listed["deliveries"], 2);
     let id = listed["id"].as_str().unwrap();

@@ -72,6 +72,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/mqtt/settings.rs",
     ),
     (
+        "bifrust_inbox_group_set_aside_total",
+        "tests/e2e/tests/cluster/declared_groups.rs",
+    ),
+    (
         "bifrust_inbox_group_moved_total",
         "tests/e2e/tests/mqtt/shared.rs",
     ),
