@@ -396,19 +396,14 @@ mod timed {
         let file = backup(&old_broker(), &home);
         let broker = Broker::start();
         let mut has_waited = false;
-        for round in 0..20 {
+        let pieces = || broker.log().matches("method=\"PUT\"").count();
+        // The client connects after each piece in turn. Fixed delays could all miss its session on a fast machine.
+        for awaited in (0..12).chain(0..12) {
+            let before = pieces();
             let mut running = begin_restore(&broker, &file);
-            // On a busy machine, the command takes longer to start than any of the following delays.
-            let started = || {
-                broker
-                    .log()
-                    .matches("the restore of a tenant has started")
-                    .count() as u64
-            };
-            while started() <= round && running.try_wait().expect("our child").is_none() {
+            while pieces() < before + awaited && running.try_wait().expect("our child").is_none() {
                 thread::sleep(Duration::from_millis(1));
             }
-            thread::sleep(Duration::from_millis(round * round));
             let is_running = running.try_wait().expect("our child").is_none();
             let mut worker = broker.connect(&kept("acme", "worker"));
             if worker.is_present {
