@@ -25,7 +25,7 @@ pub struct GroupFields {
     pub max_messages: Option<u64>,
     /// Maximum size of these messages, in bytes or with a unit. Default: 1 GiB.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "size")]
-    #[schema(value_type = Option<WrittenLimit>, example = 1_073_741_824)]
+    #[schema(value_type = WrittenLimit, example = 1_073_741_824)]
     pub max_bytes: Option<u64>,
     /// While the queue is full, refuse publishers instead of dropping their messages for this group.
     #[serde(skip_serializing_if = "Option::is_none")]
