@@ -24,7 +24,12 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
         .with_target("bifrust::event", events)
         .with_target("bifrust::audit", LevelFilter::INFO)
         .with_target("fjall", engine)
-        .with_target("lsm_tree", engine);
+        .with_target("lsm_tree", engine)
+        // Its only warnings are about a compaction that has to wait for another one, which `storage` expects.
+        .with_target(
+            "lsm_tree::compaction::worker",
+            engine.min(LevelFilter::ERROR),
+        );
     let is_json = matches!(log.format, LogFormat::Json);
     bifrust_log_lines::start_with_node_names(filter, is_json, bifrust_api::node_names::name_of)
 }

@@ -150,6 +150,8 @@ struct Table {
     seals: Mutex<Seals>,
     /// Held during a major compaction that may take long, and during a compaction of [`Stalls`].
     compacting: Arc<Mutex<()>>,
+    /// Whether the keyspace is being compacted level by level.
+    is_merging: Arc<AtomicBool>,
     /// Bytes of all memtables that were sealed since the start.
     sealed_bytes: AtomicU64,
     /// Shared by all keyspaces.
@@ -224,6 +226,7 @@ impl Disk {
                 rows,
                 tombstones,
                 compacting: Arc::default(),
+                is_merging: Arc::default(),
                 sealed_bytes: AtomicU64::new(0),
                 retired: retired.clone(),
                 pins: Pins::default(),

@@ -9,6 +9,7 @@
 //! need temporary space, and a flush that runs out of space is fatal. So each step runs only if its
 //! whole output fits.
 
+mod levels;
 mod policy;
 mod schedule;
 
@@ -103,7 +104,12 @@ pub(super) fn reclaim(
                 keyspace = table.keyspace.0,
                 "compacting a keyspace because the tables of one level overlap"
             );
-            (disk.trickle).while_compacting(|| major_compact(disk, table))?;
+            let compact = if levels::suits(table) {
+                levels::compact
+            } else {
+                major_compact
+            };
+            (disk.trickle).while_compacting(|| compact(disk, table))?;
         } else if may_have_garbage(table, policy, flush_gap) {
             pass.compact(table, flush_gap)?;
         }
@@ -168,7 +174,9 @@ impl Pass<'_> {
     fn compact(&mut self, table: &Table, flush_gap: Duration) -> Result<(), StorageError> {
         let (rows, examined) = (&table.rows, fingerprint(table));
         let garbage = Garbage::estimate(table, self.horizon).map_err(tree_error)?;
-        if !self.policy.compacts(garbage, flush_gap) {
+        let is_by_level = self.policy != Policy::NearlyFull && levels::suits(table);
+        let may_lock = self.policy.compacts(garbage, flush_gap);
+        if !(may_lock || is_by_level && self.policy.compacts_under_any_load(garbage)) {
             if !(self.policy.without_load()).compacts(garbage.released(), Duration::MAX) {
                 *table.found_tidy() = Some((examined, self.policy.without_load()));
             }
@@ -179,17 +187,14 @@ impl Pass<'_> {
             return Ok(());
         }
         let (before, newest) = (rows.disk_space(), rows.tree.get_highest_persisted_seqno());
-        let bound = self.room.saturating_sub(TABLE_BYTES);
-        let needed = match self.policy {
-            Policy::NearlyFull => before,
-            Policy::Healthy { .. } => {
-                before.saturating_sub(garbage.free.saturating_sub(garbage.total / ESTIMATE_ERROR))
-            }
-        };
-        if needed > bound && (self.is_read || !live_fits(rows, bound)?) {
+        let compact = if is_by_level && self.fits(table, garbage, levels::tombstone_bytes(table))? {
+            levels::compact
+        } else if may_lock && self.fits(table, garbage, 0)? {
+            major_compact
+        } else {
             return Ok(());
-        }
-        (self.disk.trickle).while_compacting(|| major_compact(self.disk, table))?;
+        };
+        (self.disk.trickle).while_compacting(|| compact(self.disk, table))?;
         let after = rows.disk_space();
         self.room = self.room.saturating_sub(after);
         if self.policy == Policy::NearlyFull {
@@ -211,6 +216,22 @@ impl Pass<'_> {
             self.mark_flushed(table)?;
         }
         Ok(())
+    }
+
+    /// Whether the output of a compaction fits, if it has `extra` bytes beside the remaining rows.
+    fn fits(&self, table: &Table, garbage: Garbage, extra: u64) -> Result<bool, StorageError> {
+        let (before, bound) = (
+            table.rows.disk_space(),
+            self.room.saturating_sub(TABLE_BYTES),
+        );
+        let freed = match self.policy {
+            Policy::NearlyFull => 0,
+            Policy::Healthy { .. } => garbage.free.saturating_sub(garbage.total / ESTIMATE_ERROR),
+        };
+        if before.saturating_sub(freed.saturating_sub(extra)) <= bound {
+            return Ok(true);
+        }
+        Ok(!self.is_read && extra <= bound && live_fits(&table.rows, bound - extra)?)
     }
 
     /// Flushes a memtable if its table fits. Returns whether its rows are in tables now.
@@ -241,28 +262,33 @@ impl Pass<'_> {
     }
 }
 
-/// Rewrites all tables of a keyspace, and deletes the old ones.
+/// Rewrites all tables of a keyspace at once, and deletes the old ones.
 fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
     let tree = &table.rows.tree;
-    let polls = if tree.disk_space() >= LARGE_BYTES {
-        WAIT_POLLS
-    } else {
-        0
-    };
     // After a flush, the engine's threads look for a compaction. They would wait for this one, and one of them would spin.
-    for _ in 0..polls {
+    for _ in 0..wait_polls(tree.disk_space()) {
         thread::sleep(WAIT_POLL);
         if disk.db.active_compactions() == 0 {
             break;
         }
     }
     let compacting = (table.compacting.lock()).unwrap_or_else(PoisonError::into_inner);
-    // The last owner of a table deletes its file. The engine would do so under the lock that reads and writes need.
-    let replaced: Vec<_> = tree.current_version().iter_tables().cloned().collect();
+    let replaced = tree.current_version().iter_tables().cloned().collect();
     (tree.major_compact(table.table_bytes, disk.watermark())).map_err(tree_error)?;
     drop(compacting);
+    delete_replaced(disk, table, replaced)
+}
+
+/// Deletes the tables that a compaction has replaced. The last owner of a table deletes its file, and the engine would
+/// do so under the lock that reads and writes need.
+fn delete_replaced(
+    disk: &Disk,
+    table: &Table,
+    replaced: Vec<lsm_tree::Table>,
+) -> Result<(), StorageError> {
+    let polls = wait_polls(replaced.iter().map(|it| it.metadata.file_size).sum());
     drop_old_tables(disk)?;
-    for _ in (0..polls).take_while(|_| tree.version_free_list_len() > 0) {
+    for _ in (0..polls).take_while(|_| table.rows.tree.version_free_list_len() > 0) {
         thread::sleep(WAIT_POLL);
         check_snapshots(disk);
         drop_old_tables(disk)?;
@@ -275,11 +301,25 @@ fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
     Ok(())
 }
 
+fn wait_polls(compacted_bytes: u64) -> usize {
+    if compacted_bytes >= LARGE_BYTES {
+        WAIT_POLLS
+    } else {
+        0
+    }
+}
+
 fn fingerprint(table: &Table) -> Fingerprint {
     (table.rows.tree.get_highest_seqno(), table.rows.disk_space())
 }
 
 fn may_have_garbage(table: &Table, policy: Policy, flush_gap: Duration) -> bool {
+    // The flushes of a keyspace that is compacted level by level do not pile up.
+    let flush_gap = if levels::suits(table) {
+        Duration::MAX
+    } else {
+        flush_gap
+    };
     policy.examines(table.rows.disk_space(), flush_gap)
         && *table.found_tidy() != Some((fingerprint(table), policy.without_load()))
 }

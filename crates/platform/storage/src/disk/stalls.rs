@@ -5,12 +5,13 @@
 //! are behind, and slows writes down gradually.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use bifrust_threads::{Stop, Thread};
 use fjall::AbstractTree as _;
+use lsm_tree::compaction::{CompactionStrategy, PullDown};
 
 use super::{Disk, Table};
 
@@ -64,15 +65,22 @@ fn waiting_flushes(table: &Table) -> usize {
     table.rows.tree.l0_run_count()
 }
 
-/// A job that runs the compaction that the engine would choose next.
+/// A job that runs the compaction that the engine would choose next, or opens a level above those that are being merged.
 fn catch_up(disk: &Disk, table: &Table) -> impl FnOnce(&Stop) + use<> {
     let (rows, compacting) = (table.rows.clone(), table.compacting.clone());
     let (suspicion, watermark) = (disk.tables.suspicion.clone(), disk.watermark());
+    let is_merging = table.is_merging.clone();
     move |_| {
-        let strategy = rows.config.compaction_strategy.clone();
-        if let Ok(_compacting) = compacting.try_lock()
-            && let Err(error) = rows.tree.compact(strategy, watermark)
-        {
+        let Ok(_compacting) = compacting.try_lock() else {
+            return;
+        };
+        // The engine compacts flushes into the first level that has tables, and would wait for the end of its merge.
+        let strategy: Arc<dyn CompactionStrategy> = if is_merging.load(Ordering::Relaxed) {
+            Arc::new(PullDown(0, 1))
+        } else {
+            rows.config.compaction_strategy.clone()
+        };
+        if let Err(error) = rows.tree.compact(strategy, watermark) {
             // Like a failure of the engine's own compactions. Each repetition would leave more unfinished tables.
             suspicion.fail(error.into());
         }

@@ -147,7 +147,7 @@ impl Files {
         let mut are_shrinking = check.unwrap_or_else(log_failure);
         if with_tables {
             for tables in &mut self.tables {
-                are_shrinking |= tables.check().unwrap_or_else(log_failure);
+                are_shrinking |= tables.check(Instant::now()).unwrap_or_else(log_failure);
             }
         }
         are_shrinking

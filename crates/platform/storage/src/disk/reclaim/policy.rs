@@ -103,13 +103,22 @@ impl Policy {
             return false;
         }
         let seconds = garbage.total.div_ceil(READ_SPEED) + kept / WRITE_SPEED;
-        let is_urgent = free >= URGENT_BYTES.max(3 * kept);
+        let is_urgent = is_urgent(garbage);
         let is_worthwhile = !is_paused
             && free >= FREED_MIN.max(load.saturating_mul(REFILL_SECONDS))
             && kept <= free.max(CHEAP_COPY_BYTES);
         let flushes = FLUSHES_MEANWHILE_MAX * if is_urgent { 2 } else { 1 };
         (is_urgent || is_worthwhile) && Duration::from_secs(seconds) / flushes <= flush_gap
     }
+
+    /// Whether to compact a keyspace whose flushes need not wait for the compaction.
+    pub(super) fn compacts_under_any_load(self, garbage: Garbage) -> bool {
+        is_urgent(garbage) && self.compacts(garbage, Duration::MAX)
+    }
+}
+
+fn is_urgent(garbage: Garbage) -> bool {
+    garbage.free >= URGENT_BYTES.max(3 * garbage.kept())
 }
 
 #[cfg(test)]

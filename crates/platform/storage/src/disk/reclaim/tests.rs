@@ -1,3 +1,4 @@
+mod by_level;
 mod empty_level;
 
 use std::{

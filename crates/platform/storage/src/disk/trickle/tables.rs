@@ -1,5 +1,6 @@
 //! Tables: starts to write them to disk while they grow, and frees removed ones in steps.
 
+use std::time::{Duration, Instant};
 use std::{fs::File, io, num::NonZeroU64, path::Path};
 
 use rustix::fs::{Advice, fadvise};
@@ -9,9 +10,16 @@ use super::{super::numbered::Numbered, removed::Removable};
 /// Checks without growth after which a table is complete.
 const CHECKS_WITHOUT_GROWTH: u8 = 10;
 
+/// Time between two listings of a folder, for each of its tables. Listing then takes about a hundredth of a core,
+/// however long the queues are.
+const LISTING_GAP: Duration = Duration::from_micros(50);
+
 /// The tables of a keyspace.
 pub(super) struct Tables {
     files: Numbered,
+    /// The numbers of the tables at the last listing.
+    numbers: Vec<u64>,
+    listed_at: Option<Instant>,
     /// The highest number seen so far.
     newest: Option<u64>,
     /// Tables that are being written or were completed recently.
@@ -32,6 +40,8 @@ impl Tables {
         let files = Numbered::tables(folder);
         Ok(Self {
             newest: files.numbers()?.last().copied(),
+            numbers: Vec::new(),
+            listed_at: None,
             growing: Vec::new(),
             removable: Removable::default(),
             files,
@@ -39,8 +49,12 @@ impl Tables {
     }
 
     /// Starts to write new data to disk. Returns whether removed tables still have space to free.
-    pub(super) fn check(&mut self) -> io::Result<bool> {
-        let numbers = self.files.numbers()?;
+    pub(super) fn check(&mut self, now: Instant) -> io::Result<bool> {
+        let gap = LISTING_GAP.mul_f64(self.numbers.len() as f64);
+        if self.listed_at.is_none_or(|before| now >= before + gap) {
+            (self.numbers, self.listed_at) = (self.files.numbers()?, Some(now));
+        }
+        let numbers = &self.numbers;
         let is_old = |number: &u64| self.newest.is_some_and(|newest| *number <= newest);
         let new = &numbers[numbers.partition_point(is_old)..];
         self.growing.extend(new.iter().map(|number| Growing {
@@ -52,7 +66,7 @@ impl Tables {
         // A table that cannot be opened was removed.
         self.growing
             .retain_mut(|table| table.send(&self.files).unwrap_or(false));
-        Ok(self.removable.check(&self.files, &numbers))
+        Ok(self.removable.check(&self.files, numbers))
     }
 
     /// Frees the space of all removed tables at once.
@@ -94,6 +108,28 @@ mod tests {
         folder
     }
 
+    fn clock() -> impl FnMut() -> Instant {
+        let mut now = Instant::now();
+        move || {
+            now += Duration::from_millis(10);
+            now
+        }
+    }
+
+    #[test]
+    fn a_folder_with_many_tables_is_listed_less_often() {
+        let folder = keyspace();
+        let path = |number| Numbered::tables(folder.path()).path(number);
+        (0..1_000).for_each(|number| fs::write(path(number), "").unwrap());
+        let (mut tables, mut next_check) = (Tables::of(folder.path()).unwrap(), clock());
+        tables.check(next_check()).unwrap();
+        fs::write(path(1_000), "new").unwrap();
+        for expected in [0, 0, 0, 0, 1] {
+            tables.check(next_check()).unwrap();
+            assert_eq!(tables.growing.len(), expected);
+        }
+    }
+
     #[test]
     fn new_tables_are_written_until_they_are_complete() {
         let folder = keyspace();
@@ -106,22 +142,23 @@ mod tests {
         };
         fs::write(path(7), "old").unwrap();
         let mut tables = Tables::of(folder.path()).unwrap();
-        tables.check().unwrap();
+        let mut next_check = clock();
+        tables.check(next_check()).unwrap();
         assert_eq!(sent(&tables), []);
         fs::write(path(9), "new").unwrap();
         fs::write(path(10), "").unwrap();
-        tables.check().unwrap();
+        tables.check(next_check()).unwrap();
         assert_eq!(sent(&tables), [(9, 3), (10, 0)]);
         let mut file = OpenOptions::new().append(true).open(path(9)).unwrap();
         file.write_all(b"er").unwrap();
-        tables.check().unwrap();
+        tables.check(next_check()).unwrap();
         assert_eq!(sent(&tables), [(9, 5), (10, 0)]);
         for _ in 0..CHECKS_WITHOUT_GROWTH {
-            tables.check().unwrap();
+            tables.check(next_check()).unwrap();
         }
         assert_eq!(sent(&tables), [(10, 0)]);
         fs::remove_file(path(10)).unwrap();
-        tables.check().unwrap();
+        tables.check(next_check()).unwrap();
         assert_eq!(sent(&tables), []);
     }
 
@@ -129,8 +166,9 @@ mod tests {
     fn first_table_of_a_keyspace_is_new() {
         let folder = keyspace();
         let mut tables = Tables::of(folder.path()).unwrap();
+        let mut next_check = clock();
         fs::write(folder.path().join("tables/0"), "first").unwrap();
-        tables.check().unwrap();
+        tables.check(next_check()).unwrap();
         assert_eq!(tables.growing[0].sent, 5);
     }
 }
