@@ -25,7 +25,7 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
         .with_target("bifrust::audit", LevelFilter::INFO)
         .with_target("fjall", engine)
         .with_target("lsm_tree", engine)
-        // Its only warnings are about a compaction that has to wait for another one, which `storage` expects.
+        // This module warns only when it declines a compaction, which `storage` expects and repeats.
         .with_target(
             "lsm_tree::compaction::worker",
             engine.min(LevelFilter::ERROR),

@@ -150,8 +150,9 @@ struct Table {
     seals: Mutex<Seals>,
     /// Held during a major compaction that may take long, and during a compaction of [`Stalls`].
     compacting: Arc<Mutex<()>>,
-    /// Whether the keyspace is being compacted level by level.
-    is_merging: Arc<AtomicBool>,
+    /// Whether two levels may be merged as a whole, which writes tables of 64 MB. The engine could never compact such
+    /// tables in a keyspace of small ones, and the long keys of a scanned keyspace would need too much memory.
+    may_merge_levels: bool,
     /// Bytes of all memtables that were sealed since the start.
     sealed_bytes: AtomicU64,
     /// Shared by all keyspaces.
@@ -226,7 +227,7 @@ impl Disk {
                 rows,
                 tombstones,
                 compacting: Arc::default(),
-                is_merging: Arc::default(),
+                may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
                 sealed_bytes: AtomicU64::new(0),
                 retired: retired.clone(),
                 pins: Pins::default(),

@@ -104,12 +104,7 @@ pub(super) fn reclaim(
                 keyspace = table.keyspace.0,
                 "compacting a keyspace because the tables of one level overlap"
             );
-            let compact = if levels::suits(table) {
-                levels::compact
-            } else {
-                major_compact
-            };
-            (disk.trickle).while_compacting(|| compact(disk, table))?;
+            (disk.trickle).while_compacting(|| major_compact(disk, table))?;
         } else if may_have_garbage(table, policy, flush_gap) {
             pass.compact(table, flush_gap)?;
         }
@@ -187,9 +182,11 @@ impl Pass<'_> {
             return Ok(());
         }
         let (before, newest) = (rows.disk_space(), rows.tree.get_highest_persisted_seqno());
-        let compact = if is_by_level && self.fits(table, garbage, levels::tombstone_bytes(table))? {
+        let extra = levels::tombstone_bytes(table) + self.policy.written_during(garbage);
+        let compact = if is_by_level && self.fits(table, garbage, extra)? {
             levels::compact
         } else if may_lock && self.fits(table, garbage, 0)? {
+            await_compactions(self.disk, before);
             major_compact
         } else {
             return Ok(());
@@ -218,20 +215,19 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Whether the output of a compaction fits, if it has `extra` bytes beside the remaining rows.
+    /// Whether the output of a compaction fits, beside `extra` bytes.
     fn fits(&self, table: &Table, garbage: Garbage, extra: u64) -> Result<bool, StorageError> {
-        let (before, bound) = (
-            table.rows.disk_space(),
-            self.room.saturating_sub(TABLE_BYTES),
-        );
-        let freed = match self.policy {
-            Policy::NearlyFull => 0,
-            Policy::Healthy { .. } => garbage.free.saturating_sub(garbage.total / ESTIMATE_ERROR),
+        let bound = self.room.saturating_sub(TABLE_BYTES + extra);
+        // Counting the remaining rows reads all garbage, so on a healthy disk it has to be promising.
+        let (freed, is_promising) = match self.policy {
+            Policy::NearlyFull => (0, true),
+            Policy::Healthy { .. } => (
+                garbage.free.saturating_sub(garbage.total / ESTIMATE_ERROR),
+                garbage.kept() < bound,
+            ),
         };
-        if before.saturating_sub(freed.saturating_sub(extra)) <= bound {
-            return Ok(true);
-        }
-        Ok(!self.is_read && extra <= bound && live_fits(&table.rows, bound - extra)?)
+        Ok(table.rows.disk_space().saturating_sub(freed) <= bound
+            || !self.is_read && is_promising && live_fits(&table.rows, bound)?)
     }
 
     /// Flushes a memtable if its table fits. Returns whether its rows are in tables now.
@@ -262,16 +258,19 @@ impl Pass<'_> {
     }
 }
 
-/// Rewrites all tables of a keyspace at once, and deletes the old ones.
-fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
-    let tree = &table.rows.tree;
-    // After a flush, the engine's threads look for a compaction. They would wait for this one, and one of them would spin.
-    for _ in 0..wait_polls(tree.disk_space()) {
+/// After a flush, the engine's threads look for a compaction. They would wait for a major one, and one of them would spin.
+fn await_compactions(disk: &Disk, compacted_bytes: u64) {
+    for _ in 0..wait_polls(compacted_bytes) {
         thread::sleep(WAIT_POLL);
         if disk.db.active_compactions() == 0 {
             break;
         }
     }
+}
+
+/// Rewrites all tables of a keyspace at once, and deletes the old ones.
+fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
+    let tree = &table.rows.tree;
     let compacting = (table.compacting.lock()).unwrap_or_else(PoisonError::into_inner);
     let replaced = tree.current_version().iter_tables().cloned().collect();
     (tree.major_compact(table.table_bytes, disk.watermark())).map_err(tree_error)?;

@@ -11,12 +11,15 @@ use std::time::Duration;
 
 use bifrust_threads::{Stop, Thread};
 use fjall::AbstractTree as _;
-use lsm_tree::compaction::{CompactionStrategy, PullDown};
+use lsm_tree::compaction::PullDown;
 
 use super::{Disk, Table};
 
 /// Waiting flushes from which a keyspace is compacted here.
 const COMPACT_FROM: usize = 12;
+
+/// Waiting flushes from which they are merged into level 1.
+const MERGE_FROM: usize = 14;
 
 /// Waiting flushes from which writes are delayed.
 const DELAY_FROM: usize = 20;
@@ -65,22 +68,25 @@ fn waiting_flushes(table: &Table) -> usize {
     table.rows.tree.l0_run_count()
 }
 
-/// A job that runs the compaction that the engine would choose next, or opens a level above those that are being merged.
+/// A job that runs the compaction that the engine would choose next. If that does not help, it merges the flushes
+/// into level 1.
 fn catch_up(disk: &Disk, table: &Table) -> impl FnOnce(&Stop) + use<> {
     let (rows, compacting) = (table.rows.clone(), table.compacting.clone());
     let (suspicion, watermark) = (disk.tables.suspicion.clone(), disk.watermark());
-    let is_merging = table.is_merging.clone();
+    let may_merge_levels = table.may_merge_levels;
+    let compact = move || {
+        (rows.tree).compact(rows.config.compaction_strategy.clone(), watermark)?;
+        // The engine compacts flushes only into the first level that has tables, which a long merge may occupy. It also
+        // does nothing while it cannot shrink the level that is furthest above its size.
+        if may_merge_levels && rows.tree.l0_run_count() >= MERGE_FROM {
+            rows.tree.compact(Arc::new(PullDown(0, 1)), watermark)?;
+        }
+        Ok::<_, lsm_tree::Error>(())
+    };
     move |_| {
-        let Ok(_compacting) = compacting.try_lock() else {
-            return;
-        };
-        // The engine compacts flushes into the first level that has tables, and would wait for the end of its merge.
-        let strategy: Arc<dyn CompactionStrategy> = if is_merging.load(Ordering::Relaxed) {
-            Arc::new(PullDown(0, 1))
-        } else {
-            rows.config.compaction_strategy.clone()
-        };
-        if let Err(error) = rows.tree.compact(strategy, watermark) {
+        if let Ok(_compacting) = compacting.try_lock()
+            && let Err(error) = compact()
+        {
             // Like a failure of the engine's own compactions. Each repetition would leave more unfinished tables.
             suspicion.fail(error.into());
         }

@@ -102,19 +102,32 @@ impl Policy {
         if is_copying && kept > CHEAP_COPY_BYTES {
             return false;
         }
-        let seconds = garbage.total.div_ceil(READ_SPEED) + kept / WRITE_SPEED;
+
         let is_urgent = is_urgent(garbage);
         let is_worthwhile = !is_paused
             && free >= FREED_MIN.max(load.saturating_mul(REFILL_SECONDS))
             && kept <= free.max(CHEAP_COPY_BYTES);
         let flushes = FLUSHES_MEANWHILE_MAX * if is_urgent { 2 } else { 1 };
-        (is_urgent || is_worthwhile) && Duration::from_secs(seconds) / flushes <= flush_gap
+        (is_urgent || is_worthwhile) && Duration::from_secs(seconds(garbage)) / flushes <= flush_gap
     }
 
     /// Whether to compact a keyspace whose flushes need not wait for the compaction.
     pub(super) fn compacts_under_any_load(self, garbage: Garbage) -> bool {
         is_urgent(garbage) && self.compacts(garbage, Duration::MAX)
     }
+
+    /// Bytes that the node will write during a compaction.
+    pub(super) fn written_during(self, garbage: Garbage) -> u64 {
+        match self {
+            Self::NearlyFull => 0,
+            Self::Healthy { load, .. } => load * seconds(garbage),
+        }
+    }
+}
+
+/// The expected duration of a compaction.
+fn seconds(garbage: Garbage) -> u64 {
+    garbage.total.div_ceil(READ_SPEED) + garbage.kept() / WRITE_SPEED
 }
 
 fn is_urgent(garbage: Garbage) -> bool {
