@@ -68,8 +68,7 @@ def start_nodes(trial: testbed.Trial) -> None:
     trial.start(config, True, False, **links)
     for tenant in "fleet", "other":
         trial.run("tenant", "create", tenant, *(f"--quota={name}={value}" for name, value in QUOTAS.items()))
-    if trial.options.declared and trial.program == trial.options.program:
-        trial.run("group", "declare", GROUP, "--tenant", "fleet")
+    trial.declare(GROUP, "fleet")
 
 
 class OtherTenant:
@@ -153,7 +152,6 @@ class Fleet:
         note(f"{name}: cores that the nodes used", nodes_cpu / seconds, "cores")
         if name == "telemetry":
             note(f"{name}: messages per second", len(self.telemetry.arrival_times) / seconds, "messages")
-            note(f"{name}: CPU time of a message", 1e6 * nodes_cpu / max(len(self.telemetry.arrival_times), 1), "us")
             note(f"{name}: PUBACK, 99th percentile", percentile_ms(self.telemetry.answer_times, 99), "ms")
         elif name == "reconnect":
             note(f"{name}: CPU time of a device", 1e6 * nodes_cpu / len(self.devices), "us")
@@ -196,7 +194,7 @@ def run(trial: testbed.Trial) -> None:
     results.note(f"{len(fleet.devices):,} new devices: until the last has subscribed", time.monotonic() - began, "s")
     # The first message of each topic costs more than the later ones.
     fleet.send_telemetry(trial.size(PERIOD_SECONDS, 0))
-    with fleet.phase("telemetry"):
+    with fleet.phase("telemetry"), trial.costs("telemetry: ", fleet.telemetry):
         fleet.send_telemetry(trial.options.seconds)
     with fleet.phase("command"):
         fleet.command(operator)

@@ -151,6 +151,9 @@ def runs_of(script: str, program: str) -> list[Run]:
             lines = ["CPU time of a message | POSITIVE us", "the last device has it | NUMBER s"]
             lines += ["CPU time of a device | POSITIVE us", "acknowledged and lost | 0 messages"]
             return [Run(lines, needs="openssl")]
+        case "groups.py":
+            lines = ["CPU time of a message | POSITIVE us", *["until the last job is done | POSITIVE s"] * 2]
+            return [Run(lines, ["--declared", "--nodes", "1"])]
         case "growth.py":
             return [Run(["the busiest node | POSITIVE %", "refused, not answered or lost | 0 messages"])]
         case "import_users.py":

@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import command_line
 import compare
@@ -55,6 +55,11 @@ class Trial:
             raise Failure(f"{' '.join(arguments)}: {done.stderr}")
         return done.stdout
 
+    def declare(self, group: str, tenant: str) -> None:
+        """Follows the option --declared. The other build may be too old for that."""
+        if self.options.declared and self.program == self.options.program:
+            self.run("group", "declare", group, "--tenant", tenant)
+
     def node(self, index: int) -> compare.Broker:
         return self.brokers[index % len(self.brokers)]
 
@@ -82,6 +87,20 @@ class Trial:
             lines = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
             total += sum(float(line.split()[-1]) for line in lines if not any(f'"{it}"' in line for it in without))
         return total
+
+    @contextlib.contextmanager
+    def costs(self, prefix: str, ledger: Ledger) -> Iterator[None]:
+        """Reports what all nodes together spend on each message that arrives meanwhile."""
+
+        def totals() -> tuple[float, float, float]:
+            syncs, written = self.metric("bifrust_sync_seconds_count"), sum(self.accounted("io", "write_bytes"))
+            return 1e6 * self.cpu_seconds(), 1000 * syncs, written
+
+        before, arrived = totals(), ledger.arrived
+        yield
+        rows = ("CPU time of a message", "us"), ("syncs for 1,000 messages", "syncs"), ("written for a message", "bytes")
+        for (name, unit), now, then in zip(rows, totals(), before, strict=True):
+            self.results.note(prefix + name, (now - then) / max(ledger.arrived - arrived, 1), unit)
 
     def add_losses(self, ledger: Ledger, dropped: int = 0) -> None:
         lost = "lost without being counted as dropped" if dropped else "acknowledged and lost"

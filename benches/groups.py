@@ -1,0 +1,114 @@
+#!/usr/bin/env python3
+"""What does a consumer group with persistent members cost, and does it keep its members busy? On one node, and on three.
+
+    full-load    100 publishers send 256 random bytes to four members, with 2,000 messages under way
+    jobs         16 members with a Receive Maximum of 1 share 100 jobs of 2 s
+    late-jobs    as jobs, but 15 members join when the jobs are queued
+
+All messages have QoS 1. The script ends with exit code 1 if a message is lost or doubled, or a client is disconnected.
+
+    cargo build --profile measure -p bifrust && benches/groups.py --declared
+    benches/groups.py --declared --only full-load --against OTHER/bifrust
+"""
+
+import os
+import time
+from collections.abc import Callable
+from functools import partial
+
+import command_line
+import testbed
+from clients import Client, Ledger
+from testbed import Load, Trial
+
+GROUP = "$share/workers/jobs"
+PUBLISHERS, UNDER_WAY, BATCH = 100, 2000, 10
+WORKERS = 16
+
+
+def start(trial: Trial) -> None:
+    trial.start()
+    trial.run("tenant", "create", "a")
+    trial.declare(GROUP, "a")
+
+
+def member(trial: Trial, index: int, take: Callable[[bytes], object], window: int = 65535) -> Client:
+    port, name = trial.port(index), f"member-{index}"
+    return Client(trial.loop, port, name, [GROUP], take, is_persistent=True, receive_maximum=window)
+
+
+def publishers(trial: Trial, count: int) -> list[Client]:
+    return trial.loop.connect_all(count, lambda index: Client(trial.loop, trial.port(index), f"device-{index}"), count)
+
+
+def full_load(trial: Trial) -> None:
+    start(trial)
+    ledger = Ledger(256, os.urandom)
+    trial.loop.connect_all(4, lambda index: member(trial, index, ledger.take), 4)
+    devices = publishers(trial, PUBLISHERS)
+
+    def send(seconds: float) -> None:
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            while len(ledger.sent_at) - ledger.arrived < UNDER_WAY:
+                ledger.publish(devices[len(ledger.sent_at) // BATCH % PUBLISHERS], "jobs", BATCH)
+            trial.loop.turn()
+
+    send(trial.size(2, 0))
+    began, arrived = time.monotonic(), ledger.arrived
+    with trial.costs("", ledger):
+        send(trial.options.seconds)
+    trial.results.note("messages per second", (ledger.arrived - arrived) / (time.monotonic() - began), "messages")
+    trial.loop.until_none(ledger.under_way, 15)
+    trial.add_losses(ledger)
+
+
+def jobs(early_members: int, trial: Trial) -> None:
+    start(trial)
+    ledger, count, seconds = Ledger(64), 100, 0.05 if trial.options.short else 2.0
+    members: dict[int, Client] = {}
+    # When each busy member finishes its job.
+    ends: dict[int, float] = {}
+
+    def take(index: int, payload: bytes) -> None:
+        ledger.take(payload)
+        ends[index] = time.monotonic() + seconds
+
+    def join(index: int) -> None:
+        members[index] = member(trial, index, partial(take, index), window=1)
+        members[index].holds = True
+
+    for index in range(early_members):
+        join(index)
+    trial.loop.until(lambda: all(it.is_ready for it in members.values()))
+    (publisher,), began = publishers(trial, 1), time.monotonic()
+    ledger.publish(publisher, "jobs", count)
+    trial.loop.until(lambda: not ledger.unanswered)
+    for index in range(early_members, WORKERS):
+        join(index)
+    while (ledger.under_way() or ends) and time.monotonic() < began + count * seconds + 10:
+        trial.loop.turn()
+        for index in [index for index, end in ends.items() if end <= time.monotonic()]:
+            del ends[index]
+            members[index].acknowledge()
+    trial.results.add("until the last job is done", time.monotonic() - began, "s", 15)
+    trial.add_losses(ledger)
+
+
+LOADS = {"full-load": Load(full_load), "jobs": Load(partial(jobs, WORKERS)), "late-jobs": Load(partial(jobs, 1))}
+
+
+def main() -> None:
+    parser = testbed.parser(__doc__)
+    parser.add_argument("--only", default=",".join(LOADS), help="comma-separated loads")
+    parser.add_argument("--seconds", default=10.0, type=float, help="length of the full load")
+    parser.add_argument("--declared", action="store_true", help="declare the group; not with the other build")
+    options = command_line.parse(parser, seconds=0.5)
+    names = options.only.split(",")
+    if unknown := set(names) - set(LOADS):
+        parser.error(f"--only: unknown: {', '.join(sorted(unknown))}; choose from {', '.join(LOADS)}")
+    testbed.run_all({name: LOADS[name] for name in names}, options)
+
+
+if __name__ == "__main__":
+    main()
