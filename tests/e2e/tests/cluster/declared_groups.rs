@@ -182,3 +182,26 @@ fn a_new_member_may_drain_a_backlog_that_has_used_up_the_quota() {
     member(&broker, 0, Connect::persistent(Version::V5, "new"), JOBS).receive_texts(stored);
     wait_for(&broker, "bytes", 0);
 }
+
+#[test]
+fn explain_names_the_group_that_keeps_a_message_or_is_full() {
+    let broker = Broker::builder().nodes(1).start();
+    done(&broker, &["tenant", "create", "acme"]);
+    group(&broker, &["declare", JOBS, "--max-messages", "2"]);
+    let explain = |topic: &str| {
+        let args = ["explain", "message", "--tenant", "acme", "--to", "worker"];
+        cli(&broker, &[&args[..], &["--topic", topic]].concat())
+            .stdout
+            .replace(char::is_whitespace, "")
+    };
+    publish(&broker, 0..1);
+    let kept = explain("jobs/print");
+    assert!(
+        kept.contains(JOBS) && kept.contains("1of2messages"),
+        "{kept}"
+    );
+    assert!(!explain("other").contains(JOBS));
+    publish(&broker, 1..2);
+    let full = explain("jobs/print");
+    assert!(full.contains("isfull,anddropsmessages"), "{full}");
+}

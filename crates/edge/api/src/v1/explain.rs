@@ -6,6 +6,7 @@ mod advice;
 mod causes;
 mod client;
 mod findings;
+mod groups;
 mod history;
 mod last_connection;
 mod message;

@@ -19,7 +19,7 @@ use super::findings::{Findings, find};
 use super::history::Whose;
 use super::last_connection::Recalled;
 use super::queue::Queue;
-use super::{advice, near, roles};
+use super::{advice, groups, near, roles};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
@@ -90,6 +90,7 @@ async fn explain_message(
     if way.check_topic() {
         way.check_publisher().await?;
         way.check_receiver().await?;
+        groups::check(&broker, way.tenant.number, &way.topic, qos, &mut way.all).await;
         way.add_history().await;
     }
     Ok(Json(way.all.into()))

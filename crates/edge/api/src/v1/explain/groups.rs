@@ -1,0 +1,91 @@
+//! Checks the queues of the declared groups that get a message. They keep it whether or not the receiver is there.
+
+use bifrust_inbox::GroupState;
+use bifrust_management::broker::Broker;
+use bifrust_management::groups::{call, list};
+use bifrust_model::{Qos, TenantNumber};
+
+use super::findings::Findings;
+use crate::types::Level;
+
+/// Maximum number of groups whose queues are read.
+const GROUPS_MAX: usize = 5;
+
+const IF_FULL: &str = "Start consumers, or raise the limit with `bifrust group declare`.";
+
+pub(super) async fn check(
+    broker: &Broker,
+    tenant: TenantNumber,
+    topic: &str,
+    qos: Option<Qos>,
+    all: &mut Findings,
+) {
+    if qos == Some(Qos::AtMostOnce) {
+        return;
+    }
+    let read = async {
+        let mut states = Vec::new();
+        let declared = list(broker, Some(tenant))
+            .await?
+            .into_iter()
+            .map(|it| it.filter);
+        for filter in declared.filter(|it| it.matches(topic)).take(GROUPS_MAX) {
+            let inbox = &broker.services.inbox;
+            states.push(call(&filter, |done| inbox.group(tenant, filter.clone(), done)).await?);
+        }
+        Ok::<_, bifrust_management::error::Error>(states)
+    };
+    match read.await {
+        Ok(states) => states.iter().for_each(|state| add(state, all)),
+        Err(_) => {
+            let text = "The queues of the declared groups cannot be read now.".to_owned();
+            all.add(
+                Level::Warning,
+                "group_unknown",
+                text,
+                "Run `bifrust status`.",
+            );
+        }
+    }
+}
+
+fn add(state: &GroupState, all: &mut Findings) {
+    let GroupState {
+        filter,
+        declaration,
+        size,
+        members,
+    } = state;
+    let (name, messages) = (
+        format!("The declared group {:?}", filter.as_str()),
+        size.messages(),
+    );
+    let fill = format!(
+        "{messages} of {} messages, {} of {} bytes",
+        declaration.messages, size.bytes, declaration.bytes
+    );
+    let next_bytes = size.bytes / messages.max(1);
+    if messages >= declaration.messages || size.bytes + next_bytes > declaration.bytes {
+        let effect = if declaration.refuses_publishers {
+            "refuses publishers"
+        } else {
+            "drops messages"
+        };
+        let text = format!("{name} is full, and {effect}: {fill}.");
+        all.add(Level::Problem, "group_full", text, IF_FULL);
+    } else {
+        let connected = members.iter().filter(|it| it.node.is_some()).count();
+        let text = format!(
+            "{name} keeps messages of QoS 1 and 2 until one of its members takes them. It has {fill}. Connected members: {connected}."
+        );
+        all.ok("group_keeps", text);
+    }
+    if size.withheld + size.set_aside > 0 {
+        let text = format!(
+            "{name} has messages that no member gets now: {} withheld, {} set aside.",
+            size.withheld, size.set_aside
+        );
+        let advice = "Check the members' topic rules, and run `bifrust group set-aside`.";
+        all.add(Level::Warning, "group_holds_back", text, advice);
+    }
+}
