@@ -249,7 +249,7 @@ settings! {
     /// Topic aliases that a client may use. Also limits the aliases of the broker, which uses up to
     /// 256.
     "MaxTopicAlias" max_topic_alias: u32 = 32, 0..=65_535;
-    /// Members of one shared group.
+    /// Connected members of one shared group. With absent members, it may have ten times as many.
     "MaxSharedGroupMembers" max_shared_group_members: u32 = 1000, 1..=100_000;
     /// Maximum number of shared subscriptions that get one message.
     "MaxGroupFanout" max_group_fanout: u32 = 1000, 1..=100_000;
