@@ -196,6 +196,7 @@ def main() -> None:
     parser.add_argument("--only", default="rehearsal", help="comma-separated cases; default: rehearsal")
     parser.add_argument("--nodes", default=3, type=int, choices=(1, 3), help="of rehearsal and bulk")
     parser.add_argument("--messages", default=10_000_000, type=int, help="the backlog of rehearsal")
+    parser.add_argument("--group", action="store_true", help="the consumer is a declared group with new client ids")
     parser.add_argument("--gigabytes", default=4.0, type=float, help="the backlog of bulk")
     parser.add_argument("--stop-seconds", default=300.0, type=float, help="how long bulk stops a node")
     parser.add_argument("--memory-mib", default=512, type=int, help="of each node; half is its limits.memory_limit")

@@ -15,6 +15,7 @@ from streams import Flow, Neighbour, Stream
 from testbed import MIB
 
 PUBLISHERS = 8
+GROUP = "$oshare/workers/backlog"
 # These threads read tables to compact them, whatever a start does.
 COMPACTION_THREADS = ("fjall:worker", "storage-")
 # A smaller copy may end before the status reports it.
@@ -49,7 +50,11 @@ class Steps:
         nodes = list(self.rig.nodes)
         if count > 1:
             nodes.insert(1, nodes.pop(nodes.index(self.rig.leader())))
-        self.flow = Flow(self.rig, [Stream("busy", "backlog", size, index) for index in range(PUBLISHERS)], nodes)
+        streams = [Stream("busy", "backlog", size, index) for index in range(PUBLISHERS)]
+        if self.options.group:
+            self.run(nodes[0], "tenant", "create", "busy")
+            self.run(nodes[0], "group", "declare", GROUP, "--tenant=busy", "--max-messages=2000000000", "--max-bytes=1TB")
+        self.flow = Flow(self.rig, streams, nodes, GROUP if self.options.group else "")
         self.publishers, self.consumer, self.flows = self.flow.publishers, self.flow.consumer, [self.flow]
         self.rig.spawn(self.report_progress)
 

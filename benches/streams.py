@@ -19,6 +19,7 @@ from rig import IN_FLIGHT, Node, Rig
 
 WINDOW_BYTES = 512 << 10
 NUMBER_BYTES = 4
+MEMBERS = 3
 PUBACK = b"\x40\2\0\0"
 EQUAL_BYTES = re.compile(rb"(.)\1*", re.DOTALL)
 # A thread notices new orders after this many seconds.
@@ -70,6 +71,12 @@ def receive(link: socket.socket, most: int, flags: int = 0) -> bytes:
     raise ConnectionError("the node closed the connection")
 
 
+def subscribe(link: socket.socket, topic_filter: str) -> None:
+    link.sendall(packet(0x82, b"\0\1" + text(topic_filter) + b"\1"))
+    if receive(link, 5, socket.MSG_WAITALL) != b"\x90\3\0\1\1":
+        raise ConnectionError("the node refused the subscription")
+
+
 class Party(abc.ABC):
     """A client that connects to the first of its nodes that runs."""
 
@@ -118,9 +125,7 @@ class Party(abc.ABC):
         if answer[3:] != b"\0":
             raise ConnectionError("the node refused the client")
         if self.is_persistent and not self.connects:
-            link.sendall(packet(0x82, b"\0\1" + text(self.stream.topic) + b"\1"))
-            if receive(link, 5, socket.MSG_WAITALL) != b"\x90\3\0\1\1":
-                raise ConnectionError("the node refused the subscription")
+            subscribe(link, self.stream.topic)
         elif self.is_persistent and not answer[2]:
             raise Failure(f"the session of {self.name} is lost")
 
@@ -203,6 +208,7 @@ class Consumer(Party):
         self.streams, self.next_numbers = streams, [0] * len(streams)
         self.is_absent, self.is_paused = True, False
         self.skipped = self.repeated = self.damaged = 0
+        self.lock = threading.Lock()
 
     def arrived(self) -> int:
         return sum(self.next_numbers) - self.skipped
@@ -219,7 +225,8 @@ class Consumer(Party):
                 unread += receive(link, 1 << 18)
                 if batch := unread[: len(unread) - len(unread) % stream.step]:
                     del unread[: len(batch)]
-                    self.check(batch)
+                    with self.lock:
+                        self.check(batch)
                     link.sendall(stream.acknowledgements(batch))
         link.sendall(b"\xe0\0")
 
@@ -247,12 +254,33 @@ class Consumer(Party):
             self.check_stream(stream, batch[middle:])
 
 
+class Member(Party):
+    """Does a part of a consumer's work in an ordered group, with a clean session and a new id for each connection."""
+
+    def __init__(self, consumer: Consumer, group: str, index: int) -> None:
+        first = index % len(consumer.nodes)
+        super().__init__(consumer.rig, consumer.stream, consumer.nodes[first:] + consumer.nodes[:first])
+        self.consumer, self.group = consumer, group
+
+    def is_wanted(self) -> bool:
+        return not self.consumer.is_absent or not self.connects
+
+    def log_in(self, link: socket.socket) -> None:
+        self.name = f"member-{os.urandom(4).hex()}"
+        super().log_in(link)
+        subscribe(link, self.group)
+
+    def serve(self, link: socket.socket) -> None:
+        self.consumer.serve(link)
+
+
 class Flow:
     """The publishers and the consumer of one topic. The consumer subscribes, and is then absent."""
 
-    def __init__(self, rig: Rig, streams: list[Stream], nodes: list[Node]) -> None:
+    def __init__(self, rig: Rig, streams: list[Stream], nodes: list[Node], group: str = "") -> None:
         self.publishers, self.consumer = Publishers(rig, streams, nodes), Consumer(rig, streams, nodes[::-1])
-        self.parties = [*self.publishers.members, self.consumer]
+        members = [Member(self.consumer, group, index) for index in range(MEMBERS if group else 0)]
+        self.parties = [*self.publishers.members, *(members or [self.consumer])]
         for party in self.parties:
             rig.spawn(party.run)
         rig.require("the clients to connect", lambda: all(it.connects for it in self.parties))
