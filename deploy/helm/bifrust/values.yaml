@@ -30,7 +30,7 @@ groups: {}
 # - its persistence, drain, podAnnotations, podLabels and extraEnv are added to them.
 
 # Lets `helm upgrade` go on while a pod is not ready, or the previous upgrade has not finished. Set it only for the
-# upgrade that repairs that.
+# upgrade that repairs that, and follow the notes that Helm then prints.
 upgradeWhileUnready: false
 
 image:
@@ -75,7 +75,7 @@ service:
 # Listen on IPv6 addresses too. Required if pods have no IPv4 address.
 ipv6: false
 
-# The volume of each node. Kubernetes does not let an upgrade change these two.
+# The volume of each node. An upgrade alone cannot change these two: docs/operating/kubernetes.md#grow-the-volumes.
 persistence:
   size: 10Gi
   # Empty: the default class. Choose fast disks: each acknowledgement of a stored message waits for a sync.
@@ -84,7 +84,8 @@ persistence:
 # Before a pod stops, it moves its clients and the lead of its data to the others.
 drain:
   clientsPerSecond: 500
-  # Allow for the clients of one node divided by clientsPerSecond, plus 20.
+  # Allow for the clients of one node divided by clientsPerSecond, plus 20. An update of a group without data waits
+  # for this time, plus 20, before each quarter of its pods.
   timeoutSeconds: 120
 
 # The text of bifrust.toml: docs/reference/config.md. The chart overrides the data folder, the addresses of [listen] and [api],
@@ -140,6 +141,8 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
+# Leaves out runAsUser, runAsGroup and fsGroup, so that OpenShift chooses them.
+openShift: false
 
 # For further secrets and files that the config names, in the forms of a pod's env, volumes and volumeMounts.
 extraEnv: []

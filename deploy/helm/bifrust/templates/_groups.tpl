@@ -40,6 +40,22 @@ empty. `values` are the chart's values with those of the group in their place. `
 {{- toJson $groups -}}
 {{- end -}}
 
+{{/* The groups after all checks, each with its `pod` and with what "bifrust.checkUpgrade" adds. */}}
+{{- define "bifrust.workloads" -}}
+{{- $groups := include "bifrust.groups" . | fromJsonArray -}}
+{{- range rest $groups -}}
+{{- include "bifrust.checkGroup" (dict "group" . "given" (get $.Values.groups .id)) -}}
+{{- end -}}
+{{- include "bifrust.checkLayout" $groups -}}
+{{- range $groups -}}
+{{- $_ := set . "pod" (include "bifrust.pod" (dict "Values" .values "Release" $.Release "Chart" $.Chart "group" .)) -}}
+{{- $_ := set . "checksum" (sha256sum .pod) -}}
+{{- end -}}
+{{- include "bifrust.checkUpgrade" (dict "root" . "groups" $groups) -}}
+{{- include "bifrust.checkVolumes" (dict "root" . "groups" $groups) -}}
+{{- toJson $groups -}}
+{{- end -}}
+
 {{/*
 Selects the pods that have the role `mqtt`, or those that store `data`. The `label` is left out if all pods do: the pods
 of chart 0.2 lack it, and must stay in their services while an upgrade replaces them.

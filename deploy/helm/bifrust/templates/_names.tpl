@@ -37,10 +37,18 @@ wss: 8084
 
 {{/*
 A secret with one random value, which an upgrade keeps. It also outlives the release, as the volumes do: they have the
-hash of the password.
+hash of the password. `value` is the chart's value that names another secret.
+
+`helm template` sees no cluster, and so cannot know whether the secret exists. It makes the type random too. Kubernetes
+refuses to change a type, so the manifest can create the secret but never overwrite it, and the error quotes the advice.
 */}}
 {{- define "bifrust.randomSecret" -}}
 {{- $existing := lookup "v1" "Secret" .root.Release.Namespace .name -}}
+{{- $type := dig "type" "Opaque" $existing -}}
+{{- /* With a cluster, even an empty list is an object. */ -}}
+{{- if and (not $existing) (not (lookup "v1" "Secret" .root.Release.Namespace "")) -}}
+{{- $type = printf "bifrust/random-%s/to-sync-again-copy-this-secret-and-set-%s" (randAlphaNum 8) .value -}}
+{{- end -}}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -49,7 +57,7 @@ metadata:
   labels: {{- include "bifrust.labels" .root | nindent 4 }}
   annotations:
     helm.sh/resource-policy: keep
-type: Opaque
+type: {{ quote $type }}
 data:
   {{ .key }}: {{ dig "data" .key "" $existing | default (randAlphaNum 48 | b64enc) | quote }}
 {{- end -}}

@@ -1,3 +1,20 @@
+{{/* The time that a node has to stop after its drain. */}}
+{{- define "bifrust.stopSeconds" }}10{{ end -}}
+
+{{/* The longest time from the deletion of a pod to its end. Gets the values of a group. */}}
+{{- define "bifrust.graceSeconds" -}}
+{{- add .drain.timeoutSeconds (include "bifrust.stopSeconds" .) 10 -}}
+{{- end -}}
+
+{{/* Gets the values. OpenShift gives each namespace its own ids, and refuses pods that ask for others. */}}
+{{- define "bifrust.podSecurityContext" -}}
+{{- if .openShift -}}
+{{- omit (.podSecurityContext | default dict) "runAsUser" "runAsGroup" "fsGroup" | toYaml -}}
+{{- else -}}
+{{- toYaml .podSecurityContext -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The template of the pods of a `group`. `Values` are those of the group. */}}
 {{- define "bifrust.pod" -}}
 {{- $name := include "bifrust.name" . -}}
@@ -5,8 +22,7 @@
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
 {{- $hasClients := has "mqtt" .group.roles -}}
 {{- $listeners := include "bifrust.listeners" . | fromYaml -}}
-{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.api.tlsSecret) -}}
-{{- $stopSeconds := 10 }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.api.tlsSecret) }}
     metadata:
       labels:
         {{- include "bifrust.selector" . | nindent 8 }}
@@ -28,8 +44,8 @@
       automountServiceAccountToken: false
       # Kubernetes would add a BIFRUST_* variable for each service, and the program reads variables with that prefix.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ add .Values.drain.timeoutSeconds $stopSeconds 10 }}
-      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      terminationGracePeriodSeconds: {{ include "bifrust.graceSeconds" .Values }}
+      securityContext: {{- include "bifrust.podSecurityContext" .Values | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
@@ -71,7 +87,7 @@
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: BIFRUST__DATA, value: /var/lib/bifrust/data}
-            - {name: BIFRUST__LIMITS__STOP_SECONDS, value: "{{ $stopSeconds }}"}
+            - {name: BIFRUST__LIMITS__STOP_SECONDS, value: "{{ include "bifrust.stopSeconds" . }}"}
             {{- range $listener := list "tcp" "ws" "tls" "wss" }}
             - name: BIFRUST__LISTEN__{{ upper $listener }}
               value: {{ with get $listeners $listener }}"{{ $any }}:{{ . }}"{{ else }}"off"{{ end }}

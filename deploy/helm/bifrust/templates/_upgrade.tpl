@@ -1,7 +1,8 @@
 {{/*
 Refuses an upgrade that could stop a pod while the data lacks the copies of another one, or leave no pod for clients.
 Gets the `root`, and the new `groups` with the `checksum` of their pods. Sets the `notes` of each group: annotations
-for the check of the next upgrade. Nothing is installed at first, and without a cluster.
+for the check of the next upgrade. Sets `isHeld` if Kubernetes must stop none of its pods.
+Nothing is installed at first, and without a cluster.
 */}}
 {{- define "bifrust.checkUpgrade" -}}
 {{- $values := .root.Values -}}
@@ -26,7 +27,7 @@ for the check of the next upgrade. Nothing is installed at first, and without a 
 {{- $workloads := without (keys $new) $firstKey | sortAlpha | join "," -}}
 {{- $earlier := get $notes "bifrust/groups" -}}
 
-{{- $sum := dict "running" 0 "ready" 0 "removed" 0 "restarted" dict -}}
+{{- $sum := dict "running" 0 "ready" 0 "removed" 0 "restarted" dict "restarts" list -}}
 {{- range $key := prepend (splitList "," $earlier | compact) $firstKey -}}
 {{- with lookup "apps/v1" (dir $key) $namespace (base $key) -}}
 {{- $change := dict "installed" . "group" (get $new $key | default dict) "sum" $sum "values" $values -}}
@@ -64,8 +65,42 @@ for the check of the next upgrade. Nothing is installed at first, and without a 
 {{- fail (printf "an earlier upgrade has removed a pod, and the others may not have its copies of the data yet; try again in %d s, or set upgradeWhileUnready=true if `bifrust cluster status` says that any node may fail" $left) -}}
 {{- end -}}
 
+{{- if and $values.upgradeWhileUnready (gt $sum.running 1) (lt $sum.ready $sum.running) -}}
+{{- include "bifrust.holdForRepair" (dict "namespace" $namespace "restarts" $sum.restarts "unready" (sub $sum.running $sum.ready)) -}}
+{{- end -}}
+
 {{- with $workloads }}{{ $_ := set $first.notes "bifrust/groups" . }}{{ end -}}
 {{- with ternary (now | unixEpoch) $removedAt (gt $sum.removed 0) }}{{ $_ := set $first.notes "bifrust/pod-removed-at" . }}{{ end -}}
+{{- end -}}
+
+{{/*
+Kubernetes begins an update with the last pod of each StatefulSet, even while another pod is not ready. Unless these
+last pods include all that are `unready`, this holds the groups in `restarts`: only a pod that is deleted gets the change.
+*/}}
+{{- define "bifrust.holdForRepair" -}}
+{{- $left := .unready -}}
+{{- range .restarts -}}
+{{- $running := int .installed.spec.replicas -}}
+{{- $last := lookup "v1" "Pod" $.namespace (printf "%s-%d" .group.name (sub $running 1)) -}}
+{{- /* A pod that the status counts as ready is not among the `unready`, whatever has happened to it since. */ -}}
+{{- $isReady := ge (dig "status" "readyReplicas" 0 .installed | int) $running -}}
+{{- range dig "status" "conditions" list $last -}}
+{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) -}}
+{{- end -}}
+{{- if not $isReady }}{{ $left = sub $left 1 }}{{ end -}}
+{{- end -}}
+
+{{- range ternary .restarts list (gt $left 0) -}}
+{{- /* A server-side apply cannot remove a default that nobody has applied, and OnDelete forbids this one. */ -}}
+{{- $owned := dig "metadata" "managedFields" list .installed | toJson -}}
+{{- if and (dig "spec" "updateStrategy" "rollingUpdate" "" .installed) (not (contains "f:rollingUpdate" $owned)) -}}
+{{- $patch := `[{"op":"remove","path":"/spec/updateStrategy/rollingUpdate"}]` -}}
+{{- fail (printf "upgradeWhileUnready: the StatefulSet %s is from an earlier chart, so Helm cannot keep it from stopping a healthy pod first; run this command, which stops no pod, and upgrade again: kubectl -n %s patch statefulset %s --type=json -p '%s'" .group.name $.namespace .group.name $patch) -}}
+{{- end -}}
+{{- $_ := set .group "isHeld" true -}}
+{{- /* Without a checksum, the end of the hold counts as a restart. */ -}}
+{{- $_ := set .group "notes" (pick (dig "metadata" "annotations" dict .installed) "bifrust/roles") -}}
+{{- end -}}
 {{- end -}}
 
 {{/*
@@ -100,8 +135,10 @@ They add what they find to `sum`.
 
 {{- /* The count of ready pods lags behind: a pod that is about to stop, or is stopping, may still be ready. */ -}}
 {{- $isSeen := ge (dig "observedGeneration" 0 $status | int) (dig "metadata" "generation" 0 .installed | int) -}}
-{{- $wasPaused := dig "spec" "updateStrategy" "rollingUpdate" "partition" 0 .installed -}}
-{{- $isRolledOut := or $wasPaused (eq (get $status "currentRevision") (get $status "updateRevision")) -}}
+{{- $strategy := dig "spec" "updateStrategy" dict .installed -}}
+{{- $wasPaused := ($strategy.rollingUpdate).partition -}}
+{{- $wasHeld := eq (get $strategy "type") "OnDelete" -}}
+{{- $isRolledOut := or $wasPaused $wasHeld (eq (get $status "currentRevision") (get $status "updateRevision")) -}}
 {{- $isScaled := eq (dig "replicas" 0 $status | int) $running -}}
 {{- if not (and $isSeen $isRolledOut $isScaled) }}{{ $_ := set $sum "isUnfinished" true }}{{ end -}}
 
@@ -109,6 +146,7 @@ They add what they find to `sum`.
 {{- /* The notes describe the pods that run, so the end of the pause counts as their restart. */ -}}
 {{- $_ := set .group "notes" (pick $notes "checksum/pod" "bifrust/roles") -}}
 {{- else if and $running .group.replicas (ne .group.checksum (get $notes "checksum/pod")) -}}
+{{- $_ := set $sum "restarts" (append $sum.restarts (pick . "installed" "group")) -}}
 {{- $stored := include "bifrust.kindsOfData" (dig "bifrust/roles" "store" $notes | splitList ",") | fromJsonArray -}}
 {{- range $kind := concat $stored .group.data | uniq -}}
 {{- with get $sum.restarted $kind -}}

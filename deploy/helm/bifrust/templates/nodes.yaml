@@ -1,14 +1,4 @@
-{{- $groups := include "bifrust.groups" . | fromJsonArray -}}
-{{- range rest $groups -}}
-{{- include "bifrust.checkGroup" (dict "group" . "given" (get $.Values.groups .id)) -}}
-{{- end -}}
-{{- include "bifrust.checkLayout" $groups -}}
-{{- range $groups -}}
-{{- $_ := set . "pod" (include "bifrust.pod" (dict "Values" .values "Release" $.Release "Chart" $.Chart "group" .)) -}}
-{{- $_ := set . "checksum" (sha256sum .pod) -}}
-{{- end -}}
-{{- include "bifrust.checkUpgrade" (dict "root" . "groups" $groups) -}}
-{{- range $groups }}
+{{- range include "bifrust.workloads" . | fromJsonArray }}
 ---
 apiVersion: apps/v1
 kind: {{ .kind }}
@@ -33,11 +23,14 @@ spec:
   serviceName: {{ include "bifrust.name" $ }}-nodes
   # No node is ready without the others. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  {{- if .id }}
   updateStrategy:
+    {{- if .isHeld }}
+    type: OnDelete
+    rollingUpdate: null
+    {{- else }}
     type: RollingUpdate
     rollingUpdate: {partition: {{ if .paused }}{{ int .replicas }}{{ else }}0{{ end }}}
-  {{- end }}
+    {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -54,5 +47,9 @@ spec:
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 25%, maxUnavailable: 0}
+  # A Deployment does not count the pods that drain, so each quarter waits until the one before must have stopped.
+  {{- $grace := include "bifrust.graceSeconds" .values }}
+  minReadySeconds: {{ $grace }}
+  progressDeadlineSeconds: {{ add $grace 600 }}
   {{- end }}
 {{- end }}

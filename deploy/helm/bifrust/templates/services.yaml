@@ -31,6 +31,8 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "bifrust.labels" . | nindent 4 }}
 spec:
+  # No pod is ready in an outage, when the console and the health are needed most.
+  publishNotReadyAddresses: true
   selector: {{- include "bifrust.selector" . | nindent 4 }}
   ports:
     - {name: api, port: 8091, targetPort: api}

@@ -222,6 +222,23 @@ fn the_connector_has_pods_that_no_service_of_the_broker_selects() {
 }
 
 #[test]
+fn the_api_is_reachable_while_no_pod_is_ready_and_clients_get_only_ready_pods() {
+    let release = Chart::new().render(&json!({}));
+    let lists_all = |name| release.get("Service", name)["spec"]["publishNotReadyAddresses"] == true;
+    assert!(lists_all("mqtt-bifrust-api") && !lists_all("mqtt-bifrust"));
+}
+
+#[test]
+fn openshift_chooses_the_ids_of_all_pods() {
+    let values = json!({"openShift": true, "groups": {"edge": {"roles": ["mqtt"]}}, "connect": {"config": "[source]"}});
+    let release = Chart::new().render(&values);
+    let workloads = release.workloads().into_iter();
+    let contexts = workloads.map(|it| &it["spec"]["template"]["spec"]["securityContext"]);
+    let expected = json!({"runAsNonRoot": true, "fsGroupChangePolicy": "OnRootMismatch", "seccompProfile": {"type": "RuntimeDefault"}});
+    assert_eq!(Vec::from_iter(contexts), [&expected; 3]);
+}
+
+#[test]
 fn scaling_restarts_no_pod_and_a_new_config_restarts_all() {
     let chart = Chart::new();
     let pod = |values| chart.render(&values).pod().clone();

@@ -142,3 +142,19 @@ fn layouts_that_cannot_work_are_refused() {
         );
     }
 }
+
+/// A Deployment does not count the pods that drain. Only the wait for the new pods holds the next quarter back.
+#[test]
+fn a_quarter_of_the_client_pods_has_stopped_before_the_next_one_drains() {
+    let edge = json!({"roles": ["mqtt"], "replicas": 8, "drain": {"timeoutSeconds": 900}});
+    let release = Chart::new().render(&json!({"groups": {"edge": edge}}));
+    let spec = &release.get("Deployment", "mqtt-bifrust-edge")["spec"];
+    assert_eq!(
+        spec["strategy"]["rollingUpdate"],
+        json!({"maxSurge": "25%", "maxUnavailable": 0})
+    );
+    let grace = &spec["template"]["spec"]["terminationGracePeriodSeconds"];
+    assert_eq!(spec["minReadySeconds"], *grace);
+    // Kubernetes refuses a shorter deadline.
+    assert!(spec["progressDeadlineSeconds"].as_u64() > grace.as_u64());
+}

@@ -1,5 +1,5 @@
-//! The chart refuses upgrades that could stop two pods at once. A stand-in for the Kubernetes API answers Helm's
-//! `lookup` with the installed workloads.
+//! Upgrades of the chart stop no two pods at once, and keep volumes and secrets. A stand-in for the Kubernetes API
+//! answers Helm's `lookup` with the installed objects.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use crate::deploy::{items, text};
 
 const REMOVED_AT: &str = "bifrust/pod-removed-at";
 
-/// `installed` is a list of StatefulSets and Deployments.
+/// `installed` is a list of StatefulSets, Deployments, pods and secrets.
 fn kubernetes(installed: Value) -> WebServer {
     WebServer::start(move |request| {
         let resources = |version: &str, kinds: &[&str]| {
@@ -28,13 +28,18 @@ fn kubernetes(installed: Value) -> WebServer {
                 text(&it["kind"]).to_lowercase(),
                 text(&it["metadata"]["name"]),
             );
-            format!("/apis/apps/v1/namespaces/iot/{kind}s/{name}")
+            let version = text(&it["apiVersion"]);
+            let root = if version == "v1" { "api" } else { "apis" };
+            format!("/{root}/{version}/namespaces/iot/{kind}s/{name}")
         };
         let body = match request.path.split('?').next().unwrap_or_default() {
             "/version" => json!({"major": "1", "minor": "30", "gitVersion": "v1.30.0"}),
             "/api" => json!({"versions": ["v1"]}),
             "/apis" => json!({"groups": [group("apps"), group("policy"), autoscaling]}),
-            "/api/v1" => resources("v1", &["Secret", "Service", "ConfigMap"]),
+            "/api/v1" => resources("v1", &["Secret", "Service", "ConfigMap", "Pod"]),
+            "/api/v1/namespaces/iot/secrets" => {
+                json!({"apiVersion": "v1", "kind": "SecretList", "items": []})
+            }
             "/apis/apps/v1" => resources("apps/v1", &["StatefulSet", "Deployment"]),
             "/apis/policy/v1" => resources("policy/v1", &["PodDisruptionBudget"]),
             "/apis/autoscaling/v2" => resources("autoscaling/v2", &["HorizontalPodAutoscaler"]),
@@ -49,7 +54,7 @@ fn kubernetes(installed: Value) -> WebServer {
     })
 }
 
-/// Renders the chart for a cluster that has these workloads.
+/// Renders the chart for a cluster that has these objects.
 fn upgrade(chart: &Chart, installed: &Value, values: &Value) -> Output {
     let server = kubernetes(installed.clone());
     let config = json!({
@@ -79,6 +84,8 @@ fn settled(release: &Manifests) -> Value {
         let mut workload = workload.clone();
         workload["spec"]["replicas"] = json!(pods);
         workload["metadata"]["generation"] = json!(7);
+        workload["metadata"]["managedFields"] =
+            json!([{"fieldsV1": {"f:spec": {"f:updateStrategy": {"f:rollingUpdate": {}}}}}]);
         workload["status"] = json!({
             "observedGeneration": 7, "replicas": pods, "readyReplicas": pods,
             "currentRevision": "a", "updateRevision": "a",
@@ -217,4 +224,94 @@ fn groups_with_the_same_data_stop_their_pods_in_turn() {
     let fewer = after(&chart, &shared, &values("store", group(2, false), "1"));
     let last = values("store", group(1, false), "1");
     refuses(&chart, &fewer, &last, "has removed a pod");
+}
+
+/// Makes these pods of the three first nodes unready.
+fn with_unready(installed: &Value, unready: &[usize]) -> Value {
+    let pods = (0..3).map(|number| {
+        let status = if unready.contains(&number) { "False" } else { "True" };
+        json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("mqtt-bifrust-{number}")},
+            "status": {"conditions": [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": status}]},
+        })
+    });
+    let mut objects: Value = items(installed).iter().cloned().chain(pods).collect();
+    objects[0]["status"]["readyReplicas"] = json!(3 - unready.len());
+    objects
+}
+
+fn strategy(workload: &Value) -> &Value {
+    &workload["spec"]["updateStrategy"]["type"]
+}
+
+/// Kubernetes begins with the last pod of a StatefulSet, even if another one is not ready.
+#[test]
+fn a_repair_stops_no_healthy_pod_before_the_broken_one() {
+    let chart = Chart::new();
+    let repair = json!({"image": {"tag": "2"}, "upgradeWhileUnready": true});
+    let three = settled(&chart.render(&json!({})));
+    let mut held = after(&chart, &with_unready(&three, &[0]), &repair);
+    assert_eq!(strategy(&held[0]), "OnDelete");
+    held[0]["status"]["updateRevision"] = json!("b");
+
+    for (installed, unready, expected) in [
+        (&three, &[2][..], "RollingUpdate"),
+        (&three, &[0, 2], "OnDelete"),
+        (&held, &[0], "OnDelete"),
+    ] {
+        let next = after(&chart, &with_unready(installed, unready), &repair);
+        assert_eq!(strategy(&next[0]), expected, "{unready:?}");
+    }
+    let rest = after(&chart, &held, &json!({"image": {"tag": "2"}}));
+    assert_eq!(strategy(&rest[0]), "RollingUpdate");
+
+    // Chart 0.3 named no strategy, so Helm does not own the default that Kubernetes has filled in.
+    let mut old = with_unready(&three, &[0]);
+    old[0]["metadata"]["managedFields"] = json!([{"fieldsV1": {"f:spec": {}}}]);
+    refuses(&chart, &old, &repair, "patch statefulset mqtt-bifrust ");
+}
+
+#[test]
+fn a_repair_stops_no_pod_of_a_group_while_another_group_stays_broken() {
+    let chart = Chart::new();
+    let values = |label: &str| json!({"groups": {"more": {"roles": ["store"], "podLabels": {"a": label}}}, "upgradeWhileUnready": true});
+    let installed = with_unready(&settled(&chart.render(&values("1"))), &[2]);
+    let held = after(&chart, &installed, &values("2"));
+    assert_eq!(strategy(&held[1]), "OnDelete");
+}
+
+/// Kubernetes would refuse the StatefulSet only after Helm has changed the ConfigMap.
+#[test]
+fn other_volumes_are_refused_before_anything_changes() {
+    let chart = Chart::new();
+    let values = |persistence: Value| json!({"persistence": persistence, "groups": {"more": {"roles": ["store"]}}});
+    let installed = settled(&chart.render(&values(json!({"size": "1536Mi"}))));
+    after(&chart, &installed, &values(json!({"size": "1.5Gi"})));
+    let faster = values(json!({"size": "1536Mi", "storageClass": "fast"}));
+    refuses(&chart, &installed, &faster, "persistence.storageClass");
+    let larger = values(json!({"size": "2Gi"}));
+    let both = "mqtt-bifrust from 1536Mi to 2Gi, mqtt-bifrust-more from 1536Mi to 2Gi";
+    refuses(&chart, &installed, &larger, both);
+
+    // The procedure of the docs deletes the StatefulSets, and must not forget one.
+    refuses(&chart, &json!([installed[1]]), &larger, "mqtt-bifrust-more");
+}
+
+/// Kubernetes refuses to change the type of a secret, and then keeps its data too.
+#[test]
+fn no_secret_is_replaced_by_a_new_random_one() {
+    let chart = Chart::new();
+    let blind = [(); 2].map(|()| chart.render(&json!({})));
+    let installed = chart.rendered(&upgrade(&chart, &json!([]), &json!({})));
+    for name in ["mqtt-bifrust-cluster", "mqtt-bifrust-first-user"] {
+        let [first, second, usual] =
+            [&blind[0], &blind[1], &installed].map(|it| &it.get("Secret", name)["type"]);
+        assert_eq!(usual, "Opaque");
+        assert!(first != second && first != usual, "{first} {second}");
+    }
+    for release in [&installed, &blind[0]] {
+        let secrets = release.all("Secret");
+        let upgraded = chart.rendered(&upgrade(&chart, &json!(secrets), &json!({})));
+        assert_eq!(upgraded.all("Secret"), secrets);
+    }
 }
