@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use bifrust_e2e::broker::{Output, bifrust, run_command};
+use bifrust_e2e::{Api, Broker, Connect, Publish};
 use tempfile::TempDir;
 
 fn run(data: &str, port: &str, environment: &[(&str, &str)]) -> Output {
@@ -60,7 +61,7 @@ fn it_estimates_what_a_fleet_needs() {
         "{shown}"
     );
     // Each consumer's queue takes 1 GiB.
-    let fleet = "--devices 0 --rate 1024 --payload 896 --outage 1024s";
+    let fleet = "--devices 0 --rate 1024 --payload 884 --outage 1024s";
     for (further, expected) in [
         ("--nodes 1", "Disk of each node: 2.6 GiB"),
         ("--nodes 7", "Disk of each node: 3.6 GiB"),
@@ -79,4 +80,25 @@ fn it_estimates_what_a_fleet_needs() {
     ] {
         assert_eq!(estimate(wrong).code, 2, "{wrong}");
     }
+}
+
+#[test]
+fn its_limit_of_bytes_has_room_for_the_planned_messages() {
+    // With the spare quarter, these are five messages.
+    let plan = estimate("--devices 1 --rate 1 --outage 4s --payload 20 --topic-length 1").stdout;
+    let limit = plan.split("SessionInboxBytes = ").nth(1);
+    let limit = limit.and_then(|it| it.split(' ').next()?.parse::<u64>().ok());
+    let broker = Broker::builder().nodes(1).start();
+    let mut device = broker.connect(&Connect::v5("0b9f0c54-6f4c-4f5e-9d52-0d3c1a7e5b11"));
+    let api = Api::of(&broker);
+    assert_eq!(
+        api.cli(&["client", "create", "db", "--subscribe", "t"], "")
+            .code,
+        0
+    );
+    for _ in 0..5 {
+        device.publish(&Publish::new("t", "x".repeat(20)).qos(1));
+    }
+    let queued = api.get("/v1/tenants/dev/clients/db").ok()["queued_bytes"].as_u64();
+    assert!(queued > Some(100) && queued <= limit, "{queued:?}: {plan}");
 }

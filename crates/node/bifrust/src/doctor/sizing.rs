@@ -25,8 +25,10 @@ const BUFFERS_PART: f64 = 1.0 / 12.0 + 1.0 / 4.0 + 1.0 / 8.0;
 /// The spare part on top of memory and queue limits. It keeps a node below the 85 % at which it refuses clients.
 const SPARE_PART: f64 = 0.25;
 
-/// An allowance for a stored message's key, stamp and publisher.
-const ROW_BYTES: f64 = 64.0;
+/// What a queue counts for a message's stamp, flags, expiry and lengths.
+const HEADER_BYTES: f64 = 24.0;
+/// An allowance for a stored message's key, most of which it shares with its neighbours.
+const KEY_BYTES: f64 = 16.0;
 /// An allowance for the rows of a session, or of one subscription.
 const SESSION_ROW_BYTES: f64 = 256.0;
 const WRITES_PER_BYTE: f64 = 7.0;
@@ -48,6 +50,9 @@ pub(super) struct Fleet {
     /// Length of a message's topic
     #[arg(long, value_name = "SIZE", requires = "devices", default_value = "64", value_parser = bytes)]
     topic_length: u32,
+    /// Length of a device's client id, which is stored with each of its messages
+    #[arg(long, value_name = "SIZE", requires = "devices", default_value = "36", value_parser = bytes)]
+    client_id_length: u32,
     /// How long the consumers may be away without losing a message
     #[arg(long, value_name = "DURATION", requires = "devices", default_value = "1h", value_parser = seconds)]
     outage: u32,
@@ -108,7 +113,8 @@ impl Fleet {
     }
 
     fn message_bytes(&self) -> f64 {
-        f64::from(self.payload) + f64::from(self.topic_length)
+        let parts = [self.payload, self.topic_length, self.client_id_length];
+        parts.map(f64::from).iter().sum::<f64>() + HEADER_BYTES
     }
 
     fn memory(&self, devices: f64, config: &Config) -> Vec<String> {
@@ -149,7 +155,7 @@ impl Fleet {
         };
         // A queue is never split, so further nodes help only with several queues.
         let per_second =
-            per_node(self.consumers.into()) * rate * (self.message_bytes() + ROW_BYTES);
+            per_node(self.consumers.into()) * rate * (self.message_bytes() + KEY_BYTES);
         let sessions =
             per_node(devices) * (1.0 + f64::from(self.subscriptions)) * SESSION_ROW_BYTES;
         let stored = per_second * f64::from(self.outage) + sessions;
