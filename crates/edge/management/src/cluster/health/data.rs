@@ -245,9 +245,14 @@ impl ClusterView<'_> {
         let stuck: BTreeSet<_> = stuck.map(|replica| replica.node.as_str()).collect();
         let stuck = self.subject(stuck.into_iter().collect(), "has", "have");
         let stuck = stuck.map(|nodes| {
-            let message = format!(
-                "{nodes} copies that cannot follow the others; `bifrust cluster status` gives the reason"
-            );
+            let is_copying = (self.cluster.stuck_replicas.iter())
+                .all(|it| it.reason == bifrust_kv::StuckReason::Copying.name());
+            let state = if is_copying {
+                "are still being fetched; `bifrust cluster status` shows the time left"
+            } else {
+                "cannot follow the others; `bifrust cluster status` gives the reason"
+            };
+            let message = format!("{nodes} copies that {state}");
             Kind::StuckReplicas.cause(Degraded, message)
         });
         let differing = self.cluster.replicas_differ.then(|| {
