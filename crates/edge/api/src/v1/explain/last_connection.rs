@@ -175,7 +175,9 @@ pub(super) fn advice_after(last: &LastDisconnect) -> &'static str {
         (EndReason::NodeStopped | EndReason::NodeFailed, _) => {
             "The client has to connect again. Check that it retries, and that it can reach the other nodes."
         }
-        (EndReason::Created | EndReason::Restored, _) => advice::NO_HISTORY,
+        (EndReason::Created | EndReason::Restored, _) => {
+            "The client has not connected since. To watch its next attempt, run `bifrust trace --client ID`."
+        }
         // Without a fitting event, only the reason code can lead to advice.
         (_, kind) => advice::of_event(kind.unwrap_or(EventKind::ByServer), last.reason_code, None)
             .unwrap_or_default(),
