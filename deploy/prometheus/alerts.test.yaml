@@ -187,6 +187,15 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustQueueFilling", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt"}', value: 1}]
+  # A change of the leader does not restart the wait.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_inbox_long_queue_expiry_percent{job="mqtt", instance="a"}', values: 70x50 80 80 0 80 80 0x5}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustQueueExpiring", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustQueueExpiring", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]
   # Stored messages of QoS 0 may be dropped.
   - interval: 1m
     input_series:

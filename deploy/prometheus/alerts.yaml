@@ -128,12 +128,20 @@ groups:
           summary: "Over 1 % of the publishes on {{ $labels.instance }} wait more than 500 ms for their acknowledgement."
           description: Check sync times and CPU of all nodes; add nodes, or set a quota for the tenant that causes the load.
       - alert: BifrustQueueFilling
-        expr: max by (job) (bifrust_inbox_long_queue_fill_percent) >= 75
+        # A new leader measures its queues only after 15 s.
+        expr: max by (job) (max_over_time(bifrust_inbox_long_queue_fill_percent[2m])) >= 75
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "A long queue of {{ $labels.job }} is at least 75 % full."
-          description: Find its client with `bifrust client list`; bring the consumer back, or raise the limit with `bifrust client limit`.
+          description: The log of its leader names the client. Bring the consumer back, or raise the limit with `bifrust client limit`.
+      - alert: BifrustQueueExpiring
+        expr: max by (job) (max_over_time(bifrust_inbox_long_queue_expiry_percent[2m])) >= 75
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A session of {{ $labels.job }} with a long queue has used up 75 % of its expiry."
+          description: The log of its leader names the client. Bring the consumer back, or extend the session with `bifrust client create --expiry`.
       - alert: BifrustQueuesOverflow
         expr: |
           sum by (job) (rate(bifrust_inbox_overflowed_total{qos!="0"}[5m])) > 0

@@ -81,5 +81,6 @@ features! {
         QUEUE_INDEX: "Persistent sessions keep dormant subscriptions, index the held and expiring messages of their queues, and page long queues, whose limits may be higher.",
         FORGOTTEN_PUBLISHERS: "Sessions delete their records of publishers in other ranges.",
         GROUP_QUEUES: "Declared groups have queues.",
+        SESSION_EXTENSIONS: "An operator can raise the expiry of a session without a connection.",
     }
 }

@@ -41,7 +41,9 @@ use crate::server::{
     Hub, Reporting, RouteEnd, RouteLimit, RouteLocks, RouteRepair, Routes, Task, Tasks, Tenants,
     count_effects,
 };
-use crate::store::{Bounds, Command, HeadMemory, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store};
+use crate::store::{
+    Bounds, Command, Extend, HeadMemory, QUEUE_BYTES_AT_QUOTA, Reply, SetLimits, Store,
+};
 use crate::{
     Config, GroupNews, InboxError, OtherNodes, Owner, SessionLimits, SessionRanges, WillSender,
 };
@@ -343,6 +345,23 @@ impl Inbox {
             session: session.clone(),
             incarnation,
             limits,
+        });
+        self.expect_done(session, command, done);
+    }
+
+    /// Raises the session expiry of the session with this incarnation, unless it has a connection;
+    /// [`InboxError::Fenced`] if it has ended. The cluster must have version [`bifrust_versions::SESSION_EXTENSIONS`].
+    pub fn extend(
+        &self,
+        session: &SessionKey,
+        incarnation: u64,
+        expiry_seconds: u32,
+        done: Then<Result<(), InboxError>>,
+    ) {
+        let command = Command::Extend(Extend {
+            session: session.clone(),
+            incarnation,
+            expiry_seconds,
         });
         self.expect_done(session, command, done);
     }

@@ -31,6 +31,8 @@ pub(crate) struct Metrics {
     pub(crate) long_queue_age: Gauge,
     /// How full the fullest one is, in per cent.
     pub(crate) long_queue_fill: Gauge,
+    /// The highest share of a session expiry that has passed for one of them, in per cent.
+    pub(crate) long_queue_expiry: Gauge,
     /// Messages refused by full queues or removed from them, by QoS.
     overflowed: [Counter; 3],
     /// Of those, the ones that were refused.
@@ -102,6 +104,10 @@ impl Metrics {
             long_queue_fill: gauge(
                 "bifrust_inbox_long_queue_fill_percent",
                 "Used share of the message or byte limit of the fullest long queue led by this node.",
+            ),
+            long_queue_expiry: gauge(
+                "bifrust_inbox_long_queue_expiry_percent",
+                "Highest share of the session expiry that has passed for a long queue led by this node.",
             ),
             overflowed: [overflowed("0"), overflowed("1"), overflowed("2")],
             refused: dropped("persistent_full"),

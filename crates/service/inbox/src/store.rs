@@ -57,10 +57,10 @@ use crate::{Delivery, EndedConnection};
 
 pub(crate) use command::{
     AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
-    ConfirmRoutes, Detach, End, EndRetained, Expire, Forget, Hold, IndexQueue, Insert, InsertMoved,
-    InsertRetained, Keyed, MarkSeated, PublisherRecord, Purge, Reconcile, ReleaseInbound,
-    ReleaseWill, Reply, SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy,
-    Unsubscribe, WillFate, WillSent,
+    ConfirmRoutes, Detach, End, EndRetained, Expire, Extend, Forget, Hold, IndexQueue, Insert,
+    InsertMoved, InsertRetained, Keyed, MarkSeated, PublisherRecord, Purge, Reconcile,
+    ReleaseInbound, ReleaseWill, Reply, SetDormant, SetLimits, Settle, StorePicks, Subscribe,
+    Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
@@ -330,6 +330,7 @@ impl Coprocessor for Store {
             Command::ReleaseInbound(command) => inbound::release(heads, rows, &command),
             Command::StorePicks(command) => inbound::store_picks(heads, rows, &command),
             Command::Expire(command) => expire::apply(heads, rows, &command, effects),
+            Command::Extend(command) => expire::extend(heads, rows, &command, effects),
             Command::WillSent(command) => will::sent(rows, &command),
             Command::ClaimWill(command) => will::claim(rows, &command, false),
             Command::ClaimWillLasting(command) => will::claim(rows, &command, true),
@@ -572,6 +573,7 @@ impl Coprocessor for Store {
             | Command::Hold(_)
             | Command::Forget(_)
             | Command::MarkSeated(_)
+            | Command::Extend(_)
             | Command::Tidy(_) => true,
         }
     }

@@ -84,6 +84,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "crates/service/inbox/src/client/tests/long_queues.rs",
     ),
     (
+        "bifrust_inbox_long_queue_expiry_percent",
+        "crates/service/inbox/src/client/tests/long_queues.rs",
+    ),
+    (
         "bifrust_inbox_long_queue_fill_percent",
         "crates/service/inbox/src/client/tests/long_queues.rs",
     ),

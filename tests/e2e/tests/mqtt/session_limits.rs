@@ -197,3 +197,28 @@ fn a_session_that_refuses_publishers_keeps_its_queue_while_a_rule_forbids_its_su
     run("user add --user reader --keep-password --subscribe t");
     assert_eq!(broker.connect(&login).receive_texts(3), ["0", "1", "2"]);
 }
+
+#[test]
+fn the_expiry_of_a_session_can_be_raised_while_its_client_is_away() {
+    let builder = Broker::builder().setting("MaxSessionExpirySeconds", 5_000);
+    let broker = builder.start();
+    let (api, mut device) = (Api::of(&broker), broker.connect(&Connect::v5("device")));
+    for (asked, stored) in [
+        (1_000, 1_000),
+        (3_000, 3_000),
+        (2_000, 3_000),
+        (9_000, 5_000),
+    ] {
+        let command = format!("client create archive --subscribe t --expiry {asked}");
+        let output = api.cli(&command.split(' ').collect::<Vec<_>>(), "");
+        assert_eq!(output.code, 0, "{output:?}");
+        assert_eq!(
+            output.stderr.contains("instead of"),
+            asked != stored,
+            "{output:?}"
+        );
+        assert_eq!(api.get(ARCHIVE).ok()["session_expiry_seconds"], stored);
+    }
+    assert_eq!(publish(&mut device, 0..2), [0; 2]);
+    expect_queue(&broker, 2);
+}

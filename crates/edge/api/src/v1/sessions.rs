@@ -64,7 +64,8 @@ fn checked_limits(
 /// Create a persistent session, so that messages wait before its client first connects
 ///
 /// The client has to connect as this user, and without Clean Start. If the user has the session already, it keeps its
-/// queue and expiry, and gets the limits and subscriptions. A new session that cannot get all of them is removed.
+/// queue, and gets the limits and subscriptions. While its client is away, it also gets a longer
+/// `session_expiry_seconds`. A new session that cannot get all of them is removed.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/clients/{client_id}/session", tag = "clients",
     security(("key" = ["operator"])), params(Named), request_body = NewSession,
     responses(
@@ -124,6 +125,9 @@ async fn create_session(
     let is_new = target
         .create(new.user.map(Into::into), expiry_seconds)
         .await?;
+    if !is_new && new.session_expiry_seconds.is_some() {
+        target.extend(expiry_seconds).await?;
+    }
     match fill(&target, limits, &subscriptions).await {
         Ok(()) if is_new => Ok(StatusCode::CREATED),
         Ok(()) => Ok(StatusCode::NO_CONTENT),

@@ -1,4 +1,4 @@
-//! Creates a persistent session, and sets its limits.
+//! Creates a persistent session, and sets its limits and its expiry.
 
 use std::sync::Arc;
 
@@ -43,6 +43,22 @@ impl Target<'_> {
         }
     }
 
+    /// Raises the expiry of the client's persistent session, if the client is away and its session would end earlier.
+    pub async fn extend(&self, expiry_seconds: u32) -> Result<(), Error> {
+        let services = &self.broker.services;
+        let stored = self.stored().await?;
+        // Earlier releases have accepted the request and ignored the expiry, so it must not fail during an upgrade.
+        let is_known = services.registry.cluster_version() >= bifrust_versions::SESSION_EXTENSIONS;
+        let Some(stored) = stored.filter(|it| is_known && it.expiry_seconds < expiry_seconds)
+        else {
+            return Ok(());
+        };
+        let extended = call(INBOX_WITHIN, |done| {
+            (services.inbox).extend(&self.key, stored.incarnation, expiry_seconds, done)
+        });
+        extended.await.map_err(change_error)
+    }
+
     /// Whether all nodes know limits of sessions.
     pub(super) fn may_have_limits(&self) -> bool {
         self.broker.services.registry.cluster_version() >= bifrust_versions::SESSION_LIMITS
@@ -65,9 +81,13 @@ impl Target<'_> {
         let set = call(INBOX_WITHIN, |done| {
             inbox.set_limits(&self.key, stored.incarnation, limits, done)
         });
-        set.await.map_err(|error| match error {
-            InboxError::Fenced => Error::not_found("the session has just ended"),
-            error => Error::unavailable(format!("{error}; repeat the request")),
-        })
+        set.await.map_err(change_error)
+    }
+}
+
+fn change_error(error: InboxError) -> Error {
+    match error {
+        InboxError::Fenced => Error::not_found("the session has just ended"),
+        error => Error::unavailable(format!("{error}; repeat the request")),
     }
 }

@@ -192,6 +192,28 @@ struct Kick {
     permanent: bool,
 }
 
+fn create(client: &Client, path: &str, flags: &Create) -> anyhow::Result<Unread> {
+    let answer = client.send(
+        Method::PUT,
+        &format!("{path}/session"),
+        &[],
+        &flags.session(),
+    )?;
+    if let Some(asked) = flags.expiry
+        && let Ok(stored) = client.get::<ClientDetails>(path, &[])
+        && let expiry = stored.client.session_expiry_seconds
+        && expiry != asked
+    {
+        let why = if expiry > asked {
+            "the command shortens no expiry, and MinSessionExpirySeconds applies"
+        } else {
+            "raise the tenant's MaxSessionExpirySeconds, and repeat the command while the client is away"
+        };
+        eprintln!("warning: the session expiry is {expiry} s instead of {asked} s; {why}");
+    }
+    Ok(answer)
+}
+
 /// `client limit` replaces all limits of a session, so a forgotten flag can cost messages.
 fn warn_of_lower_limits(before: &ClientDetails, new: SessionLimits) {
     let old = before.limits;
@@ -242,8 +264,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::Create(flags) => {
             let id = &flags.client_id;
-            let path = format!("{}/session", path_of(&client, tenant, id)?);
-            let answer: Unread = client.send(Method::PUT, &path, &[], &flags.session())?;
+            let answer = create(&client, &path_of(&client, tenant, id)?, flags)?;
             output.done(&answer, &format!("the session of client {id} is stored"))?;
         }
         Command::Limit { client_id, limits } => {

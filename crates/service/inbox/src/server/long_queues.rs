@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bifrust_kv::Then;
-use bifrust_model::SessionKey;
+use bifrust_model::{SessionKey, TenantName};
 use bytes::Bytes;
 
 use super::{Hub, Outcome, Task, Tasks};
@@ -22,19 +22,56 @@ const VERSION_EVERY_MS: u64 = 2_000;
 /// Maximum number of queues that are measured.
 const MEASURED_MAX: usize = 65_536;
 
+/// A queue is at risk from this share of its limits or of its session expiry. The alerts have the same threshold.
+const AT_RISK_PERCENT: u64 = 75;
+
+/// Maximum number of warnings for one measurement.
+const WARNINGS_MAX: usize = 10;
+
 /// The sessions whose queues the next measurement reads.
 #[derive(Default)]
-pub(crate) struct LongQueues(Mutex<BTreeSet<SessionKey>>);
+pub(crate) struct LongQueues {
+    sessions: Mutex<BTreeSet<SessionKey>>,
+    /// The queues that the previous measurement has found at risk, so that the log names each only once.
+    at_risk: Mutex<BTreeSet<SessionKey>>,
+}
 
 impl LongQueues {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<SessionKey>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Logs the queues that have come at risk, because the metrics name no client.
+    fn warn<'a>(&self, all: impl Iterator<Item = &'a Measurement>) {
+        let now: Vec<_> = all
+            .filter(|it| it.fill_percent.max(it.expiry_percent) >= AT_RISK_PERCENT)
+            .collect();
+        let mut before = self.at_risk.lock().unwrap_or_else(PoisonError::into_inner);
+        for queue in now
+            .iter()
+            .filter(|it| !before.contains(&it.session))
+            .take(WARNINGS_MAX)
+        {
+            tracing::warn!(
+                tenant = %queue.tenant,
+                client = ?queue.session.client.as_str(),
+                fill_percent = queue.fill_percent,
+                expiry_percent = queue.expiry_percent,
+                "a long queue is nearly full, or its session expires soon; bring the client back, or use \
+                 `bifrust client limit` or `bifrust client create --expiry`"
+            );
+        }
+        *before = now.iter().map(|it| it.session.clone()).collect();
     }
 }
 
 struct Measurement {
+    tenant: TenantName,
+    session: SessionKey,
     age_seconds: u64,
     fill_percent: u64,
+    /// The share of the session expiry that has passed.
+    expiry_percent: u64,
 }
 
 impl Hub {
@@ -71,6 +108,7 @@ impl Hub {
         session: &SessionKey,
         size: &QueueSize,
         own: SessionLimits,
+        expiry: Option<(u32, u64)>,
     ) -> Option<Measurement> {
         let tenant = self.tenants.tenant(session.tenant)?;
         let settings = tenant.settings.load();
@@ -83,7 +121,17 @@ impl Hub {
             size.bytes,
             own.bytes.unwrap_or(settings.session_inbox_bytes),
         );
+        let expiry_percent = expiry.map_or(0, |(seconds, at_ms)| {
+            let (whole_ms, left_ms) = (
+                u64::from(seconds) * 1000,
+                at_ms.saturating_sub(self.clock.now_ms()),
+            );
+            percent(whole_ms.saturating_sub(left_ms), whole_ms)
+        });
         Some(Measurement {
+            tenant: tenant.name.clone(),
+            session: session.clone(),
+            expiry_percent,
             age_seconds: self.oldest_age(size).unwrap_or(0),
             fill_percent: messages.max(bytes),
         })
@@ -156,6 +204,8 @@ impl Tasks {
                 |of: fn(&Measurement) -> u64| all.clone().map(of).max().unwrap_or(0).cast_signed();
             metrics.long_queue_age.set(most(|it| it.age_seconds));
             metrics.long_queue_fill.set(most(|it| it.fill_percent));
+            metrics.long_queue_expiry.set(most(|it| it.expiry_percent));
+            hub.long_queues.warn(all.clone());
             metrics.long_queues.set(all.count() as i64);
             // The schedule drops a task that becomes due while it is still running.
             done(Outcome::Done);
@@ -172,8 +222,8 @@ impl Tasks {
         let found = move |answer| {
             let measurement = match answer {
                 Ok(Answer::LongQueue(None)) => return done(None),
-                Ok(Answer::LongQueue(Some((limits, size)))) => {
-                    hub.measurement(&session, &size, limits)
+                Ok(Answer::LongQueue(Some((limits, expiry, size)))) => {
+                    hub.measurement(&session, &size, limits, expiry)
                 }
                 _ => None,
             };

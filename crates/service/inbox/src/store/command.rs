@@ -75,6 +75,7 @@ pub(crate) enum Command {
     ResumeSweep(Sweep),
     Group(Box<GroupCommand>),
     MarkSeated(MarkSeated),
+    Extend(Extend),
 }
 
 /// Gives a session to a connection.
@@ -436,6 +437,14 @@ pub(crate) struct SetLimits {
     pub(crate) session: SessionKey,
     pub(crate) incarnation: u64,
     pub(crate) limits: SessionLimits,
+}
+
+/// Raises the session expiry of a session without a connection.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Extend {
+    pub(crate) session: SessionKey,
+    pub(crate) incarnation: u64,
+    pub(crate) expiry_seconds: u32,
 }
 
 /// Asks whether a session still refuses publishers.

@@ -12,7 +12,7 @@ use crate::EndReport;
 use crate::schema::{META, Meta, Prefix};
 
 /// A session expiry of this value means that the session never expires.
-const NEVER: u32 = u32::MAX;
+pub(super) const NEVER: u32 = u32::MAX;
 
 pub(super) fn apply(
     heads: &mut Heads,

@@ -152,16 +152,25 @@ fn paged_size(
     })
 }
 
+/// The limits of a long queue's session, its expiry in seconds and its end while its client is away, and the queue's size.
+pub(crate) type LongQueue = (SessionLimits, Option<(u32, u64)>, QueueSize);
+
 pub(super) fn long_queue(
     read: &dyn Read,
     session: &SessionKey,
-) -> Result<Option<(SessionLimits, QueueSize)>, StorageError> {
+) -> Result<Option<LongQueue>, StorageError> {
     let prefix = Prefix::new(session);
     let Some(totals) = totals(read, &prefix)? else {
         return Ok(None);
     };
+    let Some(meta) = read.get(META, &prefix.meta())? else {
+        return Ok(None);
+    };
+    let meta = readable(Meta::decode(meta))?;
+    let expiry = meta.expires_ms.map(|at_ms| (meta.expiry_seconds, at_ms));
     Ok(Some((
-        limits(read, session)?,
+        meta.limits,
+        expiry,
         paged_size(read, &prefix, &totals)?,
     )))
 }

@@ -163,7 +163,7 @@ pub(crate) enum Answer {
     Limits(SessionLimits),
     Movable(MovablePage),
     Survey(Survey),
-    LongQueue(Option<(SessionLimits, QueueSize)>),
+    LongQueue(Option<listing::LongQueue>),
     Group(GroupAnswer),
 }
 

@@ -94,3 +94,33 @@ fn a_peek_passes_expired_messages_that_are_not_purged_yet() {
     let found = wait(|done| bed.inbox.peek(&stored, ALL, done)).unwrap();
     assert_eq!(texts(&found), ["new"]);
 }
+
+/// The gauge is `bifrust_inbox_long_queue_expiry_percent`.
+#[test]
+fn the_expiry_of_a_long_queue_is_measured_and_can_be_raised() {
+    let (bed, clocks) = Bed::with_set_clocks();
+    let (session, opened) = bed.attach(bed.open("c"));
+    bed.detach(&session, Cause::Normal, Some(1_000));
+    insert_copies(&bed, &session, &opened, message("m", 1), 5_000);
+    let (bed, key) = (bed.restart(), session.key());
+    let wait_for = |percent: i64| {
+        let (hub, deadline) = (
+            bed.inbox.hub(),
+            std::time::Instant::now() + Duration::from_secs(60),
+        );
+        while hub.reporting.metrics.long_queue_expiry.value() != percent {
+            assert!(std::time::Instant::now() < deadline, "not {percent} %");
+            hub.timer.add_now(Task::MeasureQueues);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    };
+    clocks.pass(805_000);
+    wait_for(80);
+    for seconds in [2_000, 1_500] {
+        wait(|done| bed.inbox.extend(&key, opened.incarnation, seconds, done)).unwrap();
+    }
+    wait_for(40);
+    clocks.pass(1_000_000);
+    wait_for(90);
+    assert!(bed.attach(bed.open("c")).1.session_present);
+}

@@ -9,7 +9,7 @@ use super::{decode, encode};
 use crate::schema::{Reader, message_len, put_address, put_reason, take_address, take_reason};
 use crate::store::command::{
     Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
-    Detach, End, EndRetained, Expire, Forget, Hold, IndexQueue, Insert, InsertMoved,
+    Detach, End, EndRetained, Expire, Extend, Forget, Hold, IndexQueue, Insert, InsertMoved,
     InsertRetained, Keyed, MarkSeated, PublisherRecord, Purge, Reconcile, ReleaseInbound,
     ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep, Target, Tidy,
     Unsubscribe, WillFate, WillSent,
@@ -108,6 +108,7 @@ by_kind! {
         38 => ResumeSweep(sweep)
         39 => Group(command)
         40 => MarkSeated(mark)
+        41 => Extend(extend)
     }
 }
 
@@ -129,6 +130,7 @@ in_order! {
     ReleaseInbound { session, epoch, stamp, packet_id }
     StorePicks { session, epoch, packet_id, generation, picks }
     Expire { session, epoch, stamp }
+    Extend { session, incarnation, expiry_seconds }
     End { session, epoch, stamp }
     WillSent { session, epoch }
     ClaimWill { session, epoch, node, ended }
