@@ -24,6 +24,7 @@ PUBACK = b"\x40\2\0\0"
 EQUAL_BYTES = re.compile(rb"(.)\1*", re.DOTALL)
 # A thread notices new orders after this many seconds.
 POLL_SECONDS = 0.05
+REPORTED_WAIT_SECONDS = 1.5
 
 
 class Stream:
@@ -315,13 +316,17 @@ class Neighbour(Flow):
 
     def run(self) -> None:
         offered_at: deque[float] = deque()
-        last = 0.0
+        last = reported_at = 0.0
         while not self.rig.ended.wait(POLL_SECONDS):
             while len(offered_at) > self.behind():
                 offered_at.popleft()
             now = time.monotonic()
             if self.node.is_up and offered_at:
-                self.longest_wait = max(self.longest_wait, now - max(offered_at[0], self.node.ready_at))
+                wait = now - max(offered_at[0], self.node.ready_at)
+                if wait > max(REPORTED_WAIT_SECONDS, self.longest_wait) and now - reported_at >= 1:
+                    self.rig.say(f"the second tenant has waited {wait:.1f} s on {self.node.name}")
+                    reported_at = now
+                self.longest_wait = max(self.longest_wait, wait)
             if self.node.is_up and now - last >= 0.5:
                 offered_at.append(last := now)
                 self.publishers.offer(1)
