@@ -53,7 +53,8 @@ class Steps:
         streams = [Stream("busy", "backlog", size, index) for index in range(PUBLISHERS)]
         if self.options.group:
             self.run(nodes[0], "tenant", "create", "busy")
-            self.run(nodes[0], "group", "declare", GROUP, "--tenant=busy", "--max-messages=2000000000", "--max-bytes=1TB")
+            limits = "--max-messages=2000000000", "--max-bytes=1TB"
+            self.run(nodes[0], "group", "declare", GROUP, "--tenant=busy", *limits)
         self.flow = Flow(self.rig, streams, nodes, GROUP if self.options.group else "")
         self.publishers, self.consumer, self.flows = self.flow.publishers, self.flow.consumer, [self.flow]
         self.rig.spawn(self.report_progress)

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""What does a consumer group with persistent members cost, and does it keep its members busy? On one node, and on three.
+"""What does a consumer group with persistent members cost, and does it keep its members busy?
 
     full-load    100 publishers send 256 random bytes to four members, with 2,000 messages under way
     jobs         16 members with a Receive Maximum of 1 share 100 jobs of 2 s
     late-jobs    as jobs, but 15 members join when the jobs are queued
 
-All messages have QoS 1. The script ends with exit code 1 if a message is lost or doubled, or a client is disconnected.
+Each load runs on one node and on three. All messages have QoS 1. The script ends with exit code 1 if a message is lost
+or doubled, or a client is disconnected.
 
     cargo build --profile measure -p bifrust && benches/groups.py --declared
     benches/groups.py --declared --only full-load --against OTHER/bifrust

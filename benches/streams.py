@@ -280,8 +280,10 @@ class Flow:
 
     def __init__(self, rig: Rig, streams: list[Stream], nodes: list[Node], group: str = "") -> None:
         self.publishers, self.consumer = Publishers(rig, streams, nodes), Consumer(rig, streams, nodes[::-1])
-        members = [Member(self.consumer, group, index) for index in range(MEMBERS if group else 0)]
-        self.parties = [*self.publishers.members, *(members or [self.consumer])]
+        receivers: list[Party] = (
+            [Member(self.consumer, group, it) for it in range(MEMBERS)] if group else [self.consumer]
+        )
+        self.parties = [*self.publishers.members, *receivers]
         for party in self.parties:
             rig.spawn(party.run)
         rig.require("the clients to connect", lambda: all(it.connects for it in self.parties))

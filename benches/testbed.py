@@ -98,7 +98,11 @@ class Trial:
 
         before, arrived = totals(), ledger.arrived
         yield
-        rows = ("CPU time of a message", "us"), ("syncs for 1,000 messages", "syncs"), ("written for a message", "bytes")
+        rows = (
+            ("CPU time of a message", "us"),
+            ("syncs for 1,000 messages", "syncs"),
+            ("written for a message", "bytes"),
+        )
         for (name, unit), now, then in zip(rows, totals(), before, strict=True):
             self.results.note(prefix + name, (now - then) / max(ledger.arrived - arrived, 1), unit)
 
