@@ -25,14 +25,14 @@ const MEASURED_MAX: usize = 65_536;
 /// A queue is at risk from this share of its limits or of its session expiry. The alerts have the same threshold.
 const AT_RISK_PERCENT: u64 = 75;
 
-/// Maximum number of warnings for one measurement.
+/// Maximum number of warnings for one measurement. Later measurements name the other queues.
 const WARNINGS_MAX: usize = 10;
 
 /// The sessions whose queues the next measurement reads.
 #[derive(Default)]
 pub(crate) struct LongQueues {
     sessions: Mutex<BTreeSet<SessionKey>>,
-    /// The queues that the previous measurement has found at risk, so that the log names each only once.
+    /// The queues at risk that the log has named, so that it names each only once.
     at_risk: Mutex<BTreeSet<SessionKey>>,
 }
 
@@ -43,15 +43,12 @@ impl LongQueues {
 
     /// Logs the queues that have come at risk, because the metrics name no client.
     fn warn<'a>(&self, all: impl Iterator<Item = &'a Measurement>) {
-        let now: Vec<_> = all
-            .filter(|it| it.fill_percent.max(it.expiry_percent) >= AT_RISK_PERCENT)
-            .collect();
+        let now = all.filter(|it| it.fill_percent.max(it.expiry_percent) >= AT_RISK_PERCENT);
         let mut before = self.at_risk.lock().unwrap_or_else(PoisonError::into_inner);
-        for queue in now
-            .iter()
-            .filter(|it| !before.contains(&it.session))
-            .take(WARNINGS_MAX)
-        {
+        let (mut named, mut new): (Vec<_>, Vec<_>) =
+            now.partition(|it| before.contains(&it.session));
+        new.truncate(WARNINGS_MAX);
+        for queue in &new {
             tracing::warn!(
                 tenant = %queue.tenant,
                 client = ?queue.session.client.as_str(),
@@ -61,7 +58,8 @@ impl LongQueues {
                  `bifrust client limit` or `bifrust client create --expiry`"
             );
         }
-        *before = now.iter().map(|it| it.session.clone()).collect();
+        named.append(&mut new);
+        *before = named.iter().map(|it| it.session.clone()).collect();
     }
 }
 
