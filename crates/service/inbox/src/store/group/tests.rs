@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bifrust_dist::{Order, RoutingKey};
 use bifrust_kv::testing::Bed;
-use bifrust_model::{ClientId, Message, Qos, TenantNumber, TopicFilter};
+use bifrust_model::{ClientId, Message, Qos, SubscriptionOptions, TenantNumber, TopicFilter};
 
 use super::*;
 use crate::schema::{GROUP, GROUP_ENTRY};
@@ -480,6 +480,28 @@ fn a_purge_and_a_deletion_take_effect_at_once_and_delete_their_rows_in_steps() {
         [GROUP, GROUP_ENTRY].map(|it| partition.replicas[0].rows(it).len()),
         [0, 0]
     );
+}
+
+#[test]
+fn a_declared_queue_keeps_no_row_of_a_former_member() {
+    let mut partition = Partition::declared(DECLARATION);
+    let (rows, member) = (partition.replicas[0].rows(GROUP), partition.seat(1, 1).key);
+    let subscribed = Membership::Subscribed(MemberRow {
+        options: SubscriptionOptions::default(),
+        messages: 10,
+        bytes: 1_000,
+        refuses_publishers: false,
+        left_at: None,
+    });
+    for (membership, has_row) in [(subscribed, true), (Membership::Unsubscribed, false)] {
+        partition.apply(Action::Enroll {
+            member: member.clone(),
+            membership,
+            partitions: 1,
+            stamp: 2,
+        });
+        assert_eq!(partition.replicas[0].rows(GROUP) != rows, has_row);
+    }
 }
 
 #[test]
