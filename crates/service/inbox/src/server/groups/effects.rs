@@ -176,10 +176,13 @@ fn frames(pushes: Vec<LoanPush>) -> Vec<Vec<LoanPush>> {
             let weight = loan.message.weight();
             if bytes > 0 && bytes + weight > FRAME_BYTES {
                 let loans = std::mem::take(&mut push.loans);
-                frame.push(LoanPush {
-                    loans,
-                    ..push.clone()
-                });
+                // A push without loans tells the connection that it has lost its seat.
+                if !loans.is_empty() {
+                    frame.push(LoanPush {
+                        loans,
+                        ..push.clone()
+                    });
+                }
                 frames.push(std::mem::take(&mut frame));
                 bytes = 0;
             }
@@ -190,4 +193,61 @@ fn frames(pushes: Vec<LoanPush>) -> Vec<Vec<LoanPush>> {
     }
     frames.push(frame);
     frames
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_model::{ClientId, Hlc, Incarnation, Message, NodeId, TopicFilter};
+    use bifrust_session_dict::ConnectionRef;
+
+    use super::*;
+    use crate::Loan;
+
+    fn large_push(slot: u32) -> LoanPush {
+        let message = Arc::new(Message {
+            topic: Topic::new("t".into()).unwrap(),
+            payload: vec![0_u8; FRAME_BYTES].into(),
+            qos: Qos::AtLeastOnce,
+            retain: false,
+            stamp: Hlc::from_millis(1_000),
+            expiry_seconds: None,
+            properties: bytes::Bytes::new(),
+            publisher: ClientId::new("p").unwrap(),
+        });
+        let filter = TopicFilter::new("$share/g/#".into()).unwrap();
+        LoanPush {
+            partition: PartitionKey::first(TenantNumber(7), filter),
+            to: ConnectionRef {
+                node: NodeRef {
+                    id: NodeId(1),
+                    incarnation: Incarnation(1),
+                },
+                shard: 0,
+                slot,
+                generation: 0,
+            },
+            epoch: 1,
+            loans: vec![Loan {
+                number: slot.into(),
+                previous: 0,
+                packet_id: 16,
+                qos: Qos::AtLeastOnce,
+                message,
+            }],
+            has_backlog: false,
+        }
+    }
+
+    #[test]
+    fn a_frame_that_ends_between_two_seats_has_no_push_without_loans() {
+        let frames = frames(vec![large_push(1), large_push(2)]);
+        let sizes = frames
+            .iter()
+            .flatten()
+            .map(|it| (it.to.slot, it.loans.len()));
+        assert_eq!(
+            (frames.len(), Vec::from_iter(sizes)),
+            (2, vec![(1, 1), (2, 1)])
+        );
+    }
 }
