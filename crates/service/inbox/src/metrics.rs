@@ -50,6 +50,8 @@ pub(crate) struct Metrics {
     pub(crate) unqueued: Drops,
     /// Messages of shared subscriptions lost because the session of the picked member ended.
     pub(crate) unfinished: Drops,
+    /// QoS 2 messages that the queue of a group had lent to a transient session that has ended.
+    pub(crate) transient_ended: Counter,
     /// Messages that have moved from the queue of a group's member to another member.
     pub(crate) moved: Counter,
     /// Messages that the queues of groups have set aside.
@@ -77,7 +79,7 @@ impl Metrics {
             );
             meters.counter(meter.label("qos", qos))
         };
-        // The MQTT server uses the same metric with other reasons, and also with `expired`.
+        // The MQTT server uses the same metric with other reasons, and also with `expired` and `unfinished`.
         let dropped = |reason: &str| {
             let meter = Meter::new(
                 "bifrust_messages_dropped",
@@ -133,6 +135,7 @@ impl Metrics {
                 "bifrust_inbox_group_unfinished",
                 "Messages of shared subscriptions lost because the picked member's session ended.",
             ),
+            transient_ended: dropped("unfinished"),
             moved: meters.counter(Meter::new(
                 "bifrust_inbox_group_moved",
                 "Messages of shared subscriptions moved from a persistent member that was behind or absent to another.",

@@ -18,6 +18,9 @@ const FRAME_BYTES: usize = 1 << 20;
 /// Milliseconds before a pass through the records of publishers. Passes are rare, because each record costs a query.
 const FORGET_DELAY_MS: u64 = 300_000;
 
+const MAY_BE_RECEIVED: &str =
+    "a member may have received the message, so no other member may get it";
+
 /// The loans of a batch of commands.
 #[derive(Default)]
 pub(crate) struct Lending {
@@ -104,6 +107,7 @@ impl Hub {
             Cause::Displaced => metrics.overflowed(qos, Overflow::Oldest),
             Cause::Expired | Cause::Damaged => metrics.expired.add(count),
             Cause::Unfinished | Cause::Abandoned => metrics.unfinished.add(count),
+            Cause::TransientEnded => metrics.transient_ended.add(count),
             Cause::Purged | Cause::Deleted => metrics.group_purged.add(count),
         }
         let (full, lost) = (Some(EventKind::Overflowed), Some(dropped_kind(qos)));
@@ -120,11 +124,8 @@ impl Hub {
             ),
             Cause::Expired => ("expired", None, "the message expired in the group's queue"),
             Cause::Damaged => ("expired", None, "the message was lost with damaged data"),
-            Cause::Unfinished => (
-                "member_ended",
-                lost,
-                "a member may have received the message, so no other member may get it",
-            ),
+            Cause::Unfinished => ("member_ended", lost, MAY_BE_RECEIVED),
+            Cause::TransientEnded => ("unfinished", lost, MAY_BE_RECEIVED),
             Cause::Abandoned => ("member_ended", lost, "no other member is left"),
             Cause::Purged => ("group_purged", lost, "an operator purged the group's queue"),
             Cause::Deleted => ("group_purged", lost, "an operator deleted the group"),

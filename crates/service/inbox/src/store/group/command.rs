@@ -217,6 +217,8 @@ pub(crate) enum Cause {
     Expired,
     /// A member may have got the message, which no other member may therefore get, and its session has ended.
     Unfinished,
+    /// Like `Unfinished`, for a QoS 2 message and a transient session.
+    TransientEnded,
     /// An operator has purged the queue.
     Purged,
     /// An operator has deleted the group.

@@ -167,7 +167,11 @@ impl Work<'_, '_> {
         match loan.qos {
             Qos::ExactlyOnce if !planted(Fault::SentLoansReturned) && !ends_session => {}
             Qos::ExactlyOnce if !planted(Fault::SentLoansReturned) || loan.is_received => {
-                self.drop_loan(number, Cause::Unfinished)
+                let cause = match self.queue.seats.get(&loan.seat) {
+                    Some(seat) if !seat.row.is_persistent => Cause::TransientEnded,
+                    _ => Cause::Unfinished,
+                };
+                self.drop_loan(number, cause);
             }
             Qos::AtMostOnce => self.drop_loan(number, Cause::Unfinished),
             _ => {

@@ -305,6 +305,22 @@ fn an_absent_member_keeps_qos_1_for_ten_seconds_and_qos_2_until_its_session_ends
 }
 
 #[test]
+fn qos_2_that_ends_with_a_transient_session_has_its_own_cause() {
+    let mut partition = Partition::declared(DECLARATION);
+    partition.publish(&["once"], Qos::ExactlyOnce);
+    let seat = partition.seat(1, 1);
+    partition.apply(Action::Join {
+        seat,
+        connection: connection(1, 1),
+        is_persistent: false,
+    });
+    partition.report(1, 1, Outcomes::default());
+    partition.leave(1, true);
+    let causes = [Cause::TransientEnded, Cause::Unfinished];
+    assert_eq!(causes.map(|it| partition.dropped(it)), [1, 0]);
+}
+
+#[test]
 fn a_late_request_of_an_earlier_connection_changes_nothing() {
     let mut partition = Partition::declared(DECLARATION);
     partition.publish(&["a"], Qos::ExactlyOnce);
