@@ -3,7 +3,7 @@
 
 use std::num::NonZeroU64;
 
-use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle};
+use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle, Source};
 use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::ReasonCode;
 
@@ -31,6 +31,12 @@ impl Client<'_, Connected> {
         let pace = self.connection.pace(self.state);
         if let Some(scans) = &mut self.state.scans {
             scans.note_entries(&deliveries);
+        }
+        if let Some(seats) = self.state.seats_mut() {
+            let of_groups = deliveries.iter().filter(|it| it.source == Source::Group);
+            if let Some(last) = of_groups.map(|it| it.seq).max() {
+                seats.note_own_entry(last);
+            }
         }
         let Some(persistent) = &mut self.state.persistent else {
             return;

@@ -80,6 +80,14 @@ impl Seats {
         }
     }
 
+    /// Takes note of a group's message in the session's own queue. Such a message can arrive after a seat has joined,
+    /// from a node that had not learned of the group's queue, and is older than its publisher's messages in that queue.
+    pub(crate) fn note_own_entry(&mut self, seq: u64) {
+        for seat in self.seats.values_mut() {
+            seat.own_end = seat.own_end.max(seq + 1);
+        }
+    }
+
     /// The groups that the session is in, or has left lately.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &TopicFilter> {
         self.groups.keys()

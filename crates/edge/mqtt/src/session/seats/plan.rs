@@ -246,7 +246,9 @@ impl Seats {
     fn offer_of(&mut self, id: SeatId, capacity: &Capacity<'_>) -> Option<Offer> {
         let seat = self.seats.get(&id)?;
         let group = self.groups.get(&seat.key.filter)?;
-        let is_next = !group.follows_own_queue || capacity.own_unsent.start >= seat.own_end;
+        // During a fetch, the end of the own queue is a guess that can be too high.
+        let own_end = seat.own_end.min(capacity.own_unsent.end);
+        let is_next = !group.follows_own_queue || capacity.own_unsent.start >= own_end;
         let options = group
             .delivery()
             .filter(|_| !(capacity.is_dormant)(&seat.key.filter));

@@ -67,7 +67,7 @@ pub(super) struct Seat {
     pub(super) must_move: bool,
     pub(super) is_paused: bool,
     pub(super) has_backlog: bool,
-    /// The end of the session's own queue when the seat joined.
+    /// The end of the session's own queue when the seat joined, or when that queue last got a message of a group.
     pub(super) own_end: u64,
 }
 

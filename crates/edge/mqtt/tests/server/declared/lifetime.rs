@@ -171,6 +171,25 @@ fn after_an_upgrade_the_messages_in_sessions_come_first_or_move_into_the_queue()
 }
 
 #[test]
+fn an_ordered_message_that_reaches_the_session_after_the_queue_has_begun_still_comes_first() {
+    let node = Node::start();
+    let mut member = Member::join(&node, persistent("m", 1), ORDERED);
+    let mut publisher = node.client("p");
+    publish(&mut publisher, "t", Qos::AtLeastOnce, 1..=3);
+    node.hold_command_of(|| publisher.send_all(&numbered("t", Qos::AtLeastOnce, 4..=4)));
+    let node = node.upgraded(&[]);
+    // This subscription creates the queue, and the connected member joins it.
+    absent(&node, (Version::V5, "other"), ORDERED);
+    node.pass(100);
+    node.release_command();
+    publisher.expect_pubacks(4..=4);
+    publish(&mut publisher, "t", Qos::AtLeastOnce, 5..=8);
+    assert_eq!(size(&node, ORDERED).messages(), 4);
+    (0..3).for_each(|_| work(&node, &mut [&mut member]));
+    assert_eq!(member.got, Vec::from_iter(1..=8));
+}
+
+#[test]
 fn a_session_cannot_leave_more_queues_behind_than_it_may_have_subscriptions() {
     let node = node_with(1_000, 5);
     node.set(bifrust_model::Settings {
