@@ -71,7 +71,7 @@ fn hello(tenant: &str, name: &str) -> Connect {
 }
 
 /// Returns nothing if the connection ends first.
-fn ask(client: &mut Client, request: &[u8]) -> Option<Packet> {
+pub(super) fn ask(client: &mut Client, request: &[u8]) -> Option<Packet> {
     client.try_send(request).ok()?;
     match client.poll(Instant::now() + START_WITHIN) {
         Received::Packet(packet) => Some(packet),

@@ -1,5 +1,7 @@
 //! Upgrades from the program of the previous release, which `./verify upgrade` builds.
 
+mod groups;
+
 use std::path::Path;
 use std::process::Command;
 use std::thread;
