@@ -14,6 +14,7 @@ A case goes on after a missed goal; the exit code is then 1, and the nodes' logs
 script can run side by side.
 
     cargo build --profile measure -p bifrust && benches/backlog.py
+    benches/backlog.py --group
     benches/backlog.py --nodes 1 --messages 50000000
     benches/backlog.py --only bulk,pause,catch-up,crowd
 """

@@ -4,20 +4,24 @@
     full-load    100 publishers send 256 random bytes to four members, with 2,000 messages under way
     jobs         16 members with a Receive Maximum of 1 share 100 jobs of 2 s
     late-jobs    as jobs, but 15 members join when the jobs are queued
+    spread       as full-load on six nodes, measured after the cluster has had --settle seconds to divide the work
 
-Each load runs on one node and on three. All messages have QoS 1. The script ends with exit code 1 if a message is lost
-or doubled, or a client is disconnected.
+The other loads run on one node and on three. All messages have QoS 1. The script ends with exit code 1 if a message is
+lost or doubled, or a client is disconnected.
 
     cargo build --profile measure -p bifrust && benches/groups.py --declared
     benches/groups.py --declared --only full-load --against OTHER/bifrust
+    benches/groups.py --only spread --against OTHER/bifrust
 """
 
+import json
 import os
 import time
 from collections.abc import Callable
 from functools import partial
 
 import command_line
+import nodes
 import testbed
 from clients import Client, Ledger
 from testbed import Load, Trial
@@ -25,6 +29,7 @@ from testbed import Load, Trial
 GROUP = "$share/workers/jobs"
 PUBLISHERS, UNDER_WAY, BATCH = 100, 2000, 10
 WORKERS = 16
+TENANT_BYTES = 8
 
 
 def start(trial: Trial) -> None:
@@ -42,6 +47,30 @@ def publishers(trial: Trial, count: int) -> list[Client]:
     return trial.loop.connect_all(count, lambda index: Client(trial.loop, trial.port(index), f"device-{index}"), count)
 
 
+def leaders(trial: Trial, partitions: int) -> list[str]:
+    """The node that leads each partition. Only one tenant has sessions, so its number is left out of all keys."""
+    ranges = [it for it in nodes.items(trial.node(0), "ranges") if it["service"] == "inbox"]
+    starts = sorted((bytes.fromhex(it["start"])[TENANT_BYTES:], str(it["leader"])[:8]) for it in ranges)
+    keys = [b"\xff" + GROUP.encode() + bytes([0xFF, number + 1, 0]) for number in range(partitions)]
+    return [[leader for start, leader in starts if start <= key][-1] for key in keys]
+
+
+def settle(trial: Trial, send: Callable[[float], None]) -> None:
+    """A range is split only under load. The other build may be too old to have partitions."""
+    if trial.program != trial.options.program:
+        return send(trial.options.settle)
+    shown = json.loads(trial.run("group", "show", GROUP, "--tenant", "a", "-o", "json"))
+    partitions, began = shown["declaration"]["partitions"], time.monotonic()
+    last: list[str] = []
+    while not last or time.monotonic() < began + trial.options.settle:
+        send(min(trial.options.settle, 2))
+        if (now := leaders(trial, partitions)) != last:
+            seconds = time.monotonic() - began
+            trial.results.row(f"leaders of the partitions after {seconds:.0f} s", " ".join(now), "", "")
+        last = now
+    trial.results.add_least("nodes that lead a partition", len(set(last) - {"None"}), "nodes", min(partitions, 3))
+
+
 def full_load(trial: Trial) -> None:
     start(trial)
     ledger = Ledger(256, os.urandom)
@@ -56,6 +85,8 @@ def full_load(trial: Trial) -> None:
             trial.loop.turn()
 
     send(trial.size(2, 0))
+    if trial.node_count > 3:
+        settle(trial, send)
     began, arrived = time.monotonic(), ledger.arrived
     with trial.costs("", ledger):
         send(trial.options.seconds)
@@ -96,15 +127,21 @@ def jobs(early_members: int, trial: Trial) -> None:
     trial.add_losses(ledger)
 
 
-LOADS = {"full-load": Load(full_load), "jobs": Load(partial(jobs, WORKERS)), "late-jobs": Load(partial(jobs, 1))}
+LOADS = {
+    "full-load": Load(full_load),
+    "jobs": Load(partial(jobs, WORKERS)),
+    "late-jobs": Load(partial(jobs, 1)),
+    "spread": Load(full_load, (6,)),
+}
 
 
 def main() -> None:
-    parser = testbed.parser(__doc__)
-    parser.add_argument("--only", default=",".join(LOADS), help="comma-separated loads")
+    parser = testbed.parser(__doc__, (1, 3, 6))
+    parser.add_argument("--only", default="full-load,jobs,late-jobs", help="comma-separated; default: %(default)s")
     parser.add_argument("--seconds", default=10.0, type=float, help="length of the full load")
+    parser.add_argument("--settle", default=120.0, type=float, help="seconds of load before spread measures")
     parser.add_argument("--declared", action="store_true", help="declare the group; not with the other build")
-    options = command_line.parse(parser, seconds=0.5)
+    options = command_line.parse(parser, seconds=0.5, settle=0.5)
     names = options.only.split(",")
     if unknown := set(names) - set(LOADS):
         parser.error(f"--only: unknown: {', '.join(sorted(unknown))}; choose from {', '.join(LOADS)}")

@@ -23,6 +23,7 @@ from clients import PATIENCE, Failure, Ledger, Loop
 MIB = 1 << 20
 # What a cloud disk adds to every sync.
 SYNC_MS = 2
+NODES = {1: "one node", 3: "three nodes", 6: "six nodes"}
 
 
 @dataclasses.dataclass
@@ -148,11 +149,11 @@ def run_load(
     print(f"{results.prefix}took {time.monotonic() - began:.0f} s", file=sys.stderr)
 
 
-def parser(description: str | None) -> argparse.ArgumentParser:
+def parser(description: str | None, node_counts: tuple[int, ...] = (1, 3)) -> argparse.ArgumentParser:
     parser = command_line.parser(description)
     parser.add_argument("--against", type=command_line.program, help="another build of bifrust, run after each load")
     parser.add_argument("--folder", type=pathlib.Path, help="a folder on a real disk for the nodes' data")
-    parser.add_argument("--nodes", type=int, choices=(1, 3), help="run only on this many nodes")
+    parser.add_argument("--nodes", type=int, choices=node_counts, help="run only on this many nodes")
     return parser
 
 
@@ -174,7 +175,7 @@ def run_all(loads: dict[str, Load], options: argparse.Namespace) -> None:
     results, before = prepare(options)
     for name, load in loads.items():
         for count in [it for it in load.node_counts if options.nodes in (None, it)]:
-            results.prefix = f"{name}, {'one node' if count == 1 else 'three nodes'}: "
+            results.prefix = f"{name}, {NODES[count]}: "
             before.prefix = f"before: {results.prefix}"
             run_load(load, options, options.program, count, results)
             if options.against:
