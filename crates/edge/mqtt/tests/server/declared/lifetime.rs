@@ -58,6 +58,19 @@ fn a_clean_member_finishes_the_backlog_of_an_ended_session_and_then_needs_no_que
     assert_no_queue(&node);
 }
 
+/// A deleted queue would have to drop a QoS 2 message that was routed before its end.
+#[test]
+fn an_empty_queue_with_a_clean_member_waits_for_late_messages_before_it_ends() {
+    let node = node_with(1_000, 5);
+    absent(&node, (Version::V5, "m"), GROUP);
+    let _other = Member::join(&node, clean("other", 1), GROUP);
+    node.connect(clean("m", 0));
+    (0..5).for_each(|_| node.pass(1_000));
+    assert_ne!(node.rows(GROUPS), 0);
+    (0..15).for_each(|_| node.pass(1_000));
+    assert_no_queue(&node);
+}
+
 /// The member has got the first of ten messages.
 fn unsubscribed(version: Version) -> (Node, Member) {
     let node = node_with(1_000, 1);

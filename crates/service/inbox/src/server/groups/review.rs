@@ -212,7 +212,10 @@ impl Review {
     }
 
     fn end(self, size: GroupSize) {
-        if size.messages() > 0 && self.has_subscriber {
+        // A closed queue passes a late QoS 2 message on, because it still knows whether it has had the message.
+        let closed_ms = Hlc(self.declared.changed).millis();
+        let is_recent = self.groups.hub.clock.stamp().millis().abs_diff(closed_ms) < FORMER_MS;
+        if self.has_subscriber && (size.messages() > 0 || is_recent) {
             return self.finish(true);
         }
         let Hlc(stamp) = self.groups.hub.clock.stamp();
