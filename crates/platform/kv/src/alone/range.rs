@@ -94,7 +94,8 @@ impl<C: Coprocessor> Range<C> {
             None => Rows::new(read, C::KEYSPACES),
         };
         let mut commands = (may_defer && writer.wants_commands()).then(Vec::new);
-        let mut effects = Vec::new();
+        // Effects are large, so a growing list would copy many bytes. A message for one receiver has up to two.
+        let mut effects = Vec::with_capacity(2 * proposals.len());
         let (mut at_once, mut durable) = (Replies::new(), Replies::new());
         while let Some(proposal) = proposals.pop_front() {
             if let Some(commands) = &mut commands {

@@ -4,31 +4,21 @@ use bifrust_model::ClientId;
 use bifrust_model::record::RecordError;
 use bytes::{Buf as _, BufMut, Bytes, BytesMut};
 
-/// Maximum number of bytes of a variable-length integer.
-const VARINT_MAX: usize = 10;
-
 /// Appends an integer with seven bits per byte, the lowest bits first.
 pub(crate) fn put_varint(out: &mut BytesMut, mut value: u64) {
-    if value < 0x80 {
-        return out.put_u8(value as u8);
-    }
-    // Appended at once, because each call checks the buffer's capacity.
-    let mut bytes = [0; VARINT_MAX];
-    let mut len = 0;
-    for byte in &mut bytes {
-        len += 1;
-        if value < 0x80 {
-            *byte = value as u8;
-            break;
-        }
-        *byte = value as u8 | 0x80;
+    // Unlike `put_u8`, this is inlined, and copies its byte without a call.
+    while value >= 0x80 {
+        out.extend_from_slice(&[value as u8 | 0x80]);
         value >>= 7;
     }
-    out.put_slice(&bytes[..len]);
+    out.extend_from_slice(&[value as u8]);
 }
 
 /// Number of bytes that [`put_varint`] appends for this integer.
 pub(super) fn varint_len(value: u64) -> usize {
+    if value < 0x80 {
+        return 1;
+    }
     let bits = u64::BITS - (value | 1).leading_zeros();
     bits.div_ceil(7) as usize
 }

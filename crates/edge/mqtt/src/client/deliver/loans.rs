@@ -8,7 +8,7 @@ use bifrust_plugin_api::{Access, Action, Answer};
 use crate::client::{Client, Connected};
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::mailbox::Completion;
-use crate::session::seats::SeatId;
+use crate::session::seats::{Front, SeatId};
 
 /// What happens to the next loan of a seat.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Client<'_, Connected> {
         if self.state.awaits_review() || self.state.awaits_removal() {
             return false;
         }
-        let Some(front) = self.state.seats().and_then(|seats| seats.front(seat)) else {
+        let Some(mut front) = self.state.seats().and_then(|seats| seats.front(seat)) else {
             return false;
         };
         let is_after_backlog = !front.is_repeated
@@ -55,21 +55,22 @@ impl Client<'_, Connected> {
                 .backlog
                 .is_some_and(|backlog| front.loan.message.stamp > backlog.until);
         let needs_right = front.needs_right();
-        if let Some(seats) = self.state.seats_mut().filter(|_| is_after_backlog) {
-            seats.end_backlog(seat);
+        if is_after_backlog || needs_right {
+            if let Some(seats) = self.state.seats_mut().filter(|_| is_after_backlog) {
+                seats.end_backlog(seat);
+            }
+            if needs_right {
+                self.ask_for_right(seat);
+            }
+            match self.state.seats().and_then(|seats| seats.front(seat)) {
+                Some(changed) => front = changed,
+                None => return false,
+            }
         }
-        if needs_right {
-            self.ask_for_right(seat);
-        }
-        let verdict = self.judge_loan(seat);
-        let Some(front) = self
-            .state
-            .seats()
-            .and_then(|seats| seats.front(seat))
-            .filter(|_| verdict != Verdict::Wait)
-        else {
+        let verdict = self.judge_loan(&front);
+        if verdict == Verdict::Wait {
             return false;
-        };
+        }
         let options = front.options.or_else(|| front.backlog.map(|it| it.options));
         let (is_repeated, options) = (front.is_repeated, options.unwrap_or_default());
         let Some(loan) = self
@@ -110,10 +111,7 @@ impl Client<'_, Connected> {
         true
     }
 
-    fn judge_loan(&self, seat: SeatId) -> Verdict {
-        let Some(front) = self.state.seats().and_then(|seats| seats.front(seat)) else {
-            return Verdict::Wait;
-        };
+    fn judge_loan(&self, front: &Front<'_>) -> Verdict {
         let (loan, is_dormant) = (front.loan, self.state.is_dormant(front.filter));
         let is_bound = front.is_repeated && loan.qos == Qos::ExactlyOnce;
         // The queue made this loan before it learned of a new SUBSCRIBE. The seat recalls it, and gets it with the new QoS.
