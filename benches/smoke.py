@@ -214,6 +214,9 @@ def runs_of(script: str, program: str) -> list[Run]:
             return [Run(["| the busiest thread `kv-replicas` | POSITIVE %"])]
         case "users.py":
             return users_runs(program)
+        case "wear.py":
+            lines = [f"{it}, one node: written in a day | NUMBER GB" for it in ("default", "leader-memory")]
+            return [Run(lines)]
     return []
 
 

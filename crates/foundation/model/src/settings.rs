@@ -261,7 +261,8 @@ settings! {
     "PayloadFormatValidationEnabled" payload_format_validation_enabled: bool = true;
     /// What happens when a v3 client publishes without permission.
     "ForbiddenPublishV3" forbidden_publish_v3: ForbiddenPublish = ForbiddenPublish::Close;
-    /// What an acknowledgement of a durable message waits for on a single node. A cluster always waits for the sync.
+    /// What an acknowledgement of a queued message waits for on a single node. The memory values also sync retained
+    /// QoS 0 messages after 60 s instead of 5 s. A cluster always waits for the sync.
     "Durability" durability: Durability = Durability::QuorumFsync;
     /// Accepted and ignored: each sink says which events it wants.
     "DebugModeEnabled" debug_mode_enabled: bool = false;

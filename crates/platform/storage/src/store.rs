@@ -96,6 +96,8 @@ struct Queue {
     bytes: usize,
     /// Sync even if no callback is queued.
     wants_sync: bool,
+    /// The latest start of the next sync; see [`Store::sync_within`].
+    sync_by: Option<Instant>,
     writer_sleeps: bool,
     /// When the writer began its present round; `None` between two rounds.
     round_began: Option<Instant>,
@@ -210,6 +212,18 @@ impl Store {
     /// Writes a batch without waiting for its sync. A later sync makes it durable.
     pub fn write_unsynced(&self, batch: WriteBatch) -> Result<(), StorageError> {
         self.write_batch(batch, None)
+    }
+
+    /// Starts a sync of all earlier writes after `delay`, unless another sync covers them before.
+    pub fn sync_within(&self, delay: Duration) {
+        let (inner, due) = (&*self.owner.inner, Instant::now() + delay);
+        let mut queue = inner.lock();
+        if queue.bytes == 0 || queue.sync_by.is_some_and(|earlier| earlier <= due) {
+            return;
+        }
+        queue.sync_by = Some(due);
+        drop(queue);
+        inner.work.notify_one();
     }
 
     fn write_batch(&self, batch: WriteBatch, done: Option<Done>) -> Result<(), StorageError> {

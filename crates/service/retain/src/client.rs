@@ -28,6 +28,7 @@ mod remove;
 mod rule_out;
 #[cfg(test)]
 mod tests;
+mod unsynced;
 
 /// Queue lane of the service's own commands, which belong to no tenant.
 const OWN_LANE: TenantNumber = TenantNumber(0);
@@ -50,6 +51,8 @@ pub(crate) struct Inner {
     sweeper: Sweeper,
     /// `None` if nothing is counted, so that no quota applies.
     gate: Option<quotas::Gate>,
+    /// `None` in a cluster, whose ranges apply only synced commands.
+    unsynced: Option<unsynced::Unsynced>,
     /// See [`Retain::set_leaderless`].
     is_leaderless: AtomicBool,
 }
@@ -158,6 +161,8 @@ impl Retain {
             latest: Hlc(latest.load(Ordering::Acquire)),
             sweeper: Sweeper::new(expiring),
             gate,
+            unsynced: (!node.is_replicated())
+                .then(|| unsynced::Unsynced::new(node.store().clone())),
             is_leaderless: AtomicBool::new(false),
         })))
     }
@@ -197,7 +202,7 @@ impl Retain {
         {
             return self.store_within(gate, limits, (tenant, message), done);
         }
-        self.store_unlimited(tenant, message, None, done);
+        self.store_unlimited(tenant, message, None, Ack::Durable, done);
     }
 
     /// Repeats a [`Self::store`] that had no effect because of the stamp `wrong`, which now counts as older.
@@ -213,6 +218,7 @@ impl Retain {
             tenant,
             &self.with_expiry(tenant, message),
             Some(wrong),
+            Ack::Durable,
             done,
         );
     }
@@ -232,6 +238,7 @@ impl Retain {
         tenant: &Arc<Tenant>,
         message: &Message,
         replaced: Option<Hlc>,
+        ack: Ack,
         done: Then<Result<Option<Hlc>, RetainError>>,
     ) {
         let key = schema::key(tenant.number, message.topic.as_str());
@@ -270,7 +277,7 @@ impl Retain {
         });
         self.0
             .range
-            .execute(tenant.number, &key, command, Ack::Durable, done);
+            .execute(tenant.number, &key, command, ack, done);
     }
 
     /// False if a scan would find no message now. Reads no row.

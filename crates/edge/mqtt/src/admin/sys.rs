@@ -204,7 +204,7 @@ fn store(services: &Services, tenant: &Arc<Tenant>, message: Message, last: Arc<
             dist.publish(publication, told);
         }
     };
-    retain.store(&tenant, &message, Box::new(done));
+    retain.store_unacknowledged(&tenant, &message, Box::new(done));
 }
 
 fn locked(last: &Mutex<String>) -> MutexGuard<'_, String> {

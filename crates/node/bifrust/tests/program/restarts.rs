@@ -46,9 +46,17 @@ pub(crate) fn expect_stored(broker: &Broker) {
 fn sessions_and_retained_messages_survive_an_orderly_stop() {
     let mut broker = Broker::start();
     store(&broker);
+    // The last write before the stop waits for no sync.
+    let mut sensor = broker.connect(&Connect::v5("sensor"));
+    sensor.subscribe("level", 0);
+    sensor.send_publish(&Publish::new("level", "7").retain());
+    assert_eq!(sensor.receive().text(), "7");
     assert!(broker.terminate().success());
     broker.restart();
     expect_stored(&broker);
+    let mut reader = broker.connect(&Connect::v5("late"));
+    reader.subscribe("level", 0);
+    assert_eq!(reader.receive().text(), "7");
 }
 
 #[test]

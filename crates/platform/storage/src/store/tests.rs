@@ -171,6 +171,26 @@ fn writes_wait_while_too_many_bytes_are_unsynced() {
     drop(permit);
 }
 
+#[test]
+fn writes_share_the_sync_of_the_earliest_deadline() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let store = Store::memory(&[ROWS]);
+    let (tell, syncs) = mpsc::channel();
+    store.time_syncs(move |_| tell.send(()).unwrap());
+    for n in 0..10 {
+        store.write_unsynced(row(n)).unwrap();
+        store.sync_within(HOUR);
+    }
+    assert!(syncs.recv_timeout(Duration::from_millis(50)).is_err());
+    store.sync_within(Duration::from_millis(10));
+    store.sync_within(HOUR);
+    syncs.recv_timeout(Duration::from_secs(60)).unwrap();
+    // All writes are synced, so no further sync is due.
+    store.sync_within(HOUR);
+    assert_eq!(store.owner.inner.lock().sync_by, None);
+    store.shutdown();
+}
+
 /// Otherwise the next caller would have to wait for all of these bytes.
 #[test]
 fn large_writes_are_synced_without_a_waiting_caller() {

@@ -118,6 +118,9 @@ impl Writer {
             } else {
                 CHECK_BUSY
             };
+            let limit = queue.sync_by.map_or(limit, |due| {
+                limit.min(due.saturating_duration_since(Instant::now()))
+            });
             queue.writer_sleeps = true;
             let waited = self.inner.work.wait_timeout(queue, limit);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -131,9 +134,14 @@ impl Writer {
                 .wait_timeout_while(queue, left, |_| !is_closed());
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        let needs_sync = !queue.done.is_empty() || queue.wants_sync || is_closed();
+        let now = Instant::now();
+        let is_due = queue.sync_by.is_some_and(|due| due <= now);
+        let needs_sync = !queue.done.is_empty() || queue.wants_sync || is_due || is_closed();
         queue.wants_sync = false;
-        queue.round_began = Some(Instant::now());
+        if needs_sync {
+            queue.sync_by = None;
+        }
+        queue.round_began = Some(now);
         Round {
             done: mem::replace(&mut queue.done, mem::take(&mut self.reusable)),
             bytes: if needs_sync {

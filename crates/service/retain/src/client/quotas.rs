@@ -6,6 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bifrust_kv::Ack;
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Quotas, Resource};
 use bifrust_registry::{Limits, Quota};
@@ -212,7 +213,13 @@ impl Retain {
             done(result);
             retain.continue_line(tenant, |line| line.storing -= 1);
         };
-        self.store_unlimited(&first.tenant, &first.message, None, Box::new(stored));
+        self.store_unlimited(
+            &first.tenant,
+            &first.message,
+            None,
+            Ack::Durable,
+            Box::new(stored),
+        );
     }
 
     /// Reads the topic's message. Returns true if the answer is still to come, and will continue the line.

@@ -1,8 +1,11 @@
+use std::sync::mpsc;
+use std::time::Duration;
+
 use bifrust_kv::Clock;
 use bifrust_kv::testing::wait;
 use bifrust_model::{ClientId, Qos, TenantName, Topic};
 use bifrust_plugin_api::{Counter, DefaultSettings, Gauge, Histogram};
-use bifrust_storage::{Keyspace, Store};
+use bifrust_storage::{Keyspace, Store, WriteBatch};
 
 use super::*;
 
@@ -120,6 +123,55 @@ fn a_node_without_a_cluster_stores_the_rows_that_earlier_releases_read() {
     bed.store("a", "x", Hlc(1));
     let (read, key) = (bed.node.store().read(), schema::key(bed.tenant.number, "a"));
     assert!(read.get(crate::store::BODY, &key).unwrap().is_some());
+    bed.node.stop();
+}
+
+#[test]
+fn unacknowledged_messages_are_visible_before_their_sync_unless_they_flood() {
+    let bed = Bed::new();
+    // No sync starts while the writer thread is in this callback.
+    let (open, gate) = mpsc::channel::<()>();
+    let (reach, reached) = mpsc::channel();
+    let hold = move || {
+        reach.send(()).unwrap();
+        let _ = gate.recv();
+    };
+    let store = bed.node.store();
+    store.write(WriteBatch::new(), Box::new(hold)).unwrap();
+    reached.recv().unwrap();
+    let begin = |topic: &str, payload: &str, ms: u64| {
+        let (tell, told) = mpsc::channel();
+        let done = move |result: Result<Option<Hlc>, RetainError>| {
+            let _ = tell.send(result.is_ok());
+        };
+        let message = message(topic, payload, Hlc::from_millis(ms));
+        (bed.retain).store_unacknowledged(&bed.tenant, &message, Box::new(done));
+        told
+    };
+    let (short, long) = (Duration::from_millis(50), Duration::from_secs(60));
+    assert_eq!(begin("a", "x", 1_000).recv_timeout(long), Ok(true));
+    assert_eq!(bed.page("a", None, 2, 0).messages.len(), 1);
+    let flood = begin("b", &"x".repeat(unsynced::BYTES_PER_SECOND), 1_001);
+    assert!(flood.recv_timeout(short).is_err());
+    // The next second has room again.
+    assert_eq!(begin("c", "x", 2_000).recv_timeout(long), Ok(true));
+    drop(open);
+    assert_eq!(flood.recv_timeout(long), Ok(true));
+    bed.node.stop();
+}
+
+#[test]
+fn an_unacknowledged_message_is_synced_without_a_further_write() {
+    let bed = Bed::new();
+    // A durable message, so that no earlier sync is still running.
+    bed.store("a", "x", Hlc(1));
+    let (tell, syncs) = mpsc::channel();
+    bed.node.store().time_syncs(move |_| {
+        let _ = tell.send(());
+    });
+    let message = message("a", "y", Hlc(2));
+    wait(|done| bed.retain.store_unacknowledged(&bed.tenant, &message, done)).unwrap();
+    syncs.recv_timeout(Duration::from_secs(60)).unwrap();
     bed.node.stop();
 }
 

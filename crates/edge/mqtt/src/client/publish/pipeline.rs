@@ -137,7 +137,7 @@ impl<P: WithSession> Client<'_, P> {
         self.wait_for_stores();
     }
 
-    /// Stores the retained copy of a QoS 0 message; the message does not wait for it.
+    /// Stores the retained copy of a QoS 0 message on a single node; the message does not wait for it.
     pub(super) fn store_qos0(&mut self, publication: &Publication) {
         let edge = self.cx.edge.clone();
         let message = &publication.message;
@@ -155,7 +155,9 @@ impl<P: WithSession> Client<'_, P> {
                 copies.copies.end(tenant);
                 Completion::RetainedQos0(topic, is_cleared, result)
             });
-        (edge.keeper).keep(&publication.tenant, message, done);
+        let stamp = message.stamp;
+        let stored = move |result: Result<Option<Hlc>, RetainError>| done(result.map(|_| stamp));
+        (edge.services.retain).store_unacknowledged(&publication.tenant, message, Box::new(stored));
         self.wait_for_stores();
     }
 
