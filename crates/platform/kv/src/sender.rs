@@ -83,6 +83,8 @@ pub struct Command {
     pub chain: Option<CommandChain>,
     /// Set if the command is accepted or refused together with others.
     pub set: Option<CommandSet>,
+    /// Set if the command may wait for others until this time, so that they share a commit round.
+    pub beat: Option<Instant>,
 }
 
 impl Command {
@@ -98,6 +100,7 @@ impl Command {
             last_deadline: deadline,
             chain: None,
             set: None,
+            beat: None,
         }
     }
 
@@ -200,7 +203,7 @@ pub struct Sender<R> {
     finder: Finder,
     /// Ranges that may have something to send.
     due: BTreeSet<RangeId>,
-    /// Ranges that pause, and until when.
+    /// Ranges that pause or wait for a beat, and until when.
     pauses: BTreeSet<(Instant, RangeId)>,
     room: Room,
     weights: Weights,
@@ -366,7 +369,7 @@ impl<R> Sender<R> {
             if let Some((node, frame)) = window.send(now, nodes) {
                 let patience = window.patience;
                 self.effects.push(Effect::Send(node, frame, patience));
-            } else if let Some(until) = window.paused_until {
+            } else if let Some(until) = window.paused_until.or_else(|| window.beat(now)) {
                 self.pauses.insert((until, range));
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_fair_queue::Weights;
 use bifrust_model::{NodeId, TenantNumber};
@@ -47,6 +48,8 @@ pub struct Related<'a> {
     pub chain: Option<&'a CommandChain>,
     /// The commands that are accepted or refused together with this one.
     pub set: Option<&'a CommandSet>,
+    /// How long the command may wait for others, as in [`Client::execute_within`].
+    pub wait: Option<Duration>,
 }
 
 /// The answer to a query, and the first key behind the range that gave it; `None`: the range has all further keys.
@@ -318,6 +321,27 @@ where
         }
     }
 
+    /// Like [`Client::execute`] with [`Ack::Durable`]. In a cluster, the command may `wait` this long for others, with which
+    /// it then shares a commit round. Any command to its range that may not wait ends the wait.
+    #[inline]
+    pub fn execute_within(
+        &self,
+        wait: Option<Duration>,
+        lane: TenantNumber,
+        key: &[u8],
+        command: C::Command,
+        done: Then<Result<C::Reply, ExecuteError>>,
+    ) {
+        match &self.0 {
+            Path::Alone(client) => client.execute(lane, key, command, Ack::Durable, done),
+            Path::Replicated(client) => {
+                let mut encoded = client.encode(lane, key, &command);
+                encoded.beat = client.beat(wait);
+                client.execute(encoded, command, done);
+            }
+        }
+    }
+
     /// Like [`Client::execute`], for a command that may be applied late. A cluster gives up other commands after 10 s.
     /// This one waits up to a minute, as long as its range answers.
     #[inline]
@@ -335,6 +359,7 @@ where
             Path::Replicated(client) => {
                 let mut encoded = client.encode(lane, key, &command).patient();
                 (encoded.chain, encoded.set) = (related.chain.cloned(), related.set.cloned());
+                encoded.beat = client.beat(related.wait);
                 client.execute(encoded, command, done);
             }
         }

@@ -94,6 +94,11 @@ where
         encoded
     }
 
+    /// The time until which a command may wait that is submitted now.
+    pub(crate) fn beat(&self, wait: Option<Duration>) -> Option<Instant> {
+        wait.map(|wait| self.leaders.now() + wait)
+    }
+
     pub(crate) fn execute(
         &self,
         encoded: Command,

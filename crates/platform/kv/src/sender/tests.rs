@@ -6,6 +6,8 @@ use super::*;
 use crate::rows::streams::Streams;
 use crate::stream::Span;
 
+mod beat;
+
 const NODE: NodeId = NodeId(1);
 const RANGE: RangeId = RangeId(7);
 

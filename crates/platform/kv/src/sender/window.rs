@@ -129,8 +129,9 @@ impl Window {
             return None;
         }
         let unsent = self.last.saturating_sub(self.sent);
-        if self.frames >= FRAMES && unsent < (self.slots_max / FRAMES) as u64 {
-            return None; // The next answer leads to another turn.
+        let awaits_answer = self.frames >= FRAMES && unsent < (self.slots_max / FRAMES) as u64;
+        if awaits_answer || self.beat(now).is_some() {
+            return None; // The next answer or the beat leads to another turn.
         }
         // A command that was sent in an earlier round is answered soon. If it is refused too, it
         // has to be sent before those behind it.
@@ -168,10 +169,6 @@ impl Window {
             let Command { keys, bytes, .. } = &slot.command;
             commands.push((mark, keys.clone(), bytes.clone()));
         }
-        let rows = self.slots.iter().map(|slot| slot.command.rows);
-        let is_probe = self.slots.len() <= PROBE_ROWS_MAX
-            && self.bytes <= PROBE_BYTES_MAX
-            && rows.sum::<usize>() <= PROBE_ROWS_MAX;
         self.frames += 1;
         Some((
             node,
@@ -181,9 +178,31 @@ impl Window {
                 round: self.round,
                 applied: self.applied,
                 sent_at: now,
-                is_probe,
+                is_probe: self.is_probe(),
             },
         ))
+    }
+
+    /// Whether so little is under way that the next answer shows the time of a commit round.
+    fn is_probe(&self) -> bool {
+        let rows = self.slots.iter().map(|slot| slot.command.rows);
+        self.slots.len() <= PROBE_ROWS_MAX
+            && self.bytes <= PROBE_BYTES_MAX
+            && rows.sum::<usize>() <= PROBE_ROWS_MAX
+    }
+
+    /// The beat for which the unsent commands wait. They are all sent now if one of them has no beat, or if they fill a
+    /// part of the window: they keep their order, and a beat must not limit the throughput.
+    pub(super) fn beat(&self, now: Instant) -> Option<Instant> {
+        let mut beat = self.slots.back()?.command.beat?;
+        let is_unsent = |slot: &&Slot| slot.round != Some(self.round);
+        let mut unsent = 0;
+        for slot in self.slots.iter().rev().take_while(is_unsent) {
+            beat = beat.min(slot.command.beat?);
+            unsent += 1;
+        }
+        let has_room = unsent < self.slots_max / FRAMES && self.waiting.is_empty();
+        (unsent > 0 && has_room && now < beat).then_some(beat)
     }
 
     /// Follows a shorter commit round at once, and longer ones slowly: most of those have waited for the work of other
