@@ -19,6 +19,7 @@
 
 mod ack;
 mod acl;
+mod beat;
 mod close;
 mod connect;
 pub(crate) mod deliver;

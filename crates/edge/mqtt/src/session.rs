@@ -3,6 +3,7 @@
 pub(crate) mod acks;
 pub(crate) mod aliases;
 pub(crate) mod balance;
+pub(crate) mod beat;
 pub(crate) mod charge;
 pub(crate) mod dormancy;
 pub(crate) mod exchange;

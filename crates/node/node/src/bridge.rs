@@ -3,6 +3,7 @@
 //! the services and the data folder open until the process ends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey, Then};
@@ -34,6 +35,20 @@ impl Deliverer for Bridge<dyn Deliverer> {
     ) {
         match &*self.0.load() {
             Some(target) => target.deliver(publication, matched, picks, done),
+            None => done(Err(PublishError::Refused)),
+        }
+    }
+
+    fn deliver_within(
+        &self,
+        wait: Duration,
+        publication: &Arc<Publication>,
+        matched: &Arc<Matched>,
+        picks: &[Pick],
+        done: Then<Result<(), PublishError>>,
+    ) {
+        match &*self.0.load() {
+            Some(target) => target.deliver_within(wait, publication, matched, picks, done),
             None => done(Err(PublishError::Refused)),
         }
     }

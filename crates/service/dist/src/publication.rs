@@ -1,6 +1,7 @@
 //! Messages on their way to their receivers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_model::{Message, Tenant};
 
@@ -61,6 +62,18 @@ pub trait Deliverer: Send + Sync {
         picks: &[Pick],
         done: Then<Result<(), PublishError>>,
     );
+
+    /// Like [`Self::deliver`], for a message that may wait for the given time, to be stored together with others.
+    fn deliver_within(
+        &self,
+        _wait: Duration,
+        publication: &Arc<Publication>,
+        matched: &Arc<Matched>,
+        picks: &[Pick],
+        done: Then<Result<(), PublishError>>,
+    ) {
+        self.deliver(publication, matched, picks, done);
+    }
 
     /// Whether messages are accepted at present. If not, do not deliver to sessions of the other
     /// kind either: the publisher will send the refused message again, and they would get it twice.

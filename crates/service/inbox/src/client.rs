@@ -24,6 +24,7 @@ pub use restore::Lookup;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::time::Duration;
 
 use bifrust_dist::{Deliverer, Dist};
 use bifrust_kv::{Ack, Client, Clock, ExecuteError, Node, Then};
@@ -385,6 +386,17 @@ impl Inbox {
     }
 
     fn expect_done(&self, key: &SessionKey, command: Command, done: Then<Result<(), InboxError>>) {
+        self.expect_done_within(None, key, command, done);
+    }
+
+    /// The same for a command that may `wait` for others.
+    fn expect_done_within(
+        &self,
+        wait: Option<Duration>,
+        session: &SessionKey,
+        command: Command,
+        done: Then<Result<(), InboxError>>,
+    ) {
         let replied = move |result: Result<Reply, ExecuteError>| {
             done(match result {
                 Ok(Reply::Done) => Ok(()),
@@ -392,7 +404,9 @@ impl Inbox {
                 Err(error) => Err(error.into()),
             });
         };
-        self.execute(key, command, Box::new(replied));
+        let key = Prefix::new(session);
+        let (lane, key) = (session.tenant, key.as_bytes());
+        (self.inner.client).execute_within(wait, lane, key, command, Box::new(replied));
     }
 
     /// Executes a durable command for one session.

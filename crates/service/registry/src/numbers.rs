@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::overrides::SettingValue;
 use crate::{Overrides, Registry};
 
-/// A number of seconds or of connections.
+/// A period or a number of connections.
 pub(crate) struct NumberSetting {
     name: &'static str,
     /// `None` if the setting is a limit that is off by default.
@@ -47,8 +47,19 @@ const USER_CONNECTIONS: NumberSetting = NumberSetting {
     help: "Maximum number of connections of each user in the whole cluster. Only the registry can set this.",
 };
 
+const TELEMETRY_BEAT: NumberSetting = NumberSetting {
+    name: "TelemetryBeatMilliseconds",
+    default: None,
+    help: "A cluster stores the messages of clients that publish rarely together, once in this period. This saves CPU \
+           time and writes, and delays each such message by up to the period. Only the registry can set this.",
+};
+
+/// Longer beats would save little more, and would lengthen the time in which acknowledgements are not stored.
+const TELEMETRY_BEAT_MAX_MS: u8 = 100;
+
 impl NumberSetting {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
+        TELEMETRY_BEAT,
         USER_CONNECTIONS,
         DORMANCY,
         DEFAULT_QUEUED,
@@ -66,6 +77,9 @@ impl NumberSetting {
             name: self.name,
             takes: match self.default {
                 Some(_) => SettingTakes::Number(0..=u32::MAX.into()),
+                None if self.name == TELEMETRY_BEAT.name => {
+                    SettingTakes::Limit(1..=TELEMETRY_BEAT_MAX_MS.into())
+                }
                 None => SettingTakes::Limit(1..=u32::MAX.into()),
             },
             help: self.help,
@@ -98,6 +112,14 @@ impl Registry {
     pub fn user_connections_max(&self, tenant: TenantNumber) -> Option<u32> {
         self.tenants
             .with_overrides(tenant, |it| USER_CONNECTIONS.value(it))
+    }
+
+    /// The tenant's setting `TelemetryBeatMilliseconds`. A change increases [`Self::settings_version`].
+    pub fn telemetry_beat_ms(&self, tenant: TenantNumber) -> Option<u8> {
+        let beat = self
+            .tenants
+            .with_overrides(tenant, |it| TELEMETRY_BEAT.value(it))?;
+        u8::try_from(beat).ok()
     }
 
     /// The tenant's setting `DormantSubscriptionSeconds`.

@@ -305,6 +305,18 @@ mod tests {
     }
 
     #[test]
+    fn a_beat_is_short_and_waits_for_the_cluster_version() {
+        let (name, mut overrides) = ("TelemetryBeatMilliseconds", Overrides::default());
+        let error = overrides.set(name, &json!(101)).unwrap_err();
+        assert!(error.to_string().contains("from 1 to 100"), "{error}");
+        overrides.set(name, &json!(100)).unwrap();
+        assert_eq!(
+            overrides.versions().max(),
+            Some(bifrust_versions::PERIOD_SETTINGS)
+        );
+    }
+
+    #[test]
     fn a_wrong_value_changes_nothing_and_null_removes() {
         let mut overrides = Overrides::default();
         overrides.set("max_inflight", &json!(7)).unwrap();

@@ -4,6 +4,7 @@ mod any_node;
 mod api_messages;
 mod api_topology;
 mod barrier;
+mod beat;
 mod clocks;
 mod cluster_key;
 mod console_logins;

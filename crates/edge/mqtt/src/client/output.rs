@@ -269,7 +269,12 @@ impl Client<'_, Phase> {
 impl Client<'_, Connected> {
     /// Moves messages from the queues to the socket, and asks for more.
     pub(super) fn flush_connection(&mut self) {
-        if self.flush_open(Self::fill) {
+        let is_open = if self.state.inbound.beat.is_on() {
+            self.flush_open(Self::fill_on_beat)
+        } else {
+            self.flush_open(Self::fill)
+        };
+        if is_open {
             self.pump_persistent();
             self.pump_seats();
             self.pump_scans();

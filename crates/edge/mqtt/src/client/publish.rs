@@ -61,6 +61,7 @@ impl Client<'_, Connected> {
         let is_asked = matches!(verdict, Verdict::Asked(_));
         match verdict {
             Verdict::Allowed(topic) | Verdict::Asked(topic) => {
+                self.classify_publish(&publish);
                 if let Some(route) = self.accept_publish(publish, topic, token, packet_id, is_asked)
                 {
                     return Ok(Next::Route(route));

@@ -188,8 +188,9 @@ impl Client<'_, Connected> {
                 let connection = (self.cx.reference(self.id), is_persistent);
                 inbox.join_partition(&key, seat_of(self.state, serial), connection, reply(seat));
             }
-            Request::Report(seat, key, serial, report) => {
-                inbox.report_seat(&key, seat_of(self.state, serial), report, reply(seat))
+            Request::Report(seat, key, serial, report, may_wait) => {
+                let wait = self.until_beat(may_wait);
+                inbox.report_seat(wait, &key, seat_of(self.state, serial), report, reply(seat))
             }
             Request::Leave(key, serial, leave) => {
                 inbox.leave_partition(&key, seat_of(self.state, serial), leave, Box::new(drop))

@@ -8,6 +8,7 @@ use ahash::RandomState;
 use bifrust_dist::{KeyedPicks, Matched, Publication};
 use hashbrown::HashMap;
 
+use super::beat::Beat;
 use super::fifo::Fifo;
 
 /// What a publish in the pipeline waits for.
@@ -107,6 +108,8 @@ pub(crate) struct Inbound {
     pub(crate) has_holds: bool,
     /// Whether a retained publish waits for a preview of its receivers.
     pub(crate) has_preview: bool,
+    /// The tenant's beat, and whether the latest publish may wait for it.
+    pub(crate) beat: Beat,
 }
 
 impl Inbound {

@@ -334,9 +334,14 @@ impl Persistent {
         self.gathered.push(settle);
     }
 
-    /// Whether the collected results may wait for further ones. Their messages keep their places in the window and in the
-    /// queue meanwhile, so they must take little of both. A PUBREC never waits, because the client waits for its PUBREL.
+    /// Whether the collected results may wait for further ones.
     pub(crate) fn may_hold_acknowledgements(&self, window: &Window) -> bool {
+        self.settle_calls == 0 && window.in_flight() <= HELD_MAX && self.may_store_later(window)
+    }
+
+    /// Whether storing the collected results later would delay nothing. Their messages keep their places in the window and in the
+    /// queue meanwhile, so they must take little of both. A PUBREC never waits, because the client waits for its PUBREL.
+    pub(crate) fn may_store_later(&self, window: &Window) -> bool {
         let in_flight = window.in_flight();
         let takes_little_of_queue = || {
             let settings = self.session.tenant.settings.load();
@@ -345,11 +350,10 @@ impl Persistent {
                     <= settings.session_inbox_bytes
         };
         (1..=in_flight as usize).contains(&self.gathered.len())
-            && in_flight <= (window.limit() / 4).clamp(1, HELD_MAX)
+            && in_flight <= (window.limit() / 4).max(1)
             && window.has_room(self.next)
             && window.oldest() >= Some(self.slight_from)
             && self.gathered.iter().all(|it| matches!(it, Settle::Done(_)))
-            && self.settle_calls == 0
             && self.ready.is_empty()
             && !(self.is_behind || self.is_fetching)
             && takes_little_of_queue()

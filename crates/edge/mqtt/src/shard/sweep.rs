@@ -137,7 +137,7 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Applies changed rate limits and `MessageOrigin` to some clients, and disconnects those of tenants that were
+    /// Applies changed rate limits, beats and `MessageOrigin` to some clients, and disconnects those of tenants that were
     /// suspended or deleted.
     fn follow_tenants(&mut self) {
         let mut work = 0;
@@ -149,6 +149,7 @@ impl Sweeper<'_> {
                 self.fanout.serve::<Connected>(id, |client| {
                     client.follow_rate();
                     client.follow_origin();
+                    client.follow_beat();
                     let status = client.check_tenant_status();
                     status.inspect_err(|_| work += SLOTS_PER_TURN / CLOSES_PER_TURN)
                 });

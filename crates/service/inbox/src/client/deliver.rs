@@ -1,6 +1,7 @@
 //! Delivers messages to persistent sessions: into their queues, or directly to their connections.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_dist::{Deliverer, Group, Matched, Member, MemberId, Pick, Publication, PublishError};
 use bifrust_kv::Then;
@@ -25,6 +26,67 @@ impl Deliverer for Inbox {
     /// `Durability` demands.
     fn deliver(
         &self,
+        publication: &Arc<Publication>,
+        matched: &Arc<Matched>,
+        picks: &[Pick],
+        done: Then<Result<(), PublishError>>,
+    ) {
+        self.sort_and_insert(None, publication, matched, picks, done);
+    }
+
+    fn deliver_within(
+        &self,
+        wait: Duration,
+        publication: &Arc<Publication>,
+        matched: &Arc<Matched>,
+        picks: &[Pick],
+        done: Then<Result<(), PublishError>>,
+    ) {
+        self.sort_and_insert(Some(wait), publication, matched, picks, done);
+    }
+
+    /// Returns false while free disk space is below its minimum, unless fitter nodes lead all ranges.
+    fn admits(&self) -> bool {
+        self.inner.admission.admits_writes()
+    }
+
+    /// Wills and copies of QoS 0 have no publisher that could be told.
+    #[inline]
+    fn full_receiver(
+        &self,
+        publication: &Publication,
+        matched: &Matched,
+        picks: &[Pick],
+    ) -> Option<String> {
+        if publication.key.is_some_and(|key| key.will().is_some()) {
+            return None;
+        }
+        if let Some(client) = self.full_session(publication, matched, picks) {
+            return Some(format!("the session {client:?}"));
+        }
+        let partitions = picks
+            .iter()
+            .filter_map(|pick| match matched.picked(*pick)? {
+                (
+                    group,
+                    Member {
+                        id: MemberId::Queue(number),
+                        ..
+                    },
+                ) if publication.message.qos > Qos::AtMostOnce => {
+                    Some(partition(publication, group, *number))
+                }
+                _ => None,
+            });
+        let full = self.hub().full_groups.find(partitions)?;
+        Some(format!("the group {}", full.filter))
+    }
+}
+
+impl Inbox {
+    fn sort_and_insert(
+        &self,
+        wait: Option<Duration>,
         publication: &Arc<Publication>,
         matched: &Arc<Matched>,
         picks: &[Pick],
@@ -81,50 +143,11 @@ impl Deliverer for Inbox {
             publication,
             message,
             (targets, partitions),
-            (ack, bounds),
+            (ack, wait, bounds),
             done,
         );
     }
 
-    /// Returns false while free disk space is below its minimum, unless fitter nodes lead all ranges.
-    fn admits(&self) -> bool {
-        self.inner.admission.admits_writes()
-    }
-
-    /// Wills and copies of QoS 0 have no publisher that could be told.
-    #[inline]
-    fn full_receiver(
-        &self,
-        publication: &Publication,
-        matched: &Matched,
-        picks: &[Pick],
-    ) -> Option<String> {
-        if publication.key.is_some_and(|key| key.will().is_some()) {
-            return None;
-        }
-        if let Some(client) = self.full_session(publication, matched, picks) {
-            return Some(format!("the session {client:?}"));
-        }
-        let partitions = picks
-            .iter()
-            .filter_map(|pick| match matched.picked(*pick)? {
-                (
-                    group,
-                    Member {
-                        id: MemberId::Queue(number),
-                        ..
-                    },
-                ) if publication.message.qos > Qos::AtMostOnce => {
-                    Some(partition(publication, group, *number))
-                }
-                _ => None,
-            });
-        let full = self.hub().full_groups.find(partitions)?;
-        Some(format!("the group {}", full.filter))
-    }
-}
-
-impl Inbox {
     #[inline]
     fn full_session(
         &self,
@@ -164,7 +187,7 @@ impl Inbox {
         publication: &Publication,
         mut message: Arc<Message>,
         (mut targets, partitions): (Vec<Target>, Partitions),
-        (ack, mut bounds): (bifrust_kv::Ack, Bounds),
+        (ack, wait, mut bounds): (bifrust_kv::Ack, Option<Duration>, Bounds),
         done: Then<Result<(), PublishError>>,
     ) {
         let tenant = publication.tenant.number;
@@ -173,10 +196,8 @@ impl Inbox {
             let floor = self.hub().online.floor(tenant, publisher, key);
             Keyed { key, floor }
         });
-        let expiry_seconds = self
-            .hub()
-            .tenants
-            .queued_expiry(tenant, message.expiry_seconds);
+        let tenants = &self.hub().tenants;
+        let expiry_seconds = tenants.queued_expiry(tenant, message.expiry_seconds);
         if expiry_seconds != message.expiry_seconds {
             Arc::make_mut(&mut message).expiry_seconds = expiry_seconds;
         }
@@ -217,6 +238,7 @@ impl Inbox {
             message_len: len,
             is_stored_once,
             ack,
+            wait,
         };
         let command = |targets| {
             Command::Insert(Insert {

@@ -1,6 +1,7 @@
 //! Divides the sessions that get a message among insert commands, and combines the results of these commands.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bifrust_dist::{Publication, PublishError};
 use bifrust_kv::{Ack, CommandSet, ExecuteError, Progress, ROW_BYTES, Related, Then};
@@ -33,6 +34,8 @@ pub(super) struct Fanout<'a> {
     /// Whether each command stores the payload once, and only a small row for each of its sessions.
     pub(super) is_stored_once: bool,
     pub(super) ack: Ack,
+    /// How long the commands may wait for others.
+    pub(super) wait: Option<Duration>,
     pub(super) partitions: Partitions,
 }
 
@@ -60,6 +63,7 @@ impl Inbox {
         let related = Related {
             chain: fanout.publication.chain.as_ref(),
             set: set.as_ref(),
+            wait: fanout.wait,
         };
         let mut answers = Parts::share(count, done);
         let mut execute = |key: &[u8], command, partition: Option<PartitionKey>| {

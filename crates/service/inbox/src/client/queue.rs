@@ -2,6 +2,7 @@
 //! acknowledged.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{Hlc, Message, SubscriptionOptions, TopicFilter};
@@ -161,6 +162,17 @@ impl Inbox {
         settled: Vec<Settle>,
         done: Then<Result<(), InboxError>>,
     ) {
+        self.settle_within(None, session, settled, done);
+    }
+
+    /// Like [`Self::settle`]. In a cluster, the results may `wait` this long, to be stored together with other commands.
+    pub fn settle_within(
+        &self,
+        wait: Option<Duration>,
+        session: &SessionRef,
+        settled: Vec<Settle>,
+        done: Then<Result<(), InboxError>>,
+    ) {
         let (mut received, mut expired) = (Vec::new(), Vec::new());
         let mut finished = Vec::with_capacity(settled.len());
         for settle in settled {
@@ -179,7 +191,7 @@ impl Inbox {
             done: finished,
         };
         if expired.is_empty() {
-            return self.expect_done(&key, Command::Settle(settle), done);
+            return self.expect_done_within(wait, &key, Command::Settle(settle), done);
         }
         if self.hub().has_queue_index() {
             let settle = Box::new(settle);

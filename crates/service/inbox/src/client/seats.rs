@@ -1,5 +1,7 @@
 //! What the connection of a member does with the queue of its group.
 
+use std::time::Duration;
+
 use bifrust_kv::{Then, Wire as _};
 use bifrust_model::{Hlc, TopicFilter};
 use bifrust_session_dict::ConnectionRef;
@@ -110,6 +112,7 @@ impl Inbox {
         // Before the seat is stored: seats of other nodes count as left behind on a node without a cluster.
         let _ = self.hub().node.set(connection.node);
         self.call_seat(
+            None,
             key,
             Action::Join {
                 seat,
@@ -121,15 +124,16 @@ impl Inbox {
     }
 
     /// Stores outcomes and the offer of a seat. The loans that this allows are pushed. After an error, the next report
-    /// has to contain these outcomes again.
+    /// has to contain these outcomes again. In a cluster, the report may `wait` this long for other commands.
     pub fn report_seat(
         &self,
+        wait: Option<Duration>,
         key: &PartitionKey,
         seat: SeatRef,
         report: Report,
         done: Then<Result<SeatReply, InboxError>>,
     ) {
-        self.call_seat(key, Action::Report { seat, report }, done);
+        self.call_seat(wait, key, Action::Report { seat, report }, done);
     }
 
     /// Gives up a seat. `done` runs after the first attempt. If that has failed, the service repeats it.
@@ -153,6 +157,7 @@ impl Inbox {
 
     fn call_seat(
         &self,
+        wait: Option<Duration>,
         key: &PartitionKey,
         action: Action,
         done: Then<Result<SeatReply, InboxError>>,
@@ -164,7 +169,9 @@ impl Inbox {
                 Err(error) => Err(InboxError::from(error)),
             });
         };
-        self.groups().execute(key, action, Box::new(replied));
+        let command = self.hub().group_command(key.clone(), action);
+        self.groups()
+            .execute_within(wait, key, command, Box::new(replied));
     }
 }
 

@@ -10,9 +10,10 @@ mod watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_dist::QueueRoute;
-use bifrust_kv::{Ack, Client, ExecuteError, QueryError, Then};
+use bifrust_kv::{Client, ExecuteError, QueryError, Then};
 use bifrust_model::Message;
 use bifrust_planted::{planted, ranges::Fault};
 
@@ -63,6 +64,17 @@ impl Groups {
         command: Command,
         done: Then<Result<GroupReply, ExecuteError>>,
     ) {
+        self.execute_within(None, key, command, done);
+    }
+
+    /// The same for a command that may `wait` for others.
+    pub(crate) fn execute_within(
+        &self,
+        wait: Option<Duration>,
+        key: &PartitionKey,
+        command: Command,
+        done: Then<Result<GroupReply, ExecuteError>>,
+    ) {
         let replied = move |result: Result<Reply, _>| {
             done(result.map(|reply| match reply {
                 Reply::Group(reply) => reply,
@@ -70,11 +82,11 @@ impl Groups {
             }));
         };
         let prefix = GroupPrefix::new(key);
-        (self.client).execute(
+        (self.client).execute_within(
+            wait,
             key.tenant,
             prefix.as_bytes(),
             command,
-            Ack::Durable,
             Box::new(replied),
         );
     }

@@ -109,6 +109,7 @@ impl Client<'_, Connected> {
         self.connection.keep_alive = accepted.keep_alive;
         self.connection.heard_ms = now_ms;
         self.begin_rates(accepted, opened.session_present);
+        self.follow_beat();
         let counter = self.connection.counter;
         self.cx.usage_counters.get(counter).traffic.connects += 1;
         self.note_acl();

@@ -295,6 +295,8 @@ impl Client<'_, Connected> {
         let Some(persistent) = self.state.persistent.as_mut() else {
             return;
         };
+        let may_wait =
+            self.state.inbound.beat.is_on() && persistent.may_store_later(&self.state.window);
         let (fetch, settle) = (
             persistent.start_fetch(pace),
             persistent.start_settle(&self.state.window),
@@ -311,7 +313,7 @@ impl Client<'_, Connected> {
             let done = self
                 .cx
                 .reply(self.id, |it| Completion::Settled(results, it));
-            inbox.settle(&reference, settled, done);
+            inbox.settle_within(self.until_beat(may_wait), &reference, settled, done);
         }
         if let Some(fetch) = fetch {
             let limit = PageLimit {

@@ -307,7 +307,11 @@ impl<P: WithSession> Client<'_, P> {
                 both.pop().unwrap_or_else(|| Box::new(|_| ()))
             };
             let persistent = self.cx.edge.services.dist.durable();
-            persistent.deliver(publication, &route.matched, &route.picks, done);
+            let (matched, picks) = (&route.matched, &route.picks);
+            match self.until_beat(self.state.inbound.beat.is_telemetry()) {
+                Some(wait) => persistent.deliver_within(wait, publication, matched, picks, done),
+                None => persistent.deliver(publication, matched, picks, done),
+            }
             if planted(ClusterFault::AcknowledgedBeforeStored) {
                 self.publish_done(*token, route.packet_id, ReasonCode::SUCCESS);
             }

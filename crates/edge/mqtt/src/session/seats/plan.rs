@@ -53,7 +53,8 @@ pub(crate) enum Request {
         is_marked: bool,
     },
     Join(SeatId, PartitionKey, u64),
-    Report(SeatId, PartitionKey, u64, Report),
+    /// The flag says whether the report may wait for the tenant's beat.
+    Report(SeatId, PartitionKey, u64, Report, bool),
     Leave(PartitionKey, u64, Leave),
 }
 
@@ -230,6 +231,7 @@ impl Seats {
             self.serial += 1;
             (seat.serial, seat.offer) = (self.serial, offer);
         }
+        let may_wait = !is_change && !seat.misses_loans && may_store_later(seat);
         seat.are_outcomes_due = false;
         let report = Report {
             outcomes: std::mem::take(&mut seat.outcomes),
@@ -239,7 +241,13 @@ impl Seats {
                 .then_some(seat.arrived),
         };
         seat.reporting = Some(report.clone());
-        Some(Request::Report(id, seat.key.clone(), seat.serial, report))
+        Some(Request::Report(
+            id,
+            seat.key.clone(),
+            seat.serial,
+            report,
+            may_wait,
+        ))
     }
 
     /// What a seat should offer now. Gives it the block for that.
@@ -285,11 +293,13 @@ impl Seats {
 }
 
 /// Whether a seat's outcomes may wait for further ones. In a cluster, each report costs a log entry and a sync on every
-/// replica. They wait only while they hold up no message, and a PUBREC never does, because the client waits for PUBREL.
+/// replica.
 fn may_hold(seat: &Seat) -> bool {
+    !seat.are_outcomes_due && seat.loans <= HELD_MAX && may_store_later(seat)
+}
+
+/// Whether a seat's outcomes hold up no message. A PUBREC never waits, because the client waits for PUBREL.
+fn may_store_later(seat: &Seat) -> bool {
     let credit = seat.offer.map_or(0, |offer| u32::from(offer.credit));
-    !seat.are_outcomes_due
-        && !seat.has_backlog
-        && seat.outcomes.len() == seat.outcomes.done.len()
-        && seat.loans <= (credit / 4).min(HELD_MAX)
+    !seat.has_backlog && seat.outcomes.len() == seat.outcomes.done.len() && seat.loans <= credit / 4
 }
