@@ -21,6 +21,9 @@ With --logins, the devices have generated secrets, chosen passwords, or one user
 copies of one argon2id hash, which a node has to check for each user. A program that cannot generate secrets gets one
 user instead.
 
+With --rates, the phase `telemetry` is repeated at each of these rates instead, and with --beats, for each of these
+values of the tenant's setting TelemetryBeatMilliseconds; 0 is no beat. All steps use the same nodes and connections.
+
 All messages have QoS 1. The script ends with exit code 1 if a message or session is lost, or if, apart from the
 restarts, a message is doubled or a client is disconnected. It needs cc, openssl, and a limit of open files above the
 number of devices.
@@ -28,6 +31,7 @@ number of devices.
     cargo build --profile measure -p bifrust && benches/fleet.py
     benches/fleet.py --logins secrets,passwords --only rolling --devices 2000
     benches/fleet.py --against OTHER/bifrust --only telemetry --devices 5000 --seconds 10
+    benches/fleet.py --only telemetry --devices 5000 --seconds 5 --rates 100,500,2000,6000,12000 --beats 0,10
 """
 
 import argparse
@@ -234,11 +238,12 @@ class Fleet:
     def report(self, device: Client) -> None:
         self.telemetry.publish(device, f"telemetry/{device.name}")
 
-    def send_telemetry(self, seconds: float, is_done: Callable[[], bool] = lambda: False) -> None:
-        """The devices take turns, evenly spread over the period."""
+    def send_telemetry(self, seconds: float, is_done: Callable[[], bool] = lambda: False, rate: float = 0) -> None:
+        """The devices take turns, evenly spread over the period, or with `rate` messages per second in all."""
+        rate = rate or len(self.devices) / PERIOD_SECONDS
         began, sent, first = time.monotonic(), 0, len(self.telemetry.sent_at)
         while (passed := time.monotonic() - began) < seconds and not is_done():
-            while sent < passed * len(self.devices) / PERIOD_SECONDS:
+            while sent < passed * rate:
                 self.report(self.devices[(first + sent) % len(self.devices)])
                 sent += 1
             self.trial.loop.turn(0.001)
@@ -255,7 +260,7 @@ class Fleet:
         seconds, nodes_cpu = time.monotonic() - began, trial.cpu_seconds() - nodes_cpu
         note(f"{name}: cores that the clients used", (time.process_time() - own_cpu) / seconds, "cores")
         note(f"{name}: cores that the nodes used", nodes_cpu / seconds, "cores")
-        if name == "telemetry":
+        if name.startswith("telemetry"):
             note(f"{name}: messages per second", len(self.telemetry.arrival_times) / seconds, "messages")
             note(f"{name}: PUBACK, 99th percentile", percentile_ms(self.telemetry.answer_times, 99), "ms")
         elif name == "reconnect":
@@ -338,11 +343,35 @@ class Fleet:
         results.note(f"{name}: CPU time of a reconnect with its share of the fixed costs", whole, "us")
 
 
+def run_curve(fleet: Fleet) -> None:
+    """Measures the telemetry at each rate, with each beat. The other build may be too old for a beat."""
+    trial, options = fleet.trial, fleet.trial.options
+    has_beats = any(options.beats) and trial.program == options.program
+    for rate in options.rates or [0]:
+        for beat in options.beats if has_beats else [0]:
+            if has_beats:
+                trial.run("tenant", "set", "fleet", f"--setting=TelemetryBeatMilliseconds={beat or 'none'}")
+            # Meanwhile, the nodes apply the setting. A device counts as silent only ten beats later.
+            fleet.send_telemetry(trial.size(2, 1), rate=rate)
+            trial.loop.until_none(fleet.telemetry.under_way, 15)
+            name = f"telemetry at {rate:,}/s" if rate else "telemetry"
+            name += f", beat of {beat} ms" if beat else ", no beat"
+            began, written = time.monotonic(), sum(trial.accounted("io", "write_bytes"))
+            with trial.costs(f"{name}: ", fleet.telemetry), fleet.phase(name):
+                fleet.send_telemetry(options.seconds, rate=rate)
+            per_second = (sum(trial.accounted("io", "write_bytes")) - written) / (time.monotonic() - began)
+            trial.results.note(
+                f"{name}: written by a node in a day", per_second * 86_400 / trial.node_count / 1e9, "GB"
+            )
+
+
 def run_steady_phases(fleet: Fleet, operator: Client, phases: list[str]) -> None:
     trial, results = fleet.trial, fleet.trial.results
     # The first message of each topic costs more than the later ones.
     fleet.send_telemetry(trial.size(PERIOD_SECONDS, 0))
-    if "telemetry" in phases:
+    if "telemetry" in phases and (trial.options.rates or any(trial.options.beats)):
+        run_curve(fleet)
+    elif "telemetry" in phases:
         with fleet.phase("telemetry"), trial.costs("telemetry: ", fleet.telemetry):
             fleet.send_telemetry(trial.options.seconds)
     if "command" in phases:
@@ -422,10 +451,20 @@ def add_ratios(results: goals.Results, case: Case, baseline: Case) -> None:
                 results.row(f"{name}: refused attempts, to {label}", f"{cost.refused:,} to {to.refused:,}", "", "")
 
 
+def numbers(text: str) -> list[int]:
+    """The type of an option with comma-separated numbers."""
+    given = [int(part) for part in text.split(",")]
+    if min(given) < 0:
+        raise argparse.ArgumentTypeError(f"{min(given)} is less than 0")
+    return given
+
+
 def parse() -> argparse.Namespace:
     parser, positive, default = testbed.parser(__doc__), command_line.positive, "default: %(default)s"
     parser.add_argument("--devices", default=10_000, type=positive)
     parser.add_argument("--seconds", default=30.0, type=float, help="length of the phase with telemetry alone")
+    parser.add_argument("--rates", type=numbers, help="messages per second in that phase, comma-separated")
+    parser.add_argument("--beats", default="0", type=numbers, help=f"milliseconds, comma-separated; {default}")
     parser.add_argument("--declared", action="store_true", help="declare the group; not with the other build")
     explanation = f"one or more of {','.join(LOGINS)}, each on new nodes; {default}"
     parser.add_argument("--logins", default=SECRETS, type=command_line.some_of([*LOGINS]), help=explanation)
