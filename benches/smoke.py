@@ -28,6 +28,7 @@ import compare
 import floods
 import nodes
 import peers
+import round_trips
 import stuck
 import tenants
 
@@ -201,6 +202,9 @@ def runs_of(script: str, program: str) -> list[Run]:
             return [Run(["after the rebalance | NUMBER %", "acknowledged and lost | 0 messages"], needs="haproxy")]
         case "roles.py":
             return [Run(["users: POSITIVE s", "clients have ended: POSITIVE s"])]
+        case "round_trips.py":
+            lines = [f"| {name} | POSITIVE | POSITIVE | POSITIVE |" for name in round_trips.OPERATIONS]
+            return [Run([*lines, *lines, "| Round trips before |"], ["--against", program])]
         case "scale.py":
             return [Run(scale_lines(), needs="openssl")]
         case "sessions.py":
