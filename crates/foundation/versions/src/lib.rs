@@ -81,6 +81,7 @@ features! {
         QUEUE_INDEX: "Persistent sessions keep dormant subscriptions, index the held and expiring messages of their queues, and page long queues, whose limits may be higher.",
         FORGOTTEN_PUBLISHERS: "Sessions delete their records of publishers in other ranges.",
         GROUP_QUEUES: "Groups have queues, and the setting `LimitGroupInflight` exists.",
+        RESUME_WITH_SUBSCRIPTIONS: "The reply to the command that resumes a session has its subscriptions.",
         SESSION_EXTENSIONS: "An operator can raise the expiry of a session without a connection.",
         USER_SECRETS: "Users with a generated secret or a previous password.",
         CLIENT_BINDING: "Client ids can be bound to user names, a user's connections can be limited, and users without rules can be denied everything.",

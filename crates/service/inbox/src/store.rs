@@ -298,6 +298,7 @@ impl Coprocessor for Store {
         let reply = match command {
             Command::Attach(command) => attach::apply(heads, rows, *command, effects),
             Command::TakeOver(command) => take_over::apply(heads, rows, *command, effects),
+            Command::Resume(command) => take_over::resume(heads, rows, *command, effects),
             Command::TakeOverAgain(command) => take_over::repeat(heads, rows, *command, effects),
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
             Command::Subscribe(command) => {
@@ -432,7 +433,7 @@ impl Coprocessor for Store {
 
     fn repetition(command: Command) -> Command {
         match command {
-            Command::TakeOver(attach) => Command::TakeOverAgain(attach),
+            Command::TakeOver(attach) | Command::Resume(attach) => Command::TakeOverAgain(attach),
             // Nothing tells how many of the messages were taken, so the member that has them keeps all.
             Command::InsertMoved(moved) => Command::InsertMoved(InsertMoved {
                 messages: Vec::new(),
@@ -530,7 +531,9 @@ impl Coprocessor for Store {
             Command::Settle(settle) | Command::SettleStored(settle) => {
                 (settle.received.len() + settle.done.len()).div_ceil(4)
             }
-            Command::Attach(_) | Command::TakeOver(_) | Command::Detach(_) => 3,
+            Command::Attach(_) | Command::TakeOver(_) | Command::Resume(_) | Command::Detach(_) => {
+                3
+            }
             _ => 1,
         }
     }
@@ -541,6 +544,7 @@ impl Coprocessor for Store {
         match command {
             Command::Attach(attach)
             | Command::TakeOver(attach)
+            | Command::Resume(attach)
             | Command::TakeOverAgain(attach) => !attach.clean_start && attach.will.is_none(),
             Command::Subscribe(_)
             | Command::SubscribeStored(_)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_dist::RoutingKey;
-use bifrust_kv::{ExecuteError, Then};
+use bifrust_kv::{ExecuteError, QueryError, Then, Wire as _};
 use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
@@ -26,6 +26,27 @@ struct Held {
     /// Those of `all` whose retained messages may not all be in the queue yet.
     owed: Vec<Subscription>,
     seated: Vec<TopicFilter>,
+}
+
+impl Held {
+    /// Adds a page. Returns the filter after which the next page begins; `None` after the last page.
+    fn add_page(&mut self, page: Answer) -> Result<Option<TopicFilter>, InboxError> {
+        let Answer::Subscriptions {
+            subscriptions,
+            owed,
+            last,
+            marks,
+            ..
+        } = page
+        else {
+            return Err(InboxError::Refused);
+        };
+        self.all
+            .extend(ListedSubscription::join(subscriptions, marks.0.dormant));
+        self.seated.extend(marks.0.seated);
+        self.owed.extend(owed);
+        Ok(last)
+    }
 }
 
 impl Inbox {
@@ -98,10 +119,12 @@ impl Inbox {
         let owner = request.owner;
         self.release_will(&session, stamp, &request.client.user);
         let again = planted(Fault::RefusedAttachesRepeated).then(|| request.clone());
-        let kind = if self.hub().settles_wills(&session) {
-            Command::TakeOver
-        } else {
+        let kind = if !self.hub().settles_wills(&session) {
             Command::Attach
+        } else if !request.clean_start && self.resumes_with_subscriptions() {
+            Command::Resume
+        } else {
+            Command::TakeOver
         };
         let command = kind(Box::new(store::Attach {
             session: session.clone(),
@@ -122,11 +145,20 @@ impl Inbox {
         let lane = session.clone();
         let replied = move |result: Result<Reply, ExecuteError>| match result {
             Ok(Reply::Attached(attached)) => {
-                inbox.open_attached(session, owner, has_will, attached, done)
+                inbox.open_attached(session, owner, has_will, attached, None, done)
             }
             Ok(Reply::TakenOver { attached, wills }) => {
                 let done = inbox.with_wills(&session, wills, done);
-                inbox.open_attached(session, owner, has_will, attached, done);
+                inbox.open_attached(session, owner, has_will, attached, None, done);
+            }
+            Ok(Reply::Resumed {
+                attached,
+                wills,
+                subscriptions,
+            }) => {
+                let done = inbox.with_wills(&session, wills, done);
+                let page = Answer::decode(subscriptions).ok();
+                inbox.open_attached(session, owner, has_will, attached, page, done);
             }
             Ok(reply) => match again {
                 Some(again) => inbox.take(session, inbox.hub().clock.stamp(), again, done),
@@ -137,13 +169,21 @@ impl Inbox {
         self.execute(&lane, command, Box::new(replied));
     }
 
-    /// Records the connection that a command has given the session to, and completes its request.
+    /// Without a cluster, the query of the subscriptions costs no round trip, and holds up no commands.
+    fn resumes_with_subscriptions(&self) -> bool {
+        self.inner.client.is_replicated()
+            && (self.hub()).cluster_has(bifrust_versions::RESUME_WITH_SUBSCRIPTIONS)
+    }
+
+    /// Records the connection that a command has given the session to, and completes its request. `page` has the
+    /// subscriptions if the reply had them.
     fn open_attached(
         &self,
         session: SessionKey,
         owner: ConnectionRef,
         has_will: bool,
         attached: Attached,
+        page: Option<Answer>,
         done: Then<Result<Opened, InboxError>>,
     ) {
         if attached.is_durable {
@@ -157,7 +197,7 @@ impl Inbox {
                 floor: attached.floor,
             });
             if attached.session_present {
-                return self.resume(session, attached, done);
+                return self.resume(session, attached, page, done);
             }
         } else if has_will {
             self.hub().online.attach_transient(session, attached.epoch);
@@ -213,13 +253,20 @@ impl Inbox {
         }
     }
 
-    /// Reads the subscriptions of a resumed session.
+    /// Reads the subscriptions of a resumed session, unless `page` has them all.
     fn resume(
         &self,
         session: SessionKey,
         attached: Attached,
+        page: Option<Answer>,
         done: Then<Result<Opened, InboxError>>,
     ) {
+        let mut held = Held::default();
+        if let Some(page) = page
+            && matches!(held.add_page(page), Ok(None))
+        {
+            return done(Ok(opened(attached, held)));
+        }
         let (inbox, owned) = (self.clone(), session.clone());
         let incarnation = attached.incarnation;
         let read = move |result| match result {
@@ -262,25 +309,13 @@ impl Inbox {
             limit: PAGE,
         };
         let inbox = self.clone();
-        let answered = move |answer| match answer {
-            Ok(Answer::Subscriptions {
-                subscriptions,
-                owed,
-                last,
-                marks,
-                ..
-            }) => {
-                read.all
-                    .extend(ListedSubscription::join(subscriptions, marks.0.dormant));
-                read.seated.extend(marks.0.seated);
-                read.owed.extend(owed);
-                if last.is_some() {
-                    inbox.read_subscriptions(session, incarnation, last, read, done);
-                } else {
-                    done(Ok(read));
-                }
+        let answered = move |answer: Result<Answer, QueryError>| {
+            let page = answer.map_err(|_| InboxError::Refused);
+            match page.and_then(|page| read.add_page(page)) {
+                Ok(None) => done(Ok(read)),
+                Ok(last) => inbox.read_subscriptions(session, incarnation, last, read, done),
+                Err(error) => done(Err(error)),
             }
-            _ => done(Err(InboxError::Refused)),
         };
         let client = &self.inner.client;
         client.query(key.as_bytes(), query, Box::new(answered));

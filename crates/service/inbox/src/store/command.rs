@@ -78,6 +78,8 @@ pub(crate) enum Command {
     /// Needs cluster version 6.
     MarkMember(MarkMember),
     Extend(Extend),
+    /// Changes the rows as `TakeOver` does. The reply may be [`Reply::Resumed`].
+    Resume(Box<Attach>),
 }
 
 /// Gives a session to a connection.
@@ -469,6 +471,12 @@ pub(crate) enum Reply {
     TakenOver {
         attached: Attached,
         wills: Vec<EarlierWill>,
+    },
+    /// Like `TakenOver`, with the encoded answer to the query of the session's subscriptions.
+    Resumed {
+        attached: Attached,
+        wills: Vec<EarlierWill>,
+        subscriptions: Bytes,
     },
     OtherUser,
     /// A bound was reached. Nothing has changed.

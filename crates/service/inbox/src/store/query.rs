@@ -320,7 +320,16 @@ pub(super) fn subscriptions(
     let start = after
         .as_deref()
         .map_or_else(|| range.start(), Bound::Excluded);
-    let mut rows = read.range(SUB, start, range.end(), Direction::Forward);
+    let rows = read.range(SUB, start, range.end(), Direction::Forward);
+    subscription_page(&prefix, rows, limit)
+}
+
+/// Makes a page from the keys and values of subscriptions.
+pub(super) fn subscription_page(
+    prefix: &Prefix,
+    mut rows: impl Iterator<Item = Result<(Bytes, Bytes), StorageError>>,
+    limit: usize,
+) -> Result<Answer, StorageError> {
     let mut subscriptions = Vec::new();
     let mut owed = Vec::new();
     let mut marks = Marks::default();

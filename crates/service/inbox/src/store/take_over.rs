@@ -1,6 +1,6 @@
 //! Gives a session to a new connection, and settles the wills of the client's earlier connections (guarantee C10).
 
-use bifrust_kv::Rows;
+use bifrust_kv::{Rows, Wire as _};
 use bifrust_model::NodeRef;
 use bifrust_storage::Direction;
 
@@ -8,9 +8,13 @@ use super::command::Attach;
 use super::head::readable;
 use super::heads::Heads;
 use super::will::{self, Release};
-use super::{Effect, Reply, attach};
-use crate::schema::{DEADLINE, META, Prefix, WillDeadline, WillRow, number_at_end};
+use super::{Answer, Effect, Reply, attach, query};
+use crate::schema::{DEADLINE, META, Prefix, SUB, WillDeadline, WillRow, number_at_end};
 use crate::{EarlierWill, Will};
+
+/// Bytes that the keys of the subscriptions in a reply may have together. Each replica reads these rows while other
+/// commands wait, and the replies to a whole frame of commands have to fit into one message between nodes.
+const LISTED_KEY_BYTES_MAX: usize = 2 << 10;
 
 /// A will as it was stored before the command.
 struct Found {
@@ -67,6 +71,47 @@ pub(super) fn apply(
     });
     let wills = wills.collect();
     Reply::TakenOver { attached, wills }
+}
+
+/// Does what [`apply`] does. If the session was present and has few subscriptions, the reply has them, which saves the
+/// connection a query.
+pub(super) fn resume(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: Attach,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    let prefix = Prefix::new(&command.session);
+    let (attached, wills) = match apply(heads, rows, command, effects) {
+        Reply::Attached(attached) => (attached, Vec::new()),
+        Reply::TakenOver { attached, wills } => (attached, wills),
+        refusal => return refusal,
+    };
+    if attached.session_present
+        && let Some(answer) = few_subscriptions(rows, &prefix, attached.incarnation)
+    {
+        return Reply::Resumed {
+            attached,
+            wills,
+            subscriptions: answer.encode(),
+        };
+    }
+    Reply::TakenOver { attached, wills }
+}
+
+/// All subscriptions of a session. `None` if they are too many for a reply, or if a row is damaged: the connection's
+/// query then fails, and the range goes on.
+fn few_subscriptions(rows: &Rows<'_>, prefix: &Prefix, incarnation: u64) -> Option<Answer> {
+    let range = prefix.all_subscriptions(incarnation);
+    let (mut found, mut key_bytes) = (Vec::new(), 0);
+    for (key, value) in rows.range(SUB, range.start(), range.end(), Direction::Forward) {
+        key_bytes += key.len();
+        if key_bytes > LISTED_KEY_BYTES_MAX {
+            return None;
+        }
+        found.push((key, value));
+    }
+    query::subscription_page(prefix, found.into_iter().map(Ok), usize::MAX).ok()
 }
 
 /// Replies to a connect that was applied before. If its connection has ended since, no row may be left to show that. So

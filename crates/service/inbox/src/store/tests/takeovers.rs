@@ -167,3 +167,55 @@ fn the_end_of_a_session_removes_only_the_claim_of_the_released_command() {
         assert_eq!(bed.apply(claim(2)).0, expected);
     }
 }
+
+/// A session with a will and these subscriptions, and the query that reads them.
+fn subscribed_to(filters: &[&str]) -> (Bed<Store>, Query) {
+    let mut bed = Bed::new(Store::default());
+    let opened = attached(bed.apply(take_over(with_will(10, 100, 0))));
+    bed.apply(Command::Subscribe(Subscribe {
+        session: session(),
+        epoch: opened.epoch,
+        stamp: at(20),
+        subscriptions: filters.iter().map(|it| subscription(it, 1)).collect(),
+        max_filters: 10,
+    }));
+    let query = Query::Subscriptions {
+        session: session(),
+        incarnation: opened.incarnation,
+        after: None,
+        limit: 10,
+    };
+    (bed, query)
+}
+
+#[test]
+fn the_reply_to_a_resume_has_the_reply_to_a_takeover_and_the_subscriptions() {
+    use bifrust_kv::Wire as _;
+
+    let (mut bed, query) = subscribed_to(&["b", "a/#"]);
+    let (reply, effects) = bed.apply(take_over(attach_at(30)));
+    let Reply::TakenOver { attached, wills } = reply else {
+        panic!("{reply:?}");
+    };
+    let expected = Reply::Resumed {
+        attached,
+        wills,
+        subscriptions: bed.query(query).encode(),
+    };
+    assert_eq!(Reply::decode(expected.encode()).unwrap(), expected);
+    let (mut bed, _) = subscribed_to(&["b", "a/#"]);
+    let resume = Command::Resume(Box::new(attach_at(30)));
+    assert_eq!(bed.apply(resume.clone()), (expected, effects));
+    assert_eq!(
+        <Store as Coprocessor>::repetition(resume),
+        Command::TakeOverAgain(Box::new(attach_at(30)))
+    );
+}
+
+#[test]
+fn the_reply_to_a_resume_leaves_long_subscriptions_to_a_query() {
+    let long = "x".repeat(3_000);
+    let (mut bed, _) = subscribed_to(&["a", long.as_str()]);
+    let (reply, _) = bed.apply(Command::Resume(Box::new(attach_at(30))));
+    assert_eq!(named(&reply), [at(10).0]);
+}

@@ -110,6 +110,7 @@ by_kind! {
         40 => MarkSeated(mark)
         41 => Extend(extend)
         42 => MarkMember(mark)
+        43 => Resume(attach)
     }
 }
 

@@ -55,6 +55,7 @@ by_kind! {
         15 => FullMembers { refusing, members }
         16 => Gone(seqs)
         17 => Group(reply)
+        18 => Resumed { attached, wills, subscriptions }
     }
     Subscribed, "result of a subscription" {
         1 => New

@@ -21,11 +21,16 @@ fn any_attach() -> impl Strategy<Value = Command> {
         any::<[u32; 3]>(),
         proptest::option::of("[a-z]{0,4}"),
         proptest::option::of(any_will()),
-        (any::<bool>(), 0..3usize, crate::schema::any_address()),
+        (any::<bool>(), 0..4usize, crate::schema::any_address()),
     )
         .prop_map(
             |(session, numbers, id, shorts, ints, user, will, (clean_start, kind, address))| {
-                let kind = [Command::Attach, Command::TakeOver, Command::TakeOverAgain][kind];
+                let kind = [
+                    Command::Attach,
+                    Command::TakeOver,
+                    Command::TakeOverAgain,
+                    Command::Resume,
+                ][kind];
                 kind(Box::new(Attach {
                     session,
                     stamp: Hlc(numbers[0]),
