@@ -45,6 +45,9 @@ pub trait OtherNodes: Send + Sync {
     /// Whether it may answer again: it is a member, whatever its links do, or was one a few seconds ago.
     fn may_return(&self, node: NodeRef) -> bool;
 
+    /// A change of subscriptions begins, which may end with messages to all nodes. Only the speed depends on this call.
+    fn expect_filter_change(&self) {}
+
     /// Makes all stamps that other nodes give later than this one, then calls `done`.
     fn advance_clocks(&self, stamp: Hlc, done: Then<()>);
 

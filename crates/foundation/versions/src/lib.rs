@@ -76,6 +76,7 @@ features! {
     // Release 0.4.0
     6 => {
         VERSIONED_DATA: "Backups and the folders of single nodes have the format of their cluster version.",
+        CHANNEL_WAKES: "Nodes wake their idle channels when a change of subscriptions begins.",
         HELD_LOGS: "Replicas hold log entries on disk for those that lag, and stage a snapshot in whole pieces.",
         PERIOD_SETTINGS: "The settings for the expiry of stored messages and for dormant subscriptions.",
         QUEUE_INDEX: "Persistent sessions keep dormant subscriptions, index the held and expiring messages of their queues, and page long queues, whose limits may be higher.",

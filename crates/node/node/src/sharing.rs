@@ -24,6 +24,7 @@ mod reach;
 mod recovery;
 mod replaced;
 mod stamps;
+mod wakes;
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -97,6 +98,7 @@ pub(crate) struct Sharing {
     runtime: OnceLock<Handle>,
     claims: Claims,
     clock_rounds: Mutex<clock_rounds::ClockRounds<Then<()>>>,
+    last_wake: Mutex<wakes::LastWake>,
     /// The nodes that are down or excluded.
     absent: Absent<SocketAddr>,
     /// Only those that are down.
@@ -150,6 +152,7 @@ impl Sharing {
             runtime: OnceLock::new(),
             claims: Claims::default(),
             clock_rounds: Mutex::new(clock_rounds::ClockRounds::new(Instant::now())),
+            last_wake: Mutex::default(),
         })
     }
 

@@ -180,6 +180,9 @@ impl Client<'_, Connected> {
         let Some(request) = &self.state.filter_request else {
             return Ok(());
         };
+        if let Some(others) = &self.cx.edge.services.others {
+            others.expect_filter_change();
+        }
         match (request.operation, is_persistent) {
             (Operation::Subscribe, false) => self.subscribe_transient(),
             (Operation::Unsubscribe, false) => self.unsubscribe_transient(),

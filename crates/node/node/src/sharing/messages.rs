@@ -29,6 +29,8 @@ pub(super) const MISSED: u8 = 8;
 pub(super) const CHECK: u8 = 9;
 /// Live messages that a node may have missed. Needs cluster version 4.
 pub(super) const DEBTS: u8 = 10;
+/// Makes an idle channel fetch a token. Needs cluster version 6.
+pub(super) const WAKE: u8 = 11;
 
 /// First byte of a parcel with messages for persistent sessions. Live publishes never begin with it.
 pub(super) const PUSHES: u8 = 0x80;
@@ -191,6 +193,7 @@ impl Arrivals for Sharing {
                     tracing::warn!(node = %from.id, %error, "the clocks of two nodes differ; new subscribers may get retained messages twice");
                 }
             }
+            WAKE => {}
             DEBTS => self.handle_debts(from, &body),
             OWNED => {
                 if let Some(change) = self.leader_change() {

@@ -46,6 +46,10 @@ impl bifrust_mqtt::OtherNodes for Sharing {
             && !self.down.is_gone(Instant::now(), &node)
     }
 
+    fn expect_filter_change(&self) {
+        self.wake_channels();
+    }
+
     fn advance_clocks(&self, stamp: Hlc, done: Then<()>) {
         self.join_clock_round(stamp, done);
     }
