@@ -193,7 +193,7 @@ impl Arrivals for Sharing {
                     tracing::warn!(node = %from.id, %error, "the clocks of two nodes differ; new subscribers may get retained messages twice");
                 }
             }
-            WAKE => {}
+            WAKE => self.handle_wake(&body),
             DEBTS => self.handle_debts(from, &body),
             OWNED => {
                 if let Some(change) = self.leader_change() {

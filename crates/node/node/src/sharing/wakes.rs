@@ -2,6 +2,7 @@
 //!
 //! A channel that was idle for a second has to ask for a token before it sends, which takes a round trip. A message without
 //! an effect makes the channel ask while the change is being stored, so that notices and stamps need not wait later.
+//! The nodes that get the message wake their channels too, because notices and their acknowledgements travel between them.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -11,6 +12,9 @@ use super::messages::WAKE;
 
 /// Shortest time between two wakes. A token is used for a second, and has to last until the change is acknowledged.
 const GAP: Duration = Duration::from_millis(400);
+
+/// The body of a wake that asks its receiver to wake its own channels. Those wakes have no body, so they cause no others.
+const PASS_ON: &[u8] = &[1];
 
 /// When this node last woke its channels.
 #[derive(Default)]
@@ -29,6 +33,16 @@ impl LastWake {
 
 impl Sharing {
     pub(super) fn wake_channels(&self) {
+        self.send_wakes(PASS_ON);
+    }
+
+    pub(super) fn handle_wake(&self, body: &[u8]) {
+        if body == PASS_ON {
+            self.send_wakes(&[]);
+        }
+    }
+
+    fn send_wakes(&self, body: &[u8]) {
         if !self.cluster_has(bifrust_versions::CHANNEL_WAKES) {
             return;
         }
@@ -38,7 +52,7 @@ impl Sharing {
         }
         drop(last);
         for other in self.live_others() {
-            self.control(other, WAKE, &[], Box::new(|_| ()));
+            self.control(other, WAKE, body, Box::new(|_| ()));
         }
     }
 }
