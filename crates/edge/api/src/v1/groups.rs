@@ -193,7 +193,8 @@ async fn declare_group(
 
 /// Delete a group's queue and declaration, with all its messages
 ///
-/// Its members stay subscribed, and get new messages as in a group that is not declared.
+/// Its members stay subscribed, and get new messages as in a group that is not declared. Persistent members give the
+/// group an empty queue at once.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/groups/{filter}", tag = "subscriptions", security(("key" = ["operator"])), params(Named),
     responses((status = 204, description = "The group is deleted"), (status = 404, description = "The group has no queue")))]
 async fn delete_group(

@@ -348,7 +348,11 @@ fn connected_members_follow_a_declaration_new_partitions_and_a_deletion() {
     let mut publisher = node.client("p");
     for (first, partitions) in (1..).step_by(40).zip([1, 4, 0, 2]) {
         match partitions {
-            0 => call(&node, GROUP, Inbox::delete_group).unwrap(),
+            0 => {
+                call(&node, GROUP, Inbox::delete_group).unwrap();
+                // The members find the new queue.
+                node.pass(2_000);
+            }
             _ => declare(
                 &node,
                 GROUP,
@@ -374,7 +378,7 @@ fn a_deletion_leaves_no_row_and_lets_the_client_finish_its_exchanges() {
             ..DECLARATION
         },
     );
-    let mut member = Member::join(&node, persistent("m", 6), GROUP);
+    let mut member = Member::join(&node, clean("m", 6), GROUP);
     publish(
         &mut node.connect(persistent("p", 0)).0,
         "t",

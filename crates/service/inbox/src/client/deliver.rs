@@ -326,7 +326,7 @@ impl<'a> Sorting<'a> {
         let Some(header) = EntryHeader::of(&self.publication.message, client, subscriptions) else {
             return;
         };
-        // This gives the groups of an upgraded cluster their queues, and a group whose declaration was deleted a new one.
+        // This gives the groups of an upgraded cluster their queues.
         if let Some(group) = group.filter(|it| it.queue.is_none() && header.qos > Qos::AtMostOnce) {
             let member = RouteEnd {
                 tenant: self.publication.tenant.number,

@@ -58,7 +58,8 @@ impl Inbox {
         );
     }
 
-    /// Deletes a group's declaration and all its messages. Its members stay subscribed.
+    /// Deletes a group's declaration and all its messages. Its members stay subscribed, and persistent ones
+    /// get an empty automatic queue.
     pub fn delete_group(
         &self,
         tenant: TenantNumber,
@@ -67,19 +68,12 @@ impl Inbox {
     ) {
         let groups = self.groups();
         self.with_group(tenant, filter, done, move |first, declared, done| {
-            let (next, key, stamp) = (groups.clone(), first.clone(), groups.hub.clock.stamp().0);
-            let deleted = move |reply: Result<_, _>| {
-                if reply.is_err() {
-                    return done(Err(GroupError::Unavailable));
-                }
-                let (last, first) = (next.clone(), key.clone());
-                let unrouted = move |is_done| match is_done {
-                    true => last.spread(&first, declared.deleted(), completed(done)),
-                    false => done(Err(GroupError::Unavailable)),
-                };
-                next.settle(&key, Box::new(unrouted));
+            let (next, key) = (groups.clone(), first.clone());
+            let enrolled = move |is_done| match is_done {
+                true => delete(&next, &key, declared, completed(done)),
+                false => done(Err(GroupError::Unavailable)),
             };
-            groups.execute(&first, Action::Delete { stamp }, Box::new(deleted));
+            groups.enroll_all(&first, Box::new(enrolled));
         });
     }
 
@@ -184,6 +178,29 @@ impl Inbox {
         };
         self.groups().head(&key, Box::new(read));
     }
+}
+
+/// Deletes partition 0, changes the route, and then deletes the further partitions. Those that an automatic queue has
+/// taken over have a later declaration, and stay.
+fn delete(groups: &Groups, first: &PartitionKey, declared: Declared, done: Then<bool>) {
+    let action = Action::Delete {
+        created: declared.created,
+        partitions: groups.hub.automatic_partitions(),
+        stamp: groups.hub.clock.stamp().0,
+    };
+    let (next, key) = (groups.clone(), first.clone());
+    let deleted = move |reply: Result<_, _>| {
+        if reply.is_err() {
+            return done(false);
+        }
+        let (last, first) = (next.clone(), key.clone());
+        let routed = move |is_done| match is_done {
+            true => last.spread(&first, declared.deleted(), done),
+            false => done(false),
+        };
+        next.settle(&key, Box::new(routed));
+    };
+    groups.execute(first, action, Box::new(deleted));
 }
 
 /// The key of a record has a group's filter and a client identifier, and the engine limits keys to 64 KiB.

@@ -138,7 +138,11 @@ impl Work<'_, '_> {
     fn act(&mut self, action: Action) -> GroupReply {
         let reply = match action {
             Action::Declare { declaration, stamp } => self.declare(declaration, stamp),
-            Action::Delete { stamp } => self.delete(stamp),
+            Action::Delete {
+                created,
+                partitions,
+                stamp,
+            } => self.delete_or_replace(created, partitions, stamp),
             Action::Follow(declared) => self.follow(declared),
             Action::Tend { lost, ended } => self.tend(&lost, &ended),
             Action::Enroll {

@@ -134,19 +134,55 @@ fn a_declaration_keeps_the_backlog_and_can_add_an_order() {
 }
 
 #[test]
-fn after_a_deletion_the_next_message_brings_a_queue_that_knows_all_members() {
-    let node = declared(GROUP, DECLARATION);
-    ["a", "b", "c"]
-        .into_iter()
-        .for_each(|id| absent(&node, (Version::V5, id), GROUP));
+fn after_a_deletion_all_new_messages_wait_in_a_queue_that_knows_all_members() {
+    for subscribes_before_upgrade in [false, true] {
+        let mut node = Node::start();
+        if !subscribes_before_upgrade {
+            node = node.upgraded(&[]);
+        }
+        for id in ["a", "b", "c"] {
+            absent(&node, (Version::V5, id), GROUP);
+        }
+        let node = node.upgraded(&[]);
+        declare(
+            &node,
+            GROUP,
+            Declaration {
+                partitions: 3,
+                ..DECLARATION
+            },
+        );
+        let mut publisher = node.client("p");
+        publish(&mut publisher, "t", Qos::AtLeastOnce, 101..=110);
+        call(&node, GROUP, Inbox::delete_group).unwrap();
+        publish(&mut publisher, "t", Qos::ExactlyOnce, 1..=10);
+        let state = call(&node, GROUP, Inbox::group).unwrap();
+        assert!(state.declaration.is_automatic);
+        assert_eq!(
+            (
+                state.declaration.partitions,
+                state.subscribers,
+                state.size.waiting
+            ),
+            (1, 3, 10)
+        );
+        let mut new = Member::join(&node, clean("new", 5), GROUP);
+        work(&node, &mut [&mut new]);
+        assert_each_once([&new], 10);
+    }
+}
+
+#[test]
+fn an_idle_member_finds_the_queue_that_replaces_a_deleted_automatic_one() {
+    let node = node_with(1_000, 5);
+    let mut member = Member::join(&node, persistent("m", 2), GROUP);
+    node.pass(2_000);
     call(&node, GROUP, Inbox::delete_group).unwrap();
-    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=1);
-    node.pass(100);
-    let state = call(&node, GROUP, Inbox::group).unwrap();
-    assert_eq!(
-        (state.declaration.is_automatic, state.subscribers),
-        (true, 3)
-    );
+    node.pass(2_000);
+    assert_eq!(call(&node, GROUP, Inbox::group).unwrap().members.len(), 1);
+    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=10);
+    work(&node, &mut [&mut member]);
+    assert_each_once([&member], 10);
 }
 
 #[test]

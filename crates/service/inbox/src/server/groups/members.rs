@@ -3,10 +3,14 @@
 //! The rows of the session are the truth, and each call reads them anew. A [review](super::review) repairs what a crash or
 //! an overtaken call has left wrong.
 
+use std::sync::Arc;
+
+use bifrust_dist::MemberId;
 use bifrust_kv::{Ack, Then};
 use bifrust_model::{Qos, SessionKey, TopicFilter};
 
 use super::Groups;
+use crate::gather::{Start, gather};
 use crate::schema::Prefix;
 use crate::server::{Hub, RouteEnd, Task};
 use crate::store::group::{
@@ -71,6 +75,38 @@ impl Groups {
         }
         self.clone()
             .enroll_unless(member, filter, |found, _| Some(found), done);
+    }
+
+    /// Tells the queue about each persistent session that has a route to the group. A declared queue lacks the rows of
+    /// members that have subscribed before the upgrade to cluster version 6.
+    pub(crate) fn enroll_all(&self, first: &PartitionKey, done: Then<bool>) {
+        let Some(routes) = self.hub.routes.upgrade() else {
+            return done(false);
+        };
+        let (groups, key) = (self.clone(), first.clone());
+        let enroll: Start<MemberId, bool> = Arc::new(move |member, done| match member {
+            MemberId::Inbox {
+                client,
+                incarnation,
+            } => {
+                let member = RouteEnd {
+                    tenant: key.tenant,
+                    client,
+                    incarnation,
+                };
+                groups.enroll(member, key.filter.clone(), done);
+            }
+            MemberId::Live(_) | MemberId::Queue(_) => done(true),
+        });
+        let read = move |members: Result<Vec<MemberId>, _>| match members {
+            Ok(members) => gather(
+                members,
+                enroll,
+                Box::new(move |all| done(!all.contains(&false))),
+            ),
+            Err(_) => done(false),
+        };
+        routes.members(first, Box::new(read));
     }
 
     /// Calls `done` after one attempt at [`Self::enroll`], and leaves further ones to the schedule.

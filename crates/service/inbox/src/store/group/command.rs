@@ -31,8 +31,11 @@ pub(crate) enum Action {
         declaration: Declaration,
         stamp: u64,
     },
-    /// Deletes the group with its messages. Only for partition 0.
+    /// Deletes the queue with this value of [`Declared::created`]. If persistent members subscribe, an empty automatic queue
+    /// with this many partitions takes its place. Only for partition 0.
     Delete {
+        created: u64,
+        partitions: u8,
         stamp: u64,
     },
     /// Gives another partition the declaration of partition 0, unless it has a later one.

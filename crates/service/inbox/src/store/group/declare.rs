@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::rows::{SET_ASIDE, WITHHELD};
 use super::{Cause, Declared, GroupEffect, GroupReply, Work};
 use crate::schema::{EntryId, GROUP};
-use crate::{Declaration, Purged};
+use crate::{Declaration, LoanPush, Purged};
 
 /// Maximum number of purges of a lane whose rows are not deleted yet.
 const PURGES_MAX: usize = 16;
@@ -49,6 +49,9 @@ impl Work<'_, '_> {
         if declared.changed > before.changed {
             // The partition may have missed the deletion of an earlier group.
             if !before.is_deleted && (declared.is_deleted || declared.created != before.created) {
+                if !declared.is_deleted {
+                    self.wake_members();
+                }
                 self.clear();
             }
             let (head, new) = (&mut self.queue.head, declared.declaration);
@@ -72,7 +75,24 @@ impl Work<'_, '_> {
         GroupReply::Done
     }
 
-    /// Deletes all messages and seats. Members learn of this when the group loses its route.
+    /// Has the connected members report, so that they notice the loss of their seats. The new queue may have the route of
+    /// the old one, and then no change of a route tells them.
+    fn wake_members(&mut self) {
+        for seat in self.queue.seats.values() {
+            if let Some(to) = seat.row.connection {
+                let push = LoanPush {
+                    partition: self.key.clone(),
+                    to,
+                    epoch: seat.row.turn.epoch,
+                    loans: Vec::new(),
+                    has_backlog: false,
+                };
+                self.effects.push(GroupEffect::Lent(push).into());
+            }
+        }
+    }
+
+    /// Deletes all messages and seats.
     fn clear(&mut self) {
         let mut count = 0;
         for number in Vec::from_iter(self.queue.loans.numbers_from(0)) {

@@ -83,14 +83,10 @@ impl Work<'_, '_> {
                 None => self.rows.delete(GROUP, key),
             }
         }
-        let (declared, totals) = (self.queue.head.declared, self.queue.head.members);
+        let declared = self.queue.head.declared;
         let is_subscribed = matches!(membership, Membership::Subscribed(_));
         if declared.is_deleted && is_subscribed {
-            let order = match self.key.filter.scope() {
-                FilterScope::OrderedShare(_) => Order::Publisher,
-                _ => Order::None,
-            };
-            self.declare(totals.declaration(order, partitions), stamp);
+            self.declare(self.automatic_declaration(partitions), stamp);
         } else if !declared.is_deleted && declared.declaration.is_automatic {
             self.resize(stamp);
         }
@@ -103,6 +99,41 @@ impl Work<'_, '_> {
             declaration: now.declaration,
             is_changed: is_opened || now != declared && now.declaration.partitions > 1,
         }
+    }
+
+    /// The options of a new automatic queue.
+    fn automatic_declaration(&self, partitions: u8) -> Declaration {
+        let order = match self.key.filter.scope() {
+            FilterScope::OrderedShare(_) => Order::Publisher,
+            _ => Order::None,
+        };
+        self.queue.head.members.declaration(order, partitions)
+    }
+
+    /// One command deletes the old queue and creates the new one. Otherwise the group would have no route to a queue for
+    /// a moment, and its messages would go into the sessions of members.
+    pub(super) fn delete_or_replace(
+        &mut self,
+        created: u64,
+        partitions: u8,
+        stamp: u64,
+    ) -> GroupReply {
+        let before = self.queue.head.declared;
+        // A repeated command must not empty the new queue.
+        if before.is_deleted || before.created != created {
+            return GroupReply::Missing;
+        }
+        if self.queue.head.members.subscribed == 0 {
+            return self.delete(stamp);
+        }
+        let changed = stamp.max(before.changed + 1);
+        self.follow(Declared {
+            declaration: self.automatic_declaration(partitions),
+            created: changed,
+            changed,
+            is_deleted: false,
+            is_closed: false,
+        })
     }
 
     /// Makes an automatic queue follow its members. Without any, it keeps its limits for members with clean sessions.

@@ -470,7 +470,11 @@ fn a_purge_and_a_deletion_take_effect_at_once_and_delete_their_rows_in_steps() {
     partition.pass(0);
     assert_eq!(partition.replicas[0].rows(GROUP_ENTRY).len(), 1);
     partition.publish(&["b"; 20], Qos::AtLeastOnce);
-    partition.apply(Action::Delete { stamp: 2 });
+    partition.apply(Action::Delete {
+        created: 1,
+        partitions: 1,
+        stamp: 2,
+    });
     assert_eq!(
         (partition.dropped(Cause::Deleted), partition.join(1, 2)),
         (21, SeatReply::Gone)

@@ -115,7 +115,7 @@ in_order! {
 by_kind! {
     Action, "action on a group" {
         1 => Declare { declaration, stamp }
-        2 => Delete { stamp }
+        2 => Delete { created, partitions, stamp }
         3 => Follow(declared)
         4 => Insert(insert)
         5 => Join { seat, connection, is_persistent }
