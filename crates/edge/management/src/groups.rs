@@ -4,12 +4,12 @@ mod declaration;
 
 use std::time::Duration;
 
-use bifrust_inbox::{GroupError, GroupQueue, Then};
+use bifrust_inbox::{Declaration, GroupError, GroupQueue, Then};
 use bifrust_model::{TenantNumber, TopicFilter};
 
 pub use self::declaration::{Ceiling, check_partitions, declaration_of, fields_of, group_filter};
 use crate::broker::Broker;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::outage::{self, answer};
 
 /// A change can take several commands, in the ranges of sessions and of routes.
@@ -37,6 +37,25 @@ pub async fn call<T: Send + 'static>(
                 GroupError::Unavailable => Error::unavailable(format!("{filter:?}: {error}")),
             }
         })
+}
+
+/// The warnings for a declaration that would shrink the group's queue.
+pub async fn shrink_warnings(
+    broker: &Broker,
+    tenant: TenantNumber,
+    filter: &TopicFilter,
+    new: &Declaration,
+) -> Result<Vec<String>, Error> {
+    let inbox = &broker.services.inbox;
+    match call(filter, |done| inbox.group(tenant, filter.clone(), done)).await {
+        Ok(state) => Ok(declaration::limit_warnings(
+            &state.declaration,
+            &state.size,
+            new,
+        )),
+        Err(error) if matches!(error.kind, ErrorKind::NotFound) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
 }
 
 /// The groups with a queue of a tenant or of all tenants, in the order of their filters.

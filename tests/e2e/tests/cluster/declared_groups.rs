@@ -250,3 +250,39 @@ fn the_queue_of_a_group_without_a_declaration_has_the_limits_of_its_members_and_
         texts(0..7)
     );
 }
+
+#[test]
+fn a_declaration_that_shrinks_a_queue_gets_warnings() {
+    let (broker, folder) = (Broker::start(), tempfile::tempdir().unwrap());
+    done(&broker, &["tenant", "create", "acme"]);
+    member(&broker, 0, Connect::persistent(Version::V5, "old"), JOBS).disconnect();
+    publish(&broker, 0..5);
+    let declare = |limit: &str| {
+        let args = [
+            "group",
+            "declare",
+            JOBS,
+            "--tenant",
+            "acme",
+            "--max-messages",
+            limit,
+        ];
+        cli(&broker, &args).stderr
+    };
+    let lower = declare("6");
+    assert!(
+        lower.contains("warning: max_messages falls from") && !lower.contains("holds"),
+        "{lower}"
+    );
+    assert!(!declare("7").contains("warning"));
+
+    let state = folder.path().join("state.toml").display().to_string();
+    let table = format!("[tenants.acme.groups.'{JOBS}']\nmax_messages = 3\n");
+    fs::write(&state, table).unwrap();
+    let applied = cli(&broker, &["apply", "-f", &state]).stderr;
+    assert!(
+        applied.contains("falls from 7 to 3") && applied.contains("the queue holds 5"),
+        "{applied}"
+    );
+    assert_eq!(group(&broker, &["show", JOBS])["waiting"], 5);
+}

@@ -80,6 +80,7 @@ async fn read(
         oldest_age_seconds: age_ms / 1000,
         connected_members: members.iter().filter(|it| it.node.is_some()).count() as u64,
         members,
+        warnings: Vec::new(),
     })
 }
 
@@ -176,6 +177,7 @@ async fn declare_group(
     }
     check_partitions(others.iter().map(|it| &it.declaration).chain([&new]))
         .map_err(Problem::conflict)?;
+    let warnings = groups::shrink_warnings(&broker, tenant.number, &filter, &new).await?;
     call(&filter, |done| {
         broker
             .services
@@ -188,7 +190,8 @@ async fn declare_group(
     } else {
         StatusCode::CREATED
     };
-    Ok((status, Json(read(&broker, tenant.number, &filter).await?)))
+    let group = read(&broker, tenant.number, &filter).await?;
+    Ok((status, Json(Group { warnings, ..group })))
 }
 
 /// Delete a group's queue and declaration, with all its messages

@@ -175,7 +175,8 @@ async fn changes(
         false => groups::Declarations::new(),
     };
     let groups = aside(move || groups::changes(&state, declared, prunes)).await?;
-    let groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
+    let mut groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
+    groups::add_warnings(broker, &mut groups).await?;
     let namesakes = Namesakes::of(&broker.nodes, &changes).await?;
     (namesakes.pass_on_rules(&mut changes, prunes))
         .map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;

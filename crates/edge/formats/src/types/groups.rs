@@ -79,6 +79,9 @@ pub struct Group {
     pub connected_members: u64,
     /// The connected members, and absent ones that may still have messages. Empty in a list of groups.
     pub members: Vec<GroupMember>,
+    /// Only in the answer to a declaration: the limits that have fallen, or are below what the queue holds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A session that takes messages from a group's queue.

@@ -2,7 +2,7 @@
 
 use bifrust_dist::{Order, QueueRoute};
 use bifrust_formats::types::{GroupFields, GroupOrder};
-use bifrust_inbox::Declaration;
+use bifrust_inbox::{Declaration, GroupSize};
 use bifrust_model::{FilterScope, Settings, TopicFilter};
 
 use crate::error::Error;
@@ -142,6 +142,40 @@ pub fn declaration_of(
         );
     }
     Ok(new)
+}
+
+/// A warning for each limit of `new` that is below the limit of the present queue, or below what that queue holds.
+pub(super) fn limit_warnings(
+    before: &Declaration,
+    size: &GroupSize,
+    new: &Declaration,
+) -> Vec<String> {
+    let effect = if new.refuses_publishers {
+        "refuses publishers"
+    } else {
+        "drops withheld, set-aside and then new messages"
+    };
+    let limits = [
+        (
+            "max_messages",
+            before.messages,
+            size.messages(),
+            new.messages,
+        ),
+        ("max_bytes", before.bytes, size.bytes, new.bytes),
+    ];
+    let mut warnings = Vec::new();
+    for (name, before, used, new) in limits {
+        if new < before {
+            warnings.push(format!("{name} falls from {before} to {new}"));
+        }
+        if new < used {
+            warnings.push(format!(
+                "{name} is {new}, but the queue holds {used}; it keeps the waiting messages, and {effect} until it has room"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Checks the number of partitions that a tenant's declared groups have together.

@@ -265,6 +265,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 fn show(output: &Output, group: &Answer<Group>) -> anyhow::Result<()> {
+    for warning in &group.warnings {
+        eprintln!("warning: {}", printable(warning));
+    }
     if output.is_json() {
         return output.done(group, "");
     }

@@ -23,6 +23,7 @@ pub(super) struct GroupChange {
     filter: TopicFilter,
     before: Option<Declaration>,
     after: Option<Declaration>,
+    warnings: Vec<String>,
 }
 
 pub(super) async fn read(broker: &Broker) -> Result<Declarations, Problem> {
@@ -87,6 +88,7 @@ pub(super) fn changes(
                     filter,
                     before: before.filter(|it| !it.is_automatic),
                     after: Some(after),
+                    warnings: Vec::new(),
                 });
             }
         }
@@ -101,10 +103,33 @@ pub(super) fn changes(
                     filter,
                     before: Some(before),
                     after: None,
+                    warnings: vec![
+                        "all messages in the group's queue are deleted with it".to_owned(),
+                    ],
                 }),
         );
     }
     Ok(changes)
+}
+
+/// Adds the warnings for declarations that shrink a queue.
+pub(super) async fn add_warnings(
+    broker: &Broker,
+    changes: &mut [GroupChange],
+) -> Result<(), Problem> {
+    for change in changes {
+        // The document may also create the tenant.
+        let tenant = broker
+            .services
+            .registry
+            .known(&change.tenant)
+            .map(|it| it.number);
+        if let Some((tenant, after)) = tenant.zip(change.after) {
+            change.warnings =
+                groups::shrink_warnings(broker, tenant, &change.filter, &after).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Pruning returns the fields that the document leaves out to their defaults.
@@ -157,17 +182,13 @@ impl GroupChange {
             (_, None) => "delete",
             _ => "change",
         };
-        let warning = self
-            .after
-            .is_none()
-            .then(|| "all messages in the group's queue are deleted with it".to_owned());
         Difference {
             action: action.to_owned(),
             kind: "group".to_owned(),
             tenant: Some(self.tenant.to_string()),
             name: self.filter.to_string(),
             fields: fields.collect(),
-            warnings: warning.into_iter().collect(),
+            warnings: self.warnings.clone(),
         }
     }
 }
