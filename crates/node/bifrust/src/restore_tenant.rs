@@ -134,7 +134,7 @@ fn restore_data(
     if restored.retained > 0 {
         eprintln!("the count of retained messages includes any that the broker already had");
     }
-    for line in left_out(&restored) {
+    for line in left_out(&restored, selection.has_groups()) {
         eprintln!("{line}");
     }
     Ok(())
@@ -154,8 +154,21 @@ fn counted(restored: &RestoredTenant) -> String {
     )
 }
 
+/// Why queued messages were left out. The node has one count for the queues of sessions and of groups.
+fn why_not_queued(restored: &RestoredTenant, has_groups: bool) -> String {
+    let of_session = "the session's queue is full (SessionInboxSize, SessionInboxBytes) or takes no QoS 0 (QoS0OfflineQueue)";
+    let of_group = "the group still has its queue, and might deliver them twice. To restore them, let the consumers \
+                    empty that queue, run `bifrust group delete`, and restore again";
+    match (has_groups, restored.sessions) {
+        (false, _) => of_session.to_owned(),
+        (true, 0) => of_group.to_owned(),
+        (true, _) => format!("either {of_session}, or {of_group}"),
+    }
+}
+
 /// A line for each reason why something was left out.
-fn left_out(restored: &RestoredTenant) -> Vec<String> {
+fn left_out(restored: &RestoredTenant, has_groups: bool) -> Vec<String> {
+    let not_queued = why_not_queued(restored, has_groups);
     let reasons = [
         (restored.existing, "session", "the client has one already"),
         (restored.expired, "session", "expired since the backup"),
@@ -167,8 +180,7 @@ fn left_out(restored: &RestoredTenant) -> Vec<String> {
         (
             restored.messages_left_out,
             "queued message",
-            "the queues are full (SessionInboxSize, SessionInboxBytes) or take no QoS 0 \
-             (QoS0OfflineQueue), or their group exists; to restore a group, drain and delete it first",
+            not_queued.as_str(),
         ),
         (
             restored.retained_newer,

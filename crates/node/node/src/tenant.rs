@@ -33,12 +33,16 @@ struct Piece {
     rows: Vec<Row>,
 }
 
+/// The name of a row whose message is set aside in its group.
+const SET_ASIDE: &[u8] = b"set aside";
+
 /// A row without the tenant's number, which differs between clusters.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Row {
     #[prost(enumeration = "Kind", tag = "1")]
     kind: i32,
-    /// The client identifier of a session, the filter of a subscription, or the key of a partition.
+    /// The client identifier of a session, the filter of a subscription, or the key of a partition. For a message of
+    /// a group, [`SET_ASIDE`] or nothing.
     #[prost(bytes = "bytes", tag = "2")]
     name: Bytes,
     /// The row's value.

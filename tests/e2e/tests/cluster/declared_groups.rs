@@ -102,6 +102,24 @@ fn a_message_that_ends_its_members_is_set_aside_until_an_operator_requeues_it() 
     }
     wait_for(&broker, "set_aside", 1);
     broker.wait_metric("bifrust_inbox_group_set_aside_total", 1.0);
+
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup").display().to_string();
+    done(&broker, &["backup", "--tenant", "acme", "--to", &backup]);
+    let restore = ["restore", "--from", &backup, "--tenant", "acme"];
+    let skipped = cli(&broker, &restore).stderr;
+    assert!(
+        skipped.contains("1 queued message was left out: the group still has its queue"),
+        "{skipped}"
+    );
+    group(&broker, &["delete", JOBS, "--yes"]);
+    done(&broker, &restore);
+    let shown = group(&broker, &["show", JOBS]);
+    assert_eq!(
+        (&shown["set_aside"], &shown["waiting"]),
+        (&json!(1), &json!(0))
+    );
+
     let listed = &group(&broker, &["set-aside", JOBS])[0];
     assert_eq!(listed["deliveries"], 2);
     let id = listed["id"].as_str().unwrap();

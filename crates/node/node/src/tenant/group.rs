@@ -98,16 +98,19 @@ impl RestoringGroup {
         };
         let key =
             PartitionKey::first(self.tenant, self.first.key.filter.clone()).with_number(number);
-        if self.declaration.partitions != self.first.declaration.partitions {
-            restored.messages += messages.len() as u64;
-            return add_by_route(
-                &self.services,
-                &key.with_number(0),
-                &self.declaration,
-                messages,
-            );
-        }
-        for mut rest in messages.chunks(AT_ONCE) {
+        let is_redivided = self.declaration.partitions != self.first.declaration.partitions;
+        let (routed, inserted): (Vec<_>, Vec<_>) = messages
+            .iter()
+            .cloned()
+            .partition(|it| is_redivided && it.set_aside_after.is_none());
+        add_by_route(
+            &self.services,
+            &key.with_number(0),
+            &self.declaration,
+            &routed,
+        )?;
+        restored.messages += routed.len() as u64;
+        for mut rest in inserted.chunks(AT_ONCE) {
             let (count, until) = (rest.len(), Instant::now() + TRY_FOR);
             // Everything from the first failure on is stored again, so that first deliveries keep their order.
             while let Some((index, error)) = self.first_failure(&key, rest) {
@@ -138,9 +141,12 @@ impl RestoringGroup {
             let done = Box::new(move |result| {
                 let _ = tell.send(result); // The receiver waits below.
             });
-            self.services
-                .inbox
-                .insert_saved_in_group(key, message.clone(), done);
+            self.services.inbox.insert_saved_in_group(
+                key,
+                &self.declaration,
+                message.clone(),
+                done,
+            );
             told
         });
         let answers = Vec::from_iter(answers).into_iter();

@@ -23,7 +23,7 @@ use prost::Message as _;
 use super::automatic_group::RestoringQueue;
 use super::group::RestoringGroup;
 use super::session::{Begun, wait};
-use super::{Kind, Piece, Row};
+use super::{Kind, Piece, Row, SET_ASIDE};
 
 /// Number of sessions that are restored at the same time. Each waits for syncs most of the time.
 const THREADS: usize = 32;
@@ -228,7 +228,8 @@ impl Intake {
     fn queue_in_group(&mut self, rows: &[Row]) -> Result<(), IntakeError> {
         let (mut messages, now_ms) = (Vec::new(), self.services.clock.now_ms());
         for row in rows {
-            let saved = SavedGroupMessage::decode(row.value.clone()).map_err(unreadable)?;
+            let saved = SavedGroupMessage::decode(row.value.clone(), row.name == SET_ASIDE)
+                .map_err(unreadable)?;
             if self.is_too_large(saved.message.weight()) {
                 self.restored.too_large += 1;
             } else if saved

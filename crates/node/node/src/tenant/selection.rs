@@ -182,6 +182,18 @@ impl Selection {
         pieces.flush()
     }
 
+    /// Whether the backup has the queue of a group for the tenant.
+    pub fn has_groups(&self) -> bool {
+        let prefix = SavedPartition::prefix_of_tenant(self.tenant);
+        let mut ranges = self.contents.ranges(saved::GROUPS, &prefix).into_iter();
+        ranges.any(|range| {
+            self.contents
+                .rows(range, saved::GROUPS, &prefix)
+                .next()
+                .is_some()
+        })
+    }
+
     fn send_groups<E: From<SelectError>>(
         &self,
         pieces: &mut Pieces<impl FnMut(Bytes) -> Result<(), E>>,
@@ -208,7 +220,11 @@ impl Selection {
                 {
                     let (key, value) = row.map_err(SelectError::from)?;
                     if !partition.is_purged(&key) {
-                        pieces.add(Kind::GroupMessage, Bytes::new(), value)?;
+                        let name = match saved::SavedGroupMessage::is_set_aside(&key) {
+                            true => Bytes::from_static(super::SET_ASIDE),
+                            false => Bytes::new(),
+                        };
+                        pieces.add(Kind::GroupMessage, name, value)?;
                     }
                 }
             }

@@ -9,7 +9,7 @@ use bifrust_model::{TenantNumber, TopicFilter};
 use super::Inbox;
 use crate::gather::{Start, gather};
 use crate::saved::SavedGroupMessage;
-use crate::server::Groups;
+use crate::server::{Groups, lane_hash};
 use crate::store::group::{
     Action, GroupAnswer, GroupInsert, GroupQuery, GroupReply, PartitionState,
 };
@@ -95,18 +95,34 @@ impl Inbox {
         });
     }
 
-    /// Adds a message from a backup to the end of a partition.
+    /// Adds a message from a backup to the end of a partition. A set-aside message stays set aside, in the partition
+    /// that the order of `declaration` requires.
     pub fn insert_saved_in_group(
         &self,
         key: &PartitionKey,
+        declaration: &Declaration,
         saved: SavedGroupMessage,
         done: Then<Result<(), InboxError>>,
     ) {
-        let insert = GroupInsert {
-            message: saved.message,
-            key: None,
-            hash: saved.lane.into(),
-            is_beyond_quota: false,
+        let (message, route) = (saved.message, declaration.route());
+        let (number, action) = match saved.set_aside_after {
+            Some(returns) => (
+                route.partition(&message, key.number.into()),
+                Action::SetAside {
+                    hash: lane_hash(route, &message),
+                    returns,
+                    message,
+                },
+            ),
+            None => (
+                key.number,
+                Action::Insert(GroupInsert {
+                    message,
+                    key: None,
+                    hash: saved.lane.into(),
+                    is_beyond_quota: false,
+                }),
+            ),
         };
         let replied = move |reply: Result<_, ExecuteError>| {
             done(match reply {
@@ -115,7 +131,7 @@ impl Inbox {
             });
         };
         self.groups()
-            .execute(key, Action::Insert(insert), Box::new(replied));
+            .execute(&key.with_number(number), action, Box::new(replied));
     }
 
     /// Makes sure that a group has a queue for the messages of an automatic one in a backup, and returns its options.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::schema::{self, EntryId, GroupPrefix, lane_at_end};
 use crate::store::Row;
-use crate::store::group::{EntryValue, HeadRow, LaneRow};
+use crate::store::group::{EntryValue, HeadRow, LaneRow, SET_ASIDE};
 use crate::{Declaration, PartitionKey};
 
 /// The keyspace with a row for each partition of a group, among others.
@@ -84,15 +84,28 @@ pub struct SavedGroupMessage {
     /// The message.
     pub message: Arc<Message>,
     pub(crate) lane: u16,
+    /// How often the message came back, if it is set aside.
+    pub set_aside_after: Option<u32>,
 }
 
 impl SavedGroupMessage {
+    /// Whether the row of [`GROUP_MESSAGES`] with this key has a message that is set aside.
+    pub fn is_set_aside(key: &[u8]) -> bool {
+        EntryId::at_end(key).is_some_and(|id| id.lane == SET_ASIDE)
+    }
+
     /// Decodes the value of a row of [`GROUP_MESSAGES`].
-    pub fn decode(value: Bytes) -> Result<Self, RecordError> {
-        let EntryValue { home, message, .. } = EntryValue::from_row(value)?;
+    pub fn decode(value: Bytes, is_set_aside: bool) -> Result<Self, RecordError> {
+        let EntryValue {
+            home,
+            returns,
+            message,
+            ..
+        } = EntryValue::from_row(value)?;
         Ok(Self {
             message,
             lane: home,
+            set_aside_after: is_set_aside.then_some(returns),
         })
     }
 }

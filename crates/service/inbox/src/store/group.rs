@@ -38,7 +38,7 @@ pub(crate) use query::{
 };
 pub(crate) use rows::{
     Declared, EntryValue, HeadRow, LaneRow, LoanPage, LoanRow, MemberRow, MemberTotals,
-    ReturnedRow, SeatRow,
+    ReturnedRow, SET_ASIDE, SeatRow,
 };
 
 use super::{Change, Effect};
@@ -162,6 +162,11 @@ impl Work<'_, '_> {
             }
             Action::Insert(insert) => self.insert(insert),
             Action::Adopt(messages) => self.adopt(messages),
+            Action::SetAside {
+                hash,
+                returns,
+                message,
+            } => self.add_set_aside(hash, returns, message),
             Action::Close { stamp } => self.close(stamp),
             Action::End { stamp } => self.end(stamp),
             Action::Join {

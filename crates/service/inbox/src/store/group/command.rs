@@ -80,6 +80,12 @@ pub(crate) enum Action {
     },
     /// Stores messages that sessions or a backup have held, whatever the limits are. Each has the hash of [`GroupInsert`].
     Adopt(Vec<(u32, Arc<Message>)>),
+    /// Stores a message that was set aside in a backup, whatever the limits are. `hash` is as in [`GroupInsert`].
+    SetAside {
+        hash: u32,
+        returns: u32,
+        message: Arc<Message>,
+    },
     /// Stops an automatic queue without persistent members from storing messages. Only for partition 0.
     Close {
         stamp: u64,
@@ -134,6 +140,7 @@ impl Action {
         match self {
             Self::Insert(insert) => insert.key.is_some() || insert.message.qos == Qos::AtLeastOnce,
             Self::Purge(_) => false,
+            Self::SetAside { message, .. } => message.qos == Qos::AtLeastOnce,
             Self::Adopt(all) => all.iter().all(|(_, it)| it.qos == Qos::AtLeastOnce),
             _ => true,
         }
@@ -143,6 +150,7 @@ impl Action {
     pub(crate) fn size_hint(&self) -> usize {
         match self {
             Self::Insert(insert) => message_len(&insert.message),
+            Self::SetAside { message, .. } => message_len(message),
             Self::Join { seat, .. } => seat.key.client.as_str().len(),
             Self::Enroll { member, .. } => member.client.as_str().len(),
             Self::Adopt(all) => all.iter().map(|(_, it)| message_len(it)).sum(),
@@ -173,6 +181,7 @@ impl Action {
                 ..
             } => 1 + outcomes.len() / 2,
             Self::Tend { .. } | Self::Requeue { .. } | Self::Forget(_) => 64,
+            Self::SetAside { .. } => 1 + self.size_hint() / bifrust_kv::ROW_BYTES,
             Self::Adopt(all) => all.len() + self.size_hint() / bifrust_kv::ROW_BYTES,
             _ => 1,
         }
@@ -182,7 +191,7 @@ impl Action {
     pub(crate) fn frees_space(&self) -> bool {
         !matches!(
             self,
-            Self::Insert(_) | Self::Adopt(_) | Self::Requeue { .. }
+            Self::Insert(_) | Self::Adopt(_) | Self::SetAside { .. } | Self::Requeue { .. }
         )
     }
 }

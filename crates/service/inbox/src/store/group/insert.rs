@@ -70,6 +70,24 @@ impl Work<'_, '_> {
         GroupReply::Done
     }
 
+    pub(super) fn add_set_aside(
+        &mut self,
+        hash: u32,
+        returns: u32,
+        message: Arc<Message>,
+    ) -> GroupReply {
+        self.queue.head.messages += 1;
+        self.queue.head.bytes += u64::from(size_of(&message));
+        let value = EntryValue {
+            home: self.lane_of(hash),
+            returns,
+            withheld_from: Vec::new(),
+            message,
+        };
+        self.append(SET_ASIDE, &value);
+        GroupReply::Done
+    }
+
     fn lane_of(&self, hash: u32) -> u16 {
         if self.queue.is_ordered() {
             (hash % u32::from(LANES)) as u16

@@ -13,7 +13,7 @@ pub(super) const LANES: u16 = 1_024;
 /// The lane of messages that a member's topic rules forbid. Entries leave it in any order.
 pub(super) const WITHHELD: u16 = LANES;
 /// The lane of messages that came back too often. Entries leave it in any order.
-pub(super) const SET_ASIDE: u16 = LANES + 1;
+pub(crate) const SET_ASIDE: u16 = LANES + 1;
 
 /// Number of consecutive loans of which each seat keeps its own in one row.
 pub(super) const PAGE_LOANS: u64 = 64;

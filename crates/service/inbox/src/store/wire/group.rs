@@ -130,6 +130,7 @@ by_kind! {
         14 => Close { stamp }
         15 => End { stamp }
         16 => Restore { declaration, stamp, from, kept_until_ms }
+        17 => SetAside { hash, returns, message }
     }
     Membership, "kind of membership" {
         1 => Subscribed(row)
