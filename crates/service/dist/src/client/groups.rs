@@ -108,11 +108,16 @@ impl Dist {
         let group = matched.groups.iter().find(|group| group.filter == *filter);
         let picked = group.and_then(|group| {
             let picked = match from {
-                MemberId::Queue(_) => group.pick(
-                    (hash_publisher(&message.publisher), message.qos),
-                    seed,
-                    |_| true,
-                ),
+                // A partition beyond those of the route is left from a deleted queue, and the present queue takes over.
+                MemberId::Queue(number)
+                    if group.queue.is_none_or(|it| it.has_partition(*number)) =>
+                {
+                    group.pick(
+                        (hash_publisher(&message.publisher), message.qos),
+                        seed,
+                        |_| true,
+                    )
+                }
                 _ => group.choose(message, seed, |member| member.id != *from),
             };
             Some((group, group.receiver(picked?)?))

@@ -79,6 +79,10 @@ impl QueueRoute {
         self.is_automatic
     }
 
+    pub(crate) fn has_partition(self, number: u8) -> bool {
+        number < self.partitions
+    }
+
     /// Which messages stay in order.
     pub fn order(self) -> Order {
         Order::of_number(self.order).unwrap_or_default()
