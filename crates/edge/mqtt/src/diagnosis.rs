@@ -12,6 +12,7 @@
 mod entry;
 mod fair_map;
 mod first_drops;
+mod groups;
 mod history;
 mod last_connections;
 mod losses;
@@ -30,6 +31,7 @@ use bifrust_registry::Registry;
 use crate::metrics::Dropped;
 use fair_map::Owner;
 use first_drops::FirstDrops;
+use groups::FormerGroups;
 use history::{Filed, History};
 use last_connections::LastConnections;
 use repeats::Repeats;
@@ -54,6 +56,7 @@ struct Inner {
     settled_second: AtomicU64,
     last_connections: Mutex<LastConnections>,
     first_drops: Mutex<FirstDrops>,
+    former_groups: Mutex<FormerGroups>,
 }
 
 /// What an entry is about. It decides whether the entry is created at all.
@@ -77,6 +80,7 @@ impl Diagnosis {
             repeats: Repeats::default(),
             settled_second: AtomicU64::new(0),
             first_drops: Mutex::default(),
+            former_groups: Mutex::default(),
         }))
     }
 
@@ -247,7 +251,7 @@ impl Diagnosis {
         self.file(tenant, entry, 1);
     }
 
-    /// Like [`Self::record`], for an entry that stands for `count` messages. Logs the first drop of a session.
+    /// Like [`Self::record`], for an entry that stands for `count` messages. Logs the first drop of a session or group.
     fn file(&self, tenant: &TenantName, entry: Entry, count: u64) -> Option<Filed> {
         self.trace(entry.subject(tenant), || entry.clone());
         let number = self.0.registry.owner_of(tenant);
@@ -258,6 +262,14 @@ impl Diagnosis {
         let entry = self.complete(entry);
         if let Some(client) = first_drops::loser(&entry) {
             lock(&self.0.first_drops).log(self.0.clock.boot_ms(), tenant, client, &entry);
+        } else if let Some(group) = first_drops::losing_group(&entry) {
+            lock(&self.0.first_drops).log_group(
+                self.0.clock.boot_ms(),
+                tenant,
+                group,
+                &entry,
+                count,
+            );
         }
         Some(lock(&self.0.history).add(number, tenant, entry, count))
     }
@@ -271,6 +283,18 @@ impl Diagnosis {
         dropped: Option<Dropped>,
         make: impl FnOnce() -> Entry,
     ) {
+        self.record_frequent_in(None, subject, kind, dropped, make);
+    }
+
+    /// Counts the trouble of each group apart, because several groups can lose the messages of one topic.
+    fn record_frequent_in(
+        &self,
+        group: Option<&str>,
+        subject: Subject<'_>,
+        kind: Option<EventKind>,
+        dropped: Option<Dropped>,
+        make: impl FnOnce() -> Entry,
+    ) {
         let drop_reason = dropped.map(|it| it.reason);
         let count = dropped.map_or(1, |it| it.count);
         let make = || Entry {
@@ -278,7 +302,7 @@ impl Diagnosis {
             ..make()
         };
         let (tenant, about) = (subject.tenant, subject.client.ok_or(subject.topic));
-        let key = (self.0.repeats).key((tenant, tenant.number(), about, kind, drop_reason));
+        let key = (self.0.repeats).key((tenant, tenant.number(), about, group, kind, drop_reason));
         if !self.0.repeats.add(key, count, self.0.clock.wall_ms()) {
             self.0.repeats.open(key, self.file(tenant, make(), count));
         } else if self.0.traces.any_runs(|| self.0.clock.boot_ms()) {

@@ -2,7 +2,7 @@
 
 use std::fmt::Arguments;
 
-use bifrust_model::{ClientId, EventKind, TenantName};
+use bifrust_model::{ClientId, EventKind, TenantName, TopicFilter};
 
 use crate::EndedConnection;
 
@@ -13,6 +13,8 @@ pub struct Loss<'a> {
     pub tenant: &'a TenantName,
     /// The client of the session; `None` if the loss concerns several.
     pub client: Option<&'a ClientId>,
+    /// The group that has lost the messages, if the loss concerns no single member.
+    pub group: Option<&'a TopicFilter>,
     /// The kind of the event that reports it, if there is one.
     pub kind: Option<EventKind>,
     /// The topic of the message, if it is known.
@@ -35,6 +37,8 @@ pub enum Lost<'a> {
     },
     /// A session, with the record of its last connection. Its messages are reported separately.
     Session(Option<&'a EndedConnection>),
+    /// The membership of an ended session in this group. The group's queue may end with the session.
+    Membership(&'a TopicFilter),
 }
 
 /// Is told of each loss. It must be quick: a full queue causes one with each message.

@@ -304,3 +304,43 @@ fn a_declaration_that_shrinks_a_queue_gets_warnings() {
     );
     assert_eq!(group(&broker, &["show", JOBS])["waiting"], 5);
 }
+
+#[test]
+fn explain_client_and_the_log_report_what_the_queue_of_a_group_has_dropped() {
+    let broker = Broker::start();
+    let run = |line: &str| {
+        done(
+            &broker,
+            &Vec::from_iter(line.split(' ').chain(["--tenant", "acme"])),
+        )
+    };
+    let wait_for_finding = |parts: [&str; 2]| {
+        let deadline = Instant::now() + START_WITHIN;
+        loop {
+            let args = [
+                "explain", "client", "worker", "--tenant", "acme", "-o", "json",
+            ];
+            let printed = cli(&broker, &args).stdout;
+            let explained: Value = serde_json::from_str(&printed).unwrap_or_default();
+            let mut findings = explained["findings"].as_array().into_iter().flatten();
+            if findings.any(|it| {
+                let text = it["text"].as_str().unwrap();
+                it["code"] == "group_dropped" && parts.iter().all(|part| text.contains(part))
+            }) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{printed}");
+            thread::sleep(Duration::from_millis(100));
+        }
+    };
+    done(&broker, &["tenant", "create", "acme"]);
+    run(&format!(
+        "client create worker --user user --subscribe {JOBS}"
+    ));
+    run("client limit worker --max-messages 7");
+    publish(&broker, 0..9);
+    wait_for_finding(["lost 2 messages", "queue is full"]);
+    run("client kick worker --end-session");
+    wait_for_finding(["lost 7 messages", "queue has ended"]);
+    broker.wait_log("messages=7");
+}

@@ -95,6 +95,8 @@ pub struct Entry {
     pub peer: Option<SocketAddr>,
     /// The topic name or filter.
     pub topic: Option<String>,
+    /// The complete filter of the group that has lost the messages.
+    pub group: Option<String>,
     /// The QoS of the message or subscription.
     pub qos: Option<Qos>,
     /// The RETAIN flag of the message.
@@ -132,6 +134,7 @@ impl Entry {
             user: None,
             peer: None,
             topic: None,
+            group: None,
             qos: None,
             retain: false,
             packet_id: None,
@@ -211,6 +214,7 @@ impl Entry {
             &mut self.client,
             &mut self.user,
             &mut self.topic,
+            &mut self.group,
             &mut self.told,
         ];
         for text in texts.into_iter().flatten().chain([&mut self.detail]) {
@@ -221,7 +225,13 @@ impl Entry {
 
     /// Approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let texts = [&self.client, &self.user, &self.topic, &self.told];
+        let texts = [
+            &self.client,
+            &self.user,
+            &self.topic,
+            &self.group,
+            &self.told,
+        ];
         let texts: usize = texts.into_iter().flatten().map(String::len).sum();
         let payload = self.payload.as_ref().map_or(0, |(_, start)| start.len());
         size_of::<Self>() + texts + payload + self.detail.len()

@@ -1,4 +1,4 @@
-//! Log lines about the first message that a session loses. Operators search for them, so their words and fields,
+//! Log lines about the first message that a session or group loses. Operators search for them, so their words and fields,
 //! which docs/operating/monitoring.md documents, must not change.
 
 use ahash::RandomState;
@@ -29,6 +29,11 @@ pub(super) fn loser(entry: &Entry) -> Option<&str> {
     (entry.client.as_deref()).filter(|_| entry.step == Step::Dropped && is_of_receiver && is_loss)
 }
 
+/// The group that has lost messages, if the entry says so. The audit log has what an operator has deleted.
+pub(super) fn losing_group(entry: &Entry) -> Option<&str> {
+    (entry.group.as_deref()).filter(|_| entry.drop_reason != Some("group_purged"))
+}
+
 /// Decides which drops of a node are logged.
 pub(super) struct FirstDrops {
     limit: LineLimit,
@@ -57,6 +62,29 @@ impl FirstDrops {
                 topic = &*short(entry.topic.as_deref().unwrap_or_default()),
                 reason = &*short(&entry.detail),
                 "dropped a message for a session; further drops of this session are only counted"
+            );
+        }
+    }
+
+    /// Each cause has its own line, so that a full queue does not hide the loss of the whole backlog.
+    pub(super) fn log_group(
+        &mut self,
+        now_ms: u64,
+        tenant: &TenantName,
+        group: &str,
+        entry: &Entry,
+        messages: u64,
+    ) {
+        let key = self
+            .hasher
+            .hash_one((tenant, group, entry.drop_reason, entry.topic.is_some()));
+        if self.admit(now_ms, key) {
+            tracing::warn!(
+                tenant = tenant.as_str(),
+                group = &*short(group),
+                messages,
+                reason = entry.detail.as_str(),
+                "dropped messages of a group; further drops with this cause are only counted"
             );
         }
     }

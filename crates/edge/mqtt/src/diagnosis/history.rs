@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use super::fair_map::{FairMap, Key, Owner};
 use super::{Entry, Step};
 
-/// Maximum number of entries of a node. One takes about 400 bytes, and 1.4 KiB at most.
+/// Maximum number of entries of a node. One takes about 400 bytes, and 1.7 KiB at most.
 const ENTRIES_MAX: usize = 8_192;
 
 /// One kind of trouble of one client.
@@ -84,7 +84,7 @@ impl History {
         count: u64,
     ) -> Filed {
         let (about, cause) = (last.client.as_ref().ok_or(&last.topic), cause_of(&last));
-        let key = self.entries.key(owner, (tenant, about, cause));
+        let key = self.entries.key(owner, (tenant, about, &last.group, cause));
         let earlier = self.entries.get(key).map(|stored| &stored.trouble);
         let stored = Stored {
             tenant: tenant.clone(),

@@ -4,7 +4,7 @@ use std::fmt::Arguments;
 
 use bifrust_dist::Publication;
 use bifrust_inbox::{Loss, LossObserver, Lost};
-use bifrust_model::{ClientId, EventKind, NodeId, TenantName, TenantNumber};
+use bifrust_model::{ClientId, EventKind, NodeId, TenantName, TenantNumber, TopicFilter};
 
 use super::{Diagnosis, Entry, Step, Subject};
 use crate::metrics::{Drop, Dropped};
@@ -27,8 +27,15 @@ impl Diagnosis {
                     }
                     None
                 }
+                Lost::Membership(group) => {
+                    if let Some(client) = subject.client {
+                        diagnosis.remember_group(loss.tenant, client, group.as_str());
+                    }
+                    return;
+                }
             };
-            diagnosis.record_loss(subject, loss.kind, dropped, loss.why);
+            let group = loss.group.map(TopicFilter::as_str);
+            diagnosis.record_loss_in(group, subject, loss.kind, dropped, loss.why);
         })
     }
 
@@ -83,7 +90,19 @@ impl Diagnosis {
         dropped: Option<Dropped>,
         why: Arguments<'_>,
     ) {
-        self.record_frequent(subject, kind, dropped, || Entry {
+        self.record_loss_in(None, subject, kind, dropped, why);
+    }
+
+    fn record_loss_in(
+        &self,
+        group: Option<&str>,
+        subject: Subject<'_>,
+        kind: Option<EventKind>,
+        dropped: Option<Dropped>,
+        why: Arguments<'_>,
+    ) {
+        self.record_frequent_in(group, subject, kind, dropped, || Entry {
+            group: group.map(Into::into),
             client: subject.client.map(Into::into),
             topic: subject.topic.map(Into::into),
             event: kind,

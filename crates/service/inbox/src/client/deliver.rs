@@ -264,6 +264,7 @@ impl Inbox {
         self.hub().observe(Loss {
             tenant: &publication.tenant.name,
             client: None,
+            group: None,
             kind: Some(kind),
             topic: Some(publication.message.topic.as_str()),
             why: format_args!(

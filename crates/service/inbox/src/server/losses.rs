@@ -44,6 +44,12 @@ impl Hub {
         });
     }
 
+    /// Tells the node's diagnosis that an ended session was in a group, because no row will say so afterwards.
+    pub(super) fn membership_ended(&self, session: &SessionKey, group: &TopicFilter) {
+        let why = format_args!("the session has ended");
+        self.lost(session, Lost::Membership(group), None, None, why);
+    }
+
     /// Counts and reports messages deleted with their session.
     pub(super) fn discarded(&self, session: &SessionKey, messages: Vec<Discarded>) {
         let (is_settled, now_ms) = (self.clock.is_settled(), self.clock.now_ms());
@@ -83,6 +89,7 @@ impl Hub {
             self.observe(Loss {
                 tenant: &tenant.name,
                 client: None,
+                group: None,
                 kind: None,
                 topic: None,
                 why: format_args!("the message had QoS 0, and the session was offline"),
@@ -97,6 +104,7 @@ impl Hub {
         self.observe(Loss {
             tenant: &tenant.name,
             client: None,
+            group: None,
             kind: None,
             topic: Some(message.topic.as_str()),
             why: format_args!("the message expired before a member of its group got it"),
@@ -117,6 +125,7 @@ impl Hub {
         self.observe(Loss {
             tenant: &tenant.name,
             client: None,
+            group: Some(group),
             kind: Some(kind),
             topic: Some(message.topic.as_str()),
             why: format_args!("{group}: {detail}"),
@@ -149,6 +158,7 @@ impl Hub {
             self.observe(Loss {
                 tenant: &tenant.name,
                 client: Some(&session.client),
+                group: None,
                 kind,
                 topic,
                 why,

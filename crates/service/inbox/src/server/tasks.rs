@@ -313,6 +313,7 @@ impl Tasks {
                 return done(Outcome::Failed);
             }
             for filter in swept.iter().filter(|it| it.is_shared()) {
+                tasks.hub.membership_ended(&session, filter);
                 tasks
                     .hub
                     .enroll_soon(&RouteEnd::of(&session, incarnation), filter);

@@ -7,12 +7,13 @@ use bifrust_management::clients::{Found, wall_ms_of};
 use bifrust_management::parse::client_id;
 use bifrust_model::TenantName;
 use bifrust_mqtt::Services;
-use futures_util::future::join;
+use futures_util::future::join3;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::advice;
 use super::findings::{Findings, find};
+use super::groups;
 use super::history::Whose;
 use super::last_connection::{
     Recalled, advice_after, end_reason, is_same_end, last_disconnect, sentence, with_time_from,
@@ -75,14 +76,14 @@ async fn explain_client(
     } = found.unwrap_or_default();
     // Read after the state, so that they have the end of a connection that was found missing.
     let history = all.history(&broker, &tenant, Whose::Client(id.clone()));
-    let (history, mut recalled) = join(history, Recalled::by_all(&broker, &tenant, &id)).await;
+    let former = groups::former(&broker, &tenant, &id);
+    let recalled = Recalled::by_all(&broker, &tenant, &id);
+    let (history, mut recalled, former) = join3(history, recalled, former).await;
     let last = match &stored {
         Some(stored) => stored.last_end.map(|ended| last_disconnect(clock, &ended)),
         None => recalled.last.take(),
     };
     let last = last.map(|it| with_time_from(it, &history));
-    // A persistent session forgets no connection.
-    let horizon = recalled.horizon().filter(|_| stored.is_none());
     let mut cause = None;
     if connection.is_some() {
         if let Some(last) = &last {
@@ -94,16 +95,14 @@ async fn explain_client(
         cause = history
             .iter()
             .position(|it| is_cause(&it.last, last.as_ref()));
-        let is_explained = cause.is_some();
-        match (&last, &stored) {
-            (Some(last), _) => add_last(&mut all, last, is_explained, horizon),
-            (None, _) if is_explained => {}
-            (None, Some(stored)) => add_unrecorded(&mut all, clock, stored),
-            (None, None) => add_unknown(&mut all, &recalled),
-        }
+        let known = (last.as_ref(), stored.as_ref());
+        add_end(&mut all, clock, known, &recalled, cause.is_some());
     }
     all.last_disconnect = last;
     add_history(&mut all, history, cause);
+    if let Some(former) = former {
+        groups::add_losses(&broker, &tenant, former, &subscriptions, &mut all).await;
+    }
     add_subscriptions(&mut all, &broker.services, &tenant, &subscriptions);
     if let Some(queue) = queue {
         add_queue(&mut all, queue);
@@ -114,6 +113,24 @@ async fn explain_client(
         all.tenant(&broker, &tenant).await?;
     }
     Ok(Json(all.into()))
+}
+
+/// Reports what is known about the end of the last connection. `is_explained` is as for [`add_last`].
+fn add_end(
+    all: &mut Findings,
+    clock: &Clock,
+    (last, stored): (Option<&LastDisconnect>, Option<&StoredSession>),
+    recalled: &Recalled,
+    is_explained: bool,
+) {
+    // A persistent session forgets no connection.
+    let horizon = recalled.horizon().filter(|_| stored.is_none());
+    match (last, stored) {
+        (Some(last), _) => add_last(all, last, is_explained, horizon),
+        (None, _) if is_explained => {}
+        (None, Some(stored)) => add_unrecorded(all, clock, stored),
+        (None, None) => add_unknown(all, recalled),
+    }
 }
 
 fn add_state(all: &mut Findings, client: &str, found: &Result<Found, Problem>) {

@@ -116,6 +116,8 @@ impl Findings {
         of: Whose,
     ) -> Vec<Trouble> {
         let (tenant, is_of_tenant) = (tenant.to_string(), self.is_of_tenant);
+        // The detail begins with the group.
+        let compares_details = matches!(of, Whose::Groups(_));
         let answers = broker
             .nodes
             .ask_all(&History {
@@ -133,7 +135,9 @@ impl Findings {
         // The messages of one receiver can be dropped on several nodes.
         for trouble in all {
             let is_alike = |it: &&mut Trouble| {
-                it.last.drop_reason.is_some() && cause_of(&it.last) == cause_of(&trouble.last)
+                it.last.drop_reason.is_some()
+                    && cause_of(&it.last) == cause_of(&trouble.last)
+                    && (!compares_details || it.last.detail == trouble.last.detail)
             };
             match merged.iter_mut().find(is_alike) {
                 Some(newer) => {

@@ -1,17 +1,64 @@
-//! Checks the queues of the groups that get a message. They keep it whether or not the receiver is there.
+//! Checks the queues of the groups that get a message, and what the groups of a client have lost.
 
-use bifrust_inbox::GroupState;
+use bifrust_inbox::{GroupState, ListedSubscription};
 use bifrust_management::broker::Broker;
 use bifrust_management::groups::{call, list};
-use bifrust_model::{Qos, TenantNumber};
+use bifrust_model::{Qos, TenantName, TenantNumber};
 
+use super::advice;
 use super::findings::Findings;
+use super::history::{FormerGroups, Whose};
 use crate::types::Level;
 
 /// Maximum number of groups whose queues are read.
 const GROUPS_MAX: usize = 5;
 
 const IF_FULL: &str = "Start consumers, or raise the limit with `bifrust group declare`.";
+
+const IF_ENDED: &str = "A queue that is not declared ends with the last session of its members, and a sent QoS 2 message \
+    ends with its member's session. Use a longer session expiry, or run `bifrust group declare`.";
+
+/// The groups of the client's ended sessions; `None` while a node may not know the requests about groups.
+pub(super) async fn former(
+    broker: &Broker,
+    tenant: &TenantName,
+    client: &str,
+) -> Option<Vec<String>> {
+    if broker.services.registry.cluster_version() < bifrust_versions::GROUP_QUEUES {
+        return None;
+    }
+    let request = FormerGroups {
+        tenant: tenant.to_string(),
+        client: client.to_owned(),
+    };
+    let answers = broker.nodes.ask_all(&request).await;
+    Some(answers.answered.into_iter().flat_map(|it| it.1).collect())
+}
+
+/// Reports what the client's former `groups` and those among its subscriptions have lost.
+pub(super) async fn add_losses(
+    broker: &Broker,
+    tenant: &TenantName,
+    mut groups: Vec<String>,
+    subscriptions: &[ListedSubscription],
+    all: &mut Findings,
+) {
+    let shared = subscriptions.iter().filter(|it| it.filter.is_shared());
+    groups.extend(shared.map(|it| it.filter.to_string()));
+    if groups.is_empty() {
+        return;
+    }
+    for trouble in all.history(broker, tenant, Whose::Groups(groups)).await {
+        let advice = match trouble.last.drop_reason.as_deref() {
+            Some("persistent_full" | "persistent_oldest") => IF_FULL,
+            Some("member_ended") => IF_ENDED,
+            Some("group_purged") => "The audit log names the operator.",
+            _ => advice::of(&trouble.last).unwrap_or_default(),
+        };
+        let text = advice::sentence("A group of the client", &trouble);
+        all.add(Level::Warning, "group_dropped", text, advice);
+    }
+}
 
 pub(super) async fn check(
     broker: &Broker,

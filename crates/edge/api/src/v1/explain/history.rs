@@ -19,6 +19,8 @@ pub(super) enum Whose {
     Client(String),
     /// Messages of this topic that were dropped before they had one receiver.
     Topic(String),
+    /// Messages that these groups have lost. Needs cluster version 6.
+    Groups(Vec<String>),
 }
 
 /// Asks a node for its history of trouble.
@@ -36,7 +38,25 @@ impl NodeRequest for History {
     type Answer = Vec<Trouble>;
 }
 
+/// Asks a node for the groups of a client's ended sessions. Needs cluster version 6.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FormerGroups {
+    pub(super) tenant: String,
+    pub(super) client: String,
+}
+
+impl NodeRequest for FormerGroups {
+    const NAME: &'static str = "history.groups";
+    type Answer = Vec<String>;
+}
+
 pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
+    let remembered = diagnosis.clone();
+    nodes.serve(move |FormerGroups { tenant, client }| {
+        let groups = TenantName::new(&tenant)
+            .map(|tenant| remembered.former_groups(&tenant, &client, HISTORY_MAX));
+        ready(groups.unwrap_or_default())
+    });
     let (diagnosis, node) = (diagnosis.clone(), nodes.own());
     nodes.serve(
         move |History {
@@ -52,6 +72,7 @@ pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
                 Whose::Topic(topic) => {
                     diagnosis.trouble_of_topic(&tenant, topic, audience, HISTORY_MAX)
                 }
+                Whose::Groups(groups) => diagnosis.trouble_of_groups(&tenant, groups, audience),
             });
             let shown = found
                 .into_iter()

@@ -125,6 +125,11 @@ impl Hub {
                 lost,
                 "a member may have received the message, so no other member may get it",
             ),
+            Cause::Abandoned if topic.is_none() => (
+                "member_ended",
+                lost,
+                "the group's queue has ended with the sessions of its members",
+            ),
             Cause::Abandoned => ("member_ended", lost, "no other member is left"),
             Cause::Purged => ("group_purged", lost, "an operator purged the group's queue"),
             Cause::Deleted => ("group_purged", lost, "an operator deleted the group"),
@@ -135,6 +140,7 @@ impl Hub {
         self.observe(Loss {
             tenant: &tenant.name,
             client: None,
+            group: Some(group),
             kind,
             topic: topic.as_ref().map(Topic::as_str),
             why: format_args!("{group}: {why}"),
