@@ -166,7 +166,7 @@ pub struct MeasuredPartition {
     /// The used share of its message or byte limit, whichever is higher, in per cent.
     pub fill_percent: u64,
     /// In partition 0 of an automatic queue with messages, how much of its session expiry each member has used at least,
-    /// in per cent. It can be a minute old.
+    /// in per cent.
     pub expiry_percent: u64,
 }
 

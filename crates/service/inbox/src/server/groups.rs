@@ -1,6 +1,7 @@
 //! The leader's work on the queues of groups, and what a node remembers about them.
 
 mod effects;
+mod expiry;
 mod full;
 mod members;
 mod publishers;

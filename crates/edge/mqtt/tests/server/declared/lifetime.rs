@@ -36,6 +36,28 @@ fn the_backlog_ends_with_the_last_session_and_is_reported() {
 }
 
 #[test]
+fn the_used_share_of_a_short_session_expiry_is_measured_until_a_member_returns() {
+    let node = node_with(1_000, 5);
+    let mut connect = persistent("m", 1);
+    connect.properties.session_expiry = Some(40);
+    let mut member = Member::join(&node, connect, GROUP);
+    node.pass(1_000);
+    member.client.send(&goodbye());
+    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=10);
+    let percent_after = |ms| {
+        node.pass(ms);
+        node.services.inbox.measured_partitions()[0].expiry_percent
+    };
+    let (half, most) = (percent_after(20_000), percent_after(12_000));
+    assert!(
+        (45..=55).contains(&half) && (75..=85).contains(&most),
+        "{half}, {most}"
+    );
+    let _back = Member::connect(&node, persistent("m", 1));
+    assert_eq!(percent_after(6_000), 0);
+}
+
+#[test]
 fn a_clean_member_finishes_the_backlog_of_an_ended_session_and_then_needs_no_queue() {
     let node = node_with(1_000, 5);
     absent(&node, (Version::V5, "m"), GROUP);

@@ -5,14 +5,14 @@
 //! clean sessions. It is deleted when these members have emptied it, or are gone too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bifrust_dist::MemberId;
 use bifrust_kv::Then;
 use bifrust_model::Hlc;
 
 use super::Groups;
+use super::expiry::Expiries;
 use crate::gather::{Start, gather};
 use crate::server::{Outcome, RouteEnd};
 use crate::store::group::{
@@ -154,9 +154,8 @@ impl Review {
                 .min(groups.hub.clock.now_ms().saturating_sub(FORMER_MS)),
             _ => 0,
         };
-        // The queue lasts until the last of these sessions ends.
-        let least_percent = Arc::new(AtomicU64::new(u64::MAX));
-        let (percent, busy) = (least_percent.clone(), std::mem::take(&mut self.busy));
+        let all_expiries = Arc::new(Mutex::new(Vec::new()));
+        let (expiries, busy) = (all_expiries.clone(), std::mem::take(&mut self.busy));
         let correct: Start<(SeatKey, Option<MemberRow>), bool> =
             Arc::new(move |(member, row), done| {
                 let since_ms = if busy.contains(&member) { 0 } else { since_ms };
@@ -165,10 +164,13 @@ impl Review {
                     client: member.client,
                     incarnation: member.incarnation,
                 };
-                let (hub, percent) = (groups.hub.clone(), percent.clone());
+                let expiries = expiries.clone();
                 let revise = move |found, session: Option<MemberSession>| {
                     if let Some(session) = session {
-                        percent.fetch_min(hub.expiry_percent(session.expiry), Ordering::Relaxed);
+                        expiries
+                            .lock()
+                            .unwrap_or_else(PoisonError::into_inner)
+                            .push(session.expiry);
                     }
                     correction(row, found, since_ms)
                 };
@@ -181,9 +183,16 @@ impl Review {
             if all.contains(&false) {
                 return self.finish(false);
             }
-            let percent = Some(least_percent.load(Ordering::Relaxed))
-                .filter(|it| *it <= 100 && size.messages() > 0);
-            self.groups.hub.note_expiry(&self.key, percent.unwrap_or(0));
+            let sessions =
+                std::mem::take(&mut *all_expiries.lock().unwrap_or_else(PoisonError::into_inner));
+            let has_messages = size.messages() > 0;
+            self.groups.hub.note_expiries(
+                &self.key,
+                Expiries {
+                    sessions,
+                    has_messages,
+                },
+            );
             // Members with clean sessions would get new messages before those that wait.
             if size.waiting > 0 && self.has_subscriber {
                 self.finish(true);

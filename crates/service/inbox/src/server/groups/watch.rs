@@ -9,6 +9,7 @@ use bifrust_model::{SessionKey, TenantNumber};
 use bytes::Bytes;
 
 use super::Groups;
+use super::expiry::{Expiries, ExpiryWatch};
 use crate::gather::{Start, gather};
 use crate::schema::{GroupPrefix, Prefix};
 use crate::server::{Hub, Outcome, Task};
@@ -43,8 +44,8 @@ struct Watch {
     session_limits: (u32, u64),
     /// Whether the partition has had a command since its last read.
     is_active: bool,
-    /// See [`MeasuredPartition::expiry_percent`].
-    expiry_percent: u64,
+    /// Only used in partition 0 of an automatic queue.
+    expiry: ExpiryWatch,
     measured: Option<MeasuredPartition>,
 }
 
@@ -69,9 +70,9 @@ impl Hub {
         self.timer.add_now(Task::WatchGroup(key));
     }
 
-    pub(super) fn note_expiry(&self, key: &PartitionKey, percent: u64) {
+    pub(super) fn note_expiries(&self, key: &PartitionKey, found: Expiries) {
         if let Some(watch) = self.watched.lock().get_mut(key) {
-            watch.expiry_percent = percent;
+            watch.expiry.take_review(self, found);
         }
     }
 
@@ -109,18 +110,33 @@ impl Hub {
     }
 
     pub(crate) fn measured_partitions(&self) -> Vec<MeasuredPartition> {
-        let mut all = Vec::from_iter(
-            self.watched
-                .lock()
-                .values()
-                .filter_map(|it| it.measured.clone()),
-        );
+        let measured = |watch: &Watch| {
+            Some(MeasuredPartition {
+                expiry_percent: watch.expiry.percent(self),
+                ..watch.measured.clone()?
+            })
+        };
+        let mut all = Vec::from_iter(self.watched.lock().values().filter_map(measured));
         all.retain(|it| self.leads_partition(&it.key));
         all
     }
 
     fn leads_partition(&self, key: &PartitionKey) -> bool {
         self.led.contains(GroupPrefix::new(key).as_bytes())
+    }
+
+    /// Returns whether a review has to read the expiries of the members' sessions.
+    fn needs_expiries(&self, key: &PartitionKey, state: &PartitionState) -> bool {
+        let mut watched = self.watched.lock();
+        let Some(watch) = watched.get_mut(key) else {
+            return false;
+        };
+        if key.number > 0 || !state.head.declared.declaration.is_automatic {
+            watch.expiry = ExpiryWatch::default();
+            return false;
+        }
+        let pause_ms = CHECK_MS_PER_MEMBER * u64::from(state.head.members.rows);
+        watch.expiry.take_read(self, state, pause_ms)
     }
 
     /// Keeps the figures of a partition. Returns whether a check is due.
@@ -138,11 +154,7 @@ impl Hub {
         watch.measured = (!state.head.declared.is_deleted).then(|| MeasuredPartition {
             key: key.clone(),
             size,
-            expiry_percent: if state.head.declared.declaration.is_automatic {
-                watch.expiry_percent
-            } else {
-                0
-            },
+            expiry_percent: 0,
             members: state
                 .seats
                 .iter()
@@ -225,6 +237,7 @@ impl Groups {
             Ok(Some(state)) => {
                 let is_idle = state.size.messages() == 0
                     && !is_ending(&key, &state)
+                    && !may_expire_elsewhere(&key, &state)
                     && state.seats.iter().all(|it| it.row.offer.is_some());
                 groups.examine(key, &state, Box::new(move |()| go_on(is_idle)));
             }
@@ -248,7 +261,11 @@ impl Groups {
         let declared = &state.head.declared;
         let may_end =
             is_ending(&key, state) && (state.size.messages() == 0 || state.head.members.rows == 0);
-        if key.number == 0 && declared.declaration.is_automatic && (is_checked || may_end) {
+        let needs_expiries = self.hub.needs_expiries(&key, state);
+        if key.number == 0
+            && declared.declaration.is_automatic
+            && (is_checked || may_end || needs_expiries)
+        {
             self.hub.timer.add_now(Task::ReviewGroup(key.clone()));
         }
         if is_checked && key.number > 0 && !state.head.declared.is_deleted {
@@ -347,4 +364,13 @@ fn is_ending(key: &PartitionKey, state: &PartitionState) -> bool {
     key.number == 0
         && state.head.declared.declaration.is_automatic
         && state.head.members.subscribed == 0
+}
+
+/// Whether this is partition 0 of an automatic queue without a connected member, whose other partitions may have messages.
+fn may_expire_elsewhere(key: &PartitionKey, state: &PartitionState) -> bool {
+    let declaration = &state.head.declared.declaration;
+    key.number == 0
+        && declaration.is_automatic
+        && declaration.partitions > 1
+        && state.seats.is_empty()
 }
