@@ -342,5 +342,12 @@ fn explain_client_and_the_log_report_what_the_queue_of_a_group_has_dropped() {
     wait_for_finding(["lost 2 messages", "queue is full"]);
     run("client kick worker --end-session");
     wait_for_finding(["lost 7 messages", "queue has ended"]);
-    broker.wait_log("messages=7");
+    let deadline = Instant::now() + START_WITHIN;
+    let is_logged = |line: &str| {
+        line.contains("dropped messages of a group") && line.contains("queue has ended")
+    };
+    while !broker.log().lines().any(is_logged) {
+        assert!(Instant::now() < deadline, "{}", broker.log());
+        thread::sleep(Duration::from_millis(100));
+    }
 }
