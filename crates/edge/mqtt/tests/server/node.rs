@@ -451,6 +451,11 @@ impl Node {
         self.events.count(kind)
     }
 
+    /// The value of `bifrust_inbox_group_moved_total`.
+    pub(crate) fn moved(&self) -> u64 {
+        self.parts.borrow().sessions.moved()
+    }
+
     /// All bytes that clients have read.
     pub(crate) fn received(&self) -> Vec<u8> {
         self.parts.borrow().received.clone()

@@ -225,6 +225,7 @@ fn after_an_upgrade_the_messages_in_sessions_come_first_or_move_into_the_queue()
         (0..15).for_each(|_| work(&node, &mut [&mut member]));
         assert_each_once([&member], 320);
         assert!(is_moved || member.got.is_sorted());
+        assert_eq!(node.moved(), if is_moved { 301 } else { 0 });
     }
 }
 
