@@ -102,6 +102,24 @@ fn a_message_that_ends_its_members_is_set_aside_until_an_operator_requeues_it() 
     }
     wait_for(&broker, "set_aside", 1);
     broker.wait_metric("bifrust_inbox_group_set_aside_total", 1.0);
+
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup").display().to_string();
+    done(&broker, &["backup", "--tenant", "acme", "--to", &backup]);
+    let restore = ["restore", "--from", &backup, "--tenant", "acme"];
+    let skipped = cli(&broker, &restore).stderr;
+    assert!(
+        skipped.contains("1 queued message was left out: the group still has its queue"),
+        "{skipped}"
+    );
+    group(&broker, &["delete", JOBS, "--yes"]);
+    done(&broker, &restore);
+    let shown = group(&broker, &["show", JOBS]);
+    assert_eq!(
+        (&shown["set_aside"], &shown["waiting"]),
+        (&json!(1), &json!(0))
+    );
+
     let listed = &group(&broker, &["set-aside", JOBS])[0];
     assert_eq!(listed["deliveries"], 2);
     let id = listed["id"].as_str().unwrap();
@@ -249,4 +267,87 @@ fn the_queue_of_a_group_without_a_declaration_has_the_limits_of_its_members_and_
         member(&broker, 0, Connect::v5("new"), JOBS).receive_texts(7),
         texts(0..7)
     );
+}
+
+#[test]
+fn a_declaration_that_shrinks_a_queue_gets_warnings() {
+    let (broker, folder) = (Broker::start(), tempfile::tempdir().unwrap());
+    done(&broker, &["tenant", "create", "acme"]);
+    member(&broker, 0, Connect::persistent(Version::V5, "old"), JOBS).disconnect();
+    publish(&broker, 0..5);
+    let declare = |limit: &str| {
+        let args = [
+            "group",
+            "declare",
+            JOBS,
+            "--tenant",
+            "acme",
+            "--max-messages",
+            limit,
+        ];
+        cli(&broker, &args).stderr
+    };
+    let lower = declare("6");
+    assert!(
+        lower.contains("warning: max_messages falls from") && !lower.contains("holds"),
+        "{lower}"
+    );
+    assert!(!declare("7").contains("warning"));
+
+    let state = folder.path().join("state.toml").display().to_string();
+    let table = format!("[tenants.acme.groups.'{JOBS}']\nmax_messages = 3\n");
+    fs::write(&state, table).unwrap();
+    let applied = cli(&broker, &["apply", "-f", &state]).stderr;
+    assert!(
+        applied.contains("falls from 7 to 3") && applied.contains("the queue holds 5"),
+        "{applied}"
+    );
+    assert_eq!(group(&broker, &["show", JOBS])["waiting"], 5);
+}
+
+#[test]
+fn explain_client_and_the_log_report_what_the_queue_of_a_group_has_dropped() {
+    let broker = Broker::start();
+    let run = |line: &str| {
+        done(
+            &broker,
+            &Vec::from_iter(line.split(' ').chain(["--tenant", "acme"])),
+        )
+    };
+    let wait_for_finding = |parts: [&str; 2]| {
+        let deadline = Instant::now() + START_WITHIN;
+        loop {
+            let args = [
+                "explain", "client", "worker", "--tenant", "acme", "-o", "json",
+            ];
+            let printed = cli(&broker, &args).stdout;
+            let explained: Value = serde_json::from_str(&printed).unwrap_or_default();
+            let mut findings = explained["findings"].as_array().into_iter().flatten();
+            if findings.any(|it| {
+                let text = it["text"].as_str().unwrap();
+                it["code"] == "group_dropped" && parts.iter().all(|part| text.contains(part))
+            }) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{printed}");
+            thread::sleep(Duration::from_millis(100));
+        }
+    };
+    done(&broker, &["tenant", "create", "acme"]);
+    run(&format!(
+        "client create worker --user user --subscribe {JOBS}"
+    ));
+    run("client limit worker --max-messages 7");
+    publish(&broker, 0..9);
+    wait_for_finding(["lost 2 messages", "queue is full"]);
+    run("client kick worker --end-session");
+    wait_for_finding(["lost 7 messages", "queue has ended"]);
+    let deadline = Instant::now() + START_WITHIN;
+    let is_logged = |line: &str| {
+        line.contains("dropped messages of a group") && line.contains("queue has ended")
+    };
+    while !broker.log().lines().any(is_logged) {
+        assert!(Instant::now() < deadline, "{}", broker.log());
+        thread::sleep(Duration::from_millis(100));
+    }
 }

@@ -36,6 +36,28 @@ fn the_backlog_ends_with_the_last_session_and_is_reported() {
 }
 
 #[test]
+fn the_used_share_of_a_short_session_expiry_is_measured_until_a_member_returns() {
+    let node = node_with(1_000, 5);
+    let mut connect = persistent("m", 1);
+    connect.properties.session_expiry = Some(40);
+    let mut member = Member::join(&node, connect, GROUP);
+    node.pass(1_000);
+    member.client.send(&goodbye());
+    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=10);
+    let percent_after = |ms| {
+        node.pass(ms);
+        node.services.inbox.measured_partitions()[0].expiry_percent
+    };
+    let (half, most) = (percent_after(20_000), percent_after(12_000));
+    assert!(
+        (45..=55).contains(&half) && (75..=85).contains(&most),
+        "{half}, {most}"
+    );
+    let _back = Member::connect(&node, persistent("m", 1));
+    assert_eq!(percent_after(6_000), 0);
+}
+
+#[test]
 fn a_clean_member_finishes_the_backlog_of_an_ended_session_and_then_needs_no_queue() {
     let node = node_with(1_000, 5);
     absent(&node, (Version::V5, "m"), GROUP);
@@ -147,19 +169,55 @@ fn a_declaration_keeps_the_backlog_and_can_add_an_order() {
 }
 
 #[test]
-fn after_a_deletion_the_next_message_brings_a_queue_that_knows_all_members() {
-    let node = declared(GROUP, DECLARATION);
-    ["a", "b", "c"]
-        .into_iter()
-        .for_each(|id| absent(&node, (Version::V5, id), GROUP));
+fn after_a_deletion_all_new_messages_wait_in_a_queue_that_knows_all_members() {
+    for subscribes_before_upgrade in [false, true] {
+        let mut node = Node::start();
+        if !subscribes_before_upgrade {
+            node = node.upgraded(&[]);
+        }
+        for id in ["a", "b", "c"] {
+            absent(&node, (Version::V5, id), GROUP);
+        }
+        let node = node.upgraded(&[]);
+        declare(
+            &node,
+            GROUP,
+            Declaration {
+                partitions: 3,
+                ..DECLARATION
+            },
+        );
+        let mut publisher = node.client("p");
+        publish(&mut publisher, "t", Qos::AtLeastOnce, 101..=110);
+        call(&node, GROUP, Inbox::delete_group).unwrap();
+        publish(&mut publisher, "t", Qos::ExactlyOnce, 1..=10);
+        let state = call(&node, GROUP, Inbox::group).unwrap();
+        assert!(state.declaration.is_automatic);
+        assert_eq!(
+            (
+                state.declaration.partitions,
+                state.subscribers,
+                state.size.waiting
+            ),
+            (1, 3, 10)
+        );
+        let mut new = Member::join(&node, clean("new", 5), GROUP);
+        work(&node, &mut [&mut new]);
+        assert_each_once([&new], 10);
+    }
+}
+
+#[test]
+fn an_idle_member_finds_the_queue_that_replaces_a_deleted_automatic_one() {
+    let node = node_with(1_000, 5);
+    let mut member = Member::join(&node, persistent("m", 2), GROUP);
+    node.pass(2_000);
     call(&node, GROUP, Inbox::delete_group).unwrap();
-    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=1);
-    node.pass(100);
-    let state = call(&node, GROUP, Inbox::group).unwrap();
-    assert_eq!(
-        (state.declaration.is_automatic, state.subscribers),
-        (true, 3)
-    );
+    node.pass(2_000);
+    assert_eq!(call(&node, GROUP, Inbox::group).unwrap().members.len(), 1);
+    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=10);
+    work(&node, &mut [&mut member]);
+    assert_each_once([&member], 10);
 }
 
 #[test]
@@ -180,6 +238,7 @@ fn after_an_upgrade_the_messages_in_sessions_come_first_or_move_into_the_queue()
         (0..15).for_each(|_| work(&node, &mut [&mut member]));
         assert_each_once([&member], 320);
         assert!(is_moved || member.got.is_sorted());
+        assert_eq!(node.moved(), if is_moved { 301 } else { 0 });
     }
 }
 

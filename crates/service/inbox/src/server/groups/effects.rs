@@ -126,6 +126,11 @@ impl Hub {
             Cause::Damaged => ("expired", None, "the message was lost with damaged data"),
             Cause::Unfinished => ("member_ended", lost, MAY_BE_RECEIVED),
             Cause::TransientEnded => ("unfinished", lost, MAY_BE_RECEIVED),
+            Cause::Abandoned if topic.is_none() => (
+                "member_ended",
+                lost,
+                "the group's queue has ended with the sessions of its members",
+            ),
             Cause::Abandoned => ("member_ended", lost, "no other member is left"),
             Cause::Purged => ("group_purged", lost, "an operator purged the group's queue"),
             Cause::Deleted => ("group_purged", lost, "an operator deleted the group"),
@@ -136,6 +141,7 @@ impl Hub {
         self.observe(Loss {
             tenant: &tenant.name,
             client: None,
+            group: Some(group),
             kind,
             topic: topic.as_ref().map(Topic::as_str),
             why: format_args!("{group}: {why}"),

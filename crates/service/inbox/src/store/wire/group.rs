@@ -115,7 +115,7 @@ in_order! {
 by_kind! {
     Action, "action on a group" {
         1 => Declare { declaration, stamp }
-        2 => Delete { stamp }
+        2 => Delete { created, partitions, stamp }
         3 => Follow(declared)
         4 => Insert(insert)
         5 => Join { seat, connection, is_persistent }
@@ -130,6 +130,7 @@ by_kind! {
         14 => Close { stamp }
         15 => End { stamp }
         16 => Restore { declaration, stamp, from, kept_until_ms }
+        17 => SetAside { hash, returns, message }
     }
     Membership, "kind of membership" {
         1 => Subscribed(row)
