@@ -1,6 +1,8 @@
 """Many MQTT 5 clients in one thread, for loads that `bifrust bench` has no scenario for. All messages have QoS 1."""
 
 import contextlib
+import heapq
+import random
 import select
 import socket
 import ssl
@@ -57,6 +59,8 @@ class Loop:
         self.urgent: list[Client] = []
         # The connections that the broker has refused or closed, by reason.
         self.disconnects: Counter[str] = Counter()
+        # The attempts that have failed and were repeated after a backoff, by reason.
+        self.repeated: Counter[str] = Counter()
         self.longest_ping, self.next_pings = 0.0, 0.0
 
     def turn(self, seconds: float = 0.01) -> None:
@@ -89,27 +93,47 @@ class Loop:
         return before <= 0
 
     def connect_all(
-        self, count: int, connect: Callable[[int], "Client"], at_once: int, then: Callable[["Client"], object] = id
+        self,
+        count: int,
+        connect: Callable[[int], "Client"],
+        at_once: int,
+        then: Callable[["Client"], object] = id,
+        backoff: tuple[float, float] | None = None,
     ) -> list["Client"]:
-        """Connects clients, and calls `then` when one has subscribed. As devices do, a refused client tries again."""
+        """Connects clients, and calls `then` when one has subscribed. A refused client tries again.
+
+        `backoff` has the first and the longest pause before that, in seconds. With it, clients try as devices do: for as
+        long as some get in. Their failed attempts then count in `repeated` instead of `disconnects`.
+        """
         ready: dict[int, Client] = {}
         opening: dict[int, Client] = {}
-        waiting, failures, progress_at = list(reversed(range(count))), 0, time.monotonic()
-        while waiting or opening:
+        # A heap of the times and indexes of the next attempts.
+        due, progress_at = [(0.0, index) for index in range(count)], time.monotonic()
+        failures, pauses, (first, longest) = 0, dict[int, float](), backoff or (0.0, 0.0)
+        while due or opening:
             # In steps, so that the earlier clients are served meanwhile.
-            for _ in range(min(len(waiting), at_once - len(opening), 100)):
-                opening[waiting[-1]] = connect(waiting[-1])
-                waiting.pop()
+            for _ in range(min(len(due), at_once - len(opening), 100)):
+                if due[0][0] > time.monotonic():
+                    break
+                index = heapq.heappop(due)[1]
+                opening[index] = connect(index)
             self.turn()
             for index in [index for index, it in opening.items() if it.is_ready or it.is_closed]:
                 if (client := opening.pop(index)).is_ready:
                     ready[index], progress_at = client, time.monotonic()
                     then(client)
+                    continue
+                pause = min(pauses.get(index, first), longest)
+                pauses[index] = 2 * pause
+                heapq.heappush(due, (time.monotonic() + pause * random.uniform(0.5, 1), index))
+                if backoff:
+                    self.repeated[client.reason] += 1
+                    self.disconnects -= Counter([client.reason])
                 else:
-                    waiting.insert(0, index)
                     failures += 1
-            if failures > max(count // 5, 10) or time.monotonic() - progress_at > PATIENCE:
-                raise Failure(f"only {len(ready):,} of {count:,} clients could connect")
+            if failures > max(count // 5, 10) or time.monotonic() - progress_at > PATIENCE + longest:
+                reasons = dict(self.disconnects + self.repeated)
+                raise Failure(f"only {len(ready):,} of {count:,} clients could connect; failures: {reasons}")
         return [ready[index] for index in range(count)]
 
     def close(self) -> None:

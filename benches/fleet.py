@@ -11,8 +11,9 @@ persistent sessions connect to all nodes, each as its own user, and subscribe to
     rolling      one node after the other is drained and restarted, as docs/operating/cluster.md says
     restart-all  all nodes are stopped at once, and started again
 
+A device that is refused tries again, with backoff and jitter.
 In the two restarts, the second tenant is silent. A device that has lost its connection does what it does in
-`reconnect`, but with backoff and jitter, and on the next node that is ready and not drained. Two fixed costs do not
+`reconnect`, but after a backoff, and on the next node that is ready and not drained. Two fixed costs do not
 count for the reconnects: the CPU time of each node from its launch until it is ready, and the rest of the CPU time of
 such a restart without connected devices, which the script measures last.
 New nodes then repeat `reconnect` and the restarts with one user for all devices, and the script prints the ratios.
@@ -69,8 +70,6 @@ PERIOD_SECONDS = 5
 PAYLOAD_BYTES = 256
 CONSUMERS = 4
 GROUP = "$share/consumers/telemetry/#"
-# The first login with a chosen password waits for a hash, and must not be refused as busy.
-HASHES_AT_ONCE = 50
 # The consumers are back before the devices, or their queues would fill.
 CONSUMER_MANNER = Manner(backoff=0.1, backoff_max=0.1, give_up=PATIENCE, at_once=CONSUMERS)
 # A drain moves at least 10 clients per second, and a busy machine hashes about as many passwords.
@@ -276,12 +275,22 @@ class Fleet:
             raise Failure("the command was not acknowledged")
         self.trial.results.note("command: PUBACK", command.answer_times[0], "s")
 
+    def connect_devices(self, name: str, then: Callable[[Client], object] = id) -> None:
+        options, loop = self.trial.options, self.trial.loop
+        loop.repeated.clear()
+        backoff = (options.backoff, options.backoff_max)
+        self.devices = loop.connect_all(options.devices, self.device, options.at_once, then, backoff)
+        self.report_refused(name, loop.repeated)
+
+    def report_refused(self, name: str, refused: Counter[str]) -> None:
+        reasons = "".join(f"; {number:,} by {reason}" for reason, number in refused.items())
+        self.trial.results.row(f"{name}: refused attempts", f"{refused.total():,}{reasons}", "", "")
+
     def reconnect(self) -> None:
         began = time.monotonic()
         for device in self.devices:
             device.cut()
-        at_once = self.trial.options.at_once
-        self.devices = self.trial.loop.connect_all(len(self.devices), self.device, at_once, self.report)
+        self.connect_devices("reconnect", self.report)
         self.trial.results.note("reconnect: until the last device has subscribed", time.monotonic() - began, "s")
 
     def restart(self, name: str, nodes: restartable.Nodes) -> Restart:
@@ -328,8 +337,7 @@ class Fleet:
         results.note(f"{name}: until all devices are back", restart.seconds, "s")
         results.note(f"{name}: longest absence of a device", devices.longest_absence, "s")
         results.row(f"{name}: reconnects", f"{count:,}", "", "")
-        reasons = "".join(f"; {number:,} by {reason}" for reason, number in devices.refused.items())
-        results.row(f"{name}: refused attempts", f"{refused:,}{reasons}", "", "")
+        self.report_refused(name, devices.refused)
         results.row(f"{name}: attempts while no node was ready", f"{devices.without_node:,}", "", "")
         results.note(f"{name}: CPU time of starting a node", cost.cpu_of_start, "s")
         results.note(f"{name}: other CPU time of all nodes, without devices", fixed_cpu, "s")
@@ -370,8 +378,8 @@ def run(case: Case, trial: testbed.Trial) -> None:
     loop.urgent = loop.connect_all(CONSUMERS, fleet.consumer, CONSUMERS)
     (operator,) = loop.connect_all(1, lambda _: fleet.client(trial.node(0).tls_port, "operator", [], len), 1)
     results.note("without devices: memory of the largest node", trial.resident_mib(), "MiB")
-    began, at_once = time.monotonic(), HASHES_AT_ONCE if case.logins == PASSWORDS else trial.options.at_once
-    fleet.devices = loop.connect_all(trial.options.devices, fleet.device, at_once)
+    began = time.monotonic()
+    fleet.connect_devices("new devices")
     results.note(f"{len(fleet.devices):,} new devices: until the last has subscribed", time.monotonic() - began, "s")
     run_steady_phases(fleet, operator, case.phases)
     other.report(fleet.phases)

@@ -16,6 +16,7 @@ mod job;
 mod lane;
 mod listing;
 mod old_password;
+mod pace;
 mod pool;
 mod proof;
 mod queue;
@@ -32,6 +33,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher as _;
@@ -74,6 +76,9 @@ pub struct PasswordConfig {
     /// Maximum number of waiting checks. They have 2 KiB each, and at least 16 MiB together. A client that gets no place,
     /// or loses it to a tenant or user name that holds less, is refused as busy.
     pub queue_max: usize,
+    /// How long a login may take. A client whose check would not get its turn in that time is refused as busy, without waiting
+    /// that long.
+    pub wait_max: Duration,
     /// The weights by which the checks of tenants take turns.
     pub weights: Weights,
     /// Whether a user may use no topic in a direction for which neither it nor a role has rules.
@@ -132,6 +137,7 @@ impl PasswordAuth {
         let pool = Pool::start(
             config.threads.max(1),
             config.queue_max,
+            config.wait_max,
             config.weights.clone(),
         )
         .map_err(io)?;

@@ -118,7 +118,7 @@ pub enum Refusal {
     BadMethod,
 }
 
-/// The check itself failed, so the client is refused (reason code 0x80 or 0x88 in v5, 0x03 in v3).
+/// The check itself failed, so the client is refused (reason code 0x80, 0x88 or 0x89 in v5, 0x03 in v3).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     /// Too many checks are waiting.

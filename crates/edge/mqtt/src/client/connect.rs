@@ -221,6 +221,8 @@ impl Client<'_, Connecting> {
         let granted = match answer {
             Ok(Ok(granted)) => granted,
             Ok(Err(refusal)) => return Err(self.refuse(&judge::refusal(refusal))),
+            // This time limit can end just before the timer of the CONNECT, and must give the same answer.
+            Err(error) if error == late_answer() => return Err(self.refuse_late()),
             Err(error) => return Err(self.refuse(&judge::auth_error(&error))),
         };
         if edge.habits(self.connection.listener).user_as_client_id {

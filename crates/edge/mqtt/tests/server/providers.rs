@@ -76,9 +76,22 @@ fn a_connect_is_refused_after_exactly_the_auth_timeout() {
     node.pass(4_999);
     client.expect_silence();
     node.pass(1);
-    assert_eq!(client.read_connack().reason, ReasonCode::UNSPECIFIED_ERROR);
+    assert_eq!(client.read_connack().reason, ReasonCode::SERVER_BUSY);
     assert_eq!(client.try_read(), None);
     assert_eq!(node.provider.answer(true), 0, "the question is dropped");
+}
+
+#[test]
+fn a_client_without_a_place_in_the_queue_of_checks_is_refused_as_busy() {
+    let refused = Arc::new(OneCounter::labelled("bifrust_logins_refused", "busy"));
+    let node = counting(&refused);
+    let reasons = [Version::V5, Version::V311]
+        .map(|version| node.connect(Connect::new(version, "crowded")).1.reason);
+    assert_eq!(
+        reasons,
+        [ReasonCode::SERVER_BUSY, ReasonCode::SERVER_UNAVAILABLE]
+    );
+    assert_eq!(refused.value(), 2);
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::time::Instant;
 
 use bifrust_plugin_api::AuthAnswer;
 
 use super::job::Job;
+use super::pace::Pace;
 use crate::later::Answering;
 
 /// A check's place in its lane. Each name has at most one check in a round.
@@ -21,6 +23,10 @@ pub(super) struct Entry {
     pub(super) answering: Answering<AuthAnswer>,
     /// Whether the check is known to fail. Its refusal waits for its turn all the same.
     pub(super) is_hopeless: bool,
+    /// When its login runs out of time.
+    deadline: Instant,
+    /// Whether it has waited through an estimate of the pace.
+    is_seen: bool,
 }
 
 #[derive(Default)]
@@ -33,6 +39,7 @@ pub(super) struct Lane {
     by_size: BTreeSet<Size>,
     round: u64,
     bytes: usize,
+    pace: Pace,
 }
 
 /// The checks for one user name.
@@ -65,7 +72,13 @@ impl Lane {
         self.by_size.last().map(|(_, _, name)| *name)
     }
 
-    pub(super) fn push(&mut self, arrival: u64, job: Job, answering: Answering<AuthAnswer>) {
+    pub(super) fn push(
+        &mut self,
+        arrival: u64,
+        job: Job,
+        answering: Answering<AuthAnswer>,
+        deadline: Instant,
+    ) {
         let round = self.round;
         let place = self.change(job.owner.name, |name| {
             let round = name.places.back().map_or(round, |last| last.round) + 1;
@@ -83,6 +96,8 @@ impl Lane {
             job,
             answering,
             is_hopeless,
+            deadline,
+            is_seen: false,
         };
         self.entries.insert(place, Box::new(entry));
     }
@@ -110,6 +125,29 @@ impl Lane {
         let is_verified = |place: &Place| self.entries[place].job.verified().is_some();
         let places: Vec<_> = (places.into_iter().flatten().copied().filter(is_verified)).collect();
         (places.into_iter().filter_map(|place| self.remove(place))).collect()
+    }
+
+    /// Counts a turn, and removes the checks whose own turn would come after their deadline.
+    ///
+    /// A new check stays until the second estimate. So a right password behind many guessed names has time to get a lent hash,
+    /// although the decision does not depend on whether a user exists.
+    pub(super) fn take_late(&mut self, now: Instant) -> Vec<Entry> {
+        let Some(per_turn) = self.pace.count_turn(now) else {
+            return Vec::new();
+        };
+        let (mut late, mut turn_at) = (Vec::new(), now + per_turn);
+        for (place, entry) in &mut self.entries {
+            if !entry.answering.is_awaited() {
+                continue;
+            }
+            let was_seen = std::mem::replace(&mut entry.is_seen, true);
+            if turn_at + per_turn <= entry.deadline {
+                turn_at += per_turn;
+            } else if was_seen {
+                late.push(*place);
+            }
+        }
+        (late.into_iter().filter_map(|place| self.remove(place))).collect()
     }
 
     /// The first check that may succeed, to be made before its turn. It keeps its place.

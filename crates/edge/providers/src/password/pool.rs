@@ -9,13 +9,14 @@ mod tests;
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::{AuthAnswer, AuthError};
 use bifrust_threads::{Thread, contain};
 
 use super::REFUSED;
-use super::job::Job;
+use super::job::{Job, Owner};
 use super::queue::{Queue, Turn};
 use crate::later::{Waiting, later};
 
@@ -85,6 +86,16 @@ impl Inner {
         }
     }
 
+    /// Counts a turn of the owner's tenant, and answers the tenant's checks that would get their turn too late.
+    fn answer_late(&self, owner: &Owner, now: Instant) {
+        let late = self.state().queue.take_late(owner, now);
+        for entry in late {
+            // Another node may have sent the proof meanwhile.
+            let granted = entry.job.verified();
+            (entry.answering).answer(granted.map(Ok).ok_or(AuthError::Busy));
+        }
+    }
+
     /// Checks one password, and sends the answers that are due then.
     fn run(&self, Turn { due, early }: Turn) {
         let job = early.as_ref().map_or(&due.job, |(_, job)| job);
@@ -117,6 +128,7 @@ impl Inner {
 pub(super) struct Pool {
     inner: Arc<Inner>,
     threads: Vec<Thread>,
+    wait_max: Duration,
 }
 
 impl std::fmt::Debug for Pool {
@@ -128,7 +140,12 @@ impl std::fmt::Debug for Pool {
 }
 
 impl Pool {
-    pub(super) fn start(threads: usize, queue_max: usize, weights: Weights) -> io::Result<Self> {
+    pub(super) fn start(
+        threads: usize,
+        queue_max: usize,
+        wait_max: Duration,
+        weights: Weights,
+    ) -> io::Result<Self> {
         let mut pool = Self {
             inner: Arc::new(Inner {
                 state: Mutex::new(State {
@@ -139,6 +156,7 @@ impl Pool {
                 ready: Condvar::new(),
             }),
             threads: Vec::new(),
+            wait_max,
         };
         let duties = (0..threads).flat_map(|index| match index {
             0 => &[Duty::WithCredit, Duty::WithoutCredit][..],
@@ -155,11 +173,12 @@ impl Pool {
     /// Adds a check to the queue; `None` if there is no room.
     pub(super) fn submit(&self, job: Job) -> Option<Waiting<AuthAnswer>> {
         let (answering, waiting) = later();
+        let deadline = Instant::now() + self.wait_max;
         let mut state = self.inner.state();
         if state.is_stopped {
             return None;
         }
-        let displaced = state.queue.push(job, answering)?;
+        let displaced = state.queue.push(job, answering, deadline)?;
         drop(state);
         // A single notification could reach the thread that is off duty.
         self.inner.ready.notify_all();
@@ -200,6 +219,9 @@ fn work(inner: &Inner, duty: Duty) {
     }
     while let Some(turn) = inner.next(duty) {
         // Tenants supply hashes and clients passwords, so a panic fails only this check, which then times out.
-        contain(|| inner.run(turn));
+        contain(|| {
+            inner.answer_late(&turn.due.job.owner, Instant::now());
+            inner.run(turn);
+        });
     }
 }

@@ -6,8 +6,11 @@
 //!
 //! A check that cannot succeed lends its hash to one of the tenant that may. If that password is right, its client is
 //! accepted at once; if not, its refusal waits for its own turn. So guessed names delay only refusals.
+//!
+//! A check that would get its turn too late leaves the queue early, so that its client can try again or elsewhere.
 
 use std::collections::{BTreeSet, HashMap};
+use std::time::Instant;
 
 use bifrust_fair_queue::{FairQueue, Room, Usage, Weights};
 use bifrust_model::TenantName;
@@ -71,6 +74,7 @@ impl Queue {
         &mut self,
         job: Job,
         answering: Answering<AuthAnswer>,
+        deadline: Instant,
     ) -> Option<Vec<Entry>> {
         let (tenant, bytes) = (job.owner.tenant.clone(), job.bytes);
         let mut displaced = Vec::new();
@@ -91,7 +95,7 @@ impl Queue {
         }
         self.arrivals += 1;
         let arrival = self.arrivals;
-        self.change(&tenant, |lane| lane.push(arrival, job, answering));
+        self.change(&tenant, |lane| lane.push(arrival, job, answering, deadline));
         Some(displaced)
     }
 
@@ -156,6 +160,14 @@ impl Queue {
     /// Removes the owner's checks whose password has been verified.
     pub(super) fn take_verified(&mut self, owner: &Owner) -> Vec<Entry> {
         let taken = self.change(&owner.tenant, |lane| lane.take_verified(owner.name));
+        let taken = taken.unwrap_or_default();
+        taken.iter().for_each(|entry| self.release(&entry.job));
+        taken
+    }
+
+    /// Counts a turn of the owner's tenant, and removes the tenant's checks that would get their turn too late.
+    pub(super) fn take_late(&mut self, owner: &Owner, now: Instant) -> Vec<Entry> {
+        let taken = self.change(&owner.tenant, |lane| lane.take_late(now));
         let taken = taken.unwrap_or_default();
         taken.iter().for_each(|entry| self.release(&entry.job));
         taken

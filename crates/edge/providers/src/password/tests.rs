@@ -52,6 +52,7 @@ fn bed_with(users: &[(&str, &str, &str)], threads: usize, queue_max: usize) -> B
         file: path,
         threads,
         queue_max,
+        wait_max: std::time::Duration::from_secs(300),
         weights: Weights::default(),
         denies_without_rules: false,
     };

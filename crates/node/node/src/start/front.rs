@@ -1,6 +1,7 @@
 //! The first step of a start: the parts that need no data. The HTTP port then reports on the later steps.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_api::{BrokerSlot, MeterRegistry};
 use bifrust_config::internal;
@@ -98,6 +99,7 @@ fn open_users(config: &Config, weights: &Weights) -> Result<PasswordAuth, StartE
         file: config.auth.file.clone(),
         threads: config.auth.threads,
         queue_max: config.auth.queue_max,
+        wait_max: Duration::from_secs(config.limits.connect_timeout_seconds),
         weights: weights.clone(),
         denies_without_rules: internal::denies_without_rules(config),
     })?;

@@ -51,8 +51,9 @@ impl Client<'_, Connecting> {
                 };
                 return Err(self.refuse(&refused));
             }
-            // This time limit can end just before the timer of the CONNECT, and must give the same answer.
-            Err(error) if error == late_answer() => return Err(self.refuse_late()),
+            Err(error) if error == AuthError::Busy || error == late_answer() => {
+                self.authenticated(Err(error), None)?;
+            }
             Err(error) => return Err(self.refuse(&unavailable(&error))),
         }
         Ok(())
@@ -90,6 +91,7 @@ impl Client<'_, Connecting> {
         match access {
             Ok(true) => self.claim(),
             Err(_) if accepted.settings.by_pass_perm_check_error => self.claim(),
+            Err(error) if error == late_answer() => return Err(self.refuse_late()),
             Err(error) => return Err(self.refuse(&unavailable(&error))),
             Ok(false) => {
                 let refused = Refused::new(

@@ -14,7 +14,7 @@ pub(crate) fn tenant() -> TenantName {
 }
 
 /// Answers at once, until [`Provider::delay`]. A client or user named "x of y" belongs to the tenant y, and the authentication
-/// of the client "failing" fails. Topics that begin with `forbidden` are not permitted, and checks of topics that begin
+/// of the client "failing" fails. The client "crowded" finds the queue full. Topics that begin with `forbidden` are not permitted, and checks of topics that begin
 /// with `unknown` fail. Only a user name that begins with `pump` gives the client a user.
 #[derive(Default)]
 pub(crate) struct Provider {
@@ -116,6 +116,9 @@ impl Auth for Provider {
         assert_ne!(request.client_id, "panic", "the provider has a bug");
         if request.client_id == "failing" {
             return Answer::Now(Err(AuthError::Failed("no database".to_owned())));
+        }
+        if request.client_id == "crowded" {
+            return Answer::Now(Err(AuthError::Busy));
         }
         let names = [
             Some(&*request.client_id),

@@ -13,6 +13,7 @@ use crate::password::tests::{SHA256_OF_S3CRET, in_registry, quick_hash, request,
 use crate::{GeneratedSecret, PasswordAuth, PasswordConfig, User};
 
 const BUSY: Option<AuthAnswer> = Some(Err(AuthError::Busy));
+const WAIT_MAX: Duration = Duration::from_secs(100);
 
 struct Bed {
     _folder: tempfile::TempDir,
@@ -48,12 +49,13 @@ impl Bed {
             file: folder.path().join("users.toml"),
             threads: 1,
             queue_max,
+            wait_max: WAIT_MAX,
             weights: weights.clone(),
             denies_without_rules: false,
         };
         let mut auth = PasswordAuth::open(&config).unwrap();
         auth.pool.stop();
-        auth.pool = Pool::start(0, queue_max, weights).unwrap();
+        auth.pool = Pool::start(0, queue_max, WAIT_MAX, weights).unwrap();
         // Its quick hash also serves for tenants that do not exist.
         (auth.inner.accounts).replace_file(&[user("file", "bob", "right")]);
         let bed = Self {
@@ -89,6 +91,14 @@ impl Bed {
     fn turn(&self) -> bool {
         let turn = self.auth.pool.inner.state().queue.next();
         turn.map(|turn| self.auth.pool.inner.run(turn)).is_some()
+    }
+
+    /// Takes a turn as a thread does at this time.
+    fn turn_at(&self, now: Instant) {
+        let inner = &self.auth.pool.inner;
+        let turn = inner.state().queue.next().unwrap();
+        inner.answer_late(&turn.due.job.owner, now);
+        inner.run(turn);
     }
 
     /// Takes all turns. For each login, the number of turns until its answer, and the answer.
@@ -215,6 +225,49 @@ fn checks_whose_clients_have_gone_cost_no_hash() {
     drop((bed.flood("acme/bob", 10), bed.flood("acme/guessN", 10)));
     assert!(!bed.turn());
     assert_eq!(bed.auth.waiting(), 0);
+}
+
+#[test]
+fn checks_that_would_miss_their_deadline_are_refused_early_whether_or_not_their_users_exist() {
+    let names: Vec<_> = (0..60).map(|number| format!("acme/u{number}")).collect();
+    for existing in [1, 60] {
+        let users: Vec<_> = names[..existing].iter().map(String::as_str).collect();
+        let bed = Bed::of(&users, 1000);
+        let mut logins = bed.flood("acme/uN", 60);
+        let start = Instant::now();
+        let mut busy_after = |turns: std::ops::Range<u32>| {
+            turns.for_each(|turn| bed.turn_at(start + Duration::from_secs(3) * turn));
+            let answers = logins.iter_mut().map(Login::answer).enumerate();
+            let busy = answers.filter(|(_, answer)| *answer == BUSY);
+            busy.map(|(index, _)| index).collect::<Vec<_>>()
+        };
+        assert!(busy_after(0..8).is_empty());
+        // At 3 s each, 33 checks end within the deadline.
+        assert_eq!(busy_after(8..9), Vec::from_iter(33..60));
+        assert_eq!(bed.auth.waiting(), 33 - 9);
+    }
+}
+
+#[test]
+fn a_right_password_gets_in_behind_more_guesses_than_its_deadline_allows() {
+    let bed = Bed::of(&["acme/alice"], 1000);
+    let _guesses = bed.flood("acme/guessN", 100);
+    let start = Instant::now();
+    let turn = |number: u32| bed.turn_at(start + Duration::from_secs(3) * number);
+    (0..4).for_each(turn);
+    let mut alice = bed.login("acme/alice", "right");
+    turn(4);
+    assert!(alice.is_accepted());
+}
+
+#[test]
+fn the_hash_for_a_client_that_gives_up_meanwhile_serves_its_next_attempt() {
+    let bed = Bed::of(&["acme/bob"], 100);
+    let first = bed.login("acme/bob", "right");
+    let turn = bed.auth.pool.inner.state().queue.next().unwrap();
+    drop(first);
+    bed.auth.pool.inner.run(turn);
+    assert!(bed.login("acme/bob", "right").is_accepted());
 }
 
 #[test]

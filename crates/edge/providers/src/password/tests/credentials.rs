@@ -355,6 +355,7 @@ fn denies_without_rules_closes_only_the_directions_that_nothing_limits() {
             file: folder.path().join("users.toml"),
             threads: 1,
             queue_max: 10,
+            wait_max: std::time::Duration::from_secs(300),
             weights: Weights::default(),
             denies_without_rules,
         };
