@@ -229,10 +229,7 @@ impl Client<'_, Connecting> {
             self.name_after_user(&granted, grant.is_some())?;
         }
         let client_id = &self.state.client_id;
-        let is_id_accepted = match &grant {
-            Some(grant) => grant.accepts_client_id(&granted, client_id),
-            None => edge.services.auth.accepts_client_id(&granted, client_id),
-        };
+        let is_id_accepted = (edge.services).accepts_client_id(&granted, grant.as_ref(), client_id);
         let name = granted.tenant.clone();
         self.state.step = ConnectStep::Authenticated(Identity { granted, grant });
         if !is_id_accepted {
@@ -304,15 +301,16 @@ impl Client<'_, Connecting> {
             return Err(self.refuse(&refused));
         }
         let settings = tenant.settings.load_full();
-        let connect = &self.state.connect;
-        let client = Arc::new(ClientInfo {
+        let mut client = ClientInfo {
             tenant: tenant.name.clone(),
             user,
             client: self.state.client_id.clone(),
             peer: Some(peer),
-            protocol: model_protocol(connect.version),
-        });
+            protocol: model_protocol(self.state.connect.version),
+        };
+        self.bind_assigned_id(&mut client, grant.as_ref());
         let habits = edge.habits(listener);
+        let (client, connect) = (Arc::new(client), &self.state.connect);
         let of_user = habits.user_as_client_id.then_some(&self.state.client_id);
         let named_id = of_user.or_else(|| grant.as_ref()?.client_id.as_ref());
         let judged = ban::judge(&edge, &client)
@@ -356,12 +354,6 @@ impl Client<'_, Connecting> {
 fn assigned_id(rng: &mut fastrand::Rng) -> Result<ClientId, bifrust_model::ClientIdError> {
     let (high, low) = (rng.u64(..), rng.u32(..));
     ClientId::new(&format!("auto-{high:016x}{low:08x}"))
-}
-
-/// Whether the text has the form of [`assigned_id`].
-fn is_assigned_id(id: &str) -> bool {
-    (id.strip_prefix("auto-"))
-        .is_some_and(|it| it.len() == 24 && it.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 
 /// The client has not sent its CONNECT, or its next AUTH, within `connect_timeout`.

@@ -60,6 +60,31 @@ fn a_bound_client_keeps_the_id_that_the_broker_has_assigned() {
     let id = connack.properties.unwrap().assigned_client_id.unwrap();
     accepted(&node, "pump-7", &id);
     assert_eq!(first.read_end(), Some(ReasonCode::SESSION_TAKEN_OVER));
+    for foreign in [&*id, id.strip_prefix("pump-7/").unwrap()] {
+        assert_eq!(
+            reason(&node, "pump-8", foreign),
+            ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
+            "{foreign}"
+        );
+    }
+}
+
+#[test]
+fn a_bound_id_belongs_to_one_user_although_names_have_slashes() {
+    let node = Node::start().upgraded(&[]);
+    bind_client_ids(&node);
+    let owners = [
+        ("pump", "pump/7"),
+        ("pump/7", "pump%2F7"),
+        ("pump%2F7", "pump%252F7"),
+    ];
+    for (owner, id) in owners {
+        for (other, _) in owners.into_iter().filter(|(user, _)| *user != owner) {
+            let refusal = ReasonCode::CLIENT_IDENTIFIER_NOT_VALID;
+            assert_eq!(reason(&node, other, id), refusal, "{other} as {id}");
+        }
+        accepted(&node, owner, id);
+    }
 }
 
 #[test]

@@ -1,10 +1,9 @@
 //! What a tenant can demand of the connections of each user: client ids that are made of its name, and a maximum number.
 
-use bifrust_model::{ClientInfo, EventKind};
+use bifrust_model::{ClientId, ClientInfo, EventKind};
 use bifrust_mqtt_codec::ReasonCode;
-use bifrust_plugin_api::{Answer, AuthError};
+use bifrust_plugin_api::{Answer, AuthError, Granted};
 
-use super::is_assigned_id;
 use super::refuse::Refused;
 use crate::chain::Grant;
 use crate::client::{Client, Connected};
@@ -14,13 +13,48 @@ use crate::mailbox::Completion;
 use crate::services::Services;
 
 const NOT_BOUND: &str = "the client id must be the user name without its tenant, or that name followed by a slash and any \
-     text, because the tenant has the setting BindClientIds or a role of the user has bind_client_id";
+     text, because the tenant has the setting BindClientIds or a role of the user has bind_client_id; write %2F for a \
+     slash in the name, and %25 for a percent sign";
 
-/// An id that the broker has assigned is random, so it belongs to no other device.
-fn has_own_id(client: &ClientInfo) -> bool {
-    let id = client.client.as_str();
-    let rest = (client.user.as_deref()).and_then(|user| id.strip_prefix(user));
-    rest.is_some_and(|it| it.is_empty() || it.starts_with('/')) || is_assigned_id(id)
+/// The first level of each client id of the client's user. No two users have the same, so each id belongs to one user.
+fn first_level(client: &ClientInfo) -> String {
+    let user = client.user.as_deref().unwrap_or_default();
+    user.replace('%', "%25").replace('/', "%2F")
+}
+
+impl Services {
+    /// Whether the grant, or else the provider, lets the user have this client id.
+    pub fn accepts_client_id(
+        &self,
+        granted: &Granted,
+        grant: Option<&Grant>,
+        id: &ClientId,
+    ) -> bool {
+        match grant {
+            Some(grant) => grant.accepts_client_id(granted, id),
+            None => self.auth.accepts_client_id(granted, id),
+        }
+    }
+
+    /// What the client's id must have before its first slash; `None` if its id is not bound to its user name.
+    pub fn bound_id(&self, client: &ClientInfo, grant: Option<&Grant>) -> Option<String> {
+        let is_bound_by_role = || match grant {
+            Some(grant) => grant.permissions.binds_client_id(),
+            None => (self.acls.as_ref()).is_some_and(|it| it.binds_client_id(client)),
+        };
+        let is_bound = self.registry.binds_client_ids(&client.tenant) || is_bound_by_role();
+        is_bound.then(|| first_level(client))
+    }
+
+    /// Why a binding forbids the client's id; `None` if no binding does.
+    pub fn why_id_is_foreign(
+        &self,
+        client: &ClientInfo,
+        grant: Option<&Grant>,
+    ) -> Option<&'static str> {
+        let own = self.bound_id(client, grant)?;
+        (client.client.as_str().split('/').next() != Some(own.as_str())).then_some(NOT_BOUND)
+    }
 }
 
 /// Refuses a client whose id is bound to its user name, and is another one.
@@ -29,24 +63,28 @@ pub(super) fn judge_id(
     client: &ClientInfo,
     grant: Option<&Grant>,
 ) -> Result<(), Refused> {
-    let is_bound_by_role = || match grant {
-        Some(grant) => grant.permissions.binds_client_id(),
-        None => (services.acls.as_ref()).is_some_and(|it| it.binds_client_id(client)),
-    };
-    if has_own_id(client)
-        || !(services.registry.binds_client_ids(&client.tenant) || is_bound_by_role())
-    {
+    let Some(why) = services.why_id_is_foreign(client, grant) else {
         return Ok(());
-    }
+    };
     let reason = ReasonCode::CLIENT_IDENTIFIER_NOT_VALID;
-    Err(Refused::new(
-        reason,
-        EventKind::IdentifierRejected,
-        NOT_BOUND,
-    ))
+    Err(Refused::new(reason, EventKind::IdentifierRejected, why))
 }
 
 impl Client<'_, Connecting> {
+    /// Puts an id that the broker has made up below the name of a bound user. Otherwise each user that learns the id could use it.
+    pub(super) fn bind_assigned_id(&mut self, client: &mut ClientInfo, grant: Option<&Grant>) {
+        let edge = &self.cx.edge;
+        if self.state.is_id_assigned
+            && !edge.habits(self.connection.listener).user_as_client_id
+            && grant.is_none_or(|it| it.client_id.is_none())
+            && let Some(own) = edge.services.bound_id(client, grant)
+            && let Ok(id) = ClientId::new(&format!("{own}/{}", client.client.as_str()))
+        {
+            self.state.client_id = id.clone();
+            client.client = id;
+        }
+    }
+
     /// Applies `MaxUserConnections`, and goes on to check the will.
     pub(super) fn count_user(&mut self) -> Result<(), Ending> {
         let services = &self.cx.edge.services;

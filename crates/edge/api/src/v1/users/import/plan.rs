@@ -33,7 +33,7 @@ const THIRD_PASSWORD: &str = "these users have two valid passwords already: the 
 const NOTHING_TO_KEEP: &str = "these users get no new password, and have no old one that is still valid; to make an ended \
      password work again, import it";
 
-const SLASH_WITH_BINDING: &str = "these names contain a slash, so a user with the name before the slash may use their client ids";
+const SLASH_WITH_BINDING: &str = "the client ids of these users are bound to their names, and must have %2F for each slash of the name and %25 for each percent sign";
 
 const SECRET_AS_PASSWORD: &str = "these passwords look like generated secrets, but an imported password gets the slow hash; \
      an export with hashes keeps the fast one";
@@ -275,7 +275,7 @@ impl Plan {
             }
         }
         let name = &change.target.name;
-        if change.before.is_none() && name.contains('/') && around.bindings.binds(user) {
+        if change.before.is_none() && name.contains(['/', '%']) && around.bindings.binds(user) {
             warn(SLASH_WITH_BINDING);
         }
         if roles::placeholder_warning_of(item).is_some() {
