@@ -12,6 +12,7 @@ pub struct AuthTest {
     pub user_name: Option<String>,
     /// The password or the token.
     pub password: Option<String>,
+    /// Default: the id that the credentials or a binding demand, or else `auth-test`.
     pub client_id: Option<String>,
     /// The host name that a TLS client asks for.
     pub host: Option<String>,
@@ -31,10 +32,13 @@ pub struct AuthTestReport {
     /// In the order of the chain.
     pub methods: Vec<MethodAnswer>,
     pub accepted: bool,
+    /// Present if a method accepts the credentials, but the broker refuses the client id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
     /// Null unless the client is accepted, like the following members.
     pub tenant: Option<String>,
     pub user: Option<String>,
-    /// The only client id that the credentials allow.
+    /// The only client id that the credentials allow. Also set if the client is refused for its id.
     pub client_id: Option<String>,
     /// When the credentials expire, in seconds since 1970.
     pub expires_at: Option<u64>,

@@ -50,7 +50,7 @@ struct Test {
     /// The client sends no password
     #[arg(long, conflicts_with = "password_file")]
     no_password: bool,
-    /// The client id [default: auth-test]
+    /// The client id [default: the id that the credentials or a binding demand, or else auth-test]
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
     /// The port of the listener [default: the first listener]
@@ -98,6 +98,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         let lines = columns!(|it: AuthTestReport|
             "listener" => it.listener,
             "accepted" => it.accepted,
+            "refusal" => it.refusal,
             "tenant" => it.tenant,
             "user" => it.user,
             "only client id" => it.client_id,

@@ -44,7 +44,7 @@ pub(crate) fn tester(
             for_tenant::check(&test, listener, own)?;
         }
         let request = request(&test, listener, &client_id)?;
-        let asked = Asked::of(&test, listener.habits)?;
+        let asked = Asked::of(&test, listener.habits, client_id)?;
         let attempt = chain.attempt(
             request,
             UserProperties::new(),
@@ -58,9 +58,7 @@ pub(crate) fn tester(
             Some(own) => return Err(for_tenant::not_own(own)),
         };
         let services = services.clone();
-        Ok(Box::pin(report(
-            name, attempt, services, asked, client_id, only,
-        )))
+        Ok(Box::pin(report(name, attempt, services, asked, only)))
     })
 }
 
@@ -69,10 +67,13 @@ struct Asked {
     topic: Option<Topic>,
     filter: Option<TopicFilter>,
     habits: Habits,
+    client_id: ClientId,
+    /// Whether the admin has named the client id.
+    is_id_given: bool,
 }
 
 impl Asked {
-    fn of(test: &AuthTest, habits: Habits) -> Result<Self, String> {
+    fn of(test: &AuthTest, habits: Habits, client_id: ClientId) -> Result<Self, String> {
         let topic = test.publish.as_deref().map(|it| Topic::new(it.into()));
         let filter = test
             .subscribe
@@ -86,7 +87,48 @@ impl Asked {
                 .transpose()
                 .map_err(|error| format!("subscribe: {error}"))?,
             habits,
+            client_id,
+            is_id_given: test.client_id.is_some(),
         })
+    }
+
+    /// The client that the credentials make, or why the broker would refuse its id. A trial without an id takes one that
+    /// the credentials and the bindings allow.
+    fn identify(
+        &self,
+        services: &Services,
+        granted: &Granted,
+        grant: Option<&Grant>,
+    ) -> Result<Arc<ClientInfo>, &'static str> {
+        let mut client = ClientInfo {
+            tenant: granted.tenant.clone(),
+            user: granted.user.clone(),
+            client: self.client_id.clone(),
+            peer: Some((Ipv4Addr::LOCALHOST, 0).into()),
+            protocol: Protocol::V5,
+        };
+        let named = if self.habits.user_as_client_id {
+            (granted.user.as_deref()).and_then(|user| ClientId::new(user).ok())
+        } else if self.is_id_given {
+            Some(self.client_id.clone())
+        } else {
+            grant.and_then(|it| it.client_id.clone())
+        };
+        if let Some(id) = named {
+            if !services.accepts_client_id(granted, grant, &id) {
+                return Err("the user may not use this client identifier");
+            }
+            client.client = id;
+        } else if let Some(own) = services.bound_id(&client, grant)
+            && let Ok(id) =
+                ClientId::new(&own).or_else(|_| ClientId::new(&format!("{own}/{CLIENT_ID}")))
+        {
+            client.client = id;
+        }
+        match services.why_id_is_foreign(&client, grant) {
+            Some(why) => Err(why),
+            None => Ok(Arc::new(client)),
+        }
     }
 }
 
@@ -190,23 +232,15 @@ async fn report(
     attempt: Attempt,
     services: Arc<Services>,
     asked: Asked,
-    client: ClientId,
     only: Option<TenantName>,
 ) -> AuthTestReport {
     let (methods, granted, mut grant) = outcome(attempt, only).await;
+    let client = granted.map(|it| asked.identify(&services, &it, grant.as_ref()));
+    let refusal = client.as_ref().and_then(|it| it.as_ref().err().copied());
+    let client = client.and_then(Result::ok);
     let only_id = grant.as_ref().and_then(|grant| grant.client_id.clone());
-    let expires = grant
-        .as_ref()
+    let expires = (grant.as_ref().filter(|_| client.is_some()))
         .and_then(|grant| grant.expires?.duration_since(UNIX_EPOCH).ok());
-    let client = granted.map(|granted| {
-        Arc::new(ClientInfo {
-            tenant: granted.tenant,
-            user: granted.user,
-            client: only_id.clone().unwrap_or(client),
-            peer: Some((Ipv4Addr::LOCALHOST, 0).into()),
-            protocol: Protocol::V5,
-        })
-    });
     let (qos, retain) = (Qos::AtMostOnce, false);
     let (topic, filter) = (
         asked.topic.as_ref().map(Topic::as_str),
@@ -238,6 +272,7 @@ async fn report(
         listener,
         methods,
         accepted: client.is_some(),
+        refusal: refusal.map(str::to_owned),
         tenant: client.as_ref().map(|client| client.tenant.to_string()),
         user: client
             .as_ref()

@@ -234,6 +234,20 @@ fn a_role_binds_client_ids_and_a_rule_with_the_id_gets_a_warning_without_a_bindi
     assert_eq!(broker.refuse(&pump("pump-8")), ID_NOT_VALID);
     broker.connect(&pump("pump-7/second")).ping();
     own.ping();
+    for (flags, code) in [
+        ("--client-id pump-8", 1),
+        ("--client-id pump-7/second", 0),
+        ("--publish up/pump-7", 0),
+    ] {
+        let test = format!("auth test --user acme/pump-7 {flags}");
+        let tested = api.cli(&Vec::from_iter(test.split(' ')), secret.trim_end());
+        let names_binding = tested.stdout.contains("BindClientIds");
+        assert_eq!(
+            (tested.code, names_binding),
+            (code, code == 1),
+            "{tested:?}"
+        );
+    }
 
     let add = "user add --user acme/valve --generate-secret --subscribe down/%c";
     assert!(warns(add));
