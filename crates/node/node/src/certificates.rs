@@ -103,6 +103,8 @@ struct Watched {
     revoked: Arc<Revoked>,
     validities: Vec<Lifetime>,
     stamps: Vec<Option<Stamp>>,
+    /// The file because of which the latest reload has failed.
+    unusable: Option<PathBuf>,
 }
 
 /// The files of all listeners, before [`Certificates::watch`] starts to watch them.
@@ -132,6 +134,7 @@ impl Certificates {
             revoked,
             validities: validities(files),
             stamps,
+            unusable: None,
         });
         Ok(tls)
     }
@@ -156,11 +159,13 @@ impl Certificates {
             meters.counter(meter.label("outcome", outcome))
         };
         let (taken, failed) = (counter("taken"), counter("failed"));
-        let mut reporter = Reporter::new(meters.clone(), slot, config);
+        let mut reporter = Reporter::new(meters.clone(), slot.clone(), config);
         let mut report = move |watched: &[Watched]| {
             let lists = watched.iter().flat_map(|it| &it.lists);
             let reloaded = watched.iter().flat_map(|it| &it.validities);
             reporter.look(lists, reloaded, &fixed, SystemTime::now());
+            let paths = watched.iter().filter_map(|it| it.unusable.as_ref());
+            slot.set_failed_reloads(paths.map(|path| path.display().to_string()).collect());
         };
         report(&self.watched);
         let mut watched = self.watched;
@@ -195,10 +200,14 @@ impl Watched {
             Ok((lists, revoked)) => {
                 (self.lists, self.revoked) = (lists, revoked);
                 self.validities = validities(&self.files);
+                self.unusable = None;
                 taken.add(1);
                 tracing::info!(%path, "certificates reloaded");
             }
             Err(error) => {
+                let (CertificateError::Io { path, .. } | CertificateError::Tls { path, .. }) =
+                    &error;
+                self.unusable = Some(path.clone());
                 failed.add(1);
                 tracing::error!(%error, "could not reload certificates; the previous ones stay in \
                                          use");

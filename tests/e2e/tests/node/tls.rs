@@ -10,7 +10,7 @@ use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::client::{PATIENCE, Transport};
 use bifrust_e2e::secure::{Options, Secure};
 use bifrust_e2e::websocket::WebSocket;
-use bifrust_e2e::{Broker, Carrier, Client, Connect, Publish, VERSIONS, Version};
+use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Publish, VERSIONS, Version};
 use tempfile::TempDir;
 
 /// A broker with one listener per TLS transport, each with these options.
@@ -233,11 +233,21 @@ fn changed_certificates_are_taken_and_broken_ones_are_not() {
             .log()
             .contains("could not reload certificates; the previous ones stay in use")
     );
+    let warns = || {
+        let status = Api::of(broker).cli(&["status", "--check"], "");
+        (status.code == 0).then(|| {
+            status
+                .stdout
+                .contains("the previous certificates stay in use")
+        })
+    };
+    wait_until("the health warns", || warns() == Some(true));
     let second = Authority::of_servers().of_localhost();
     second.write(secured.folder.path(), "server");
     wait_until("the new certificate is shown", || {
         secured.shown("localhost") != first
     });
+    wait_until("the warning ends", || warns() == Some(false));
     assert_eq!(secured.shown("localhost"), second.identity().0[0].to_vec());
     kept.ping();
 }

@@ -148,6 +148,7 @@ impl Noticer {
             self.next_count_at = Some(at + COUNT_OBJECTS_EVERY);
         }
         let files = watch.slot.certificates();
+        let failed_reloads = watch.slot.failed_reloads().into_iter();
         let busy = logins::refused(&watch.meters).remove(logins::BUSY);
         let backup = watch.slot.last_backup();
         let finished = backup.and_then(|it| humantime::parse_rfc3339(&it.finished_at).ok());
@@ -155,6 +156,7 @@ impl Noticer {
         self.own = Notices {
             expired_of_listeners: notices::expired(&files, true, now),
             expired_of_others: notices::expired(&files, false, now),
+            failed_reloads: failed_reloads.take(notices::FILES_MAX).collect(),
             busy_logins: self.busy.update(at, busy.unwrap_or(0)),
             slow_logins: self.slow.update(at, logins::slow(&watch.meters)),
             last_backup: finished.map(|since| since.as_secs()),

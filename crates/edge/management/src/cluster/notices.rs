@@ -1,4 +1,4 @@
-//! What only one node can notice, although devices or operators suffer from it: expired certificates, logins that wait or
+//! What only one node can notice, although devices or operators suffer from it: expired or unusable certificates, logins that wait or
 //! are refused, and the time of the last backup.
 //!
 //! Each node publishes its notices in the landscape, so the health asks no node. Nodes of version 0.3.0 pass that row on
@@ -16,8 +16,8 @@ const LOGINS_WITHIN: Duration = Duration::from_secs(60);
 /// Fewer slow or refused logins within that time are no notice. A few occur at each restart or election.
 const LOGINS_MIN: u64 = 5;
 
-/// Maximum number of expired files that a node publishes.
-const FILES_MAX: usize = 5;
+/// Maximum number of files in one list that a node publishes.
+pub(crate) const FILES_MAX: usize = 5;
 
 /// The certificate that limits the use of a file in a node's config.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub(crate) struct Notices {
     pub(crate) expired_of_listeners: Vec<String>,
     /// The other files with an expired certificate.
     pub(crate) expired_of_others: Vec<String>,
+    /// The changed files of certificates, keys and revocation lists that the node cannot use.
+    pub(crate) failed_reloads: Vec<String>,
     /// Number of logins that were refused as busy within [`LOGINS_WITHIN`].
     pub(crate) busy_logins: u64,
     /// Number of slow logins within that time.

@@ -1,5 +1,6 @@
 //! What the running node reports about its cluster, and lets operations do to it.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,6 +55,7 @@ struct Inner {
     stuck_replicas: Mutex<StuckReplicas>,
     running_copies: Mutex<Vec<RunningCopy>>,
     certificates: Mutex<Vec<FileCertificate>>,
+    failed_reloads: Mutex<BTreeSet<String>>,
     last_backup: Mutex<Option<LastBackup>>,
     findings: Mutex<Findings>,
     share: OnceLock<Box<ShareData>>,
@@ -161,6 +163,16 @@ impl ClusterSlot {
     pub(crate) fn certificates(&self) -> Vec<FileCertificate> {
         let certificates = self.0.certificates.lock();
         certificates.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Sets the paths of the changed certificate files that this node cannot use.
+    pub fn set_failed_reloads(&self, paths: BTreeSet<String>) {
+        *(self.0.failed_reloads.lock()).unwrap_or_else(PoisonError::into_inner) = paths;
+    }
+
+    pub(crate) fn failed_reloads(&self) -> BTreeSet<String> {
+        let paths = self.0.failed_reloads.lock();
+        paths.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn set_last_backup(&self, backup: LastBackup) {

@@ -32,6 +32,13 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
         );
         causes.push(Kind::ExpiredCertificate.warning(message));
     }
+    for (path, nodes) in files(all, |it| &it.failed_reloads) {
+        let message = format!(
+            "{path} on {} cannot be used, so the previous certificates stay in use and a restart would fail; the log says why",
+            name(&nodes)
+        );
+        causes.push(Kind::FailedReload.warning(message));
+    }
     if all.expired_of_tenants > 0 {
         // No names, because a node that is cut off shows its health to keys that it cannot confirm.
         let message = format!(

@@ -348,11 +348,15 @@ fn only_the_expired_certificate_of_a_listener_changes_the_state() {
         "b",
         json!({"busy_logins": 7, "expired_of_others": ["ca.pem"]}),
     );
-    scene.notice("c", json!({"busy_logins": 30, "slow_logins": 9}));
+    scene.notice(
+        "c",
+        json!({"busy_logins": 30, "slow_logins": 9, "failed_reloads": ["tls.key"]}),
+    );
     scene.assert(
         Healthy,
         &[
             "a certificate in ca.pem on node b has expired, so peers may refuse it; renew the certificate",
+            "tls.key on node c cannot be used, so the previous certificates stay in use and a restart would fail; the log says why",
             "hosts or authorities of tenants have an expired certificate (2 in all); `bifrust dashboard` lists them",
             "nodes b and c refused 37 logins as busy in the last minute",
             "9 logins on node c waited at least 2 s in the last minute",
