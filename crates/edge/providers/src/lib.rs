@@ -43,7 +43,7 @@ pub use roles::{
     Decision, Held, ROLE_RULES_MAX, RoleChange, RoleRule, Roles, TenantRoles, TopicRole,
     quote_rule_word,
 };
-pub use rules::{AccessRule, AccessRuleError, placeholder_warning};
+pub use rules::{AccessRule, AccessRuleError, has_client_id, placeholder_warning};
 pub use scram::{ScramVerifier, VerifierError};
 pub use settings::ConfigSettings;
 pub use user_file::{

@@ -4,6 +4,12 @@
 //! codes of a list in order, and a search follows the topic through them.
 
 mod placeholders;
+
+/// Whether a rule has the placeholder `%c`.
+pub fn has_client_id<'a>(mut rules: impl Iterator<Item = &'a String>) -> bool {
+    rules.any(|rule| rule.split("%%").any(|part| part.contains("%c")))
+}
+
 #[cfg(test)]
 pub(crate) mod reference;
 mod search;

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use crate::acl::Acl;
-use crate::rules::{AccessRule, placeholder_warning};
+use crate::rules::{AccessRule, has_client_id, placeholder_warning};
 use crate::scram::ScramVerifier;
 use crate::{decode_text, explain_lookalike};
 
@@ -43,6 +43,10 @@ pub const ANY_PASSWORD: &str = "any";
 const FILE_BYTES_MAX: u64 = 512 << 20;
 /// Maximum length of a user name in bytes, as in CONNECT.
 const NAME_BYTES_MAX: usize = u16::MAX as usize;
+
+/// The file does not show the bindings. With a binding, `%u` serves in place of `%c`, so the advice is right in both cases.
+const UNBOUND: &str = "a rule has %c, but unless the tenant binds client ids to user names, a client can choose the id of \
+     another device and use its topics; write %u";
 
 const HEADER: &str = "\
 # Users of BifRust. Changes take effect within a second, without a restart.
@@ -123,7 +127,7 @@ pub struct UserFileContent {
     /// All users, in the order of the file.
     pub users: Vec<User>,
     /// A warning that the last user may have lost its rules, if the file has no end line, or about the first user
-    /// with a placeholder of EMQX in its rules.
+    /// with a placeholder of EMQX in its rules, and the first with `%c`.
     pub warning: Option<String>,
 }
 
@@ -296,7 +300,7 @@ impl UserFile {
         })?;
         let mut seen = hashbrown::HashSet::new();
         let mut users = Vec::with_capacity(body.user.len());
-        let mut foreign = None;
+        let (mut foreign, mut unbound) = (None, None);
         let last = body.user.last().map_or(0, |user| user.span().start);
         for user in body.user {
             // Lines are counted only for invalid users, because it is slow.
@@ -308,8 +312,11 @@ impl UserFile {
                 let message = format!("user {}/{} is listed twice", user.tenant, user.name);
                 return Err(invalid(message));
             }
+            let lists = [&user.publish, &user.subscribe, &user.acl];
+            if unbound.is_none() && has_client_id(lists.into_iter().flatten().flatten()) {
+                unbound = Some(invalid(UNBOUND.to_owned()).to_string());
+            }
             if foreign.is_none() {
-                let lists = [&user.publish, &user.subscribe, &user.acl];
                 let rules = lists.into_iter().flatten().flatten().map(String::as_str);
                 foreign = placeholder_warning(rules).map(|told| invalid(told).to_string());
             }
@@ -318,7 +325,7 @@ impl UserFile {
         let has_end = text.get(last..).is_some_and(ending::is_in);
         let warning = users.last().filter(|_| !has_end).and_then(without_rules);
         let warning = warning.map(|told| self.invalid(line_of(text, last), told).to_string());
-        let warning = (warning.into_iter().chain(foreign))
+        let warning = (warning.into_iter().chain(foreign).chain(unbound))
             .reduce(|one, other| format!("{one}. Also, {other}"));
         Ok(UserFileContent { users, warning })
     }

@@ -1,7 +1,10 @@
 //! Warns of rules with `%c` whose clients may choose any id, and so may pose as another device.
 
 use bifrust_model::TenantName;
-use bifrust_registry::{Item, Registry, User};
+use bifrust_objects::stored_fields;
+use bifrust_providers::has_client_id;
+use bifrust_registry::{Item, Kind, Registry, User};
+use serde::Deserialize;
 
 use super::policy::{RoleTexts, stored_roles};
 
@@ -16,8 +19,15 @@ pub struct Bindings {
     roles: Vec<String>,
 }
 
-fn has_client_id<'a>(mut rules: impl Iterator<Item = &'a String>) -> bool {
-    rules.any(|rule| rule.split("%%").any(|part| part.contains("%c")))
+/// The fields of a role or an authority that have rules or bind ids.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ObjectTexts {
+    rules: Option<Vec<String>>,
+    publish: Option<Vec<String>>,
+    subscribe: Option<Vec<String>>,
+    roles: Option<Vec<String>>,
+    bind_client_id: Option<bool>,
 }
 
 impl Bindings {
@@ -49,12 +59,11 @@ impl Bindings {
 
     /// Whether the client ids of this user are bound.
     pub fn binds(&self, user: &User) -> bool {
-        self.binds_all
-            || user
-                .roles
-                .iter()
-                .flatten()
-                .any(|it| self.roles.contains(it))
+        self.binds_with(user.roles.as_deref())
+    }
+
+    fn binds_with(&self, roles: Option<&[String]>) -> bool {
+        self.binds_all || (roles.unwrap_or_default().iter()).any(|it| self.roles.contains(it))
     }
 
     /// The warning about a user's own rules.
@@ -62,17 +71,44 @@ impl Bindings {
         (!self.binds(user) && Self::are_needed_by(user)).then_some(UNBOUND)
     }
 
-    /// The warning about the rules of a user or a role. Other items have none.
+    /// The warning about the rules of a user, a role or an authority. Other items have none.
     pub fn warning_for(&self, item: &Item) -> Option<&'static str> {
         if let Item::User(user) = item {
             return self.warning_for_user(user);
         }
-        let role = RoleTexts::of(item);
-        let rules = role
-            .rules
-            .iter()
-            .chain(&role.publish)
-            .chain(&role.subscribe);
-        (!self.binds_all && !role.bind_client_id && has_client_id(rules)).then_some(UNBOUND)
+        let object =
+            (item.object()).filter(|it| matches!(it.kind, Kind::Role | Kind::Authority))?;
+        let texts: ObjectTexts = serde_json::from_value(stored_fields(object).into()).ok()?;
+        let is_bound =
+            texts.bind_client_id == Some(true) || self.binds_with(texts.roles.as_deref());
+        let lists = [&texts.rules, &texts.publish, &texts.subscribe];
+        (!is_bound && has_client_id(lists.into_iter().flatten().flatten())).then_some(UNBOUND)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_registry::Object;
+
+    use super::*;
+
+    #[test]
+    fn an_authority_with_the_client_id_in_a_rule_gets_a_warning_unless_something_binds_it() {
+        for (json, binds_all, warns) in [
+            (r#"{"publish":["up/%c"]}"#, false, true),
+            (r#"{"subscribe":["%c"],"roles":["loose"]}"#, false, true),
+            (r#"{"subscribe":["%c"],"roles":["bound"]}"#, false, false),
+            (r#"{"publish":["%c"],"bind_client_id":true}"#, false, false),
+            (r#"{"publish":["up/%c"]}"#, true, false),
+            (r#"{"publish":["up/%u"]}"#, false, false),
+        ] {
+            let roles = vec!["bound".to_owned()];
+            let bindings = Bindings { binds_all, roles };
+            let authority = Item::Object(Object {
+                kind: Kind::Authority,
+                json: json.into(),
+            });
+            assert_eq!(bindings.warning_for(&authority).is_some(), warns, "{json}");
+        }
     }
 }

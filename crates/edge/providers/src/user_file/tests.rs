@@ -11,7 +11,7 @@ fn user(tenant: &str, name: &str) -> User {
         scram: None,
         acl: None,
         publish: None,
-        subscribe: Some(vec!["a/%c/#".to_owned()]),
+        subscribe: Some(vec!["a/%u/#".to_owned()]),
     }
 }
 
@@ -162,6 +162,22 @@ fn what_people_do_to_a_file_by_hand_leaves_it_whole() {
     // The command writes a new end line after all users.
     file.put(user("t", "c")).unwrap();
     assert_eq!(file.load().unwrap().unwrap().warning, None);
+}
+
+#[test]
+fn a_rule_with_the_client_id_gets_a_warning() {
+    for (rule, warns) in [("a/%c", true), ("a/%%c", false), ("a/%u", false)] {
+        let (_folder, file) = file();
+        let mut ruled = user("t", "a");
+        ruled.publish = Some(vec![rule.to_owned()]);
+        file.put(ruled).unwrap();
+        let warning = file.load().unwrap().unwrap().warning;
+        assert_eq!(
+            warning.is_some_and(|it| it.contains("a rule has %c")),
+            warns,
+            "{rule}"
+        );
+    }
 }
 
 #[test]

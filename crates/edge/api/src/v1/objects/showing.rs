@@ -155,10 +155,7 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         denied: registry.denies_unnamed_direction(tenant),
     });
     let placeholders = placeholder_warning_in(&fields);
-    let unbound = (tenant
-        .as_ref()
-        .filter(|_| kind == Kind::Role && object.json.contains("%c")))
-    .and_then(|it| {
+    let unbound = (tenant.as_ref().filter(|_| object.json.contains("%c"))).and_then(|it| {
         Bindings::of(registry, it).warning_for(&bifrust_registry::Item::Object(object.clone()))
     });
     let owned = tenant.map(|it| broker.objects.of(&it));

@@ -56,7 +56,18 @@ pub(super) fn of_registry(
 }
 
 pub(super) fn of_file(registry: &Registry, found: FileUser) -> User {
+    let rules = bifrust_registry::User {
+        publish: found.user.publish.clone(),
+        subscribe: found.user.subscribe.clone(),
+        acl: found.user.acl.clone(),
+        ..bifrust_registry::User::default()
+    };
+    let needs_binding = TenantName::new(&found.user.tenant)
+        .ok()
+        .filter(|_| Bindings::are_needed_by(&rules));
+    let unbound = needs_binding.and_then(|it| Bindings::of(registry, &it).warning_for_user(&rules));
     let user = User {
+        warning: unbound.map(str::to_owned),
         differs_between_nodes: found.has_other_rules || found.lacking > 0,
         ..found.user.into()
     };
