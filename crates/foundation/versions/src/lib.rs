@@ -84,7 +84,6 @@ features! {
         SESSION_EXTENSIONS: "An operator can raise the expiry of a session without a connection.",
         USER_SECRETS: "Users with a generated secret or a previous password.",
         CLIENT_BINDING: "Client ids can be bound to user names, a user's connections can be limited, and users without rules can be denied everything.",
-        PASSWORD_PROOFS: "Nodes share the proofs of verified passwords.",
         REBALANCE: "A node passes some of its clients on to other nodes.",
     }
 }
