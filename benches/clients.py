@@ -102,8 +102,8 @@ class Loop:
     ) -> list["Client"]:
         """Connects clients, and calls `then` when one has subscribed. A refused client tries again.
 
-        `backoff` has the first and the longest pause before that, in seconds. With it, clients try as devices do: for as
-        long as some get in. Their failed attempts then count in `repeated` instead of `disconnects`.
+        `backoff` has the first and the longest pause before that, in seconds. With it, clients try as devices do:
+        for as long as some get in. Their failed attempts then count in `repeated` instead of `disconnects`.
         """
         ready: dict[int, Client] = {}
         opening: dict[int, Client] = {}

@@ -45,6 +45,7 @@ describe("the lines for a new user", () => {
     const line = (rule) => snippets({ name: "pump", publish: [rule] }, password, listener, "b.test");
     assert.match(line("up/%u").mosquitto_pub, / -i pump\/first-client .* -t up\/pump /);
     assert.match(line("up/%c").mosquitto_pub, / -i pump .* -t up\/pump /);
+    assert.match(snippets({ name: "a/b" }, password, listener, "b.test").mosquitto_pub, /a%2Fb\/first-client/);
   });
 
   it("trust the system for any other CA", () => {

@@ -20,8 +20,10 @@ const quoted = (text) => JSON.stringify(text);
  * first rule has `%c`, which matches no id with a slash.
  * @param {Schemas["User"]} user
  */
-export const clientIdOf = (user) =>
-  user.publish?.[0]?.replaceAll("%%", "").includes("%c") ? user.name : `${user.name}/first-client`;
+export function clientIdOf(user) {
+  const own = user.name.replaceAll("%", "%25").replaceAll("/", "%2F");
+  return user.publish?.[0]?.replaceAll("%%", "").includes("%c") ? own : `${own}/first-client`;
+}
 
 /**
  * A topic that the user's first rule allows.

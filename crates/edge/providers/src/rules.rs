@@ -4,12 +4,6 @@
 //! codes of a list in order, and a search follows the topic through them.
 
 mod placeholders;
-
-/// Whether a rule has the placeholder `%c`.
-pub fn has_client_id<'a>(mut rules: impl Iterator<Item = &'a String>) -> bool {
-    rules.any(|rule| rule.split("%%").any(|part| part.contains("%c")))
-}
-
 #[cfg(test)]
 pub(crate) mod reference;
 mod search;
@@ -36,6 +30,11 @@ const ALL: u8 = 0xFA;
 const CLIENT_ID: u8 = 0xFB;
 /// `%u`.
 const USER: u8 = 0xFC;
+
+/// Whether a rule has the placeholder `%c`.
+pub fn has_client_id<'a>(mut rules: impl Iterator<Item = &'a String>) -> bool {
+    rules.any(|rule| rule.split("%%").any(|part| part.contains("%c")))
+}
 
 /// Whether the action has no list of rules although the other direction has one.
 pub(crate) fn is_unnamed(

@@ -103,6 +103,9 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
             user.password = old.password; // a new hash of the same password would close the user's connections
         }
     })?;
+    if bifrust_providers::has_client_id(add.publish.iter().chain(&add.subscribe)) {
+        warn(file.load()?.as_ref());
+    }
     if is_created {
         eprintln!("created {}", file.path().display()); // shows a mistyped path
     }

@@ -71,7 +71,7 @@ async function connectLines(saved, password) {
   const all = snippets(user, password, listener, listener.host ?? location.hostname);
   return [
     muted("Each line publishes one message. Behind a load balancer, use the host and the port of the balancer."),
-    clientIdOf(user) === user.name &&
+    !clientIdOf(user).includes("/") &&
       note(
         "warning",
         "The lines use the client id ",
