@@ -75,7 +75,7 @@ async function connectLines(saved, password) {
       note(
         "warning",
         "The lines use the client id ",
-        name(user.name),
+        name(clientIdOf(user)),
         ", and end the session of a device with that id.",
       ),
     Object.entries(all).map(([title, text]) => copyable(title, text)),
