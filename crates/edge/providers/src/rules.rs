@@ -31,6 +31,11 @@ const CLIENT_ID: u8 = 0xFB;
 /// `%u`.
 const USER: u8 = 0xFC;
 
+/// Whether a rule has the placeholder `%c`.
+pub fn has_client_id<'a>(mut rules: impl Iterator<Item = &'a String>) -> bool {
+    rules.any(|rule| rule.split("%%").any(|part| part.contains("%c")))
+}
+
 /// Whether the action has no list of rules although the other direction has one.
 pub(crate) fn is_unnamed(
     publish: Option<&RuleSet>,
