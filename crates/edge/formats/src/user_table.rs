@@ -5,7 +5,7 @@
 //! users of the registry -> writing -> bytes
 //! ```
 //!
-//! This module performs no I/O and does not know which users exist. Its messages never quote a password or a hash.
+//! This module opens no file and does not know which users exist. Its messages never quote a password or a hash.
 
 mod columns;
 mod csv;
@@ -24,14 +24,14 @@ mod writing;
 mod tests;
 
 use std::collections::HashMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bifrust_model::DEFAULT_TENANT;
 
 pub use self::columns::LISTS;
 use self::columns::{Cells, Column};
 pub use self::hashes::HashOptions;
-pub use self::parts::Part;
+pub use self::parts::{Part, Parts, Source, split};
 pub use self::remarks::Remarks;
 pub use self::row::Row;
 pub use self::writing::{Format, SECRETS_HEAD, Writer, secret_line};
@@ -112,61 +112,124 @@ struct Collector<'a> {
     /// The number of users so far, with the invalid ones.
     count: usize,
     /// Set if the users go into parts instead of the table.
-    parts: Option<&'a mut Vec<Part>>,
+    stretches: Option<Vec<parts::Stretch>>,
 }
 
 /// Reads a file of either format.
 pub fn read(bytes: Vec<u8>, options: &HashOptions) -> Table {
-    collect(bytes, options, None)
+    let mut collector = Collector::new(options, None);
+    if let Some(text) = encoding::decode(bytes, collector.remarks())
+        && let Some((layout, start)) = Layout::of(&text, collector.remarks())
+    {
+        layout.read(Window::whole(&text), start, &mut collector);
+    }
+    collector.finish()
 }
 
-/// Checks a file of any size, and divides its users into files that a node accepts.
-pub fn split(bytes: Vec<u8>, options: &HashOptions) -> (Vec<Part>, Remarks) {
-    let mut parts = Vec::new();
-    let remarks = collect(bytes, options, Some(&mut parts)).remarks;
-    (parts, remarks)
+/// The format of a file, as its beginning shows it.
+enum Layout {
+    Csv(csv::Header),
+    Json { is_list: bool },
 }
 
-fn collect(bytes: Vec<u8>, options: &HashOptions, parts: Option<&mut Vec<Part>>) -> Table {
-    let mut collector = Collector {
-        table: Table {
-            rows: Vec::new(),
-            remarks: Remarks::default(),
-            namespace: None,
-        },
-        options,
-        lines: HashMap::new(),
-        count: 0,
-        parts,
-    };
-    if let Some(text) = encoding::decode(bytes, collector.remarks()) {
-        if json::is_json(&text) {
-            json::read(&text, &mut collector);
-        } else {
-            csv::read(&text, &mut collector);
+impl Layout {
+    /// Also returns the position behind which the users stand. `None` after an error.
+    fn of(text: &str, remarks: &mut Remarks) -> Option<(Self, usize)> {
+        if !json::is_json(text) {
+            let (header, start) = csv::header(text, remarks)?;
+            return Some((Self::Csv(header), start));
+        }
+        let list = text.trim_start().strip_prefix('[');
+        let (is_list, start) = (list.is_some(), text.len() - list.unwrap_or(text).len());
+        Some((Self::Json { is_list }, start))
+    }
+
+    /// Reads the users from `start` on. Returns the position at which the next window must begin, unless reading has ended.
+    fn read(
+        &self,
+        window: Window<'_>,
+        start: usize,
+        collector: &mut Collector<'_>,
+    ) -> Option<usize> {
+        match self {
+            Self::Csv(header) => csv::read(header, window, start, collector),
+            Self::Json { is_list } => json::read(*is_list, window, start, collector),
         }
     }
-    let mut table = collector.table;
-    if collector.lines.is_empty() && table.remarks.errors.is_empty() {
-        table.remarks.error(None, "the file has no users");
-    }
-    table
 }
 
-impl Collector<'_> {
+/// The text of a file, or a piece of that text which begins before a user.
+#[derive(Clone, Copy)]
+struct Window<'a> {
+    text: &'a str,
+    first_line: u64,
+    /// Whether the file ends with this text.
+    is_last: bool,
+}
+
+impl<'a> Window<'a> {
+    fn whole(text: &'a str) -> Self {
+        Self {
+            text,
+            first_line: 1,
+            is_last: true,
+        }
+    }
+
+    fn lines(&self) -> Lines<'a> {
+        Lines {
+            line: self.first_line,
+            ..Lines::new(self.text)
+        }
+    }
+
+    /// Whether a user that begins here is left to the next window, because this window may lack the user's end.
+    fn may_cut(&self, position: usize) -> bool {
+        !self.is_last && self.text.len().saturating_sub(position) < 2 * USER_BYTES_MAX
+    }
+}
+
+impl<'a> Collector<'a> {
+    fn new(options: &'a HashOptions, stretches: Option<Vec<parts::Stretch>>) -> Self {
+        Self {
+            table: Table {
+                rows: Vec::new(),
+                remarks: Remarks::default(),
+                namespace: None,
+            },
+            options,
+            lines: HashMap::new(),
+            count: 0,
+            stretches,
+        }
+    }
+
+    fn finish(self) -> Table {
+        let mut table = self.table;
+        if self.lines.is_empty() && table.remarks.errors.is_empty() {
+            table.remarks.error(None, "the file has no users");
+        }
+        table
+    }
+
     fn remarks(&mut self) -> &mut Remarks {
         &mut self.table.remarks
     }
 
-    /// Takes the cells of one user, or the reason why they cannot be read. Breaks if the reader should stop.
-    fn add(&mut self, line: u64, cells: Result<Cells, String>) -> ControlFlow<()> {
+    /// Takes the cells of one user, or the reason why they cannot be read. The user has these `bytes` of the window. Breaks
+    /// if the reader should stop.
+    fn add(
+        &mut self,
+        line: u64,
+        bytes: Range<usize>,
+        cells: Result<Cells, String>,
+    ) -> ControlFlow<()> {
         let cells = cells.and_then(|it| self.table.check_namespace(&it).map(|()| it));
         let remarks = &mut self.table.remarks;
         self.count += 1;
-        if let (Some(parts), Ok(cells)) = (&mut self.parts, &cells) {
-            parts::add(parts, line, cells);
-        }
-        if self.count > USERS_MAX && self.parts.is_none() {
+        if let Some(stretches) = &mut self.stretches {
+            parts::add(stretches, line, bytes);
+        } else if self.count > USERS_MAX {
             let why = format!(
                 "a file has at most {USERS_MAX} users; split it, or use `bifrust user import`"
             );
@@ -181,7 +244,9 @@ impl Collector<'_> {
                 }
                 None => {
                     self.lines.insert(row.name.clone(), line);
-                    self.table.rows.extend(self.parts.is_none().then_some(row));
+                    self.table
+                        .rows
+                        .extend(self.stretches.is_none().then_some(row));
                 }
             },
             Err(why) => remarks.error(Some(line), &why),

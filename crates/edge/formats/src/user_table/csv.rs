@@ -6,7 +6,7 @@ use csv::{Reader, ReaderBuilder, StringRecord};
 use serde_json::Value;
 
 use super::columns::{self, Cells, Column};
-use super::{Collector, Lines, TOO_LARGE, USER_BYTES_MAX, text_cell};
+use super::{Collector, Lines, Remarks, TOO_LARGE, USER_BYTES_MAX, Window, text_cell};
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 
@@ -20,16 +20,20 @@ const NO_HEADER: &str = "the file has no header: one of its first lines must nam
 struct Rows<'a> {
     reader: Reader<Take<&'a [u8]>>,
     lines: Lines<'a>,
+    /// The position in the text at which the reader begins.
+    start: usize,
 }
 
-struct Header {
+pub(super) struct Header {
+    separator: u8,
     line: u64,
     headings: StringRecord,
     /// For each cell, its column; `None` if the column is unknown.
     columns: Vec<Option<Column>>,
 }
 
-pub(super) fn read(text: &str, collector: &mut Collector<'_>) {
+/// Finds the header, and the position of the line break behind it. `None` after an error.
+pub(super) fn header(text: &str, remarks: &mut Remarks) -> Option<(Header, usize)> {
     // Excel reads a first line such as `sep=;`, so some programs write one.
     let declared = (text.trim_start_matches('"').strip_prefix("sep="))
         .and_then(|rest| rest.bytes().next().filter(u8::is_ascii));
@@ -37,54 +41,78 @@ pub(super) fn read(text: &str, collector: &mut Collector<'_>) {
         let found = declared
             .into_iter()
             .chain(SEPARATORS)
-            .filter_map(|separator| {
-                let mut rows = Rows::new(text, separator);
-                Some((Header::find(&mut rows, columns_min)?, rows))
-            });
+            .filter_map(|separator| Header::find(text, separator, columns_min));
         found.min_by_key(|(header, _)| header.line)
     };
     // A list of devices that get generated secrets needs only their names.
     let only_names = || find(1).filter(|(header, _)| header.columns.len() == 1);
-    let Some((header, mut rows)) = find(2).or_else(only_names) else {
-        return collector.remarks().error(None, NO_HEADER);
+    let Some((header, end)) = find(2).or_else(only_names) else {
+        remarks.error(None, NO_HEADER);
+        return None;
     };
     if let Err(why) = columns::check_unique(header.columns.iter().flatten().copied()) {
-        return collector.remarks().error(Some(header.line), &why);
+        remarks.error(Some(header.line), &why);
+        return None;
     }
     for (heading, column) in std::iter::zip(&header.headings, &header.columns) {
         if column.is_none() && !heading.trim().is_empty() {
-            columns::warn_of_unknown(heading.trim(), collector.remarks());
+            columns::warn_of_unknown(heading.trim(), remarks);
         }
     }
+    Some((
+        header,
+        text.get(..end)?.trim_end_matches(['\r', '\n']).len(),
+    ))
+}
+
+pub(super) fn read(
+    header: &Header,
+    window: Window<'_>,
+    start: usize,
+    collector: &mut Collector<'_>,
+) -> Option<usize> {
+    let mut rows = Rows::new(window, start, header.separator);
     let mut record = StringRecord::new();
-    while let Some((line, is_whole)) = rows.next(&mut record) {
+    while !window.may_cut(rows.position()) {
+        let (line, is_whole) = rows.next(&mut record)?;
         if !is_whole {
-            return collector.remarks().error(Some(line), TOO_LARGE);
+            collector.remarks().error(Some(line), TOO_LARGE);
+            return None;
         }
         // Files that were joined repeat their header.
         let is_skipped = record.iter().all(|cell| cell.trim().is_empty()) || header.is(&record);
-        if !is_skipped && collector.add(line, header.cells(&record)).is_break() {
-            return;
+        let bytes = rows.lines.position..rows.position();
+        if !is_skipped && collector.add(line, bytes, header.cells(&record)).is_break() {
+            return None;
         }
     }
+    Some(rows.position())
 }
 
 impl<'a> Rows<'a> {
-    fn new(text: &'a str, separator: u8) -> Self {
+    fn new(window: Window<'a>, start: usize, separator: u8) -> Self {
         let mut builder = ReaderBuilder::new();
         builder
             .delimiter(separator)
             .has_headers(false)
             .flexible(true);
+        let rest: &'a [u8] = &window.text.as_bytes()[start..];
         Self {
-            reader: builder.from_reader(text.as_bytes().take(0)),
-            lines: Lines::new(text),
+            reader: builder.from_reader(rest.take(0)),
+            lines: window.lines(),
+            start,
         }
+    }
+
+    /// The position in the text behind the rows that were read.
+    fn position(&self) -> usize {
+        let read = usize::try_from(self.reader.position().byte()).unwrap_or(usize::MAX);
+        self.start.saturating_add(read)
     }
 
     /// Reads the next row. Returns its line, and whether the row is within the limit of size.
     fn next(&mut self, record: &mut StringRecord) -> Option<(u64, bool)> {
-        let position = usize::try_from(self.reader.position().byte()).unwrap_or(usize::MAX);
+        let position = self.position();
         self.reader.get_mut().set_limit(USER_BYTES_MAX as u64);
         // The text is valid UTF-8, so only a row that the limit has cut off can be an error.
         let read = self.reader.read_record(record);
@@ -94,8 +122,9 @@ impl<'a> Rows<'a> {
 }
 
 impl Header {
-    /// Finds the first row that names the column of user names, and has this many known columns.
-    fn find(rows: &mut Rows<'_>, columns_min: usize) -> Option<Self> {
+    /// Finds the first row that names the column of user names, and has this many known columns. Also returns its end.
+    fn find(text: &str, separator: u8, columns_min: usize) -> Option<(Self, usize)> {
+        let mut rows = Rows::new(Window::whole(text), 0, separator);
         let mut headings = StringRecord::new();
         for _ in 0..TITLE_ROWS_MAX {
             let (line, _) = rows.next(&mut headings).filter(|(_, is_whole)| *is_whole)?;
@@ -103,11 +132,13 @@ impl Header {
             if columns.contains(&Some(Column::Name))
                 && columns.iter().flatten().count() >= columns_min
             {
-                return Some(Self {
+                let header = Self {
+                    separator,
                     line,
                     headings,
                     columns,
-                });
+                };
+                return Some((header, rows.position()));
             }
         }
         None

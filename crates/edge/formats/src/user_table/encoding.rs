@@ -47,6 +47,25 @@ pub(super) fn decode(mut bytes: Vec<u8>, remarks: &mut Remarks) -> Option<String
         .ok()
 }
 
+/// Where the text begins, if a file with these first four bytes may be UTF-8.
+pub(super) fn start_of_utf8(first: &[u8]) -> Option<u64> {
+    match first {
+        [0, ..] | [_, 0, ..] => None,
+        [0xEF, 0xBB, 0xBF, ..] => Some(3),
+        _ => (OTHER_FORMATS.iter().all(|it| !first.starts_with(it.0))).then_some(0),
+    }
+}
+
+/// The text of a piece of a file, without a character that goes on in the next piece; `None` if the piece is not UTF-8.
+pub(super) fn utf8(bytes: &[u8], ends_file: bool) -> Option<&str> {
+    match std::str::from_utf8(bytes) {
+        Err(error) if !ends_file && error.error_len().is_none() => {
+            std::str::from_utf8(&bytes[..error.valid_up_to()]).ok()
+        }
+        text => text.ok(),
+    }
+}
+
 /// Whether the bytes have an encoding with one byte per character. A file that also has characters of UTF-8 is damaged,
 /// and no encoding would read all its names correctly.
 fn is_legacy(bytes: &[u8]) -> bool {

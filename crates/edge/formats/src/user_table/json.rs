@@ -6,7 +6,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Map, Value};
 
 use super::columns::{self, Cells, Column};
-use super::{Collector, Lines, Remarks, TOO_LARGE, USER_BYTES_MAX};
+use super::{Collector, Remarks, TOO_LARGE, USER_BYTES_MAX, Window};
 
 const CUT_OFF: &str = "the file ends before its list of users does; restore the whole file";
 
@@ -17,54 +17,68 @@ pub(super) fn is_json(text: &str) -> bool {
     text.starts_with('{') || in_list.is_some_and(|it| it.starts_with(['{', '[', ']', '"']))
 }
 
-pub(super) fn read(text: &str, collector: &mut Collector<'_>) {
-    let mut lines = Lines::new(text);
-    let mut line_of = |rest: &str| lines.at(text.len() - rest.len());
-    let list = text.trim_start().strip_prefix('[');
-    let mut rest = list.unwrap_or(text).trim_start();
-    loop {
-        let line = line_of(rest);
-        match (list, rest.strip_prefix(']')) {
-            (None, _) if rest.is_empty() => return,
-            (Some(_), Some(behind)) => {
-                if !behind.trim_start().is_empty() {
-                    let why = "text follows the end of the list of users; remove it";
-                    let line = line_of(behind.trim_start());
-                    collector.remarks().error(Some(line), why);
-                }
-                return;
-            }
-            _ => {}
+pub(super) fn read(
+    is_list: bool,
+    window: Window<'_>,
+    start: usize,
+    collector: &mut Collector<'_>,
+) -> Option<usize> {
+    let mut lines = window.lines();
+    let position_of = |rest: &str| window.text.len() - rest.len();
+    let mut rest = window.text[start..].trim_start();
+    while !window.may_cut(position_of(rest)) {
+        let line = lines.at(position_of(rest));
+        if !is_list && rest.is_empty() {
+            return None;
         }
-        let (object, behind) = match split_value(rest) {
+        if is_list && let Some(behind) = rest.strip_prefix(']').map(str::trim_start) {
+            if !behind.is_empty() || !window.is_last {
+                let why = "text follows the end of the list of users; remove it";
+                let line = lines.at(position_of(behind));
+                collector.remarks().error(Some(line), why);
+            }
+            return None;
+        }
+        let (object, behind) = match split_value(rest, window.is_last) {
             Ok(parts) => parts,
             Err((lines_down, why)) => {
-                return collector.remarks().error(Some(line + lines_down), &why);
+                collector.remarks().error(Some(line + lines_down), &why);
+                return None;
             }
         };
         let cells = cells(object, collector.remarks());
-        if collector.add(line, cells).is_break() {
-            return;
+        let bytes = position_of(rest)..position_of(behind);
+        if collector.add(line, bytes, cells).is_break() {
+            return None;
         }
         rest = behind.trim_start();
         if let Some(behind) = rest.strip_prefix(',') {
             rest = behind.trim_start();
-        } else if list.is_some() && !rest.is_empty() && !rest.starts_with(']') {
+        } else if is_list && !rest.is_empty() && !rest.starts_with(']') {
             let why = "a comma or the end of the list must follow each user";
-            return collector.remarks().error(Some(line_of(rest)), why);
+            let line = lines.at(position_of(rest));
+            collector.remarks().error(Some(line), why);
+            return None;
         }
     }
+    Some(position_of(rest))
 }
 
 /// Splits a text behind its first value. An error has the number of lines that stand before the mistake.
-fn split_value(text: &str) -> Result<(&str, &str), (u64, String)> {
+fn split_value(text: &str, ends_file: bool) -> Result<(&str, &str), (u64, String)> {
     let mut values = Deserializer::from_str(text).into_iter::<IgnoredAny>();
     match values.next() {
         Some(Ok(_)) => Ok(text.split_at(values.byte_offset())),
         Some(Err(error)) if !error.is_eof() => {
             Err((error.line().saturating_sub(1) as u64, invalid(&error)))
         }
-        _ => Err((0, CUT_OFF.to_owned())),
+        _ if ends_file => Err((0, CUT_OFF.to_owned())),
+        _ => Err((
+            0,
+            crate::foreign_file::advice(text)
+                .unwrap_or(TOO_LARGE)
+                .to_owned(),
+        )),
     }
 }
 

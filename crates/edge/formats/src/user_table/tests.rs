@@ -375,14 +375,21 @@ fn content_of(row: Row) -> (String, Option<Password>, User) {
     (row.name, row.password, user)
 }
 
+fn parts_of(file: impl Into<Vec<u8>>) -> (Vec<Part>, Remarks) {
+    let options = serde_json::from_value(json!({"salt_position": "prefix"})).unwrap();
+    let file: Vec<u8> = file.into();
+    let (mut parts, remarks) = split(Box::new(std::io::Cursor::new(file)), &options).unwrap();
+    let read: Vec<_> = parts.read().map(Result::unwrap).collect();
+    (read, remarks)
+}
+
 #[test]
 fn the_parts_of_a_file_have_its_users_and_know_their_lines() {
     let file = format!(
         "Fleet\nuser_id;password;password_hash;salt;publish;enabled\n\n\
          '007;s3cret;;;\"a/b\nc/%u\";1\nkühler;;{HASH};{SALT};[];1\n\npump;;;;;1\n"
     );
-    let options = serde_json::from_value(json!({"salt_position": "prefix"})).unwrap();
-    let (parts, remarks) = split(file.clone().into_bytes(), &options);
+    let (parts, remarks) = parts_of(file.clone());
     assert_eq!((remarks.errors.len(), parts.len()), (0, 1));
     let (whole, of_part) = (with_prefix(file), with_prefix(parts[0].file.clone()));
     assert_eq!(of_part.remarks.errors, []);
@@ -402,7 +409,7 @@ fn the_parts_of_a_file_have_its_users_and_know_their_lines() {
 fn a_long_file_is_checked_as_a_whole_and_remarks_about_a_part_get_the_lines_of_the_file() {
     let names = Vec::from_iter((0..50_001).map(|number| format!("u{number}")));
     let file = format!("user_id\n{}\nu0\n", names.join("\n"));
-    let (parts, of_reader) = split(file.into_bytes(), &HashOptions::default());
+    let (parts, of_reader) = parts_of(file);
     let told = Vec::from_iter(of_reader.errors.iter().map(ToString::to_string));
     assert_eq!(
         told,
@@ -412,7 +419,7 @@ fn a_long_file_is_checked_as_a_whole_and_remarks_about_a_part_get_the_lines_of_t
     assert_eq!(with_prefix(parts[1].file.clone()).rows[0].name, "u50000");
 
     let (mut of_node, mut all) = (Remarks::default(), Remarks::default());
-    of_node.error(Some(1), "no such role");
+    of_node.error(Some(2), "no such role");
     let report = crate::types::UserImport {
         errors: of_node.errors,
         ..Default::default()
@@ -422,6 +429,76 @@ fn a_long_file_is_checked_as_a_whole_and_remarks_about_a_part_get_the_lines_of_t
     }
     assert_eq!((all.errors.len(), all.errors[0].line_count), (1, 2));
     assert_eq!(all.errors[0].lines, [2, 50_002]);
+}
+
+/// Users of about 20 KB each, which fill more than one window.
+fn large_users(user: impl Fn(usize, &str) -> String) -> Vec<String> {
+    let note = "€".repeat(7_000);
+    let count = parts::WINDOW_BYTES / note.len() + 20;
+    (0..count).map(|number| user(number, &note)).collect()
+}
+
+#[test]
+fn a_file_of_several_windows_has_the_same_users_in_its_parts() {
+    let rows = large_users(|number, note| format!("u{number};\"a\r\n{note}\";x\r\n")).concat();
+    let objects = large_users(|number, note| {
+        format!("{{\"user_id\": \"u{number}\",\n\"note\": \"{note}\"}}")
+    });
+    let files = [
+        format!("\u{feff}Fleet\r\nuser_id;note;password\r\n{rows}"),
+        format!("[\n{}\n]\n", objects.join(",\n")),
+        objects.join("\n"),
+    ];
+    for file in files {
+        let (parts, remarks) = parts_of(file.clone());
+        assert_eq!((remarks.errors, parts.len()), (Vec::new(), 2));
+        let mut found = Vec::new();
+        for part in &parts {
+            let table = with_prefix(part.file.clone());
+            assert_eq!(table.remarks.errors, []);
+            found.extend(
+                table
+                    .rows
+                    .into_iter()
+                    .map(|it| (part.original_line(it.line), it.name)),
+            );
+        }
+        let whole = with_prefix(file).rows.into_iter();
+        assert_eq!(found, Vec::from_iter(whole.map(|it| (it.line, it.name))));
+        assert_eq!(found.len(), objects.len());
+    }
+}
+
+#[test]
+fn parts_of_a_file_in_another_encoding_are_utf8() {
+    let (parts, remarks) = parts_of(b"user_id\nk\xFChler\n".to_vec());
+    assert_eq!((remarks.errors.len(), remarks.warnings.len()), (0, 1));
+    assert_eq!(parts[0].file, "user_id\nkühler\n".as_bytes());
+}
+
+#[test]
+fn a_part_that_has_changed_since_the_check_is_refused() {
+    use std::io::{self, Cursor, Read, Seek, SeekFrom};
+    use std::{cell::RefCell, rc::Rc};
+
+    struct Shared(Rc<RefCell<Cursor<Vec<u8>>>>);
+    impl Read for Shared {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.0.borrow_mut().read(buffer)
+        }
+    }
+    impl Seek for Shared {
+        fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+            self.0.borrow_mut().seek(to)
+        }
+    }
+
+    let file = Rc::new(RefCell::new(Cursor::new(b"user_id\na\n".to_vec())));
+    let (mut parts, _) = split(Box::new(Shared(file.clone())), &HashOptions::default()).unwrap();
+    assert!(parts.read().all(|it| it.is_ok()));
+    file.borrow_mut().get_mut()[8] = b'b';
+    let error = parts.read().find_map(Result::err).unwrap();
+    assert!(error.to_string().contains("has changed"));
 }
 
 #[test]

@@ -2,14 +2,15 @@
 
 mod secrets;
 
-use std::io::{IsTerminal as _, Read as _};
+use std::fs::File;
+use std::io::{Cursor, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bifrust_api::types::{UserImport, UserImportGrowth, UserImportState};
 use bifrust_formats::fields::Time;
-use bifrust_formats::user_table::{self, Part, Remarks, USERS_MAX};
+use bifrust_formats::user_table::{self, Part, Parts, Remarks, Source, USERS_MAX};
 use clap::Args;
 use hyper::{Method, StatusCode};
 use serde_json::json;
@@ -30,6 +31,8 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Number of requests for the progress in a row that may find the cluster unavailable.
 const TRIES: u32 = 20;
+
+const READ_AGAIN: &str = "cannot read the next part of the file";
 
 pub(crate) const IMPORT_HELP: &str = "Examples:
   bifrust user import users.csv --tenant acme --dry-run
@@ -109,17 +112,14 @@ pub(crate) fn import(
         let report = follow(client, &path, found, None)?;
         return conclude(output, &tenant, &report, arguments.cancel);
     };
-    let (parts, of_reader) = divide(
-        read(file).with_context(|| file.display().to_string())?,
-        arguments,
-    )?;
+    let (mut parts, of_reader) = divide(file, arguments)?;
     let import = Import {
         client,
         path,
         arguments,
     };
     // Only a dry run lists all mistakes of a file.
-    let checked = import.check(&parts, &of_reader)?;
+    let checked = import.check(&mut parts, &of_reader)?;
     for warning in &checked.warnings {
         eprintln!("warning: {}", printable(&warning.to_string()));
     }
@@ -151,23 +151,31 @@ pub(crate) fn import(
     conclude(
         output,
         &tenant,
-        &import.store(&parts, checked.users)?,
+        &import.store(&mut parts, checked.users)?,
         false,
     )
 }
 
 /// A file that a node accepts as a whole stays one part, so that its import goes on without this command.
-fn divide(bytes: Vec<u8>, arguments: &ImportArguments) -> anyhow::Result<(Vec<Part>, Remarks)> {
-    if bytes.len() <= FILE_BYTES_MAX && bytes.split(|byte| *byte == b'\n').count() <= USERS_MAX {
-        return Ok((vec![Part::whole(bytes)], Remarks::default()));
-    }
+fn divide(path: &Path, arguments: &ImportArguments) -> anyhow::Result<(Parts, Remarks)> {
+    let name = || path.display().to_string();
+    let (bytes, longer) = read(path).with_context(name)?;
+    let file: Box<dyn Source> = match longer {
+        Some(file) => Box::new(file),
+        None if bytes.len() <= FILE_BYTES_MAX
+            && bytes.split(|byte| *byte == b'\n').count() <= USERS_MAX =>
+        {
+            return Ok((Parts::whole(bytes), Remarks::default()));
+        }
+        None => Box::new(Cursor::new(bytes)),
+    };
     let options: user_table::HashOptions = serde_json::from_value(json!({
         "algorithm": arguments.algorithm,
         "salt_position": arguments.salt_position,
         "iterations": arguments.iterations,
     }))?;
     options.check().map_err(anyhow::Error::msg)?;
-    Ok(user_table::split(bytes, &options))
+    user_table::split(file, &options).with_context(name)
 }
 
 struct Import<'a> {
@@ -184,20 +192,21 @@ impl Import<'_> {
     }
 
     /// The dry run of all parts. It ends at the first part with a mistake.
-    fn check(&self, parts: &[Part], of_reader: &Remarks) -> anyhow::Result<UserImport> {
+    fn check(&self, parts: &mut Parts, of_reader: &Remarks) -> anyhow::Result<UserImport> {
         let (mut all, mut remarks) = (UserImport::default(), of_reader.clone());
         let mut growth = UserImportGrowth::default();
-        for part in parts {
+        for part in parts.read() {
             if !remarks.errors.is_empty() {
                 break;
             }
+            let part = part.context(READ_AGAIN)?;
             let earlier = match growth {
                 UserImportGrowth { users: 0, bytes: 0 } => String::new(),
                 UserImportGrowth { users, bytes } => {
                     format!("&earlier_users={users}&earlier_bytes={bytes}")
                 }
             };
-            let report = self.send(part, &format!("dry_run=true{earlier}"))?;
+            let report = self.send(&part, &format!("dry_run=true{earlier}"))?;
             // An older node would ignore the options, and revoke the old passwords at once.
             let has_new_options = self.arguments.changes_passwords();
             let Some(own) = report
@@ -209,7 +218,7 @@ impl Import<'_> {
                 );
             };
             (growth.users, growth.bytes) = (growth.users + own.users, growth.bytes + own.bytes);
-            remarks.add_of_part(part, &report, of_reader);
+            remarks.add_of_part(&part, &report, of_reader);
             all.users += report.users;
             all.revoked_passwords += report.revoked_passwords;
             all.plain_passwords += report.plain_passwords;
@@ -233,15 +242,15 @@ impl Import<'_> {
     }
 
     /// Imports one part after the other, until one fails. The file has this many `users`.
-    fn store(&self, parts: &[Part], users: u64) -> anyhow::Result<UserImport> {
+    fn store(&self, parts: &mut Parts, users: u64) -> anyhow::Result<UserImport> {
         let secrets = self
             .arguments
             .generate_secrets
             .as_deref()
             .map(SecretsFile::create);
         let (mut secrets, mut all) = (secrets.transpose()?, UserImport::default());
-        for part in parts {
-            let mut report = self.send(part, "dry_run=false")?;
+        for part in parts.read() {
+            let mut report = self.send(&part.context(READ_AGAIN)?, "dry_run=false")?;
             if let Some(file) = &mut secrets {
                 let saved = file.add(&std::mem::take(&mut report.secrets));
                 // The import would otherwise go on to store passwords that are lost.
@@ -294,15 +303,22 @@ impl ImportArguments {
     }
 }
 
-fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut source: Box<dyn std::io::Read> = if file == Path::new("-") {
+/// The bytes of the file, or else the open file if it is too large for one request. A pipe is always read to its end,
+/// because it cannot be read twice, and its passwords must not reach a disk.
+fn read(path: &Path) -> std::io::Result<(Vec<u8>, Option<File>)> {
+    let mut source: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
-        Box::new(std::fs::File::open(file)?)
+        let file = File::open(path)?;
+        let metadata = file.metadata()?;
+        if metadata.is_file() && metadata.len() > FILE_BYTES_MAX as u64 {
+            return Ok((Vec::new(), Some(file)));
+        }
+        Box::new(file)
     };
     let mut bytes = Vec::new();
     source.read_to_end(&mut bytes)?;
-    Ok(bytes)
+    Ok((bytes, None))
 }
 
 /// Shows the progress of an import until it has ended. For a part of a file, `whole` has the number of users in the earlier
