@@ -2,6 +2,7 @@
 
 mod admission;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -31,6 +32,9 @@ const LOST_NAME: &str = "lost-in-recovery";
 pub(super) struct Draft<'a, 'b> {
     rows: &'a mut Rows<'b>,
     writes: BTreeMap<Bytes, Option<Bytes>>,
+    /// The rows that the command has read. Each change reads the rows of its tenant and plan, and a read of the store costs
+    /// more the more rows the store has.
+    known: RefCell<BTreeMap<Bytes, Option<Bytes>>>,
     head: Head,
 }
 
@@ -41,6 +45,7 @@ impl<'a, 'b> Draft<'a, 'b> {
             head: head.transpose()?.unwrap_or_default(),
             rows,
             writes: BTreeMap::new(),
+            known: RefCell::default(),
         })
     }
 
@@ -294,8 +299,13 @@ impl<'a, 'b> Draft<'a, 'b> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        let written = self.writes.get(key).cloned();
-        written.unwrap_or_else(|| self.rows.get(REGISTRY, key))
+        let mut known = self.known.borrow_mut();
+        if let Some(value) = self.writes.get(key).or_else(|| known.get(key)) {
+            return value.clone();
+        }
+        let value = self.rows.get(REGISTRY, key);
+        known.insert(Bytes::copy_from_slice(key), value.clone());
+        value
     }
 
     fn counter(&self, key: &[u8]) -> Result<u64, RecordError> {

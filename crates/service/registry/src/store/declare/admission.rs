@@ -108,6 +108,7 @@ impl Draft<'_, '_> {
             count_key(id.owner, id.kind),
             sequence::encode(count),
         );
+        self.known.get_mut().clear(); // One of the rows has changed.
         for (key, value) in self.writes.range::<[u8], _>((start, end)) {
             count += u64::from(value.is_some());
             count -= u64::from(self.rows.get(REGISTRY, key).is_some());
