@@ -118,21 +118,13 @@ impl Follower {
                 _ => return self.read_all(last, revision),
             };
             self.revision += rows.len() as u64;
-            for row in rows {
-                let owner = row.0.owner;
-                let is_tenant = row.0.kind == Kind::Tenant;
-                if is_tenant && row.1.is_none() {
-                    // From here on, a late report cannot add the tenant again.
-                    self.tenants.set_followed(owner.0);
-                }
-                self.take(row);
-            }
+            rows.into_iter().for_each(|row| self.take_change(row));
         }
         Ok(())
     }
 
-    /// Reads everything. What changes meanwhile has a revision after `revision`, and is read again later.
-    fn read_all(&mut self, last: u64, revision: u64) -> Result<(), QueryError> {
+    /// Reads everything. What changes meanwhile has a revision after `revision`, and is read from the history.
+    fn read_all(&mut self, last: u64, mut revision: u64) -> Result<(), QueryError> {
         self.is_partial = true;
         let (mut tenants, mut items) = (HashSet::new(), HashSet::new());
         // At a start, no item can be left over, and a set of millions of names is not needed.
@@ -143,6 +135,13 @@ impl Follower {
                 self.tenants.add(known);
             }
         })?;
+        let mut note = |id: &Id| {
+            if id.kind == Kind::Tenant {
+                tenants.insert(id.owner);
+            } else if had_items {
+                items.insert(id.clone());
+            }
+        };
         let mut after = None;
         loop {
             let Answer::Items(rows) = self.ask(Query::Items(after))? else {
@@ -153,12 +152,17 @@ impl Follower {
             };
             after = Some(id.key());
             for row in rows {
-                if row.0.kind == Kind::Tenant {
-                    tenants.insert(row.0.owner);
-                } else if had_items {
-                    items.insert(row.0.clone());
-                }
+                note(&row.0);
                 self.take(row);
+            }
+            // An import renews the whole history in less time than a million items take to read. If the history were left
+            // for the end, the node would read everything again and again until the import has ended.
+            if let Answer::Items(changed) = self.ask(Query::Changes(revision))? {
+                revision += changed.len() as u64;
+                for row in changed {
+                    note(&row.0);
+                    self.take_change(row);
+                }
             }
         }
         self.tenants.set_followed(last);
@@ -184,6 +188,15 @@ impl Follower {
             }
             after = next;
         }
+    }
+
+    /// Takes the next row of the history.
+    fn take_change(&self, row: Row) {
+        if row.0.kind == Kind::Tenant && row.1.is_none() {
+            // From here on, a late report cannot add the tenant again.
+            self.tenants.set_followed(row.0.owner.0);
+        }
+        self.take(row);
     }
 
     /// Brings one item of the copy up to date.

@@ -213,6 +213,41 @@ fn a_late_report_does_not_bring_a_deleted_tenant_back() {
     node.stop();
 }
 
+#[test]
+fn a_node_follows_the_history_while_it_reads_everything() {
+    /// Adds a user each time that the follower takes the tenant.
+    struct Importer(Registry, AtomicU32);
+
+    impl bifrust_plugin_api::SettingsSource for Importer {
+        fn settings(&self, tenant: &TenantName) -> Arc<Settings> {
+            let name = self.1.fetch_add(1, Ordering::Relaxed).to_string();
+            set(&self.0, Target::user(tenant, &name), Some(user(1))).unwrap();
+            Arc::default()
+        }
+
+        fn version(&self) -> u64 {
+            0
+        }
+    }
+
+    let node = node();
+    let (registry, tenant) = (open(&node), name("a"));
+    let state = Item::Tenant(TenantState::default());
+    set(&registry, Target::tenant(&tenant), Some(state)).unwrap();
+    // The new users sort before this one, so a later page has none of them.
+    set(&registry, Target::user(&tenant, "z"), Some(user(1))).unwrap();
+    let importer = Arc::new(Importer(registry.clone(), AtomicU32::new(0)));
+    let tenants = Arc::new(Tenants::new(importer, Default::default()));
+    let items = Arc::new(Items::default());
+    let mut follower = Follower::new(registry.range.clone(), tenants, items.clone());
+    follower.catch_up().unwrap();
+    let number = registry.known(&tenant).unwrap().number;
+    let count = registry.count(number, crate::Kind::User);
+    assert!(count > 2, "{count}");
+    assert_eq!(items.count(number, crate::Kind::User), count);
+    node.stop();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
