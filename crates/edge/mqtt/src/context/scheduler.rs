@@ -5,7 +5,7 @@
 //! socket is ready, which costs two comparisons. Otherwise it waits in its tenant's lane. Between two rounds the shard
 //! writes what it has collected, takes its mail, and asks the kernel which sockets are ready.
 
-use bifrust_fair_queue::{FairQueue, Weights};
+use bifrust_fair_queue::{FairQueue, Key, Weight, Weights};
 use bifrust_model::TenantNumber;
 
 use super::reads::READ_BUFFER;
@@ -45,8 +45,24 @@ const ROUND_CONTENDED: u64 = 128 << 10;
 /// The shard counts as contended for this many milliseconds after it has changed from one tenant to another.
 const CONTENDED_MS: u64 = 10_000;
 
-/// Owns a lane; `None` for the connections whose tenant is not known yet, and for those that their peers have closed.
+/// Owns a lane; `None` for the connections whose tenant is not known yet.
 pub(crate) type Owner = Option<TenantNumber>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Lane {
+    Of(Owner),
+    /// The connections that their peers have closed.
+    Ended,
+}
+
+impl Key for Lane {
+    fn weight(&self, weights: &Weights) -> Weight {
+        match self {
+            Self::Of(owner) => owner.weight(weights),
+            Self::Ended => Weight::default(),
+        }
+    }
+}
 
 /// Limits the work of one connection in one quantum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +97,7 @@ impl Allowance {
 
 /// Divides the work of one shard among its tenants.
 pub(crate) struct Scheduler {
-    waiting: FairQueue<(Owner, ConnectionId), Owner>,
+    waiting: FairQueue<(Owner, ConnectionId), Lane>,
     /// The shard's total work at which this round ends.
     round_ends: u64,
     /// The tenant that worked last.
@@ -138,7 +154,13 @@ impl Scheduler {
 
     /// Queues a connection behind the waiting ones of its tenant.
     pub(crate) fn wait(&mut self, owner: Owner, id: ConnectionId) {
-        self.waiting.push(owner, 1, (owner, id));
+        self.waiting.push(Lane::Of(owner), 1, (owner, id));
+    }
+
+    /// Queues a connection that its peer has closed. When thousands end at once, neither their tenant's other clients nor
+    /// the CONNECTs of any tenant must wait behind them.
+    pub(crate) fn wait_ended(&mut self, id: ConnectionId) {
+        self.waiting.push(Lane::Ended, 1, (None, id));
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -168,7 +190,6 @@ impl Scheduler {
 
 #[cfg(test)]
 mod tests {
-    use bifrust_fair_queue::Weight;
     use bifrust_model::TenantName;
 
     use super::*;
@@ -229,6 +250,14 @@ mod tests {
         assert!(!bed.scheduler.is_free(bed.work));
         bed.arrive(OTHER, 0);
         assert!(turns_of(OTHER, &bed.run(1, |_| SOCKET_WORK)) > 0);
+    }
+
+    #[test]
+    fn a_new_connection_does_not_wait_behind_closed_ones() {
+        let (mut bed, generation) = (Bed::new(Weights::default(), &[]), 0);
+        (0..5_000).for_each(|slot| bed.scheduler.wait_ended(ConnectionId { slot, generation }));
+        bed.arrive(None, 5_000);
+        assert!(bed.run(1, |_| SOCKET_WORK).contains(&(None, 5_000)));
     }
 
     #[test]

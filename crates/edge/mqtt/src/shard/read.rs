@@ -149,11 +149,14 @@ impl Reader<'_> {
         let Some(mut client) = self.fanout.in_flow::<Phase>(id) else {
             return;
         };
-        // When thousands of connections end at once, their tenant's other clients must not wait behind them.
         let transport = client.connection.transport.as_ref();
-        let owner = owner.filter(|_| !transport.is_some_and(|it| it.readiness().is_ended()));
+        let is_ended = transport.is_some_and(|it| it.readiness().is_ended());
         client.pause(Pause::Quantum);
-        client.cx.scheduler.wait(owner, id);
+        if is_ended {
+            client.cx.scheduler.wait_ended(id);
+        } else {
+            client.cx.scheduler.wait(owner, id);
+        }
     }
 
     /// Reads for a connection that has waited for its quantum.
