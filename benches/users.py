@@ -6,7 +6,7 @@ For each number of users, three new nodes get a tenant with that quota TotalUser
     import    `bifrust user import --generate-secrets` adds the users, with a role
     restart   one node is stopped and started
     logins    all users log in with clean sessions, 10,000 at a time, on all nodes; then the connections are reset
-    change    single users get a new rule, one after the other
+    change    single users get a new rule, one after the other; the CPU time of the idle nodes is measured in between
     export    the users are exported with their hashes, and a dry run of importing that file finds them unchanged
 
 A second tenant logs in every 100 ms during the import and the logins. Memory is resident memory, and only its peaks
@@ -62,7 +62,10 @@ RESET = struct.pack("ii", 1, 0)
 # MQTT 5 with a user name and a password, a clean session, no keep-alive and no properties.
 CONNECT = text("MQTT") + b"\5\xc2\0\0\0"
 AFTER_IMPORT, AFTER_RESTART = "import: memory of a user on a node", "restart: memory of a user on that node"
-CHANGE_TIME, CHANGE_CPU = "change: time, median", "change: CPU time of all nodes"
+CHANGE_TIME, CHANGE_CPU = "change: time, median", "change: CPU time of all nodes above idle"
+IDLE_CPU = "idle: CPU time of all nodes in a second"
+# Longer than the interval in which nodes ask the registry for changes, so that each node takes each change by itself.
+CHANGE_PAUSE = 0.3
 
 
 def connect_packet(tenant: str, user: str, password: str) -> bytes:
@@ -314,19 +317,33 @@ class Run:
         self.note("logins: CPU time of the clients", time.process_time() - own_cpu, "s")
         self.note("logins: memory of the largest node afterwards", max(self.memory()) / testbed.MIB, "MiB")
 
+    def cpu_and_time(self) -> tuple[float, float]:
+        return self.nodes.cpu_seconds(), time.monotonic()
+
     def change(self) -> None:
-        count, cpu, waits = self.trial.options.changes, self.nodes.cpu_seconds(), []
+        """Idle nodes use more CPU time than a change does, so the two are compared separately."""
+        count, waits = self.trial.options.changes, []
+        busy_cpu = busy_seconds = idle_cpu = idle_seconds = 0.0
         for number in range(count):
-            user, began = Users.name(number * self.count // count), time.monotonic()
+            user = Users.name(number * self.count // count)
+            cpu, began = self.cpu_and_time()
             self.nodes.ask(number, f"tenants/{TENANT}/users/{user}", {"publish": [f"alarms/{number}"]})
             waits.append(time.monotonic() - began)
-            # Otherwise the other nodes could take several changes in one step.
-            self.nodes.pause(0.1)
-        cpu = 1000 * (self.nodes.cpu_seconds() - cpu) / count
-        self.figures.per_change = {CHANGE_TIME: percentile_ms(waits, 50), CHANGE_CPU: cpu}
-        self.note(CHANGE_TIME, percentile_ms(waits, 50), "ms")
+            self.nodes.pause(CHANGE_PAUSE)
+            cpu_then, changed = self.cpu_and_time()
+            self.nodes.pause(CHANGE_PAUSE)
+            cpu_now, now = self.cpu_and_time()
+            busy_cpu, busy_seconds = busy_cpu + cpu_then - cpu, busy_seconds + changed - began
+            idle_cpu, idle_seconds = idle_cpu + cpu_now - cpu_then, idle_seconds + now - changed
+        idle = idle_cpu / idle_seconds
+        self.figures.per_change = {
+            CHANGE_TIME: percentile_ms(waits, 50),
+            CHANGE_CPU: 1000 * (busy_cpu - idle * busy_seconds) / count,
+            IDLE_CPU: 1000 * idle,
+        }
+        for name, value in self.figures.per_change.items():
+            self.note(name, value, "ms")
         self.note("change: time, longest", percentile_ms(waits, 100), "ms")
-        self.note(CHANGE_CPU, cpu, "ms, with a pause of 100 ms")
 
     def export(self) -> None:
         file = self.trial.folder / "export.csv"
@@ -364,7 +381,7 @@ def parse() -> argparse.Namespace:
     command_line.add_only(parser, PHASES, "the phases after the import")
     parser.add_argument("--at-once", default=10_000, type=positive, help=f"logins at a time; {default}")
     parser.add_argument("--logins", type=positive, help="the most users that log in; default: all")
-    parser.add_argument("--changes", default=30, type=positive, help=f"changes of single users; {default}")
+    parser.add_argument("--changes", default=100, type=positive, help=f"changes of single users; {default}")
     parser.add_argument("--settle", default=15.0, type=float, help=f"seconds before memory is read; {default}")
     parser.add_argument("--patience", default=1800.0, type=float, help=f"the most seconds for one step; {default}")
     parser.add_argument("--against", type=command_line.program, help="another build of bifrust to compare memory with")
