@@ -24,6 +24,7 @@ mod writing;
 mod tests;
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::ops::{ControlFlow, Range};
 
 use bifrust_model::DEFAULT_TENANT;
@@ -111,7 +112,7 @@ struct Collector<'a> {
     lines: HashMap<String, u64>,
     /// The number of users so far, with the invalid ones.
     count: usize,
-    /// Set if the users go into parts instead of the table.
+    /// Set if the users go into parts instead of the table. Then only what a node cannot see in one part is checked.
     stretches: Option<Vec<parts::Stretch>>,
 }
 
@@ -206,7 +207,7 @@ impl<'a> Collector<'a> {
 
     fn finish(self) -> Table {
         let mut table = self.table;
-        if self.lines.is_empty() && table.remarks.errors.is_empty() {
+        if self.count == 0 && table.remarks.errors.is_empty() {
             table.remarks.error(None, "the file has no users");
         }
         table
@@ -214,6 +215,11 @@ impl<'a> Collector<'a> {
 
     fn remarks(&mut self) -> &mut Remarks {
         &mut self.table.remarks
+    }
+
+    /// Whether the cells of this column have to be read.
+    fn needs(&self, column: Column) -> bool {
+        self.stretches.is_none() || matches!(column, Column::Name | Column::Namespace)
     }
 
     /// Takes the cells of one user, or the reason why they cannot be read. The user has these `bytes` of the window. Breaks
@@ -225,36 +231,55 @@ impl<'a> Collector<'a> {
         cells: Result<Cells, String>,
     ) -> ControlFlow<()> {
         let cells = cells.and_then(|it| self.table.check_namespace(&it).map(|()| it));
-        let remarks = &mut self.table.remarks;
         self.count += 1;
-        if let Some(stretches) = &mut self.stretches {
+        let added = if let Some(stretches) = &mut self.stretches {
             parts::add(stretches, line, bytes);
+            cells.and_then(|cells| self.add_name_in(line, cells))
         } else if self.count > USERS_MAX {
             let why = format!(
                 "a file has at most {USERS_MAX} users; split it, or use `bifrust user import`"
             );
-            remarks.error(Some(line), &why);
+            self.remarks().error(Some(line), &why);
             return ControlFlow::Break(());
+        } else {
+            cells.and_then(|cells| self.add_row(line, cells))
+        };
+        if let Err(why) = added {
+            self.remarks().error(Some(line), &why);
         }
-        match cells.and_then(|cells| Row::new(line, cells, self.options, remarks)) {
-            Ok(row) => match self.lines.get(&row.name) {
-                Some(first) => {
-                    let why = format!("line {first} has a user of the same name; keep only one");
-                    remarks.error(Some(line), &why);
-                }
-                None => {
-                    self.lines.insert(row.name.clone(), line);
-                    self.table
-                        .rows
-                        .extend(self.stretches.is_none().then_some(row));
-                }
-            },
-            Err(why) => remarks.error(Some(line), &why),
-        }
-        if remarks.is_full() {
+        if self.remarks().is_full() {
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
+    }
+
+    fn add_row(&mut self, line: u64, cells: Cells) -> Result<(), String> {
+        let row = Row::new(line, cells, self.options, &mut self.table.remarks)?;
+        self.add_name(line, row.name.clone())?;
+        self.table.rows.push(row);
+        Ok(())
+    }
+
+    /// The node reports a user without a name.
+    fn add_name_in(&mut self, line: u64, cells: Cells) -> Result<(), String> {
+        let cell = cells.into_iter().find(|it| it.0 == Column::Name);
+        match cell.map(|it| row::text(it.0, it.1)).transpose()? {
+            Some(name) if !name.is_empty() => self.add_name(line, name),
+            _ => Ok(()),
+        }
+    }
+
+    fn add_name(&mut self, line: u64, name: String) -> Result<(), String> {
+        match self.lines.entry(name) {
+            Entry::Occupied(first) => Err(format!(
+                "line {} has a user of the same name; keep only one",
+                first.get()
+            )),
+            Entry::Vacant(place) => {
+                place.insert(line);
+                Ok(())
+            }
+        }
     }
 }
 

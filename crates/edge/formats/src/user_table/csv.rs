@@ -80,9 +80,14 @@ pub(super) fn read(
             return None;
         }
         // Files that were joined repeat their header.
-        let is_skipped = record.iter().all(|cell| cell.trim().is_empty()) || header.is(&record);
-        let bytes = rows.lines.position..rows.position();
-        if !is_skipped && collector.add(line, bytes, header.cells(&record)).is_break() {
+        if record.iter().all(|cell| cell.trim().is_empty()) || header.is(&record) {
+            continue;
+        }
+        let (bytes, cells) = (
+            rows.lines.position..rows.position(),
+            header.cells(&record, collector),
+        );
+        if collector.add(line, bytes, cells).is_break() {
             return None;
         }
     }
@@ -150,7 +155,7 @@ impl Header {
         record.len() == self.headings.len() && std::iter::zip(record, &self.headings).all(is_same)
     }
 
-    fn cells(&self, record: &StringRecord) -> Result<Cells, String> {
+    fn cells(&self, record: &StringRecord, collector: &Collector<'_>) -> Result<Cells, String> {
         let mut surplus = record.iter().skip(self.columns.len());
         if surplus.any(|cell| !cell.trim().is_empty()) {
             return Err(
@@ -160,7 +165,7 @@ impl Header {
         }
         let mut cells = Cells::new();
         for (index, column) in self.columns.iter().enumerate() {
-            match (*column, record.get(index)) {
+            match (column.filter(|it| collector.needs(*it)), record.get(index)) {
                 (Some(column), Some(cell)) => {
                     cells.push((column, Value::from(content(column, cell)?)));
                 }

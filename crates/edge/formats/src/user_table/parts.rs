@@ -1,6 +1,6 @@
 //! The parts of a file that is too large for one request.
 //!
-//! A part is a stretch of the file as it stands, below the header if the file is CSV. The file is checked once, window by
+//! A part is a stretch of the file as it stands, below the header if the file is CSV. The file is divided once, window by
 //! window, and each part is read again when it is needed. Only the names of all users are in memory at once.
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -75,17 +75,18 @@ pub(super) fn add(stretches: &mut Vec<Stretch>, line: u64, bytes: Range<usize>) 
     }
 }
 
-/// Checks a file of any size, and divides its users into files that a node accepts. A file in another encoding than UTF-8
-/// is held in memory, because only the whole file shows its encoding.
-pub fn split(file: Box<dyn Source>, options: &HashOptions) -> io::Result<(Parts, Remarks)> {
-    let mut parts = Parts::new(file);
-    let mut collector = Collector::new(options, Some(Vec::new()));
+/// Divides the users of a file of any size into files that a node accepts. The remarks are about the format, names that
+/// repeat, and mixed namespaces; the node checks the rest. A file in another encoding than UTF-8 is held in memory, because
+/// only the whole file shows its encoding.
+pub fn split(file: Box<dyn Source>) -> io::Result<(Parts, Remarks)> {
+    let (mut parts, options) = (Parts::new(file), HashOptions::default());
+    let mut collector = Collector::new(&options, Some(Vec::new()));
     if let Some(offset) = encoding::start_of_utf8(&parts.read_at(0, 4)?)
         && parts.scan(offset, &mut collector)?
     {
         return Ok((parts, collector.finish().remarks));
     }
-    collector = Collector::new(options, Some(Vec::new()));
+    collector = Collector::new(&options, Some(Vec::new()));
     let text = encoding::decode(parts.read_at(0, usize::MAX)?, collector.remarks());
     let is_decoded = text.is_some();
     parts = Parts::new(Box::new(Cursor::new(text.unwrap_or_default())));
@@ -152,7 +153,7 @@ impl Parts {
         Ok(bytes)
     }
 
-    /// Checks the text from this offset on, and notes the places of its parts. Returns false if the text is not UTF-8.
+    /// Reads the text from this offset on, and notes the places of its parts. Returns false if the text is not UTF-8.
     fn scan(&mut self, mut offset: u64, collector: &mut Collector<'_>) -> io::Result<bool> {
         let (mut layout, mut first_line) = (None::<Layout>, 1);
         loop {

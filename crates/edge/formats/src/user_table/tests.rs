@@ -376,9 +376,8 @@ fn content_of(row: Row) -> (String, Option<Password>, User) {
 }
 
 fn parts_of(file: impl Into<Vec<u8>>) -> (Vec<Part>, Remarks) {
-    let options = serde_json::from_value(json!({"salt_position": "prefix"})).unwrap();
     let file: Vec<u8> = file.into();
-    let (mut parts, remarks) = split(Box::new(std::io::Cursor::new(file)), &options).unwrap();
+    let (mut parts, remarks) = split(Box::new(std::io::Cursor::new(file))).unwrap();
     let read: Vec<_> = parts.read().map(Result::unwrap).collect();
     (read, remarks)
 }
@@ -470,6 +469,15 @@ fn a_file_of_several_windows_has_the_same_users_in_its_parts() {
 }
 
 #[test]
+fn the_division_leaves_to_the_node_what_one_part_shows() {
+    let (parts, remarks) = parts_of("user_id,password_hash\na,no hash\n");
+    assert_eq!(remarks.errors, []);
+    assert_eq!(with_prefix(parts[0].file.clone()).remarks.errors.len(), 1);
+    let (_, remarks) = parts_of("user_id,tenant\na,one\nb,two\n");
+    assert_eq!(remarks.errors[0].lines, [3]);
+}
+
+#[test]
 fn parts_of_a_file_in_another_encoding_are_utf8() {
     let (parts, remarks) = parts_of(b"user_id\nk\xFChler\n".to_vec());
     assert_eq!((remarks.errors.len(), remarks.warnings.len()), (0, 1));
@@ -494,7 +502,7 @@ fn a_part_that_has_changed_since_the_check_is_refused() {
     }
 
     let file = Rc::new(RefCell::new(Cursor::new(b"user_id\na\n".to_vec())));
-    let (mut parts, _) = split(Box::new(Shared(file.clone())), &HashOptions::default()).unwrap();
+    let (mut parts, _) = split(Box::new(Shared(file.clone()))).unwrap();
     assert!(parts.read().all(|it| it.is_ok()));
     file.borrow_mut().get_mut()[8] = b'b';
     let error = parts.read().find_map(Result::err).unwrap();

@@ -13,7 +13,6 @@ use bifrust_formats::fields::Time;
 use bifrust_formats::user_table::{self, Part, Parts, Remarks, Source, USERS_MAX};
 use clap::Args;
 use hyper::{Method, StatusCode};
-use serde_json::json;
 
 use self::secrets::SecretsFile;
 use super::confirm::Confirm;
@@ -112,7 +111,7 @@ pub(crate) fn import(
         let report = follow(client, &path, found, None)?;
         return conclude(output, &tenant, &report, arguments.cancel);
     };
-    let (mut parts, of_reader) = divide(file, arguments)?;
+    let (mut parts, of_reader) = divide(file)?;
     let import = Import {
         client,
         path,
@@ -157,7 +156,7 @@ pub(crate) fn import(
 }
 
 /// A file that a node accepts as a whole stays one part, so that its import goes on without this command.
-fn divide(path: &Path, arguments: &ImportArguments) -> anyhow::Result<(Parts, Remarks)> {
+fn divide(path: &Path) -> anyhow::Result<(Parts, Remarks)> {
     let name = || path.display().to_string();
     let (bytes, longer) = read(path).with_context(name)?;
     let file: Box<dyn Source> = match longer {
@@ -169,13 +168,7 @@ fn divide(path: &Path, arguments: &ImportArguments) -> anyhow::Result<(Parts, Re
         }
         None => Box::new(Cursor::new(bytes)),
     };
-    let options: user_table::HashOptions = serde_json::from_value(json!({
-        "algorithm": arguments.algorithm,
-        "salt_position": arguments.salt_position,
-        "iterations": arguments.iterations,
-    }))?;
-    options.check().map_err(anyhow::Error::msg)?;
-    user_table::split(file, &options).with_context(name)
+    user_table::split(file).with_context(name)
 }
 
 struct Import<'a> {
@@ -191,12 +184,13 @@ impl Import<'_> {
             .json(&self.client.bytes(Method::POST, &path, &part.file)?)
     }
 
-    /// The dry run of all parts. It ends at the first part with a mistake.
+    /// The dry run of all parts. It ends at a mistake without a line, such as an exceeded limit, which each further part
+    /// would repeat.
     fn check(&self, parts: &mut Parts, of_reader: &Remarks) -> anyhow::Result<UserImport> {
         let (mut all, mut remarks) = (UserImport::default(), of_reader.clone());
         let mut growth = UserImportGrowth::default();
         for part in parts.read() {
-            if !remarks.errors.is_empty() {
+            if !of_reader.errors.is_empty() || remarks.errors.iter().any(|it| it.lines.is_empty()) {
                 break;
             }
             let part = part.context(READ_AGAIN)?;
