@@ -39,7 +39,7 @@ pub trait AuthChain: fmt::Debug + Send + Sync {
     fn version(&self) -> u64;
 }
 
-/// The result of a chain. The client is refused with 0x89 after [`AuthError::Busy`], and with 0x88 after another error.
+/// The result of a chain. After an error, the client is refused with 0x88.
 pub type ChainAnswer = Result<Result<(Exchanged, Option<Grant>), Denial>, AuthError>;
 
 /// Why a chain refuses a client.

@@ -87,10 +87,7 @@ fn a_client_without_a_place_in_the_queue_of_checks_is_refused_as_busy() {
     let node = counting(&refused);
     let reasons = [Version::V5, Version::V311]
         .map(|version| node.connect(Connect::new(version, "crowded")).1.reason);
-    assert_eq!(
-        reasons,
-        [ReasonCode::SERVER_BUSY, ReasonCode::SERVER_UNAVAILABLE]
-    );
+    assert_eq!(reasons, [ReasonCode::SERVER_UNAVAILABLE; 2]);
     assert_eq!(refused.value(), 2);
 }
 

@@ -313,7 +313,7 @@ pub(super) fn refusal(refusal: Refusal) -> Refused {
 
 pub(super) fn auth_error(error: &AuthError) -> Refused {
     let reason = match error {
-        AuthError::Busy => ReasonCode::SERVER_BUSY,
+        AuthError::Busy => ReasonCode::SERVER_UNAVAILABLE,
         AuthError::Failed(_) => ReasonCode::UNSPECIFIED_ERROR,
     };
     Refused::new(reason, EventKind::AuthError, error.to_string())
