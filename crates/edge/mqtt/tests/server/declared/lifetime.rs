@@ -77,6 +77,7 @@ fn a_clean_member_finishes_the_backlog_of_an_ended_session_and_then_needs_no_que
         }
     }
     assert_eq!(other.got, Vec::from_iter(1..=30));
+    (0..15).for_each(|_| node.pass(1_000));
     assert_no_queue(&node);
 }
 
