@@ -1,7 +1,7 @@
 //! The waiting checks of one tenant, among which user names take turns.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::time::Instant;
 
 use bifrust_plugin_api::AuthAnswer;
@@ -131,18 +131,23 @@ impl Lane {
     ///
     /// A new check stays until the second estimate. So a right password behind many guessed names has time to get a lent hash,
     /// although the decision does not depend on whether a user exists.
+    ///
+    /// A check also stays if an earlier check for its name is in time, because one hash admits all logins with that password.
     pub(super) fn take_late(&mut self, now: Instant) -> Vec<Entry> {
         let Some(per_turn) = self.pace.count_turn(now) else {
             return Vec::new();
         };
         let (mut late, mut turn_at) = (Vec::new(), now + per_turn);
+        let mut names_in_time = HashSet::new();
         for (place, entry) in &mut self.entries {
-            if !entry.answering.is_awaited() {
+            let name = entry.job.owner.name;
+            if !entry.answering.is_awaited() || names_in_time.contains(&name) {
                 continue;
             }
             let was_seen = std::mem::replace(&mut entry.is_seen, true);
             if turn_at + per_turn <= entry.deadline {
                 turn_at += per_turn;
+                names_in_time.insert(name);
             } else if was_seen {
                 late.push(*place);
             }

@@ -249,6 +249,19 @@ fn checks_that_would_miss_their_deadline_are_refused_early_whether_or_not_their_
 }
 
 #[test]
+fn devices_that_share_a_user_are_not_refused_while_its_one_hash_is_in_time() {
+    let names: Vec<_> = (0..20).map(|number| format!("acme/u{number}")).collect();
+    let users: Vec<_> = names.iter().map(String::as_str).collect();
+    let bed = Bed::of(&users, 1000);
+    let devices = users.iter().cycle().take(200);
+    let mut logins: Vec<_> = devices.map(|name| bed.login(name, "right")).collect();
+    let start = Instant::now();
+    // At 3 s each, 20 hashes end within the deadline, and 200 would not.
+    (0..20_u32).for_each(|turn| bed.turn_at(start + Duration::from_secs(3) * turn));
+    assert!(logins.iter_mut().all(Login::is_accepted));
+}
+
+#[test]
 fn a_right_password_gets_in_behind_more_guesses_than_its_deadline_allows() {
     let bed = Bed::of(&["acme/alice"], 1000);
     let _guesses = bed.flood("acme/guessN", 100);
