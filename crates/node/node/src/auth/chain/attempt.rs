@@ -78,9 +78,7 @@ impl Attempt {
                 Ok(reply @ Reply::Challenge { .. }) => return Ok(self.conclude(name, reply)),
                 Ok(reply) => Ok(self.conclude(name, reply)),
                 Err(AuthError::Failed(why)) => Err(AuthError::Failed(format!("{name}: {why}"))),
-                Err(AuthError::Busy) if matches!(step, Step::BuiltIn(_)) => Err(AuthError::Busy),
-                // The client is told that this node is busy only if the node's own hashes are the cause.
-                Err(busy @ AuthError::Busy) => Err(AuthError::Failed(format!("{name}: {busy}"))),
+                Err(AuthError::Busy) => Err(AuthError::Busy),
             };
             note_last(step, &answer, note);
             return answer;
