@@ -389,7 +389,7 @@ impl Inbox {
         self.expect_done_within(None, key, command, done);
     }
 
-    /// The same for a command that may `wait` for others.
+    /// Like [`Self::expect_done`], for a command that may `wait` for others.
     fn expect_done_within(
         &self,
         wait: Option<Duration>,

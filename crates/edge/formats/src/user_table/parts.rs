@@ -49,7 +49,7 @@ struct Place {
     offset: u64,
     len: usize,
     skipped_lines: u64,
-    /// Of the bytes that were checked. Other bytes must not be imported in their place.
+    /// The hash of the bytes that were checked. Other bytes must not be imported in their place.
     hash: u64,
 }
 

@@ -157,8 +157,8 @@ impl Scheduler {
         self.waiting.push(Lane::Of(owner), 1, (owner, id));
     }
 
-    /// Queues a connection that its peer has closed. When thousands end at once, neither their tenant's other clients nor
-    /// the CONNECTs of any tenant must wait behind them.
+    /// Queues a connection that its peer has closed. When thousands end at once, their tenant's other clients and the
+    /// CONNECTs of all tenants must not wait behind them.
     pub(crate) fn wait_ended(&mut self, id: ConnectionId) {
         self.waiting.push(Lane::Ended, 1, (None, id));
     }

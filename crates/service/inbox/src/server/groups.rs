@@ -68,7 +68,7 @@ impl Groups {
         self.execute_within(None, key, command, done);
     }
 
-    /// The same for a command that may `wait` for others.
+    /// Like [`Self::execute_command`], for a command that may `wait` for others.
     pub(crate) fn execute_within(
         &self,
         wait: Option<Duration>,

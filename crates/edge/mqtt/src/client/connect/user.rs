@@ -16,7 +16,7 @@ const NOT_BOUND: &str = "the client id must be the user name without its tenant,
      text, because the tenant has the setting BindClientIds or a role of the user has bind_client_id; write %2F for a \
      slash in the name, and %25 for a percent sign";
 
-/// The first level of each client id of the client's user. No two users have the same, so each id belongs to one user.
+/// The first level of each client id of the client's user. Different users get different levels, so each id has one user.
 fn first_level(client: &ClientInfo) -> String {
     let user = client.user.as_deref().unwrap_or_default();
     user.replace('%', "%25").replace('/', "%2F")
