@@ -3,6 +3,7 @@
 use bifrust_dist::{Group, Load, Member, MemberId, Pick, StoredPick};
 
 use super::*;
+use crate::store::group::{Action, GroupReply, MemberRow, Membership};
 
 #[test]
 fn a_session_takes_a_copy_for_itself_and_one_for_each_of_its_groups_once() {
@@ -127,4 +128,52 @@ fn an_ended_session_passes_on_what_its_groups_gave_it() {
     // for the session's plain subscriptions end with it.
     let expected = ["1", "3"].map(|text| ("a".into(), "$share/g/t".into(), text.into()));
     assert_eq!(passed, expected);
+}
+
+#[test]
+fn a_declared_group_forgets_a_member_whose_end_a_crash_has_lost() {
+    let (bed, name) = (Bed::new(), "$share/g/t");
+    let (tenant, filter) = (bed.tenant.number, TopicFilter::new(name.into()).unwrap());
+    let declaration = crate::Declaration {
+        messages: 100,
+        bytes: 1 << 20,
+        refuses_publishers: false,
+        order: bifrust_dist::Order::None,
+        partitions: 1,
+        max_inflight: None,
+        max_returns: None,
+        is_automatic: false,
+    };
+    wait(|done| {
+        bed.inbox
+            .declare_group(tenant, filter.clone(), declaration, done)
+    })
+    .unwrap();
+    let (session, _) = bed.attach(bed.open("stays"));
+    bed.subscribe(&session, name);
+    let without_session = Action::Enroll {
+        member: crate::SeatKey {
+            incarnation: 1,
+            client: ClientId::new("ended").unwrap(),
+        },
+        membership: Membership::Subscribed(MemberRow {
+            options: options(1),
+            messages: 100,
+            bytes: 1 << 20,
+            refuses_publishers: false,
+            left_at: None,
+        }),
+        partitions: 1,
+        stamp: 1,
+    };
+    let key = crate::PartitionKey::first(tenant, filter.clone());
+    let reply = wait(|done| bed.inbox.groups().execute(&key, without_session, done));
+    assert!(matches!(reply, Ok(GroupReply::Enrolled { .. })));
+    let (bed, began) = (bed.restart(), std::time::Instant::now());
+    let state = || wait(|done| bed.inbox.group(tenant, filter.clone(), done)).unwrap();
+    while state().subscribers != 1 {
+        assert!(began.elapsed().as_secs() < 60, "{:?}", state());
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert_eq!(state().declaration, declaration);
 }

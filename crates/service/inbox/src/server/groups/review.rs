@@ -1,5 +1,5 @@
-//! The leader of partition 0 compares the members of an automatic queue with the group's routes and with their sessions,
-//! and ends the queue when no persistent member is left.
+//! The leader of partition 0 compares the members of a queue with the group's routes and with their sessions,
+//! and ends an automatic queue when no persistent member is left.
 //!
 //! A queue ends in two steps. First it is closed: it loses its route, and passes late messages on to the members with
 //! clean sessions. It is deleted when these members have emptied it, or are gone too.
@@ -42,7 +42,7 @@ impl Groups {
     pub(crate) fn review(&self, key: PartitionKey, done: Then<Outcome>) {
         let (groups, first) = (self.clone(), key.clone());
         let read = move |head: Result<Option<HeadRow>, _>| match head {
-            Ok(Some(HeadRow { declared, .. })) if declared.declaration.is_automatic => {
+            Ok(Some(HeadRow { declared, .. })) => {
                 Review {
                     groups,
                     key,
@@ -182,6 +182,10 @@ impl Review {
         let corrected = move |all: Vec<bool>| {
             if all.contains(&false) {
                 return self.finish(false);
+            }
+            // A declared queue does not expire or end with the sessions of its members.
+            if !self.declared.declaration.is_automatic {
+                return self.finish(true);
             }
             let sessions =
                 std::mem::take(&mut *all_expiries.lock().unwrap_or_else(PoisonError::into_inner));

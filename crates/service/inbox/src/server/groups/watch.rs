@@ -262,10 +262,8 @@ impl Groups {
         let may_end =
             is_ending(&key, state) && (state.size.messages() == 0 || state.head.members.rows == 0);
         let needs_expiries = self.hub.needs_expiries(&key, state);
-        if key.number == 0
-            && declared.declaration.is_automatic
-            && (is_checked || may_end || needs_expiries)
-        {
+        let needs_review = declared.declaration.is_automatic || state.head.members.rows > 0;
+        if key.number == 0 && needs_review && (is_checked || may_end || needs_expiries) {
             self.hub.timer.add_now(Task::ReviewGroup(key.clone()));
         }
         if is_checked && key.number > 0 && !state.head.declared.is_deleted {

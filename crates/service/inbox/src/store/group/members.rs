@@ -66,7 +66,7 @@ impl Work<'_, '_> {
             .map(|row| readable(MemberRow::from_row(row)));
         let after = match membership {
             Membership::Subscribed(row) => Some(row),
-            // A declared queue does not wait for former members, and has no review that would delete their rows.
+            // A declared queue does not wait for former members.
             Membership::Unsubscribed if !self.queue.declaration().is_automatic => None,
             Membership::Unsubscribed => before.map(|row| MemberRow {
                 left_at: row.left_at.or(Some(stamp)),
