@@ -6,6 +6,7 @@ use bifrust_mqtt_codec::PacketId;
 use bifrust_plugin_api::{Access, Action, Answer};
 
 use crate::client::{Client, Connected};
+use crate::connection::encode::Unsent;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::mailbox::Completion;
 use crate::session::seats::{Front, SeatId};
@@ -82,16 +83,9 @@ impl Client<'_, Connected> {
         };
         self.cx.work += DELIVERY_WORK;
         let message = &loan.message;
-        // Another member may accept a larger packet. The size is a lower bound, so a message near the limit is still dropped.
-        let is_too_large = message.payload.len() + message.topic.as_str().len()
-            > self.state.client_packet_max as usize;
-        if verdict == Verdict::Forbidden || self.withholds(message) || is_too_large && !is_repeated
-        {
+        if verdict == Verdict::Forbidden || self.withholds(message) {
             self.skip_loan(&loan, is_repeated);
             return true;
-        }
-        if let Some(scans) = self.state.scans.as_mut().filter(|_| message.retain) {
-            scans.note_shared(&message.topic, message.stamp);
         }
         let id = PacketId::new(loan.packet_id).filter(|_| loan.qos > Qos::AtMostOnce);
         let (retain, ids) = (
@@ -99,6 +93,15 @@ impl Client<'_, Connected> {
             options.id.map(u32::from),
         );
         let written = self.write_stored(message, loan.qos, retain, ids.as_slice(), is_repeated, id);
+        // Another member may accept a larger packet.
+        if written == Err(Unsent::Oversize) && !is_repeated {
+            self.skip_loan(&loan, is_repeated);
+            return true;
+        }
+        self.drop_if_oversize(written, message, loan.qos);
+        if let Some(scans) = self.state.scans.as_mut().filter(|_| message.retain) {
+            scans.note_shared(&message.topic, message.stamp);
+        }
         match self.state.seats_mut() {
             Some(seats) if written.is_ok() => seats.sent(&loan),
             // The message has expired or is too large for the client.

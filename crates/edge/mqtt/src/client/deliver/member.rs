@@ -35,6 +35,7 @@ impl Client<'_, Connected> {
             let publication = shared.publication.clone();
             let message = &publication.message;
             let written = self.write_now(message, qos, retain, expiry, ids, false, id);
+            self.drop_if_oversize(written, message, qos);
             if written.is_ok() {
                 self.note_sent(seq, qos, Some(shared));
             }

@@ -218,6 +218,7 @@ impl Client<'_, Connected> {
             delivery.possibly_sent,
             id,
         );
+        self.drop_if_oversize(written, &delivery.message, delivery.qos);
         if written.is_ok() && delivery.qos != Qos::AtMostOnce {
             self.state.window.sent(delivery.seq, delivery.qos);
         } else if let Some(persistent) = &mut self.state.persistent {

@@ -128,6 +128,7 @@ impl Client<'_, Connected> {
         let id = packet_id_of(qos, seq);
         let ids = item.ids.as_deref().unwrap_or_default();
         let written = self.write_stored(&item.body, qos, item.retain, ids, false, id);
+        self.drop_if_oversize(written, &item.body, qos);
         if written.is_ok() {
             let shared = match item.body {
                 Body::Shared(shared) => Some(*shared),

@@ -39,7 +39,7 @@ impl Client<'_, Connected> {
         self.write_now(message, qos, retain, expiry, ids, dup, id)
     }
 
-    /// Writes a message that has not expired.
+    /// Writes a message that has not expired. The caller drops a message that is too large, or leaves it to another member.
     #[expect(clippy::too_many_arguments, reason = "what a PUBLISH is made of")]
     pub(super) fn write_now(
         &mut self,
@@ -58,20 +58,30 @@ impl Client<'_, Connected> {
         let version = self.connection.version;
         let head = head(message, version, qos, retain, expiry, ids);
         let written = write_publish(self.connection, self.state, head, message, dup, id);
-        match written {
-            Ok(()) => {
-                self.connection.count_deliveries(qos, 1);
-                if self.cx.metrics.sent(qos) {
-                    self.cx.time_delivery(self.id, self.state, message, id);
-                }
-                self.mark_dirty();
-                if self.cx.observers.is_tracing() || self.state.has_delivery_events {
-                    self.observe_delivery(message, (qos, retain, dup), id);
-                }
+        if written.is_ok() {
+            self.connection.count_deliveries(qos, 1);
+            if self.cx.metrics.sent(qos) {
+                self.cx.time_delivery(self.id, self.state, message, id);
             }
-            Err(_) => self.oversize(message, qos),
+            self.mark_dirty();
+            if self.cx.observers.is_tracing() || self.state.has_delivery_events {
+                self.observe_delivery(message, (qos, retain, dup), id);
+            }
         }
         written
+    }
+
+    /// Reports the message as dropped if it was too large to be written.
+    #[inline]
+    pub(super) fn drop_if_oversize(
+        &mut self,
+        written: Result<(), Unsent>,
+        message: &Message,
+        qos: Qos,
+    ) {
+        if written == Err(Unsent::Oversize) {
+            self.oversize(message, qos);
+        }
     }
 
     /// MQTT-3.1.2-24, -25: a message that is too large is not sent, and counts as delivered.

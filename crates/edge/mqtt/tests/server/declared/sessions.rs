@@ -175,9 +175,13 @@ fn a_message_that_is_too_large_for_one_member_waits_for_another() {
     let mut small = Member::join(&node, connect, GROUP);
     let mut publisher = node.client("p");
     publish(&mut publisher, &"t".repeat(120), Qos::AtLeastOnce, 1..=1);
-    publish(&mut publisher, "t", Qos::AtLeastOnce, 2..=2);
+    // The rest of these packets has 8 bytes, so only the second one fits.
+    publish(&mut publisher, &"t".repeat(93), Qos::AtLeastOnce, 2..=2);
+    publish(&mut publisher, &"t".repeat(92), Qos::AtLeastOnce, 3..=3);
     work(&node, &mut [&mut small]);
     let mut large = Member::join(&node, clean("large", 10), GROUP);
     work(&node, &mut [&mut large]);
-    assert_eq!((small.got, large.got), (vec![2], vec![1]));
+    large.got.sort_unstable();
+    assert_eq!((small.got, large.got), (vec![3], vec![1, 2]));
+    assert_eq!(node.count(EventKind::OversizePacketDropped), 0);
 }
