@@ -52,7 +52,7 @@ pub(crate) use ended_connection::{
     put_address, put_ended, put_reason, take_address, take_ended, take_reason,
 };
 pub(crate) use entry::{Entry, EntryHeader, EntryRow, SharedPayload};
-pub(crate) use field::{Reader, put_bytes, put_varint};
+pub(crate) use field::{Reader, put_byte, put_bytes, put_varint, varint_len};
 pub(crate) use group_key::{EntryId, GROUP, GROUP_ENTRY, GroupPrefix, lane_at_end};
 pub(crate) use inbound::Inbound;
 pub(crate) use index::{Block, IndexRoot};

@@ -201,11 +201,14 @@ impl Inbox {
         if expiry_seconds != message.expiry_seconds {
             Arc::make_mut(&mut message).expiry_seconds = expiry_seconds;
         }
-        bounds = self.hub().timed(bounds);
         let len = message_len(&message);
-        let is_qos0 = || targets.iter().all(|it| it.header.qos == Qos::AtMostOnce);
-        if !targets.is_empty() && (is_unrefusable(publication) || is_qos0()) {
-            bounds = self.bounds_of_unrefusable(tenant, bounds, len);
+        if !targets.is_empty() {
+            bounds = self.hub().timed(bounds);
+            if is_unrefusable(publication)
+                || targets.iter().all(|it| it.header.qos == Qos::AtMostOnce)
+            {
+                bounds = self.bounds_of_unrefusable(tenant, bounds, len);
+            }
         }
         let done = if planted(Fault::InsertsUnconfirmed) {
             done(Ok(()));

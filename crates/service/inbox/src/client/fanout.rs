@@ -98,11 +98,7 @@ impl Inbox {
         }
         for (partition, hash) in fanout.partitions {
             let command = to_partition(partition.clone(), hash);
-            execute(
-                GroupPrefix::new(&partition).as_bytes(),
-                command,
-                Some(partition),
-            );
+            execute(&GroupPrefix::bytes_of(&partition), command, Some(partition));
         }
     }
 

@@ -2,20 +2,44 @@
 
 use bifrust_model::ClientId;
 use bifrust_model::record::RecordError;
-use bytes::{Buf as _, BufMut, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
+
+/// Maximum number of bytes of a variable-length integer.
+const VARINT_MAX: usize = 10;
+
+/// Appends one byte. `BufMut::put_u8` takes three times the instructions, because it calls `memcpy`.
+#[inline]
+pub(crate) fn put_byte(out: &mut BytesMut, byte: u8) {
+    out.extend_from_slice(&[byte]);
+}
 
 /// Appends an integer with seven bits per byte, the lowest bits first.
-pub(crate) fn put_varint(out: &mut BytesMut, mut value: u64) {
-    // Unlike `put_u8`, this is inlined, and copies its byte without a call.
-    while value >= 0x80 {
-        out.extend_from_slice(&[value as u8 | 0x80]);
+#[inline]
+pub(crate) fn put_varint(out: &mut BytesMut, value: u64) {
+    if value < 0x80 {
+        put_byte(out, value as u8);
+    } else {
+        put_long_varint(out, value);
+    }
+}
+
+fn put_long_varint(out: &mut BytesMut, mut value: u64) {
+    let mut bytes = [0; VARINT_MAX];
+    let mut len = 0;
+    for byte in &mut bytes {
+        len += 1;
+        if value < 0x80 {
+            *byte = value as u8;
+            break;
+        }
+        *byte = value as u8 | 0x80;
         value >>= 7;
     }
-    out.extend_from_slice(&[value as u8]);
+    out.extend_from_slice(&bytes[..len]);
 }
 
 /// Number of bytes that [`put_varint`] appends for this integer.
-pub(super) fn varint_len(value: u64) -> usize {
+pub(crate) fn varint_len(value: u64) -> usize {
     if value < 0x80 {
         return 1;
     }
@@ -26,7 +50,7 @@ pub(super) fn varint_len(value: u64) -> usize {
 /// Appends the length and then the bytes.
 pub(crate) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
-    out.put_slice(bytes);
+    out.extend_from_slice(bytes);
 }
 
 /// Reads fields from the start of a record. Returned bytes share the record's memory.

@@ -17,6 +17,7 @@
 use bifrust_model::{ClientId, TenantNumber, TopicFilter};
 use bifrust_storage::Keyspace;
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::KeyRange;
 use crate::{PartitionKey, SeatKey};
@@ -65,18 +66,21 @@ pub(crate) struct GroupPrefix(Box<[u8]>);
 
 impl GroupPrefix {
     pub(crate) fn new(key: &PartitionKey) -> Self {
-        let (filter, end) = (
-            key.filter.as_str().as_bytes(),
-            [SEPARATOR, key.number.saturating_add(1), 0],
-        );
-        // Without `concat`, which is slow for short parts: each message needs this key.
-        let tenant = key.tenant.key();
-        let mut bytes = Vec::with_capacity(tenant.len() + 1 + filter.len() + end.len());
-        bytes.extend_from_slice(&tenant);
-        bytes.push(SEPARATOR);
-        bytes.extend_from_slice(filter);
-        bytes.extend_from_slice(&end);
-        Self(bytes.into())
+        Self(Self::bytes_of(key).into_boxed_slice())
+    }
+
+    /// The bytes of the prefix. Each message needs them to find its range, so a short prefix is not allocated.
+    #[inline]
+    pub(crate) fn bytes_of(key: &PartitionKey) -> SmallVec<[u8; 128]> {
+        let (tenant, filter) = (key.tenant.key(), key.filter.as_str().as_bytes());
+        let end = [SEPARATOR, key.number.saturating_add(1), 0];
+        let mut bytes = SmallVec::from_elem(SEPARATOR, tenant.len() + 1 + filter.len() + end.len());
+        let (of_tenant, rest) = bytes.split_at_mut(tenant.len());
+        let (of_filter, rest) = rest[1..].split_at_mut(filter.len());
+        of_tenant.copy_from_slice(&tenant);
+        of_filter.copy_from_slice(filter);
+        rest.copy_from_slice(&end);
+        bytes
     }
 
     /// The lowest key of a tenant's groups.

@@ -274,7 +274,8 @@ impl Hub {
 #[derive(Default)]
 pub(crate) struct Pushes {
     pub(crate) list: Vec<Push>,
-    at: HashMap<(ConnectionRef, u64), usize, RandomState>,
+    /// Created for the first push, because most messages have none, and seeding a hasher costs 100 instructions.
+    at: Option<HashMap<(ConnectionRef, u64), usize, RandomState>>,
 }
 
 impl Pushes {
@@ -282,7 +283,8 @@ impl Pushes {
         let push = match self.list.last() {
             Some(last) if (last.to, last.epoch) == (to, epoch) => self.list.last_mut(),
             _ => {
-                let at = *self.at.entry((to, epoch)).or_insert(self.list.len());
+                let places = self.at.get_or_insert_default();
+                let at = *places.entry((to, epoch)).or_insert(self.list.len());
                 self.list.get_mut(at)
             }
         };

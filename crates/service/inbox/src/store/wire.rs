@@ -14,9 +14,9 @@ mod reply;
 mod tests;
 
 use bifrust_model::record::{self, RecordError};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
-use crate::schema::Reader;
+use crate::schema::{Reader, put_byte};
 
 use field::Field;
 pub(crate) use group::{Row, decode_loans, encode_loans};
@@ -25,7 +25,7 @@ pub(crate) use push::{Pushed, decode_pushes, encode_pushes};
 /// Encodes the version and then the value. `size_hint` is the estimated length in bytes.
 fn encode(version: u8, value: &impl Field, size_hint: usize) -> Bytes {
     let mut out = BytesMut::with_capacity(size_hint);
-    out.put_u8(version);
+    put_byte(&mut out, version);
     value.put(&mut out);
     out.freeze()
 }

@@ -2,11 +2,13 @@
 
 use bifrust_kv::Wire;
 use bifrust_model::record::RecordError;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
-use crate::schema::{Reader, message_len, put_address, put_reason, take_address, take_reason};
+use crate::schema::{
+    Reader, message_len, put_address, put_byte, put_reason, take_address, take_reason,
+};
 use crate::store::command::{
     Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
     Detach, End, EndRetained, Expire, Extend, Forget, Hold, IndexQueue, Insert, InsertMoved,
@@ -163,7 +165,8 @@ impl Field for Bounds {
     fn put(&self, out: &mut BytesMut) {
         (self.messages, self.bytes, self.queues_qos0).put(out);
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        out.put_u8(
+        put_byte(
+            out,
             flag(self.drops_oldest_qos0, DROPS_OLDEST_QOS0)
                 | flag(self.drops_held, DROPS_HELD)
                 | flag(self.now_ms.is_some(), HAS_TIME)

@@ -12,7 +12,9 @@ use bifrust_model::{
 use bifrust_session_dict::ConnectionRef;
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::schema::{EntryHeader, Reader, WillRow, put_bytes, put_ended, put_varint, take_ended};
+use crate::schema::{
+    EntryHeader, Reader, WillRow, put_byte, put_bytes, put_ended, put_varint, take_ended,
+};
 use crate::store::AtEnd;
 
 /// Most values of a list for which memory is reserved. Its length is not trustworthy, and a value can be much larger than
@@ -69,7 +71,7 @@ macro_rules! by_kind {
             fn put(&self, out: &mut BytesMut) {
                 match self {
                     $(Self::$variant $({ $($field),+ })? $(($inner))? => {
-                        out.put_u8($kind);
+                        $crate::schema::put_byte(out, $kind);
                         $($($field.put(out);)+)?
                         $($inner.put(out);)?
                     })+
@@ -193,7 +195,7 @@ impl Field for u128 {
 
 impl Field for bool {
     fn put(&self, out: &mut BytesMut) {
-        out.put_u8(u8::from(*self));
+        put_byte(out, u8::from(*self));
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
@@ -330,7 +332,7 @@ impl Field for TopicFilter {
 
 impl Field for SubscriptionOptions {
     fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.flags());
+        put_byte(out, self.flags());
         self.id.map_or(0, u32::from).put(out);
     }
 

@@ -3,11 +3,11 @@
 use bifrust_dist::Order;
 use bifrust_model::Qos;
 use bifrust_model::record::RecordError;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
-use crate::schema::{EntryId, Reader, message_len};
+use crate::schema::{EntryId, Reader, message_len, put_byte, varint_len};
 use crate::store::group::{
     Action, Declared, EntryValue, GroupAnswer, GroupCommand, GroupInsert, GroupQuery, GroupReply,
     HeadRow, LaneRow, LoanPage, LoanRow, MemberRow, MemberSession, MemberTotals, Membership,
@@ -54,7 +54,15 @@ rows! {
     LoanPage => |it| it.len() * FIELDS_BYTES / 2,
     MemberRow => |_| FIELDS_BYTES,
     ReturnedRow => |_| FIELDS_BYTES / 4,
-    EntryValue => |it| FIELDS_BYTES / 4 + message_len(&it.message),
+    EntryValue => entry_len,
+}
+
+/// The length of an entry's row, which is exact for a new entry. `Bytes` allocates once more if a buffer has spare room.
+fn entry_len(entry: &EntryValue) -> usize {
+    let message = message_len(&entry.message);
+    let numbers = [entry.home.into(), entry.returns.into(), message as u64];
+    let withheld = 1 + entry.withheld_from.len() * FIELDS_BYTES / 4;
+    1 + numbers.into_iter().map(varint_len).sum::<usize>() + withheld + message
 }
 
 /// Encodes loans for the connections of another node.
@@ -181,7 +189,7 @@ by_kind! {
 
 impl Field for Qos {
     fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.level());
+        put_byte(out, self.level());
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
@@ -191,7 +199,7 @@ impl Field for Qos {
 
 impl Field for Order {
     fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.number());
+        put_byte(out, self.number());
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {

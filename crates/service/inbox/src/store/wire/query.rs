@@ -2,7 +2,7 @@
 
 use bifrust_kv::Wire;
 use bifrust_model::record::RecordError;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
