@@ -4,7 +4,7 @@
     default          the default settings
     leader-memory    with Durability = "leader-memory"
 
-Each load sends for ten seconds. The bytes are the pages that Linux counts for the node (write_bytes in /proc/PID/io),
+Each load sends for a minute. The bytes are the pages that Linux counts for the node (write_bytes in /proc/PID/io),
 without the file system's own journal and later compactions. A folder in memory (tmpfs) gives 0; use --folder then.
 The script ends with exit code 1 if a topic has no retained message afterwards.
 
@@ -30,7 +30,7 @@ SETTLE_SECONDS = 2.3
 
 def sensors(config: str, most_gb: float, trial: Trial) -> None:
     trial.start(config)
-    loop, seconds = trial.loop, trial.size(10, 1)
+    loop, seconds = trial.loop, trial.size(60, 1)
     publisher = loop.connect_all(1, lambda _: Client(loop, trial.port(0), "sensors"), 1)[0]
     loop.wait(0.3)
     syncs, written = trial.metric("bifrust_sync_seconds_count"), trial.accounted("io", "write_bytes")[0]

@@ -7,6 +7,7 @@ use bifrust_fair_queue::Weights;
 use bifrust_kv::{Ack, Client, Node};
 use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
+use bifrust_storage::Store;
 
 use crate::follow::{Follower, Following};
 use crate::items::Items;
@@ -35,6 +36,8 @@ pub struct Registry {
     pub(crate) tenants: Arc<Tenants>,
     items: Arc<Items>,
     range: Client<Names>,
+    /// The store of a single node, which syncs some reports of metering later; `None` in a cluster.
+    store: Option<Store>,
     /// `None` in simulations, which have no threads.
     follower: Option<Arc<Following>>,
     is_leader: Arc<AtomicBool>,
@@ -99,6 +102,7 @@ impl Registry {
             items: Arc::default(),
             raised_room: Arc::default(),
             range,
+            store: (!node.is_replicated()).then(|| node.store().clone()),
             follower: None,
             is_leader,
             cluster_version: Arc::new(cluster_version.into()),

@@ -48,7 +48,7 @@ pub use bifrust_kv::Then;
 pub use client::Registry;
 pub use client::declare::{Author, CHANGES_MAX, ITEM_BYTES_MAX, steps};
 pub use client::maintenance::MaintenanceError;
-pub use client::metering::MeteringError;
+pub use client::metering::{MEMORY_SYNC_DELAY, MeteringError};
 pub use client::rollback::RollbackError;
 pub use config::Config;
 pub use declared::{

@@ -12,6 +12,7 @@ use super::*;
 
 mod follow;
 mod http_use;
+mod metering;
 
 fn node() -> Node {
     let keyspaces: Vec<Keyspace> = [bifrust_kv::keyspaces(), crate::keyspaces()].concat();

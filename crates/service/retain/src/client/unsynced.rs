@@ -8,16 +8,14 @@ use std::time::Duration;
 
 use bifrust_kv::Ack;
 use bifrust_model::{Durability, Hlc, Message, Tenant};
+use bifrust_registry::MEMORY_SYNC_DELAY;
 use bifrust_storage::Store;
 
 use super::Retain;
 use crate::{RetainError, Then};
 
-/// The longest time from a message to the start of its sync.
+/// The longest time from a message to the start of its sync, with the default `Durability`.
 const SYNC_DELAY: Duration = Duration::from_secs(5);
-
-/// Replaces [`SYNC_DELAY`] for a tenant whose `Durability` accepts losses in a power cut.
-const MEMORY_SYNC_DELAY: Duration = Duration::from_secs(60);
 
 /// Bytes that all tenants together may store in a second without waiting for a sync. Further messages wait, so a flood
 /// stays within its tenant's window, and cannot pile up writes that the syncs of other tenants would have to cover.
