@@ -201,6 +201,7 @@ tests:
     input_series:
       - {series: 'bifrust_group_fill_percent{job="mqtt", instance="a", tenant="acme", group="$share/w/a"}', values: 30+1x60}
       - {series: 'bifrust_group_expiry_percent{job="mqtt", instance="a", tenant="acme", group="$share/w/b"}', values: 30+1x60}
+      - {series: 'bifrust_group_set_aside_messages{job="mqtt", instance="a", tenant="acme", group="$share/w/c"}', values: 0x20 1x39}
     promql_expr_test:
       - {eval_time: 10m, expr: 'ALERTS{alertname=~"BifrustGroup.*", alertstate="firing"}', exp_samples: []}
       - eval_time: 55m
@@ -209,6 +210,9 @@ tests:
       - eval_time: 55m
         expr: 'sum by (group) (ALERTS{alertname="BifrustGroupExpiring", alertstate="firing"})'
         exp_samples: [{labels: '{group="$share/w/b"}', value: 1}]
+      - eval_time: 55m
+        expr: 'sum by (group) (ALERTS{alertname="BifrustGroupSetAside", alertstate="firing"})'
+        exp_samples: [{labels: '{group="$share/w/c"}', value: 1}]
   # Stored messages of QoS 0 may be dropped.
   - interval: 1m
     input_series:

@@ -156,6 +156,13 @@ groups:
         annotations:
           summary: "All members of the group {{ $labels.group }} of the tenant {{ $labels.tenant }} have used up 75 % of their session expiry."
           description: The queue ends with their sessions. Bring a consumer back, or keep the queue with `bifrust group declare`.
+      - alert: BifrustGroupSetAside
+        expr: max by (job, tenant, group) (max_over_time(bifrust_group_set_aside_messages[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} of the tenant {{ $labels.tenant }} has set messages aside."
+          description: Read them with `bifrust group set-aside`. Fix the consumer and run `bifrust group requeue`, or delete them with `bifrust group purge --set-aside`.
       - alert: BifrustQueuesOverflow
         expr: |
           sum by (job) (rate(bifrust_inbox_overflowed_total{qos!="0"}[5m])) > 0

@@ -1,5 +1,6 @@
 //! `bifrust restore --tenant`: sends what a backup has of one tenant to a running node.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::process::ExitCode;
@@ -8,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bifrust_api::types::{Began, RegistryRow, RegistryRows, RestoredItems};
+use bifrust_api::types::{Began, Group, GroupFields, RegistryRow, RegistryRows, RestoredItems};
 use bifrust_model::TenantName;
 use bifrust_node::{RestoredTenant, SelectError, Selection};
 use bytes::Bytes;
@@ -102,7 +103,14 @@ fn restore_data(
     name: String,
 ) -> anyhow::Result<()> {
     let mut told = Instant::now();
+    let groups = selection.declared_groups().with_context(|| name.clone())?;
     let Began { id } = node.post(&format!("restore/{tenant}"), &())?;
+    let read_groups = || {
+        (!groups.is_empty())
+            .then(|| declarations(node, tenant))
+            .flatten()
+    };
+    let before = read_groups();
     let mut number = 0_u64;
     let mut send = |piece: &[u8]| -> anyhow::Result<RestoredTenant> {
         number += 1;
@@ -134,10 +142,31 @@ fn restore_data(
     if restored.retained > 0 {
         eprintln!("the count of retained messages includes any that the broker already had");
     }
+    let states = before.zip(read_groups());
+    for filter in &groups {
+        // A group from an interrupted restore exists too, but gets its limits only now.
+        let is_left_out = states.as_ref().map(|(before, after)| {
+            before.contains_key(filter) && before.get(filter) == after.get(filter)
+        });
+        let outcome = match is_left_out {
+            Some(true) => "was left out: it exists",
+            Some(false) => "was restored; `bifrust group delete` removes it if it is not needed",
+            None => "was restored unless it existed",
+        };
+        eprintln!("the group {} {outcome}", printable(filter));
+    }
     for line in left_out(&restored, selection.has_groups()) {
         eprintln!("{line}");
     }
     Ok(())
+}
+
+/// The tenant's declared groups by their filters; `None` if the caller cannot list them.
+fn declarations(node: &Client, tenant: &TenantName) -> Option<BTreeMap<String, GroupFields>> {
+    let path = format!("tenants/{tenant}/groups");
+    let groups: Vec<Group> = node.list(&path, &[], None).ok()?;
+    let declared = groups.into_iter().filter(|it| it.declared);
+    Some(declared.map(|it| (it.filter, it.declaration)).collect())
 }
 
 fn amount(count: u64, noun: &str) -> String {
@@ -157,8 +186,8 @@ fn counted(restored: &RestoredTenant) -> String {
 /// Why queued messages were left out. The node has one count for the queues of sessions and of groups.
 fn why_not_queued(restored: &RestoredTenant, has_groups: bool) -> String {
     let of_session = "the session's queue is full (SessionInboxSize, SessionInboxBytes) or takes no QoS 0 (QoS0OfflineQueue)";
-    let of_group = "the group still has its queue, and might deliver them twice. To restore them, let the consumers \
-                    empty that queue, run `bifrust group delete`, and restore again";
+    let of_group = "the group still has its queue, and might deliver them twice. To restore them, stop the publishers, \
+                    let the consumers empty that queue, stop the consumers, run `bifrust group delete`, and restore again";
     match (has_groups, restored.sessions) {
         (false, _) => of_session.to_owned(),
         (true, 0) => of_group.to_owned(),

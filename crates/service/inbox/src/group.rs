@@ -51,7 +51,7 @@ pub struct Declaration {
     pub partitions: u8,
     /// Maximum number of unacknowledged messages of one member. `None` leaves that to the member's Receive Maximum.
     pub max_inflight: Option<u16>,
-    /// A message is set aside when it comes back unacknowledged more often than this.
+    /// A message is set aside when more connections than this have ended with it as their oldest unacknowledged one.
     pub max_returns: Option<u32>,
     /// Whether the group is not declared, and has a queue because it has a persistent member. The limits then follow from
     /// those of the members, and the queue ends with their sessions.
@@ -62,13 +62,29 @@ impl Declaration {
     /// Whether `new` may replace this declaration. Other changes would move waiting messages out of their order, or
     /// leave them in a partition that no member reads.
     pub fn allows(&self, new: &Self) -> bool {
-        // No operator has chosen the order of such a queue, and it cannot be deleted first while its members are there.
-        if self.is_automatic {
-            return new.partitions >= self.partitions;
+        self.conflict(new).is_none()
+    }
+
+    /// Why `new` may not replace this declaration.
+    pub fn conflict(&self, new: &Self) -> Option<&'static str> {
+        if new.partitions < self.partitions {
+            Some(
+                "a group cannot get fewer partitions; leave out the option, or delete the group first",
+            )
+        } else if self.is_automatic {
+            // No operator has chosen the order of such a queue, and it cannot be deleted first while its members are there.
+            None
+        } else if new.order != self.order {
+            Some(
+                "the order of a declared group cannot change; let the consumers empty the queue, and delete the group first",
+            )
+        } else if new.partitions > self.partitions && self.order != Order::None {
+            Some(
+                "a group with an order cannot get more partitions; let the consumers empty the queue, and delete the group first",
+            )
+        } else {
+            None
         }
-        new.order == self.order
-            && (new.partitions == self.partitions
-                || new.partitions > self.partitions && self.order == Order::None)
     }
 
     pub(crate) fn route(&self) -> QueueRoute {
@@ -220,9 +236,7 @@ pub enum GroupError {
     #[error("the declaration does not fit the group's filter")]
     Invalid,
     /// See [`Declaration::allows`].
-    #[error(
-        "a group cannot get fewer partitions; once it is declared, its order cannot change, and it can get more partitions only without an order"
-    )]
+    #[error("the order or the partitions of the group's queue cannot change in this way")]
     Conflict,
     /// The cluster version is below [`bifrust_versions::GROUP_QUEUES`].
     #[error("not all nodes of the cluster support declared groups")]

@@ -112,8 +112,16 @@ fn a_message_that_ends_its_members_is_set_aside_until_an_operator_requeues_it() 
         skipped.contains("1 queued message was left out: the group still has its queue"),
         "{skipped}"
     );
+    assert!(
+        skipped.contains(&format!("{JOBS} was left out")),
+        "{skipped}"
+    );
     group(&broker, &["delete", JOBS, "--yes"]);
-    done(&broker, &restore);
+    let restored = cli(&broker, &restore).stderr;
+    assert!(
+        restored.contains(&format!("{JOBS} was restored;")),
+        "{restored}"
+    );
     let shown = group(&broker, &["show", JOBS]);
     assert_eq!(
         (&shown["set_aside"], &shown["waiting"]),
@@ -350,4 +358,34 @@ fn explain_client_and_the_log_report_what_the_queue_of_a_group_has_dropped() {
         assert!(Instant::now() < deadline, "{}", broker.log());
         thread::sleep(Duration::from_millis(100));
     }
+}
+
+#[test]
+fn status_purge_and_a_refused_declaration_say_what_the_queue_has() {
+    let broker = Broker::builder().nodes(1).start();
+    done(&broker, &["tenant", "create", "acme"]);
+    group(&broker, &["declare", JOBS, "--max-inflight", "1"]);
+    publish(&broker, 0..3);
+    let mut hung = member(&broker, 0, Connect::v5("hung"), JOBS);
+    hung.next_publish();
+    let deadline = Instant::now() + START_WITHIN;
+    loop {
+        let status = cli(&broker, &["status", "-o", "json"])
+            .stdout
+            .replace(' ', "");
+        let age = status.split_once(r#""oldest_queued_seconds":"#);
+        if age.is_some_and(|(_, rest)| !rest.starts_with("null")) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{status}");
+        thread::sleep(Duration::from_millis(100));
+    }
+    let run = |args: &[&str]| cli(&broker, &[&["group"], args, &["--tenant", "acme"]].concat());
+    let purged = run(&["purge", JOBS, "--yes"]).stderr;
+    assert!(purged.contains("not deleted: 1 message lent"), "{purged}");
+    let refused = run(&["declare", JOBS, "--order", "topic"]).stderr;
+    assert!(
+        refused.contains("the order of a declared group") && !refused.contains("partitions"),
+        "{refused}"
+    );
 }

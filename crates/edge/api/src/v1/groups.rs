@@ -170,6 +170,9 @@ async fn declare_group(
     ceiling
         .check(before.as_ref(), &new)
         .map_err(Problem::forbidden)?;
+    if let Some(why) = before.and_then(|it| it.conflict(&new)) {
+        return Err(Problem::conflict(format!("{:?}: {why}", filter.as_str())));
+    }
     if before.is_none() && !settings.shared_subscription_enabled {
         return Err(Problem::conflict(
             "no client could join the group, because the tenant's setting SharedSubscriptionEnabled is off",

@@ -216,7 +216,7 @@ pub struct NodeState {
     pub connections: usize,
     /// Resident memory of its process.
     pub memory_bytes: Option<u64>,
-    /// Age of the oldest message in the long session queues that it leads; null if it leads none.
+    /// Age of the oldest message in the long session queues and the queues of groups that it leads; null if there is none.
     pub oldest_queued_seconds: Option<u64>,
 }
 

@@ -41,7 +41,8 @@ pub struct GroupFields {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 65_535)]
     pub max_inflight: Option<u16>,
-    /// A message is set aside after this many deliveries without an acknowledgement. 0: never.
+    /// A message of QoS 1 is set aside after this many failed deliveries. When a member's connection ends, only its oldest
+    /// unacknowledged message in each partition counts as failed. 0: never.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 4_294_967_295_u32)]
     pub max_deliveries: Option<u32>,
@@ -99,6 +100,7 @@ pub struct GroupMember {
 pub struct SetAsideMessage {
     #[schema(example = "0-17")]
     pub id: String,
+    /// The number of failed deliveries.
     pub deliveries: u32,
     pub message: QueuedMessage,
 }

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use bifrust_formats::types::{NodeState, Range};
 use bifrust_kv::{RangeSummary, Role};
-use bifrust_mqtt::Mailboxes;
+use bifrust_mqtt::{Mailboxes, Services};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -65,7 +65,9 @@ pub fn serve_survey(
     mailboxes: Arc<Mailboxes>,
     ranges: bifrust_kv::Node,
     meters: Arc<MeterRegistry>,
+    services: &Services,
 ) {
+    let (inbox, clock) = (services.inbox.clone(), services.clock.clone());
     let started_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     nodes.serve(move |AskState| {
         let gauge = |name| {
@@ -75,6 +77,11 @@ pub fn serve_survey(
                 .map(|(_, value)| value)
                 .sum::<u64>()
         };
+        let of_sessions = (gauge("bifrust_inbox_long_queues") > 0)
+            .then(|| gauge("bifrust_inbox_long_queue_age_seconds"));
+        let partitions = inbox.measured_partitions();
+        let oldest_ms = partitions.iter().filter_map(|it| it.size.oldest_ms).min();
+        let of_groups = oldest_ms.map(|ms| clock.now_ms().saturating_sub(ms) / 1000);
         std::future::ready(NodeState {
             readiness: health.readiness().in_words().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -82,8 +89,7 @@ pub fn serve_survey(
             started_at: started_at.clone(),
             connections: mailboxes.connections(),
             memory_bytes: process::resident_bytes(),
-            oldest_queued_seconds: (gauge("bifrust_inbox_long_queues") > 0)
-                .then(|| gauge("bifrust_inbox_long_queue_age_seconds")),
+            oldest_queued_seconds: of_sessions.max(of_groups),
         })
     });
     nodes.serve(move |AskRanges| {

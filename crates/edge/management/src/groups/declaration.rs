@@ -153,7 +153,7 @@ pub(super) fn limit_warnings(
     let effect = if new.refuses_publishers {
         "refuses publishers"
     } else {
-        "drops withheld, set-aside and then new messages"
+        "drops messages (withheld and set-aside ones if that makes room, otherwise new ones)"
     };
     let limits = [
         (

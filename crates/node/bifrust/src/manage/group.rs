@@ -44,7 +44,7 @@ const LINES: &[Column<Group>] = columns!(|it: Group|
     "order" => it.declaration.order,
     "partitions" => it.declaration.partitions,
     "in flight per member" => it.declaration.max_inflight.filter(|limit| *limit > 0),
-    "deliveries per message" => it.declaration.max_deliveries.filter(|limit| *limit > 0),
+    "failed deliveries per message" => it.declaration.max_deliveries.filter(|limit| *limit > 0),
     "connected members" => it.connected_members,
 );
 
@@ -111,7 +111,7 @@ enum Command {
         /// The id of one message [default: all]
         id: Option<String>,
     },
-    /// Delete the waiting and withheld messages
+    /// Delete the waiting and withheld messages; lent ones stay
     Purge {
         #[command(flatten)]
         group: Named,
@@ -157,7 +157,7 @@ struct Flags {
     /// Unacknowledged messages of one member; 0 leaves this to its Receive Maximum [default: 0]
     #[arg(long, value_name = "N")]
     max_inflight: Option<u16>,
-    /// Set a message aside after this many deliveries without an acknowledgement; 0 means never [default: 0]
+    /// Set a QoS 1 message aside once it was the oldest unacknowledged one of this many ended connections; 0 means never [default: 0]
     #[arg(long, value_name = "N")]
     max_deliveries: Option<u32>,
 }
@@ -247,6 +247,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             let moved: Answer<MovedMessages> =
                 client.send(Method::POST, &format!("{}/purge", path(group)), &query, &())?;
             output.done(&moved, &format!("deleted {}", messages(moved.messages)))?;
+            if !*set_aside {
+                note_lent(&client, &path(group));
+            }
         }
         Command::Delete { group, confirm } => {
             let count = |it: &Group| messages(it.waiting + it.lent + it.withheld + it.set_aside);
@@ -262,6 +265,18 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says what a purge has left. The purge has succeeded even if the group cannot be read.
+fn note_lent(client: &Client, path: &str) {
+    let lent = client.get::<Group>(path, &[]).map_or(0, |it| it.lent);
+    if lent > 0 {
+        eprintln!(
+            "not deleted: {} lent to members. To delete lent messages, stop the consumers, run `bifrust client kick ID \
+             --end-session` for each member that `bifrust group show` still lists, and purge again",
+            messages(lent)
+        );
+    }
 }
 
 fn show(output: &Output, group: &Answer<Group>) -> anyhow::Result<()> {

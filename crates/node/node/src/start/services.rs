@@ -151,6 +151,7 @@ pub(super) fn connect(
         mailboxes.clone(),
         storage.ranges.clone(),
         front.meters.clone(),
+        &services,
     );
     node.management = Some(management);
     if others.is_some() {

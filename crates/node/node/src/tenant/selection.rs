@@ -194,6 +194,20 @@ impl Selection {
         })
     }
 
+    /// The filters of the tenant's declared groups in the backup.
+    pub fn declared_groups(&self) -> Result<Vec<String>, SelectError> {
+        let (prefix, mut filters) = (SavedPartition::prefix_of_tenant(self.tenant), Vec::new());
+        for range in self.contents.ranges(saved::GROUPS, &prefix) {
+            for row in self.contents.rows(range, saved::GROUPS, &prefix) {
+                let (key, value) = row?;
+                let first = SavedPartition::decode(&key, value)?
+                    .filter(|it| it.key.number == 0 && !it.declaration.is_automatic);
+                filters.extend(first.map(|it| it.key.filter.as_str().to_owned()));
+            }
+        }
+        Ok(filters)
+    }
+
     fn send_groups<E: From<SelectError>>(
         &self,
         pieces: &mut Pieces<impl FnMut(Bytes) -> Result<(), E>>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bifrust_formats::declared_state::{DeclaredState, Mistake};
-use bifrust_inbox::{Declaration, GroupError};
+use bifrust_inbox::Declaration;
 use bifrust_management::broker::Broker;
 use bifrust_management::groups::{
     self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
@@ -145,9 +145,9 @@ fn changed(
         .partitions
         .or_else(|| before.map(|it| it.partitions))
         .unwrap_or(after.partitions);
-    match before {
-        Some(before) if !before.allows(&after) => Err(GroupError::Conflict.to_string()),
-        _ => Ok(after),
+    match before.and_then(|it| it.conflict(&after)) {
+        Some(why) => Err(why.to_owned()),
+        None => Ok(after),
     }
 }
 

@@ -11,13 +11,15 @@ use serde_json::Value;
 pub type Fields = BTreeMap<String, Value>;
 
 /// The only fields of bodies, and the only headers, whose texts are shown. A new field is hidden until it is listed here.
-const SHOWN: [&str; 17] = [
+const SHOWN: [&str; 19] = [
     "client_id",
     "expiry_seconds",
     "filter",
     "listener",
+    "max_bytes",
     "name",
     "node",
+    "order",
     "plan",
     "qos",
     "role",
@@ -34,6 +36,14 @@ const SHOWN: [&str; 17] = [
 /// A field with one of these in its name has no text or number shown, wherever it comes from.
 const SECRET_WORDS: [&str; 5] = ["password", "secret", "token", "hash", "salt"];
 
+/// Options that have such a word in their names, and no secret in their values.
+const HARMLESS: [&str; 4] = [
+    "generate_secrets",
+    "keep_old_password_seconds",
+    "keep_old_passwords_seconds",
+    "salt_position",
+];
+
 /// Maximum number of fields of a body, and of a changed item.
 const BODY_FIELDS_MAX: usize = 32;
 const ITEM_FIELDS_MAX: usize = 128;
@@ -47,7 +57,7 @@ pub fn is_shown(name: &str) -> bool {
 }
 
 fn is_secret(name: &str) -> bool {
-    name != "salt_position" && SECRET_WORDS.iter().any(|word| name.contains(word))
+    !HARMLESS.contains(&name) && SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
 fn cut(text: &str) -> String {
@@ -159,6 +169,15 @@ mod tests {
         let body = body.to_string();
         assert_eq!(json!(fields_of_json(body.as_bytes(), true)), expected);
         assert_eq!(fields_of_json(body.as_bytes(), false).len(), 6);
+    }
+
+    #[test]
+    fn the_options_of_groups_and_imports_are_shown() {
+        let body = json!({"order": "topic", "max_bytes": "4GB", "keep_old_password_seconds": 60});
+        let fields = fields_of_json(body.to_string().as_bytes(), true);
+        assert_eq!(json!(fields), body);
+        assert_eq!(shown_parameter("keep_old_passwords_seconds", "60"), "60");
+        assert_eq!(shown_parameter("generate_secrets", "true"), "true");
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Work<'_, '_> {
         let is_awaited = self.queue.declaration().refuses_publishers
             && key.is_none_or(|it| it.key.will().is_none());
         let has_room = is_closed
-            || self.make_room(lane, bytes)
+            || self.make_room(lane, bytes, is_beyond_quota)
             || is_awaited
             || self.is_below_share(lane, bytes);
         if !has_room || is_beyond_quota && self.queue.head.bytes > QUEUE_BYTES_AT_QUOTA {
@@ -129,24 +129,42 @@ impl Work<'_, '_> {
     }
 
     /// Returns whether the partition has room for a message. Expired messages make room first, and then those that no
-    /// member takes, unless the group would rather refuse publishers.
-    fn make_room(&mut self, lane: u16, bytes: u64) -> bool {
+    /// member takes, unless the group would rather refuse publishers, or the message would be dropped all the same.
+    fn make_room(&mut self, lane: u16, bytes: u64, is_beyond_quota: bool) -> bool {
         if self.fits(bytes) {
             return true;
         }
         self.expire(lane);
-        let declaration = self.queue.declaration();
-        if !declaration.refuses_publishers && bytes <= self.queue.head.limits().1 {
-            for lane in [WITHHELD, SET_ASIDE] {
-                while !self.fits(bytes)
-                    && self.budget > 0
-                    && let Some(found) = self.oldest(lane)
-                {
-                    self.discard(&found, Cause::Displaced);
-                }
+        if self.queue.declaration().refuses_publishers
+            || is_beyond_quota && self.queue.head.bytes > QUEUE_BYTES_AT_QUOTA
+            || !self.fits_by_displacing(bytes)
+        {
+            return self.fits(bytes);
+        }
+        for lane in [WITHHELD, SET_ASIDE] {
+            while !self.fits(bytes)
+                && self.budget > 0
+                && let Some(found) = self.oldest(lane)
+            {
+                self.discard(&found, Cause::Displaced);
             }
         }
-        self.fits(bytes)
+        // If the budget has ended first, the next inserts displace the rest.
+        true
+    }
+
+    /// Whether a message would fit without the withheld and set-aside ones.
+    fn fits_by_displacing(&self, bytes: u64) -> bool {
+        let head = &self.queue.head;
+        let (mut kept_messages, mut kept_bytes) = (head.messages, head.bytes);
+        for number in [WITHHELD, SET_ASIDE] {
+            if let Some(lane) = self.queue.lanes.get(&number) {
+                kept_messages = kept_messages.saturating_sub(lane.row.messages);
+                kept_bytes = kept_bytes.saturating_sub(lane.row.bytes);
+            }
+        }
+        let (messages_max, bytes_max) = head.limits();
+        kept_messages < messages_max && kept_bytes + bytes <= bytes_max
     }
 
     /// Whether the member of a lane has less waiting than its share of the limits. Such a lane gets messages up to twice

@@ -160,7 +160,7 @@ pub(crate) struct LoanRow {
     /// The QoS of the delivery.
     pub(crate) qos: Qos,
     pub(crate) bytes: u32,
-    /// How often the message has come back after it was sent.
+    /// How often the message was the oldest unacknowledged one of a connection that ended.
     pub(crate) returns: u32,
     /// Whether PUBREC has arrived. The entry is then deleted.
     pub(crate) is_received: bool,

@@ -53,12 +53,25 @@ impl Work<'_, '_> {
 
     /// A message of QoS 0 is never sent again. One of QoS 1 comes back to the new connection.
     fn resume_loans(&mut self, seat: u64, is_new_connection: bool) {
+        if is_new_connection {
+            self.count_failure(seat);
+        }
         for (number, loan) in self.loans_of(seat) {
-            match loan.qos {
-                Qos::AtMostOnce => self.drop_loan(number, Cause::Unfinished),
-                Qos::AtLeastOnce if is_new_connection => self.count_return(number),
-                _ => {}
+            if loan.qos == Qos::AtMostOnce {
+                self.drop_loan(number, Cause::Unfinished);
             }
+        }
+    }
+
+    /// Counts the end of a connection against the oldest message that its client has not acknowledged. A client that
+    /// works in order has not reached the others, and a message that ends each client becomes the oldest in time.
+    fn count_failure(&mut self, seat: u64) {
+        let oldest = self
+            .loans_of(seat)
+            .into_iter()
+            .find(|(_, loan)| loan.qos != Qos::AtMostOnce && !loan.is_received);
+        if let Some((number, _)) = oldest.filter(|(_, loan)| loan.qos == Qos::AtLeastOnce) {
+            self.count_return(number);
         }
     }
 
@@ -152,6 +165,7 @@ impl Work<'_, '_> {
     pub(super) fn vacate(&mut self, seat: u64, ends_session: bool) {
         self.change_seat(seat, |row| (row.connection, row.offer) = (None, None));
         if ends_session {
+            self.count_failure(seat);
             for (number, loan) in self.loans_of(seat) {
                 self.give_up(number, &loan, true);
             }
@@ -174,10 +188,7 @@ impl Work<'_, '_> {
                 self.drop_loan(number, cause);
             }
             Qos::AtMostOnce => self.drop_loan(number, Cause::Unfinished),
-            _ => {
-                self.count_return(number);
-                self.return_loan(number);
-            }
+            _ => self.return_loan(number),
         }
     }
 
@@ -221,6 +232,9 @@ impl Work<'_, '_> {
             .seats
             .get(&seat)
             .is_some_and(|seat| seat.row.connection.is_none());
+        if is_absent {
+            self.count_failure(seat);
+        }
         for (number, loan) in self.loans_of(seat) {
             if loan.holds_lane {
                 self.change_loan(

@@ -1,4 +1,5 @@
 mod model;
+mod set_aside;
 
 use std::sync::Arc;
 
