@@ -86,6 +86,16 @@ function verdict(report) {
   return note("bad", `The import has failed ${stopped}, and can be repeated. `, why);
 }
 
+/** A dry run does not compare plain passwords with the stored hashes. @param {Schemas["UserImport"]} report */
+const revocation = ({ revoked_passwords = 0, plain_passwords }) =>
+  revoked_passwords > 0 &&
+  note(
+    "warning",
+    `The import locks out the clients of ${plain_passwords > 0 ? "up to " : ""}${counted(revoked_passwords, "user")}, `,
+    "because a valid password stops working at once. The field “Old passwords” can keep passwords for a while. ",
+    "To undo the import, import an earlier export with hashes.",
+  );
+
 /** The report of a dry run, or of an import that has ended. @param {Schemas["UserImport"]} report */
 const summary = (report) => [
   verdict(report),
@@ -96,6 +106,7 @@ const summary = (report) => [
       "Already as in the file": count(report.unchanged),
       "Kept as they are": count(report.kept),
     }),
+  revocation(report),
   effectInWords(report.effect),
   remarks("Error", report.errors),
   remarks("Warning", report.warnings),

@@ -9,6 +9,7 @@
 
 mod columns;
 mod csv;
+mod doubtful;
 mod encoding;
 mod flags;
 mod foreign;
@@ -35,6 +36,7 @@ pub use self::hashes::HashOptions;
 pub use self::parts::{Part, Parts, Source, split};
 pub use self::remarks::Remarks;
 pub use self::row::Row;
+pub use self::text_cell::has_apostrophe_in_secrets;
 pub use self::writing::{Format, SECRETS_HEAD, Writer, secret_line};
 
 /// Maximum number of users in a file that a node reads. A larger file is imported in [parts](split).
@@ -67,8 +69,13 @@ impl Table {
             return;
         };
         let namespace = namespace.escape_debug().to_string();
+        let namespace = if self.rows.iter().any(|it| it.has_password_column) {
+            "another namespace".to_owned()
+        } else {
+            format!("the namespace \"{namespace:.64}\"")
+        };
         let what = format!(
-            "these users belong to the namespace \"{namespace:.64}\", and would share their topics with all users of the tenant {tenant}"
+            "these users belong to {namespace}, and would share their topics with all users of the tenant {tenant}"
         );
         if tenant == DEFAULT_TENANT {
             let why = format!(
@@ -207,6 +214,7 @@ impl<'a> Collector<'a> {
 
     fn finish(self) -> Table {
         let mut table = self.table;
+        doubtful::warn_of_passwords(&table.rows, &mut table.remarks);
         if self.count == 0 && table.remarks.errors.is_empty() {
             table.remarks.error(None, "the file has no users");
         }

@@ -58,7 +58,7 @@ export default function (shared) {
   it("names the mistakes of a file by line, and changes nothing", async () => {
     const { tab } = shared;
     await openImport("moved");
-    await choose(`user_id,password,publish\na,secret,\nb,secret,${quoted(`#/${HOSTILE}`)}\na,other,\n`);
+    await choose(`user_id,publish\na,\nb,${quoted(`#/${HOSTILE}`)}\na,\n`);
     await tab.click("Import", "dialog");
     await tab.sees("No user was imported", "dialog");
     await tab.sees("<script>alert(2)</script>", "dialog tr:has(td:text-is('3'))");

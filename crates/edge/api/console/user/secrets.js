@@ -18,9 +18,18 @@ function needsApostrophe(user) {
   return isDate || /^(?!\p{Alphabetic})|\p{White_Space}$|\p{Cc}|^(true|false)$/u.test(text);
 }
 
+/**
+ * Scripts read the file, so only a formula gets an apostrophe, and a name that an import would change or refuse. This
+ * must agree with `has_apostrophe_in_secrets` in the same Rust file.
+ * @param {string} user
+ */
+const hasApostrophe = (user) =>
+  (user.startsWith("'") && needsApostrophe(user)) ||
+  /^[-=+@\p{White_Space}]|\p{White_Space}$|\p{Cc}|^\d+[.,]00?$|^(\d+[.,]?\d*|[.,]\d+)[eE]\+\d+$/u.test(user);
+
 /** @param {Schemas["UserSecret"]} entry */
 const line = ({ user_id, secret }) =>
-  `"${needsApostrophe(user_id) ? "'" : ""}${user_id.replaceAll('"', '""')}",${secret}\n`;
+  `"${hasApostrophe(user_id) ? "'" : ""}${user_id.replaceAll('"', '""')}",${secret}\n`;
 
 /**
  * Saves the secrets at once, because the import goes on if its dialog is closed, and no node can show them again.
@@ -33,6 +42,10 @@ export function saveSecrets(tenant, secrets) {
   const content = `user_id,password\n${secrets.map(line).join("")}`;
   const save = () => download(file, content);
   save();
+  const marked = secrets.filter((it) => hasApostrophe(it.user_id)).length;
+  const apostrophes =
+    ` ${counted(marked, "name")} got a leading apostrophe, so that a spreadsheet or an import does not misread ` +
+    "them. Devices must log in without that apostrophe.";
   return [
     note(
       "warning",
@@ -40,6 +53,7 @@ export function saveSecrets(tenant, secrets) {
       name(file),
       ". After you close this dialog, only that file has them. If the import stops early, keep the file and repeat the ",
       "import: for a user in both files, the later secret is the valid one.",
+      marked > 0 && apostrophes,
     ),
     row(button("Download again", save)),
   ];

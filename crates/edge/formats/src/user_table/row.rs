@@ -15,6 +15,9 @@ const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
 const SUPERUSER: &str = "`is_superuser` is not imported: these users follow their topic rules like all others, and get \
      no access to the API";
 
+const HIDDEN_RULE: &str = "this cell has an invalid rule (not shown, in case it is a password); check the rule, and the \
+     order of the columns";
+
 /// One user of a file.
 pub struct Row {
     /// The line on which the user begins.
@@ -23,6 +26,9 @@ pub struct Row {
     pub name: String,
     /// `None` if the file has none, so that an existing user keeps its password.
     pub password: Option<Password>,
+    /// Whether the file has a column of passwords or hashes. Then no message may quote a cell, because the columns may
+    /// be swapped.
+    pub has_password_column: bool,
     /// The SCRAM verifier of the password.
     pub scram: Option<String>,
     /// The lists that the file has, by their index in [`LISTS`]. Each is JSON, which takes far less memory than many short
@@ -39,6 +45,9 @@ impl Row {
     ) -> Result<Self, String> {
         let [mut name, mut plain, mut hash, mut salt, mut scram] = [const { String::new() }; 5];
         let mut lists = Vec::new();
+        let has_password_column = cells
+            .iter()
+            .any(|it| matches!(it.0, Column::Password | Column::PasswordHash));
         for (column, value) in cells {
             match column {
                 Column::Name => name = text(column, value)?,
@@ -51,7 +60,9 @@ impl Row {
                     warn_of_unknown(switch.0, remarks)
                 }
                 Column::IsSuperuser | Column::Namespace | Column::Switch(_) => {}
-                Column::List(index) => lists.push((index, checked_list(index, value)?)),
+                Column::List(index) => {
+                    lists.push((index, checked_list(index, value, has_password_column)?))
+                }
             }
         }
         if name.is_empty() {
@@ -71,6 +82,7 @@ impl Row {
             line,
             name: UserName::try_from(name)?.0,
             password,
+            has_password_column,
             scram: scram.transpose()?.map(|it| it.0),
             lists,
         })
@@ -139,7 +151,7 @@ fn plain_password(
 }
 
 /// The JSON of a valid list. A cell has JSON, or one entry per line; an empty cell has no list.
-fn checked_list(index: usize, value: Value) -> Result<String, String> {
+fn checked_list(index: usize, value: Value, may_be_password: bool) -> Result<String, String> {
     let name = LISTS[index].name;
     let list: Result<Option<Vec<String>>, _> = match value {
         Value::String(cell) if cell.trim().is_empty() => Ok(None),
@@ -153,7 +165,14 @@ fn checked_list(index: usize, value: Value) -> Result<String, String> {
     let list = list
         .map_err(|_| format!(r#"{name} must be a list of texts, such as ["first", "second"]"#))?;
     for entry in list.iter().flatten() {
-        (LISTS[index].check)(entry).map_err(|why| format!("{name}: {why}"))?;
+        (LISTS[index].check)(entry).map_err(|why| {
+            let why = if may_be_password {
+                HIDDEN_RULE
+            } else {
+                why.as_str()
+            };
+            format!("{name}: {why}")
+        })?;
     }
     Ok(Value::from(list).to_string())
 }

@@ -159,7 +159,7 @@ fn a_mistake_in_a_table_is_named_with_its_line_and_without_the_secret() {
             "line 2: this line ends before",
         ),
         (
-            "user_id,password,publish\na,s3cret,#/a".to_owned(),
+            "user_id,password,publish\na,x,#/s3cret".to_owned(),
             "line 2: publish: ",
         ),
     ] {
@@ -529,11 +529,26 @@ fn a_file_may_have_only_names() {
 #[test]
 fn a_file_of_secrets_imports_to_the_same_names_and_passwords() {
     let (names, secret) = (
-        ["pump", "007", "a\"b,c;d"],
+        [
+            "pump", "007", "Mar-1", "'t Hoen", "a\"b,c;d", "=1+1", "-1", "'007", " a", "a\nb",
+            "1.0", "1E+5",
+        ],
         "bfs_0123456789abcdefghjkmnpqrs",
     );
     let lines = names.map(|name| secret_line(name, secret));
+    let marked = names.map(has_apostrophe_in_secrets);
+    assert_eq!(marked[..5], [false; 5]);
+    assert_eq!(marked[5..], [true; 7]);
+    assert_eq!(lines[1], format!("\"007\",{secret}\n"));
     let table = with(&json!({}), SECRETS_HEAD.to_owned() + &lines.concat());
     let plain = Some(Password::Plain(secret.to_owned()));
     assert_eq!(users(table), names.map(|it| (it.to_owned(), plain.clone())));
+}
+
+#[test]
+fn doubtful_passwords_get_one_warning_for_each_kind() {
+    let file = "user_id,password\na,a\nb,#NAME?\nc,s3cret\nd,own\ne,s3cret\nf,Err:509\ng,#NAME?";
+    let warnings = with_prefix(file).remarks.warnings;
+    let lines = Vec::from_iter(warnings.into_iter().map(|it| it.lines));
+    assert_eq!(lines, [vec![2_u64], vec![3, 7, 8], vec![4, 6]]);
 }

@@ -18,6 +18,17 @@ pub(super) fn protect(name: &str) -> Cow<'_, str> {
     }
 }
 
+/// Whether a name gets an apostrophe in a file of secrets. Scripts read that file, so the only reasons are that a
+/// spreadsheet would run the name as a formula, or that an import would change or refuse the name.
+pub fn has_apostrophe_in_secrets(name: &str) -> bool {
+    name.starts_with(['=', '+', '-', '@'])
+        || protected(name).is_some()
+        || name.trim() != name
+        || name.contains(char::is_control)
+        || is_rounded_number(name)
+        || has_added_decimals(name)
+}
+
 /// The name in a cell that [`protect`] has changed; `None` for any other cell.
 pub(super) fn protected(cell: &str) -> Option<&str> {
     cell.strip_prefix('\'').filter(|it| needs_apostrophe(it))

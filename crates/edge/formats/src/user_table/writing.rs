@@ -98,7 +98,12 @@ pub const SECRETS_HEAD: &str = "user_id,password\n";
 
 /// The line of a user in that file.
 pub fn secret_line(user: &str, secret: &str) -> String {
-    format!("{},{secret}\n", cell(Column::Name, &user.into()))
+    let mark = if text_cell::has_apostrophe_in_secrets(user) {
+        "'"
+    } else {
+        ""
+    };
+    format!("\"{mark}{}\",{secret}\n", user.replace('"', "\"\""))
 }
 
 /// A cell in quotes. Only a name can begin like a formula: a hash begins with `$` or a letter, and a list with `[`.

@@ -5,12 +5,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
-use bifrust_api::types::Cluster;
+use bifrust_api::types::{Cluster, ClusterHealth};
 use humantime::format_duration;
 use hyper::{Method, StatusCode};
 
 use super::{counted, forced};
+use crate::escape::printable;
 use crate::manage::{Client, Refusal, Unread};
+use crate::node_names::with_names;
 
 /// Time between two looks at a node that is being drained.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -49,6 +51,11 @@ pub(super) fn run(
     };
     drain.ask("it could not begin")?;
     drain.wait_for_end()?;
+    if let Some(health) = drain.status().ok().and_then(|it| it.health) {
+        for warning in failing_restarts(&health) {
+            eprintln!("warning: {}", printable(&with_names(warning)));
+        }
+    }
     if is_forced {
         return Ok(
             "this node has no clients and leads no range; with --force, it was not checked whether the other nodes have a majority without it\n",
@@ -165,6 +172,12 @@ impl Drain<'_> {
     }
 }
 
+/// The warnings of the health that a node would not start again. Each warning names its nodes.
+fn failing_restarts(health: &ClusterHealth) -> Vec<&str> {
+    let causes = health.causes.iter().filter(|it| it.kind == "failed_reload");
+    causes.map(|it| it.message.as_str()).collect()
+}
+
 fn progress(clients: usize, leads: u32) -> String {
     let (clients, ranges) = (counted(clients, "client"), counted(leads as usize, "range"));
     format!("the node still has {clients} and leads {ranges}")
@@ -184,5 +197,14 @@ mod tests {
             progress(1, 2),
             "the node still has 1 client and leads 2 ranges"
         );
+    }
+
+    #[test]
+    fn a_drain_repeats_only_the_warnings_that_a_restart_would_fail() {
+        let causes = ["slow_logins", "failed_reload"]
+            .map(|kind| serde_json::json!({"kind": kind, "state": "healthy", "message": kind, "page": ""}));
+        let health = serde_json::json!({"state": "healthy", "causes": causes});
+        let health: ClusterHealth = serde_json::from_value(health).unwrap();
+        assert_eq!(failing_restarts(&health), ["failed_reload"]);
     }
 }

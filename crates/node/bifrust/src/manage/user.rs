@@ -123,6 +123,7 @@ pub(crate) fn list_old_passwords(
             }
         },
     )?;
+    let totals = put_connected_first(&mut users);
     let columns = columns!(|it: OldPasswordUser|
         "USER" => it.name,
         "VALID UNTIL" => it.valid_until,
@@ -131,11 +132,25 @@ pub(crate) fn list_old_passwords(
         "LAST NEW LOGIN" => it.last_new_login,
     );
     output.table(&users, columns, "no user needs an old password that is still valid; passwords that have ended are not listed")?;
+    if !users.is_empty() && !output.is_json() {
+        eprintln!("{totals}");
+    }
     anyhow::ensure!(
         !warn_of_missing(client, &missing),
         "the clients of that node may use old passwords too"
     );
     Ok(())
+}
+
+/// Returns the totals of the list.
+fn put_connected_first(users: &mut [Answer<OldPasswordUser>]) -> String {
+    users.sort_by_key(|it| it.connections == 0);
+    let connected = users.partition_point(|it| it.connections > 0);
+    let clients: u64 = users.iter().map(|it| it.connections).sum();
+    format!(
+        "users that may need the old password: {}; connected with it: {connected}; their connections: {clients}",
+        users.len()
+    )
 }
 
 fn password_of(add: &UserAdd, is_new: bool) -> anyhow::Result<Option<Vec<u8>>> {
@@ -367,4 +382,22 @@ pub(crate) fn list(client: &Client, output: &Output, list: &UserList) -> anyhow:
         None => "there are no users; `bifrust user add` adds one",
     };
     output.table(&users, columns, none)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Answer, OldPasswordUser, put_connected_first};
+
+    #[test]
+    fn users_that_are_connected_with_an_old_password_come_first() {
+        let user = |name: &str, connections: u64| -> Answer<OldPasswordUser> {
+            let json =
+                serde_json::json!({"name": name, "valid_until": "", "connections": connections});
+            serde_json::from_value(json).unwrap()
+        };
+        let mut users = [user("a", 0), user("b", 1), user("c", 3)];
+        let totals = put_connected_first(&mut users);
+        assert_eq!(users.map(|it| it.name.clone()), ["b", "c", "a"]);
+        assert!(totals.ends_with(": 3; connected with it: 2; their connections: 4"));
+    }
 }

@@ -125,12 +125,9 @@ pub(crate) fn import(
     for error in &checked.errors {
         eprintln!("error: {}", printable(&error.to_string()));
     }
-    let revoked = checked.revoked_passwords;
-    let asks = arguments.changes_passwords() && revoked > 0;
-    if asks {
-        eprintln!(
-            "warning: {revoked} users lose a valid password at once, and the clients that use it are locked out"
-        );
+    let asks = arguments.changes_passwords() && checked.revoked_passwords > 0;
+    if let Some(warning) = revocation(&checked, arguments.keep_old_passwords.is_some()) {
+        eprintln!("warning: {warning}");
     }
     if let Some(seconds @ 1..) = arguments.keep_old_passwords {
         eprintln!(
@@ -153,6 +150,27 @@ pub(crate) fn import(
         &import.store(&mut parts, checked.users)?,
         false,
     )
+}
+
+/// The warning about the passwords that stop working. A dry run does not compare plain passwords with the stored hashes.
+fn revocation(checked: &UserImport, has_keep_option: bool) -> Option<String> {
+    let revoked = checked.revoked_passwords;
+    let bound = if checked.plain_passwords > 0 {
+        "up to "
+    } else {
+        ""
+    };
+    let keep = if has_keep_option {
+        ""
+    } else {
+        " --keep-old-passwords 7d lets the old passwords work for a week."
+    };
+    (revoked > 0).then(|| {
+        format!(
+            "{bound}{revoked} users lose a valid password at once, and the clients that use it are locked out.{keep} To undo \
+             the import, import an earlier file of `bifrust user export --with-hashes` with --replace"
+        )
+    })
 }
 
 /// A file that a node accepts as a whole stays one part, so that its import goes on without this command.
@@ -389,5 +407,26 @@ fn conclude(
             )
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revoked_passwords_get_a_warning_that_is_exact_only_for_hashes() {
+        let told = |revoked_passwords: u64, plain_passwords: u64| {
+            let checked = UserImport {
+                plain_passwords,
+                revoked_passwords,
+                ..UserImport::default()
+            };
+            revocation(&checked, false).unwrap_or_default()
+        };
+        assert_eq!(told(0, 6), "");
+        assert!(told(6, 0).starts_with("6 users lose"));
+        assert!(told(6, 6).starts_with("up to 6 users lose"));
+        assert!(told(6, 0).contains("--keep-old-passwords"));
     }
 }

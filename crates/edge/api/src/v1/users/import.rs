@@ -2,6 +2,7 @@
 
 mod job;
 mod plan;
+mod surroundings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

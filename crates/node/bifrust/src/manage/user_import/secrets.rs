@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use bifrust_api::types::UserSecret;
-use bifrust_formats::user_table::{SECRETS_HEAD, secret_line};
+use bifrust_formats::user_table::{SECRETS_HEAD, has_apostrophe_in_secrets, secret_line};
 
 use crate::manage::user_export::create_private;
 
@@ -14,6 +14,8 @@ pub(super) struct SecretsFile {
     path: PathBuf,
     file: File,
     count: usize,
+    /// The number of names that got an apostrophe.
+    marked: usize,
     /// Whether the import has stored all users.
     is_complete: bool,
 }
@@ -25,6 +27,7 @@ impl SecretsFile {
             path: path.to_owned(),
             file: create_private(path)?,
             count: 0,
+            marked: 0,
             is_complete: false,
         };
         file.write(SECRETS_HEAD)?;
@@ -36,6 +39,10 @@ impl SecretsFile {
             .iter()
             .map(|it| secret_line(&it.user_id, &it.secret));
         self.count += secrets.len();
+        self.marked += secrets
+            .iter()
+            .filter(|it| has_apostrophe_in_secrets(&it.user_id))
+            .count();
         self.write(&lines.collect::<String>())
     }
 
@@ -52,6 +59,16 @@ impl SecretsFile {
 impl Drop for SecretsFile {
     fn drop(&mut self) {
         let (path, count) = (self.path.display(), self.count);
+        if self.marked > 0 {
+            eprintln!(
+                "warning: {} of the names in {path} got a leading apostrophe, so that a spreadsheet or an import does not \
+                 misread them; devices must log in without that apostrophe",
+                self.marked
+            );
+        }
+        if count == 0 && self.is_complete {
+            eprintln!("note: no secret was generated, so {path} was not written");
+        }
         if count == 0 {
             let _ = std::fs::remove_file(&self.path); // An empty file would only keep the command from being repeated.
         } else if self.is_complete {

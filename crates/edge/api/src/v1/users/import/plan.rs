@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use bifrust_formats::fields::Time;
 use bifrust_formats::user_table::{LISTS, Password, Remarks, Row, Table};
-use bifrust_management::rights::{Bindings, CHANGES_MAX, may_change_rights, user_warnings};
+use bifrust_management::rights::{CHANGES_MAX, may_change_rights, user_warnings};
 use bifrust_model::{DEFAULT_TENANT, TenantName};
 use bifrust_providers::GeneratedSecret;
 use bifrust_registry::{Author, Change, Item, Kind, Quota, Registry, Target, TenantState, User};
 
+use super::surroundings::Surroundings;
 use crate::types::{
     Direction, UserImport, UserImportGrowth, UserImportOutcomes, UserImportState, UserSecret,
 };
@@ -41,6 +42,12 @@ const SECRET_AS_PASSWORD: &str = "these passwords look like generated secrets, b
 const SECRET_WITH_SCRAM: &str = "this user has SCRAM, for which an import generates no secret; remove its line, and use \
      `bifrust user add --generate-secret`";
 
+const NO_NEW_SECRET: &str = "these users exist, and get no secret; if their secrets are lost, import with the option to \
+     replace them (--replace), which gives new secrets to all users without a password in the file";
+
+const NO_RIGHT: &str = "these users will have no role and no rule that allows a topic, so they can neither publish nor \
+     subscribe; a blank cell removes a user's roles or rules";
+
 /// An import apart from its file.
 pub(super) struct Plan {
     pub(super) registry: Registry,
@@ -54,13 +61,6 @@ pub(super) struct Plan {
     pub(super) author: Author,
     /// What the earlier parts of the file add, which a dry run has not stored.
     pub(super) earlier: UserImportGrowth,
-}
-
-/// What the checks of all rows need to know about the tenant.
-struct Surroundings {
-    /// Whether a user without rules gets fewer than all topics.
-    is_closed: bool,
-    bindings: Bindings,
 }
 
 /// What the import does with one user.
@@ -107,8 +107,17 @@ impl Plan {
     /// Gives the hash of a new secret to each row without a password whose user is added or replaced.
     pub(super) fn generate_secrets(&self, table: &mut Table) -> Vec<UserSecret> {
         let mut secrets = Vec::new();
-        let lacks_password = |row: &&mut Row| row.password.is_none() && self.changes_password(row);
-        for row in table.rows.iter_mut().filter(lacks_password) {
+        if table.rows.iter().all(|row| row.password.is_some()) && table.remarks.errors.is_empty() {
+            table.remarks.warn(
+                None,
+                "no secret is generated for users that have a password in the file",
+            );
+        }
+        for row in table.rows.iter_mut().filter(|row| row.password.is_none()) {
+            if !self.changes_password(row) {
+                table.remarks.warn(Some(row.line), NO_NEW_SECRET);
+                continue;
+            }
             if self.stored(row).is_some_and(|it| it.scram.is_some()) {
                 table.remarks.error(Some(row.line), SECRET_WITH_SCRAM);
                 continue;
@@ -123,9 +132,6 @@ impl Plan {
                 }
                 Err(problem) => table.remarks.error(None, &problem.detail),
             }
-        }
-        if secrets.is_empty() && table.remarks.errors.is_empty() {
-            table.remarks.warn(None, "no secret is generated for users that have a password in the file, or that stay as they are");
         }
         secrets
     }
@@ -169,11 +175,7 @@ impl Plan {
             scram: Some(UNKNOWN_HASH.to_owned()),
             ..unknown_hashes()
         };
-        let around = Surroundings {
-            is_closed: self.registry.denies_without_rules()
-                || roles::has_default(&self.registry, &self.tenant),
-            bindings: Bindings::of(&self.registry, &self.tenant),
-        };
+        let around = Surroundings::of(&self.registry, &self.tenant);
         for row in rows {
             let has_scram = || {
                 self.keep_until.is_some() && self.stored(row).is_some_and(|it| it.scram.is_some())
@@ -201,7 +203,7 @@ impl Plan {
                 growth.users += u64::from(change.before.is_none());
                 // What a later row frees does not help an earlier one.
                 growth.bytes += u64::try_from(change.growth()).unwrap_or(0);
-                self.check_change(row.line, &change, &around, &mut remarks)
+                self.check_change(row, &change, &around, &mut remarks)
             });
             if let Err(why) = checked {
                 remarks.error(Some(row.line), &why);
@@ -247,7 +249,7 @@ impl Plan {
     /// Fails if the registry would refuse the change, and warns of what its author may not expect.
     fn check_change(
         &self,
-        line: u64,
+        row: &Row,
         change: &Change,
         around: &Surroundings,
         remarks: &mut Remarks,
@@ -259,12 +261,14 @@ impl Plan {
         if item.protocol() > self.registry.cluster_version() {
             return Err(OLDER_NODE.to_owned());
         }
-        roles::check(&self.registry, std::slice::from_ref(change)).map_err(|(_, why)| why)?;
-        let mut warn = |message: &str| remarks.warn(Some(line), message);
+        roles::check(&self.registry, std::slice::from_ref(change))
+            .map_err(|it| hide_cell(row, it.1))?;
+        let mut warn = |message: &str| remarks.warn(Some(row.line), message);
         let unbound = around.bindings.warning_for_user(user);
         user_warnings(user)
             .into_iter()
             .chain(unbound)
+            .chain(around.leave_no_right(user).then_some(NO_RIGHT))
             .for_each(&mut warn);
         if let Some(Item::User(before)) = &change.before {
             let is_keeping = self.keep_until.is_some_and(|until| until > Time::now().0);
@@ -344,6 +348,20 @@ impl Plan {
             )),
             _ => Ok(()),
         }
+    }
+}
+
+/// Removes the quoted name of a role from a message, if swapped columns could have put a password there.
+fn hide_cell(row: &Row, why: String) -> String {
+    match (why.find('"'), why.rfind('"')) {
+        (Some(first), Some(last)) if row.has_password_column => {
+            format!(
+                "{}(not shown, in case it is a password){}",
+                &why[..first],
+                &why[last + 1..]
+            )
+        }
+        _ => why,
     }
 }
 
@@ -465,13 +483,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_role_that_the_tenant_lacks_is_an_error() {
+    async fn a_missing_role_is_an_error_and_an_existing_user_gets_no_secret() {
         let fixture = Fixture::new().await;
         fixture
             .registry
             .set_cluster_version(bifrust_versions::IMPORTED_USERS);
         let file = "user_id,password,roles\na,x,pumps";
-        assert!(errors(&plan(&fixture, false), file).contains("no topic role \"pumps\""));
+        let told = errors(&plan(&fixture, false), file);
+        assert!(told.contains("no topic role") && !told.contains("pumps"));
+        let (user, target) = (User::default(), Target::user(&Fixture::tenant(), "a"));
+        fixture.set(&target, Some(Item::User(user))).await;
+        let mut listed = table("user_id,roles\na,pumps");
+        let secrets = plan(&fixture, false).generate_secrets(&mut listed);
+        assert!(secrets.is_empty() && listed.remarks.warnings[0].message == NO_NEW_SECRET);
         fixture.stop();
     }
 
