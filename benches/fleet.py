@@ -32,7 +32,7 @@ number of devices.
     cargo build --profile measure -p bifrust && benches/fleet.py
     benches/fleet.py --logins secrets,passwords --only rolling --devices 2000
     benches/fleet.py --against OTHER/bifrust --only telemetry --devices 5000 --seconds 10
-    benches/fleet.py --only telemetry --devices 5000 --seconds 5 --rates 100,500,2000,6000,12000 --beats 0,10
+    benches/fleet.py --only telemetry --devices 5000 --seconds 5 --rates 100,500,2000,6000,12000 --beats 0,50
 """
 
 import argparse
