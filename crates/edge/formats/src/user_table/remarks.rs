@@ -1,7 +1,6 @@
 //! The errors and warnings about a file. Lines with the same message share one remark, because a wrong option concerns
 //! every line.
 
-use super::Part;
 use crate::types::{FileRemark, UserImport};
 
 /// Maximum number of different errors, and of different warnings.
@@ -34,7 +33,13 @@ impl Remarks {
     }
 
     /// Adds the remarks of a node about one part of the file. Those that the reader has made already are left out.
-    pub fn add_of_part(&mut self, part: &Part, report: &UserImport, of_reader: &Self) {
+    /// `original_line` gives the line in the whole file for a line of the part.
+    pub fn add_of_part(
+        &mut self,
+        original_line: impl Fn(u64) -> u64,
+        report: &UserImport,
+        of_reader: &Self,
+    ) {
         let lists = [
             (&mut self.errors, &report.errors),
             (&mut self.warnings, &report.warnings),
@@ -52,7 +57,7 @@ impl Remarks {
                     remark.line_count += new.line_count;
                     remark
                         .lines
-                        .extend(new.lines.iter().map(|line| part.original_line(*line)));
+                        .extend(new.lines.iter().map(|line| original_line(*line)));
                     remark.lines.truncate(LINES_MAX);
                 }
             }

@@ -424,7 +424,7 @@ fn a_long_file_is_checked_as_a_whole_and_remarks_about_a_part_get_the_lines_of_t
         ..Default::default()
     };
     for part in &parts {
-        all.add_of_part(part, &report, &of_reader);
+        all.add_of_part(|line| part.original_line(line), &report, &of_reader);
     }
     assert_eq!((all.errors.len(), all.errors[0].line_count), (1, 2));
     assert_eq!(all.errors[0].lines, [2, 50_002]);

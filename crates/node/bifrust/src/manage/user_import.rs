@@ -230,7 +230,7 @@ impl Import<'_> {
                 );
             };
             (growth.users, growth.bytes) = (growth.users + own.users, growth.bytes + own.bytes);
-            remarks.add_of_part(&part, &report, of_reader);
+            remarks.add_of_part(|line| part.original_line(line), &report, of_reader);
             all.users += report.users;
             all.revoked_passwords += report.revoked_passwords;
             all.plain_passwords += report.plain_passwords;
