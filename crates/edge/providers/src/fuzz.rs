@@ -1,7 +1,7 @@
 //! Properties that must hold for any input: checks for the fuzz targets.
 
 use crate::scram::{self, ScramVerifier};
-use crate::{UserFile, tenant_of};
+use crate::{UserFile, has_client_id, placeholder_warning, tenant_of};
 
 /// Checks a users file: parsed users can be written and parsed again without a change.
 pub fn check_users(text: &str) {
@@ -12,7 +12,15 @@ pub fn check_users(text: &str) {
     let users = content.users;
     let written = file.format(&users).expect("users can be written");
     let again = file.parse(&written).expect("and read");
-    assert_eq!((again.users, again.warning), (users, None));
+    assert_eq!(again.users, users);
+    // Only the rules themselves can still cause a warning.
+    let lists = users
+        .iter()
+        .flat_map(|it| [&it.publish, &it.subscribe, &it.acl]);
+    let rules = lists.flatten().flatten();
+    let is_doubtful =
+        has_client_id(rules.clone()) || placeholder_warning(rules.map(String::as_str)).is_some();
+    assert_eq!(again.warning.is_some(), is_doubtful, "{:?}", again.warning);
 }
 
 /// Checks how the user name of a CONNECT is split.
