@@ -25,6 +25,8 @@ pub(super) struct Worker {
     is_calm: bool,
     may_unsubscribe: bool,
     pub(super) has_subscribed: bool,
+    /// Set from an UNSUBSCRIBE until both subscriptions are granted again.
+    has_left: bool,
     wants_connection: bool,
     link: Option<Link>,
     /// Connections that the worker has closed. What the broker has written to them counts as sent.
@@ -52,6 +54,7 @@ impl Worker {
             is_calm,
             may_unsubscribe,
             has_subscribed: false,
+            has_left: false,
             wants_connection: true,
             link: None,
             closed: Vec::new(),
@@ -116,6 +119,7 @@ impl Worker {
             }
             (Some(link), 4) if self.subscribes_at.is_none() && self.may_unsubscribe => {
                 world.report(format!("{} unsubscribes", self.session));
+                self.has_left = true;
                 self.last_request += 1;
                 link.send(&Packet::Unsubscribe(Unsubscribe {
                     packet_id: PacketId::new(self.last_request).expect("it is above 0"),
@@ -164,6 +168,9 @@ impl Worker {
         world: &mut World,
     ) -> Result<(), Broken> {
         self.read_closed(record, world)?;
+        if self.has_left && !may_read {
+            record.forfeit(self.session);
+        }
         let now = world.now();
         let is_member =
             self.link.as_ref().is_some_and(|it| it.is_accepted) && self.subscribes_at.is_none();
@@ -282,7 +289,7 @@ impl Worker {
                 if ack.packet_id.get() == self.last_request
                     && !ack.reasons.iter().any(|it| it.is_error()) =>
             {
-                (self.subscribes_at, self.has_subscribed) = (None, true);
+                (self.subscribes_at, self.has_subscribed, self.has_left) = (None, true, false);
             }
             Packet::Pubrel(ack) => {
                 self.unfinished.remove(&ack.packet_id.get());
