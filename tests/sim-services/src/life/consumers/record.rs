@@ -177,9 +177,9 @@ impl Record {
         self.abandoned.insert(session);
     }
 
-    /// The session has unsubscribed from the `$share` group, and has no right to read its topic.
-    pub(super) fn forfeit(&mut self, session: Session) {
-        for message in self.messages.iter_mut().filter(|it| it.group != ORDERED) {
+    /// The session has unsubscribed from the group, and has no right to read its topics.
+    pub(super) fn forfeit(&mut self, session: Session, group: u8) {
+        for message in self.messages.iter_mut().filter(|it| it.group == group) {
             message.is_forfeited |= message.owner.is_some_and(|(owner, _)| owner == session);
         }
     }

@@ -162,19 +162,21 @@ impl Worker {
 
     pub(super) fn step(
         &mut self,
-        may_read: bool,
+        may_read: [bool; GROUPS.len()],
         serving: &[&Program],
         record: &mut Record,
         world: &mut World,
     ) -> Result<(), Broken> {
         self.read_closed(record, world)?;
-        if self.has_left && !may_read {
-            record.forfeit(self.session);
+        for (group, may_read) in (0..).zip(may_read) {
+            if self.has_left && !may_read {
+                record.forfeit(self.session, group);
+            }
         }
         let now = world.now();
         let is_member =
             self.link.as_ref().is_some_and(|it| it.is_accepted) && self.subscribes_at.is_none();
-        if !is_member || !may_read || !self.jobs.is_empty() || !self.unfinished.is_empty() {
+        if !is_member || !may_read[0] || !self.jobs.is_empty() || !self.unfinished.is_empty() {
             self.idle_since = now;
         }
         record.check_idle(self.session, self.idle_since)?;
