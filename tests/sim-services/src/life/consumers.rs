@@ -148,8 +148,8 @@ impl Consumers {
             producer.step(publishes, &serving, &mut self.record, world)?;
         }
         for worker in &mut self.workers {
-            let forbidden = self.environment.forbidden();
-            let may_read = [0, ORDERED].map(|group| !forbidden.contains(&(worker.user(), group)));
+            let right = (worker.user(), 0);
+            let may_read = !self.environment.forbidden().contains(&right);
             worker.step(may_read, &serving, &mut self.record, world)?;
         }
         Ok(())

@@ -73,13 +73,19 @@ pub(crate) struct Front<'a> {
     pub(crate) backlog: Option<Backlog>,
     /// Whether the group's declaration allows another message in flight.
     pub(crate) has_room: bool,
+    /// Whether the provider has already refused the right to this message.
+    is_refused: bool,
 }
 
 impl Front<'_> {
     /// Whether no subscription covers the message, and the client gets it only if it may subscribe to its topic.
     pub(crate) fn needs_right(&self) -> bool {
-        self.options.is_none()
-            && (self.backlog.is_some() || self.is_repeated && self.loan.qos == Qos::ExactlyOnce)
+        self.options.is_none() && !self.is_refused && (self.backlog.is_some() || self.is_bound())
+    }
+
+    /// Whether the client may have the message with QoS 2, so that no other member may get it.
+    pub(crate) fn is_bound(&self) -> bool {
+        self.is_repeated && self.loan.qos == Qos::ExactlyOnce
     }
 }
 
@@ -210,6 +216,7 @@ impl Seats {
             options: group.options,
             backlog: group.backlog,
             has_room: group.in_flight < group.window.into(),
+            is_refused: seat.is_refused,
         })
     }
 

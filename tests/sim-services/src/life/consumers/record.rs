@@ -2,7 +2,7 @@
 //!
 //! | Check | Seeds |
 //! |---|---|
-//! | A worker finishes each acknowledged message, unless it was sent with QoS 2 to a session that never returned, or that left the group and lost its right | all |
+//! | A worker finishes each acknowledged message, unless it was sent with QoS 2 to a session that never returned | all |
 //! | At most one session gets a message with QoS 2, and takes it for new only once | all |
 //! | In the ordered group, a message is first delivered before those that were published after its acknowledgement | all |
 //! | In the ordered group, two connected workers never have messages of one producer at once | calm |
@@ -47,8 +47,6 @@ struct Message {
     /// The connected session that works on it.
     holder: Option<Session>,
     is_finished: bool,
-    /// Whether no member may get it again: its owner has left the group, and may not read it.
-    is_forfeited: bool,
 }
 
 #[derive(Default)]
@@ -177,13 +175,6 @@ impl Record {
         self.abandoned.insert(session);
     }
 
-    /// The session has unsubscribed from the group, and has no right to read its topics.
-    pub(super) fn forfeit(&mut self, session: Session, group: u8) {
-        for message in self.messages.iter_mut().filter(|it| it.group == group) {
-            message.is_forfeited |= message.owner.is_some_and(|(owner, _)| owner == session);
-        }
-    }
-
     pub(super) fn check_idle(&self, session: Session, since: Duration) -> Result<(), Broken> {
         match self.waiting.first_key_value() {
             Some((number, at)) if self.is_calm && since.max(*at) + IDLE_MAX < self.now => Err((
@@ -197,7 +188,7 @@ impl Record {
     pub(super) fn check_end(&self) -> Result<ConsumerSummary, Broken> {
         let mut summary = self.summary;
         for (number, message) in self.messages.iter().enumerate() {
-            if message.acknowledged_at.is_none() || message.is_finished || message.is_forfeited {
+            if message.acknowledged_at.is_none() || message.is_finished {
                 continue;
             }
             if !message

@@ -25,8 +25,6 @@ pub(super) struct Worker {
     is_calm: bool,
     may_unsubscribe: bool,
     pub(super) has_subscribed: bool,
-    /// Set from an UNSUBSCRIBE until both subscriptions are granted again.
-    has_left: bool,
     wants_connection: bool,
     link: Option<Link>,
     /// Connections that the worker has closed. What the broker has written to them counts as sent.
@@ -54,7 +52,6 @@ impl Worker {
             is_calm,
             may_unsubscribe,
             has_subscribed: false,
-            has_left: false,
             wants_connection: true,
             link: None,
             closed: Vec::new(),
@@ -119,7 +116,6 @@ impl Worker {
             }
             (Some(link), 4) if self.subscribes_at.is_none() && self.may_unsubscribe => {
                 world.report(format!("{} unsubscribes", self.session));
-                self.has_left = true;
                 self.last_request += 1;
                 link.send(&Packet::Unsubscribe(Unsubscribe {
                     packet_id: PacketId::new(self.last_request).expect("it is above 0"),
@@ -162,21 +158,16 @@ impl Worker {
 
     pub(super) fn step(
         &mut self,
-        may_read: [bool; GROUPS.len()],
+        may_read: bool,
         serving: &[&Program],
         record: &mut Record,
         world: &mut World,
     ) -> Result<(), Broken> {
         self.read_closed(record, world)?;
-        for (group, may_read) in (0..).zip(may_read) {
-            if self.has_left && !may_read {
-                record.forfeit(self.session, group);
-            }
-        }
         let now = world.now();
         let is_member =
             self.link.as_ref().is_some_and(|it| it.is_accepted) && self.subscribes_at.is_none();
-        if !is_member || !may_read[0] || !self.jobs.is_empty() || !self.unfinished.is_empty() {
+        if !is_member || !may_read || !self.jobs.is_empty() || !self.unfinished.is_empty() {
             self.idle_since = now;
         }
         record.check_idle(self.session, self.idle_since)?;
@@ -291,7 +282,7 @@ impl Worker {
                 if ack.packet_id.get() == self.last_request
                     && !ack.reasons.iter().any(|it| it.is_error()) =>
             {
-                (self.subscribes_at, self.has_subscribed, self.has_left) = (None, true, false);
+                (self.subscribes_at, self.has_subscribed) = (None, true);
             }
             Packet::Pubrel(ack) => {
                 self.unfinished.remove(&ack.packet_id.get());

@@ -72,6 +72,13 @@ impl Client<'_, Connected> {
         if verdict == Verdict::Wait {
             return false;
         }
+        if verdict == Verdict::Forbidden && front.is_bound() {
+            // The client has left the group, so the loan holds up no new message, and the right may return.
+            if let Some(seats) = self.state.seats_mut() {
+                seats.refuse(seat);
+            }
+            return false;
+        }
         let options = front.options.or_else(|| front.backlog.map(|it| it.options));
         let (is_repeated, options) = (front.is_repeated, options.unwrap_or_default());
         let Some(loan) = self
@@ -116,7 +123,6 @@ impl Client<'_, Connected> {
 
     fn judge_loan(&self, front: &Front<'_>) -> Verdict {
         let (loan, is_dormant) = (front.loan, self.state.is_dormant(front.filter));
-        let is_bound = front.is_repeated && loan.qos == Qos::ExactlyOnce;
         // The queue made this loan before it learned of a new SUBSCRIBE. The seat recalls it, and gets it with the new QoS.
         if !front.is_repeated
             && front
@@ -136,7 +142,7 @@ impl Client<'_, Connected> {
             }
             // The seat recalls the loan, or it stays with the seat until the client's right returns.
             (false, false) => return Verdict::Wait,
-            (false, true) if is_bound => return Verdict::Wait,
+            (false, true) if front.is_bound() => return Verdict::Wait,
             (false, true) => return Verdict::Forbidden,
         }
         let window = &self.state.window;

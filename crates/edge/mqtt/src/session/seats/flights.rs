@@ -86,6 +86,7 @@ impl Seats {
         let loan = seat.unsent.pop_front()?;
         (seat.handled, seat.progress_ms) = (loan.number, now_ms);
         seat.loans += 1;
+        seat.is_refused = false;
         // The identifier will come back with another message.
         self.asked.take_if(|(id, _)| *id == loan.packet_id);
         if seat.unsent.is_empty() {
@@ -93,6 +94,13 @@ impl Seats {
         }
         self.memory.give_back(&loan.message);
         Some(loan)
+    }
+
+    /// Keeps a seat's next loan until the client subscribes or connects again.
+    pub(crate) fn refuse(&mut self, seat: SeatId) {
+        self.seats
+            .entry(seat)
+            .and_modify(|seat| seat.is_refused = true);
     }
 
     /// Records that the message was written to the socket.

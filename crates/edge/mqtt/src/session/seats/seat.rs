@@ -45,6 +45,8 @@ pub(super) struct Seat {
     /// Whether the outcomes have waited long enough for further ones.
     pub(super) are_outcomes_due: bool,
     pub(super) unsent: VecDeque<Loan>,
+    /// Whether the client has no right to the first unsent loan, which no other member may get.
+    pub(super) is_refused: bool,
     /// When a loan last arrived in an empty list, or left it.
     pub(super) progress_ms: u64,
     /// Earlier connections may have sent the loans below this number.
@@ -84,6 +86,7 @@ impl Seat {
             noted: Vec::new(),
             are_outcomes_due: false,
             unsent: VecDeque::new(),
+            is_refused: false,
             progress_ms: 0,
             first_own_loan: 0,
             arrived: 0,

@@ -67,3 +67,27 @@ fn a_dormant_member_gets_nothing_until_it_wakes() {
         assert_eq!(member.got, Vec::from_iter(1..=10));
     }
 }
+
+#[test]
+fn a_qos_2_message_waits_for_a_former_member_that_has_lost_its_right() {
+    let node = declared(GROUP, DECLARATION);
+    let mut member = Member::join(&node, persistent("m", 1), GROUP);
+    publish(&mut node.client("p"), "t", Qos::ExactlyOnce, 1..=1);
+    member.client.send(&unsubscribe(GROUP));
+    member.read();
+    assert_eq!(member.got, [1]);
+    member.client.send(&goodbye());
+    node.provider.forbid("t");
+    member = Member::connect(&node, persistent("m", 1));
+    let mut other = Member::join(&node, clean("other", 1), GROUP);
+    node.pass(30_000);
+    work(&node, &mut [&mut member, &mut other]);
+    assert!(member.got.is_empty() && other.got.is_empty());
+    assert_eq!(size(&node, GROUP).messages(), 1);
+    node.provider.allow("t");
+    member.client.send(&goodbye());
+    member = Member::connect(&node, persistent("m", 1));
+    work(&node, &mut [&mut member, &mut other]);
+    assert_eq!((&member.got[..], &other.got[..]), (&[1][..], &[][..]));
+    assert_eq!(size(&node, GROUP).messages(), 0);
+}
