@@ -43,7 +43,7 @@ pub struct UserImport {
     /// What the import adds to the tenant in the registry. Only a dry run has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<UserImportGrowth>,
-    /// The number of users of whom a valid password may stop working at once. Only a dry run has it.
+    /// The number of users whose current password may stop working at once. Only a dry run has it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revoked_passwords: u64,
     /// The generated passwords, in the order of the file. Only the answer that begins an import with `generate_secrets` has

@@ -81,7 +81,14 @@ fn a_fleet_changes_all_passwords_and_only_clients_with_an_old_one_are_disconnect
     early.expect_disconnect(TAKEN_OVER);
     wait_for_old_passwords(&apis[0], &[("valve", 2)]);
 
-    run(&apis[2], &format!("{IMPORT}{flags} 0"), names);
+    let end = format!("{IMPORT}{flags} 0");
+    let ended = apis[2].cli(&Vec::from_iter(end.split(' ')), names);
+    assert_eq!(ended.code, 0, "{ended:?}");
+    assert!(
+        ended.stderr.contains("their old one ends at once"),
+        "{ended:?}"
+    );
+    assert!(!ended.stderr.contains("To undo"), "{ended:?}");
     for client in &mut valves {
         client.expect_disconnect(NOT_AUTHORIZED);
     }

@@ -31,6 +31,10 @@ const OLDER_NODE: &str = "generated secrets and old passwords can be stored only
 const THIRD_PASSWORD: &str = "these users have two valid passwords already: the old one stays, and the newer one stops \
      working at once";
 
+const OLD_PASSWORD_ENDS: &str = "these users keep their current password, but their old one ends at once, and clients \
+     that still use the old one are locked out; `bifrust user old-passwords` lists the users that may need it. An export \
+     cannot undo this, because exports have no old passwords";
+
 const NOTHING_TO_KEEP: &str = "these users get no new password, and have no old one that is still valid; to make an ended \
      password work again, import it";
 
@@ -198,7 +202,11 @@ impl Plan {
                 if let (Some(Item::User(before)), Some(Item::User(after))) =
                     (&change.before, &change.after)
                 {
-                    report.revoked_passwords += u64::from(revokes_password(before, after));
+                    if !is_valid(after, &before.password_hash) {
+                        report.revoked_passwords += 1;
+                    } else if revokes_password(before, after) {
+                        remarks.warn(Some(row.line), OLD_PASSWORD_ENDS);
+                    }
                 }
                 growth.users += u64::from(change.before.is_none());
                 // What a later row frees does not help an earlier one.
@@ -367,17 +375,14 @@ fn hide_cell(row: &Row, why: String) -> String {
 
 /// Whether a password that is valid now stops working at once.
 fn revokes_password(before: &User, after: &User) -> bool {
-    let now = Time::now().0;
-    let valid = |user: &User| {
-        [
-            Some(user.password_hash.clone()),
-            user.old_password_at(now).map(|it| it.hash.clone()),
-        ]
-    };
-    let kept = valid(after);
-    valid(before)
-        .iter()
-        .any(|it| it.is_some() && !kept.contains(it))
+    let old = before.old_password_at(Time::now().0);
+    !is_valid(after, &before.password_hash) || old.is_some_and(|it| !is_valid(after, &it.hash))
+}
+
+/// Whether the password with this hash is now valid for the user.
+fn is_valid(user: &User, hash: &str) -> bool {
+    let old = user.old_password_at(Time::now().0);
+    user.password_hash == hash || old.is_some_and(|it| it.hash == hash)
 }
 
 fn unknown_hashes() -> Hashes {
