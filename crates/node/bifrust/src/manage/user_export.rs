@@ -53,9 +53,11 @@ pub(crate) fn export(
             printable(&role.name)
         );
     }
+    let mut count = Count::new(is_json);
     let Some(file) = arguments.file.as_ref().filter(|it| *it != Path::new("-")) else {
         let mut stdout = std::io::stdout().lock();
-        return client.download(&path, |bytes| {
+        client.download(&path, |bytes| {
+            count.add(bytes);
             // Names of users can contain what a terminal would take for commands.
             if stdout.is_terminal() {
                 let text = String::from_utf8_lossy(bytes);
@@ -63,16 +65,55 @@ pub(crate) fn export(
                 return Ok(lines.try_for_each(|line| writeln!(stdout, "{}", printable(line)))?);
             }
             Ok(stdout.write_all(bytes)?)
-        });
+        })?;
+        eprintln!("{}", count.in_words());
+        return Ok(());
     };
     let mut created = create_private(file)?;
     let written = client.download(&path, |bytes| {
+        count.add(bytes);
         created
             .write_all(bytes)
             .with_context(|| format!("cannot write {}", file.display()))
     });
     // A part of the file must not be taken for the whole.
-    written.inspect_err(|_| drop(std::fs::remove_file(file)))
+    written.inspect_err(|_| drop(std::fs::remove_file(file)))?;
+    eprintln!("{}", count.in_words());
+    Ok(())
+}
+
+/// Counts the users of an export, which has one line for each.
+struct Count {
+    is_json: bool,
+    /// A name in CSV can have line breaks between its quotes.
+    is_in_quotes: bool,
+    lines: u64,
+}
+
+impl Count {
+    fn new(is_json: bool) -> Self {
+        Self {
+            is_json,
+            is_in_quotes: false,
+            lines: 0,
+        }
+    }
+
+    fn add(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.is_in_quotes ^= *byte == b'"' && !self.is_json;
+            self.lines += u64::from(*byte == b'\n' && !self.is_in_quotes);
+        }
+    }
+
+    fn in_words(&self) -> String {
+        // The lines of the two brackets, or the header.
+        match self.lines.saturating_sub(if self.is_json { 2 } else { 1 }) {
+            0 => "exported 0 users; an export has the users of the registry, but not those of the users file".to_owned(),
+            1 => "exported 1 user".to_owned(),
+            users => format!("exported {users} users"),
+        }
+    }
 }
 
 /// Creates a file that only its owner can read. An existing file may be readable by others, or be the only copy of other
@@ -84,4 +125,29 @@ pub(super) fn create_private(file: &Path) -> anyhow::Result<File> {
         .mode(0o600)
         .open(file);
     created.with_context(|| format!("cannot create {}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_formats::user_table::{Format, Writer};
+
+    use super::*;
+
+    #[test]
+    fn the_count_is_right_in_both_formats_and_no_user_gets_a_hint() {
+        for format in [Format::Csv, Format::Json] {
+            let told = |names: &[&str]| {
+                let mut writer = Writer::new(format, true);
+                let mut count = Count::new(format == Format::Json);
+                count.add(writer.head().as_bytes());
+                for name in names {
+                    count.add(writer.user(name, &Default::default()).as_bytes());
+                }
+                count.add(writer.end().as_bytes());
+                count.in_words()
+            };
+            assert_eq!(told(&["a\"\nb", "c"]), "exported 2 users");
+            assert!(told(&[]).ends_with("not those of the users file"));
+        }
+    }
 }
