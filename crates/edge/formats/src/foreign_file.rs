@@ -8,6 +8,16 @@ const OF_MOSQUITTO: &str = "this is the file of Mosquitto's dynamic security plu
 const OF_EMQX_4: &str = "this is a data export of EMQX 4, which cannot be imported as it is; convert its users for \
      `bifrust user import` as docs/getting-started/from-emqx.md#users-of-emqx-4 shows";
 
+const OF_PASSWORD_FILE: &str = "this is a password file of Mosquitto; convert it with its ACL file by `bifrust import \
+     mosquitto --to new`, and then run `bifrust user import new/users.toml`, as \
+     docs/getting-started/from-mosquitto.md#into-a-running-cluster shows";
+
+const OF_USERS_FILE: &str = "this is a users file, which only the command `bifrust user import` reads; the name of a \
+     file above 32 MiB must end with .toml";
+
+/// Begins each user of a users file.
+pub const USER_HEADING: &str = "[[user]]";
+
 /// The name of a member that each file of a kind has, and that no table of users has.
 const KINDS: [(&str, &str); 2] = [
     (r#""defaultACLAccess""#, OF_MOSQUITTO),
@@ -27,6 +37,31 @@ pub fn advice(text: &str) -> Option<&'static str> {
     Some(advice)
 }
 
+/// Whether the text is a users file of BifRust.
+pub fn is_users_file(text: &str) -> bool {
+    first_entry(text).starts_with(USER_HEADING)
+}
+
+/// Like [`advice`], for a text in which an import of users finds no header.
+pub(crate) fn advice_without_header(text: &str) -> Option<&'static str> {
+    if is_users_file(text) {
+        return Some(OF_USERS_FILE);
+    }
+    let (_, hash) = first_entry(text).split_once(':')?;
+    let is_of_mosquitto = ["$6$", "$7$", "$argon2id$"]
+        .iter()
+        .any(|it| hash.starts_with(it));
+    is_of_mosquitto.then_some(OF_PASSWORD_FILE)
+}
+
+/// The first line that is neither blank nor a comment.
+fn first_entry(text: &str) -> &str {
+    let mut lines = text.lines().map(str::trim);
+    lines
+        .find(|it| !it.is_empty() && !it.starts_with('#'))
+        .unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -43,6 +78,11 @@ mod tests {
             (large.as_str(), OF_MOSQUITTO),
             (small, OF_MOSQUITTO),
             (export, OF_EMQX_4),
+            (
+                "# Devices\npump:$7$101$c2FsdA==$aGFzaA==\n",
+                OF_PASSWORD_FILE,
+            ),
+            ("# Users\n\n[[user]]\nname = \"pump\"\n", OF_USERS_FILE),
         ] {
             let remarks = user_table::read(file.into(), &HashOptions::default()).remarks;
             assert_eq!((remarks.errors.len(), remarks.warnings.len()), (1, 0));

@@ -289,7 +289,8 @@ impl UserFile {
         lock.map_err(|cause| self.io(cause))
     }
 
-    pub(crate) fn parse(&self, text: &str) -> Result<UserFileContent, UserFileError> {
+    /// The content of a file with this text. The path only appears in messages.
+    pub fn parse(&self, text: &str) -> Result<UserFileContent, UserFileError> {
         if ending::is_missing(text) {
             return Err(self.invalid(text.lines().count(), cut()));
         }

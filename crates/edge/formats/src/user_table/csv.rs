@@ -47,7 +47,8 @@ pub(super) fn header(text: &str, remarks: &mut Remarks) -> Option<(Header, usize
     // A list of devices that get generated secrets needs only their names.
     let only_names = || find(1).filter(|(header, _)| header.columns.len() == 1);
     let Some((header, end)) = find(2).or_else(only_names) else {
-        remarks.error(None, NO_HEADER);
+        let advice = crate::foreign_file::advice_without_header(text);
+        remarks.error(None, advice.unwrap_or(NO_HEADER));
         return None;
     };
     if let Err(why) = columns::check_unique(header.columns.iter().flatten().copied()) {

@@ -1,6 +1,7 @@
 //! `bifrust user import`. The node reads the file. The command divides a file that is too large for one request.
 
 mod secrets;
+mod users_file;
 
 use std::fs::File;
 use std::io::{Cursor, IsTerminal as _, Read};
@@ -37,13 +38,17 @@ pub(crate) const IMPORT_HELP: &str = "Examples:
   bifrust user import users.csv --tenant acme --dry-run
   bifrust user import devices.csv --tenant acme --generate-secrets secrets.csv
   bifrust user import devices.csv --replace --generate-secrets new.csv --keep-old-passwords 7d
+  bifrust user import new/users.toml --tenant acme
   bifrust user import emqx.csv --algorithm sha256 --salt-position suffix
   bifrust user import emqx.json --algorithm pbkdf2-sha256 --iterations 4096
 
 The file is CSV with a header, or a JSON list. Its columns are user_id, and password or
 password_hash with salt; optional are roles, publish, subscribe and acl. For hashes of EMQX, take the
 algorithm, the salt position and the iterations from `password_hash_algorithm` in its config.
-bcrypt needs no option.";
+bcrypt needs no option.
+
+The file can also be a users file, as `bifrust import mosquitto` writes it. If that file has
+several tenants, only the users of --tenant are imported.";
 
 const ALGORITHMS: [&str; 9] = [
     "sha256",
@@ -59,7 +64,7 @@ const ALGORITHMS: [&str; 9] = [
 
 #[derive(Args, Debug)]
 pub(crate) struct ImportArguments {
-    /// The CSV or JSON file; - for stdin
+    /// The CSV file, JSON file or users file; - for stdin
     #[arg(required_unless_present_any = ["status", "cancel"])]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -111,7 +116,7 @@ pub(crate) fn import(
         let report = follow(client, &path, found, None)?;
         return conclude(output, &tenant, &report, arguments.cancel);
     };
-    let (mut parts, of_reader) = divide(file)?;
+    let (mut parts, of_reader) = divide(file, &tenant, arguments)?;
     let import = Import {
         client,
         path,
@@ -125,7 +130,8 @@ pub(crate) fn import(
     for error in &checked.errors {
         eprintln!("error: {}", printable(&error.to_string()));
     }
-    let asks = arguments.changes_passwords() && checked.revoked_passwords > 0;
+    let ends_old = arguments.keep_old_passwords == Some(0) && checked.outcomes.replaced > 0;
+    let asks = ends_old || (arguments.changes_passwords() && checked.revoked_passwords > 0);
     if let Some(warning) = revocation(&checked, arguments.keep_old_passwords.is_some()) {
         eprintln!("warning: {warning}");
     }
@@ -152,7 +158,8 @@ pub(crate) fn import(
     )
 }
 
-/// The warning about the passwords that stop working. A dry run does not compare plain passwords with the stored hashes.
+/// The warning about the current passwords that stop working; the node warns of old ones. A dry run does not compare plain
+/// passwords with the stored hashes.
 fn revocation(checked: &UserImport, has_keep_option: bool) -> Option<String> {
     let revoked = checked.revoked_passwords;
     let bound = if checked.plain_passwords > 0 {
@@ -167,16 +174,27 @@ fn revocation(checked: &UserImport, has_keep_option: bool) -> Option<String> {
     };
     (revoked > 0).then(|| {
         format!(
-            "{bound}{revoked} users lose a valid password at once, and the clients that use it are locked out.{keep} To undo \
+            "{bound}{revoked} users lose their current password at once, and the clients that use it are locked out.{keep} To undo \
              the import, import an earlier file of `bifrust user export --with-hashes` with --replace"
         )
     })
 }
 
 /// A file that a node accepts as a whole stays one part, so that its import goes on without this command.
-fn divide(path: &Path) -> anyhow::Result<(Parts, Remarks)> {
+fn divide(
+    path: &Path,
+    tenant: &str,
+    arguments: &ImportArguments,
+) -> anyhow::Result<(Parts, Remarks)> {
     let name = || path.display().to_string();
-    let (bytes, longer) = read(path).with_context(name)?;
+    let (mut bytes, longer) = read(path).with_context(name)?;
+    if let Some(text) = users_file::text(&bytes) {
+        // With the algorithm `plain`, each hash would become a password.
+        if arguments.algorithm.is_some() {
+            bail!("the hashes of a users file name their algorithm; remove --algorithm");
+        }
+        bytes = users_file::convert(path, &text, tenant)?.into_bytes();
+    }
     let file: Box<dyn Source> = match longer {
         Some(file) => Box::new(file),
         None if bytes.len() <= FILE_BYTES_MAX
@@ -316,14 +334,15 @@ impl ImportArguments {
 }
 
 /// The bytes of the file, or else the open file if it is too large for one request. A pipe is always read to its end,
-/// because it cannot be read twice, and its passwords must not reach a disk.
+/// because it cannot be read twice, and its passwords must not reach a disk. So is TOML, which has no parts.
 fn read(path: &Path) -> std::io::Result<(Vec<u8>, Option<File>)> {
     let mut source: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
-        if metadata.is_file() && metadata.len() > FILE_BYTES_MAX as u64 {
+        let is_toml = path.extension().is_some_and(|it| it == "toml");
+        if !is_toml && metadata.is_file() && metadata.len() > FILE_BYTES_MAX as u64 {
             return Ok((Vec::new(), Some(file)));
         }
         Box::new(file)

@@ -96,3 +96,26 @@ fn a_login_replaces_a_weak_hash_and_the_client_stays_connected() {
     before.ping();
     broker.connect(&login("again", "acme/pump", "old")).ping();
 }
+
+#[test]
+fn a_users_file_moves_into_a_tenant_with_its_rules_and_an_export_counts_the_users() {
+    let (broker, api) = start();
+    let file = r#"[[user]]
+tenant = "default"
+name = "valve"
+password = "$2b$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW"
+acl = ["read plant/#"]
+"#;
+    let import = "user import - --tenant acme";
+    fails(
+        &api,
+        &format!("{import} --algorithm plain"),
+        file,
+        "remove --algorithm",
+    );
+    assert!(run(&api, import, file).contains("1 added"));
+    broker.connect(&login("valve", "acme/valve", "U*U")).ping();
+    let export = api.cli(&["user", "export", "--tenant", "acme"], "");
+    assert!(export.stdout.contains("read plant/#"), "{export:?}");
+    assert!(export.stderr.contains("exported 1 user\n"), "{export:?}");
+}
