@@ -173,6 +173,10 @@ fn the_setting_suspends_subscriptions_and_shows_in_commands() {
         let output = api.cli(&Vec::from_iter(command.split(' ')), "pw");
         assert!(output.stdout.contains(words), "{output:?}");
     }
+    // The dormant subscription holds this message, so the receiver does not lag.
+    assert!(may_publish(&mut up));
+    let explained = acme.get("explain/message?topic=any&to=up").to_string();
+    assert!(!explained.contains("queue_lags"), "{explained}");
     let trial = json!({"user_name": "acme/up", "password": "pw", "subscribe": "any"});
     assert_eq!(
         api.post("/v1/auth/test", &trial).ok()["may_subscribe"],

@@ -25,9 +25,16 @@ pub(super) const SILENT_SYS: &str = "The figures below $SYS/broker/ cover all te
     operator sets sys.tenant on each node, and restarts the nodes. `bifrust usage show` has the figures of this tenant.";
 
 pub(super) const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and its roles: a denial in a role \
-     overrides every rule that allows the topic. `bifrust auth test` with --publish or --subscribe shows the reason. \
-     With the tenant's setting \
+     overrides every rule that allows the topic. `bifrust user rights --user NAME` lists a user's rights with their sources. \
+     For a token, run `bifrust auth test` with --publish or --subscribe. With the tenant's setting \
      DenyUnnamedDirection, rules for only one direction allow nothing in the other.";
+
+const REVOKED_PASSWORD: &str = "The user was removed, its password was changed, or its old password has ended. Check that \
+     `bifrust user list` has the user, and give the client the current password. A persistent session keeps its queue \
+     until the session expires, unless the user was removed.";
+
+const REVOKED_CREDENTIALS: &str = "Give the client a new token or certificate, or check that its authenticator or CA still \
+     accepts the client.";
 
 const BY_OPERATOR: &str = "An operator caused this; the audit log says who. The client may connect again unless its tenant \
     is suspended.";
@@ -151,7 +158,8 @@ pub(super) fn of_event(
         }
         _ => {}
     }
-    let is_of_certificate = detail.is_some_and(|it| it.contains("the certificate"));
+    let says = |words: &str| detail.is_some_and(|it| it.contains(words));
+    let is_of_certificate = says("the certificate");
     let has_ended = detail.is_some_and(|it| it.ends_with("after DormantSubscriptionSeconds"));
     Some(match kind {
         Kind::UnauthenticatedClient if is_of_certificate => {
@@ -162,9 +170,18 @@ pub(super) fn of_event(
             "Check the client's user name and password, and that `bifrust user list` has the user in this tenant. With HTTP, JWT or \
              LDAP, the reason names the authenticator that refused it."
         }
+        Kind::NotAuthorizedClient if says("the user is gone") => REVOKED_PASSWORD,
+        Kind::NotAuthorizedClient
+            if says("no longer accepted") || says("credentials have expired") =>
+        {
+            REVOKED_CREDENTIALS
+        }
+        Kind::NotAuthorizedClient if says("rules forbid") || says("publish the will") => {
+            NO_PERMISSION
+        }
         Kind::NotAuthorizedClient => {
             "Check that tenant and user exist, that the credentials have not expired or been revoked, that the user may use this client id, and that no other user has a persistent session \
-             with this id. `bifrust client kick ID --end-session` ends such a session."
+             with this id. `bifrust client kick ID --end-session` ends such a session, and discards its queue."
         }
         Kind::AuthError | Kind::AccessControlError => {
             "The check of users or permissions failed or was overloaded. See the node's log; the client may try again."
@@ -255,6 +272,23 @@ mod tests {
                 "detail": "a has ended after DormantSubscriptionSeconds",
             });
             assert_eq!(of(&serde_json::from_value(entry).unwrap()), Some(advice));
+        }
+    }
+
+    #[test]
+    fn a_lost_login_or_right_gets_no_advice_to_end_the_session() {
+        for (detail, advice) in [
+            ("the user is gone or has another password", REVOKED_PASSWORD),
+            (
+                "the credentials are no longer accepted",
+                REVOKED_CREDENTIALS,
+            ),
+            ("the credentials have expired", REVOKED_CREDENTIALS),
+            ("the user's rules forbid a subscription", NO_PERMISSION),
+            ("no permission to publish the will", NO_PERMISSION),
+        ] {
+            let told = of_event(EventKind::NotAuthorizedClient, Some(0x87), Some(detail));
+            assert_eq!(told, Some(advice), "{detail}");
         }
     }
 }

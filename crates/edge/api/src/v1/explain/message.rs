@@ -85,6 +85,7 @@ async fn explain_message(
         from,
         to,
         session_created_at: None,
+        has_dormant: false,
         all,
     };
     if way.check_topic() {
@@ -106,6 +107,8 @@ struct Way<'a> {
     to: ClientId,
     /// When the receiver's persistent session began.
     session_created_at: Option<String>,
+    /// Whether a subscription of the receiver is dormant, whatever its filter.
+    has_dormant: bool,
     all: Findings,
 }
 
@@ -337,6 +340,7 @@ impl Way<'_> {
             let (page, last) = target.subscriptions(found, after, PAGE).await?;
             count += page.len();
             for subscription in page {
+                self.has_dormant |= subscription.dormant.is_some();
                 if subscription.filter.matches(&self.topic) {
                     matching.push(subscription);
                 } else if let Some(advice) = foreign_filter(subscription.filter.as_str()) {
@@ -482,7 +486,9 @@ impl Way<'_> {
     }
 
     async fn check_queue(&mut self, target: &Target<'_>, found: &Found) -> Result<(), Problem> {
-        let connection = found.connection.as_ref();
+        // The messages of a dormant subscription wait in the queue, however fast the client reads.
+        let lagging = (found.connection.as_ref())
+            .filter(|it| it.queued_messages > 0 && (it.in_flight > 0 || !self.has_dormant));
         let Queue {
             size,
             advice_if_full,
@@ -490,7 +496,7 @@ impl Way<'_> {
         if let Some(advice) = advice_if_full {
             let text = format!("The receiver's queue is full: {size}.");
             self.all.add(Level::Problem, "queue_full", text, advice);
-        } else if let Some(connection) = connection.filter(|it| it.queued_messages > 0) {
+        } else if let Some(connection) = lagging {
             let text = format!(
                 "The receiver lags: its queue has {size}, and it has not acknowledged {} messages.",
                 connection.in_flight
