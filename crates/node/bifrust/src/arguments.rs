@@ -169,9 +169,9 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 2 config, 3 data folder locked.
     Backup(BackupArguments),
-    /// Restore a backup into the data folder of a new node
+    /// Restore a backup into the data folder of a new node, or one tenant into a running broker
     ///
-    /// The folder must be empty or missing. A node can start from it only after the whole backup was read and checked.
+    /// The data folder must be empty or missing. A node can start from it only after the whole backup was read and checked.
     /// Run this command as the user that the node will run as.
     ///
     /// The new node gets a new id and a new cluster. At its first start, all clients count as just disconnected.

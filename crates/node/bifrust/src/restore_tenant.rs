@@ -150,7 +150,9 @@ fn restore_data(
         });
         let outcome = match is_left_out {
             Some(true) => "was left out: it exists",
-            Some(false) => "was restored; `bifrust group delete` removes it if it is not needed",
+            Some(false) => {
+                "was restored; `bifrust group delete` removes it with its messages if it is not needed"
+            }
             None => "was restored unless it existed",
         };
         eprintln!("the group {} {outcome}", printable(filter));
@@ -186,8 +188,10 @@ fn counted(restored: &RestoredTenant) -> String {
 /// Why queued messages were left out. The node has one count for the queues of sessions and of groups.
 fn why_not_queued(restored: &RestoredTenant, has_groups: bool) -> String {
     let of_session = "the session's queue is full (SessionInboxSize, SessionInboxBytes) or takes no QoS 0 (QoS0OfflineQueue)";
-    let of_group = "the group still has its queue, and might deliver them twice. To restore them, stop the publishers, \
-                    let the consumers empty that queue, stop the consumers, run `bifrust group delete`, and restore again";
+    let of_group = "the group still has its queue, and might deliver them twice. If an earlier restore has \
+                    brought them back, or the group never lost them, nothing is missing. Only if they are missing, stop the \
+                    publishers, let the consumers empty that queue, stop the consumers, and restore again after `bifrust \
+                    group delete`, which discards all messages that the queue still has";
     match (has_groups, restored.sessions) {
         (false, _) => of_session.to_owned(),
         (true, 0) => of_group.to_owned(),

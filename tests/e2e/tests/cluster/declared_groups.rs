@@ -112,6 +112,7 @@ fn a_message_that_ends_its_members_is_set_aside_until_an_operator_requeues_it() 
         skipped.contains("1 queued message was left out: the group still has its queue"),
         "{skipped}"
     );
+    assert!(skipped.contains("nothing is missing"), "{skipped}");
     assert!(
         skipped.contains(&format!("{JOBS} was left out")),
         "{skipped}"

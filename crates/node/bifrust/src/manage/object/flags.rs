@@ -117,7 +117,7 @@ pub(crate) struct TopicRole {
     #[serde(serialize_with = "list")]
     subscribe: Option<Vec<String>>,
     /// An ordered rule, such as 'deny publish firmware/#'; may be given more than once. The first rule that matches decides,
-    /// before --publish and --subscribe
+    /// before --publish and --subscribe; '' removes all ordered rules
     #[arg(long = "rule", value_name = "RULE")]
     #[serde(serialize_with = "list")]
     rules: Option<Vec<String>>,
