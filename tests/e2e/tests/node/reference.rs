@@ -102,6 +102,7 @@ Totals apply to the whole cluster, and rates apply to each node. A rate allows a
 
 When the broker refuses or pauses a client because of a quota, it reports the event `OUT_OF_TENANT_RESOURCE` with the quota's name, and counts it in `bifrust_quota_exceeded_total`.
 When a quota delays or refuses the tenant's events, the broker only counts that.
+The counter covers all tenants. The event names the tenant, and `bifrust explain client` shows a client's refusals.
 
 | Quota | Unit | What counts | When it is exceeded |
 |---|---|---|---|
