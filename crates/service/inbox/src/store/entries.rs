@@ -46,7 +46,7 @@ impl Head {
     /// Deletes the entry with this number and key. The caller releases its shared payload.
     pub(super) fn delete_entry(&mut self, rows: &mut Rows<'_>, seq: u64, key: Bytes) {
         if self.is_paged(seq) {
-            self.remove_paged(rows, seq);
+            self.remove_paged(rows, &[seq]);
         } else {
             self.tail.remove(seq);
             self.unindex_entry(rows, seq);

@@ -228,32 +228,48 @@ impl Head {
         }
     }
 
-    /// Removes a paged entry from its page and from the totals.
-    pub(super) fn remove_paged(&mut self, rows: &mut Rows<'_>, seq: u64) {
-        let (mut removed, mut next) = (None, None);
-        self.change_page(rows, Block::of(seq), |page| {
-            removed = Slot(page.slot(seq)).entry();
-            page.set_slot(seq, 0);
-            page.held &= !(1 << (seq % Block::ENTRIES));
-            next = (seq..Block::seqs(Block::of(seq)).end).find(|seq| page.slot(*seq) != 0);
+    /// The summaries of entries of one block; `None` unless all are in a page.
+    pub(super) fn paged_summaries(&self, rows: &Rows<'_>, seqs: &[u64]) -> Option<Vec<Summary>> {
+        let last = seqs.last().filter(|seq| self.is_paged(**seq))?;
+        let page = self.page(rows, Block::of(*last));
+        seqs.iter()
+            .map(|seq| Slot(page.slot(*seq)).entry())
+            .collect()
+    }
+
+    /// Removes entries of one page from that page and from the totals.
+    pub(super) fn remove_paged(&mut self, rows: &mut Rows<'_>, seqs: &[u64]) {
+        let Some(number) = seqs.first().map(|seq| Block::of(*seq)) else {
+            return;
+        };
+        let (oldest, mut removed, mut next) = (self.first_seq(), Vec::new(), None);
+        let has_oldest = seqs.contains(&oldest);
+        self.change_page(rows, number, |page| {
+            for &seq in seqs {
+                removed.extend(Slot(page.slot(seq)).entry().map(|entry| (seq, entry)));
+                page.set_slot(seq, 0);
+                page.held &= !(1 << (seq % Block::ENTRIES));
+            }
+            if has_oldest {
+                next = (oldest..Block::seqs(number).end).find(|seq| page.slot(*seq) != 0);
+            }
         });
-        if removed.is_some()
-            && let Some(ids) = self.index.as_mut().and_then(|it| it.cache.ids.as_mut())
-            && let Ok(at) = ids.binary_search(&packet_id(seq))
-        {
-            ids.remove(at);
+        if let Some(ids) = self.index.as_mut().and_then(|it| it.cache.ids.as_mut()) {
+            for (seq, _) in &removed {
+                if let Ok(at) = ids.binary_search(&packet_id(*seq)) {
+                    ids.remove(at);
+                }
+            }
         }
-        let first = Some(self.first_seq())
-            .filter(|first| *first != seq)
-            .or(next);
+        let first = if has_oldest { next } else { Some(oldest) };
         let first =
-            first.or_else(|| Some(self.paged_entries(rows, Branch::ANY_QOS, seq).next()?.0));
+            first.or_else(|| Some(self.paged_entries(rows, Branch::ANY_QOS, oldest).next()?.0));
         let Some(first) = first else {
             return self.end_paging(rows);
         };
         self.change_totals(rows, |totals| {
             totals.first = first;
-            if let Some(entry) = removed {
+            for (_, entry) in removed {
                 count(totals, entry, -1);
             }
         });
@@ -296,7 +312,7 @@ impl Head {
             let Some(seq) = self.totals().map(|it| it.first).filter(is_lost) else {
                 return;
             };
-            self.remove_paged(rows, seq);
+            self.remove_paged(rows, &[seq]);
         }
     }
 }

@@ -2,10 +2,12 @@
 
 use bifrust_kv::Rows;
 use bifrust_model::Qos;
+use bytes::Bytes;
 
 use super::command::Settle;
 use super::head::Head;
 use super::heads::Heads;
+use super::queue::Summary;
 use super::usage_counters::Queued;
 use super::{Effect, Reply, payloads};
 use crate::schema::{BODY, Block, MARK, META};
@@ -54,8 +56,11 @@ fn settle(head: &mut Head, rows: &mut Rows<'_>, command: &Settle) -> (Queued, Qu
     for seq in &command.received {
         receive(head, rows, *seq);
     }
-    for seq in &command.done {
-        finish(head, rows, *seq);
+    let is_next_in_block = |a: &u64, b: &u64| a < b && Block::of(*a) == Block::of(*b);
+    for seqs in command.done.chunk_by(is_next_in_block) {
+        if !remove_from_page(head, rows, seqs) {
+            seqs.iter().for_each(|seq| finish(head, rows, *seq));
+        }
     }
     // Once for each page is enough, and saves most commands a read.
     if head.totals().is_some()
@@ -103,12 +108,32 @@ fn remove(head: &mut Head, rows: &mut Rows<'_>, seq: u64) -> bool {
     let Some(queued) = head.entry(rows, seq) else {
         return false;
     };
+    let row = release_payload(head, rows, seq, queued);
+    head.delete_entry(rows, seq, row);
+    true
+}
+
+/// Deletes ascending entries of one block, if all are in a page. Encoding the page for each entry would double the cost
+/// of delivering a long queue.
+fn remove_from_page(head: &mut Head, rows: &mut Rows<'_>, seqs: &[u64]) -> bool {
+    let Some(entries) = head.paged_summaries(rows, seqs) else {
+        return false;
+    };
+    for (seq, queued) in seqs.iter().zip(entries) {
+        let row = release_payload(head, rows, *seq, queued);
+        rows.delete(BODY, row);
+    }
+    head.remove_paged(rows, seqs);
+    true
+}
+
+/// Releases an entry's shared payload, if it has one. Returns the entry's key.
+fn release_payload(head: &Head, rows: &mut Rows<'_>, seq: u64, queued: Summary) -> Bytes {
     let row = head.prefix.entry(head.meta.incarnation, seq);
     if queued.is_shared
         && let Some(entry) = rows.get(BODY, &row)
     {
         payloads::release(rows, entry);
     }
-    head.delete_entry(rows, seq, row);
-    true
+    row
 }
