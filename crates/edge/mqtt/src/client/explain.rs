@@ -44,7 +44,7 @@ pub(super) fn publish(reason: ReasonCode) -> Option<&'static str> {
         }
         ReasonCode::PAYLOAD_FORMAT_INVALID => "the payload is not the UTF-8 that it says it is",
         ReasonCode::QUOTA_EXCEEDED => {
-            "the stores cannot take the message; it was not published: they are full or busy, the queue of a receiver is full, or it exceeds 16 MiB"
+            "the message was not published: the tenant has reached a quota, the queue of a receiver is full, the stores are full or busy, or the message exceeds 16 MiB"
         }
         reason if reason.is_error() => "the message was not published",
         _ => return None,

@@ -36,6 +36,11 @@ const REVOKED_PASSWORD: &str = "The user was removed, its password was changed, 
 const REVOKED_CREDENTIALS: &str = "Give the client a new token or certificate, or check that its authenticator or CA still \
      accepts the client.";
 
+const AT_QUOTA: &str = "Raise the tenant's quota, or use less of it.";
+
+const REFUSED_PUBLISH: &str = "If another entry names a quota or a full queue, that is the cause. Otherwise the broker was \
+     overloaded or short of disk space: run `bifrust status`, and let the client try again.";
+
 const BY_OPERATOR: &str = "An operator caused this; the audit log says who. The client may connect again unless its tenant \
     is suspended.";
 
@@ -159,6 +164,7 @@ pub(super) fn of_event(
         _ => {}
     }
     let says = |words: &str| detail.is_some_and(|it| it.contains(words));
+    let is_refused = reason_code == Some(ReasonCode::QUOTA_EXCEEDED.0);
     let is_of_certificate = says("the certificate");
     let has_ended = detail.is_some_and(|it| it.ends_with("after DormantSubscriptionSeconds"));
     Some(match kind {
@@ -221,7 +227,8 @@ pub(super) fn of_event(
         Kind::ResourceThrottled => {
             "Send smaller packets, or raise the settings MaxUserPayloadBytes and MaxLastWillBytes."
         }
-        Kind::OutOfTenantResource => "Raise the tenant's quota, or use less of it.",
+        Kind::OutOfTenantResource => AT_QUOTA,
+        Kind::MsgRetainedError if says("has reached its quota") => AT_QUOTA,
         Kind::OversizePacketDropped => {
             "Raise the Maximum Packet Size in the client's CONNECT, or send smaller messages."
         }
@@ -237,6 +244,7 @@ pub(super) fn of_event(
         | Kind::PersistentFanoutThrottled
         | Kind::PersistentFanoutBytesThrottled => "Raise that setting.",
         Kind::ServerRedirected => "The client must connect to another node.",
+        Kind::Qos1DistError | Kind::Qos2DistError if is_refused => REFUSED_PUBLISH,
         Kind::ServerBusy
         | Kind::InboxTransientError
         | Kind::Qos0DistError
@@ -273,6 +281,15 @@ mod tests {
             });
             assert_eq!(of(&serde_json::from_value(entry).unwrap()), Some(advice));
         }
+    }
+
+    #[test]
+    fn a_publish_that_a_quota_refuses_is_not_blamed_on_overload() {
+        let detail = Some("the tenant has reached its quota TotalRetainTopics");
+        let told = of_event(EventKind::MsgRetainedError, None, detail);
+        assert_eq!(told, Some(AT_QUOTA));
+        let told = of_event(EventKind::Qos1DistError, Some(0x97), None);
+        assert_eq!(told, Some(REFUSED_PUBLISH));
     }
 
     #[test]
