@@ -127,7 +127,7 @@ pub struct Overrides(Vec<(&'static str, SettingValue)>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OverrideError {
     /// No setting has the name.
-    #[error("{0:?} is not a setting; `bifrust config keys` lists all")]
+    #[error("{0:?} is not a setting; `bifrust tenant show TENANT --all` lists all")]
     Unknown(String),
     /// The value has another type, or is out of range.
     #[error("{name} must be {expected}")]
