@@ -8,6 +8,9 @@ use std::time::Duration;
 /// The length of that silence, in beats.
 const SILENT_BEATS: u16 = 10;
 
+/// The longest silence, so that every beat applies to devices that publish once a second.
+const SILENCE_MAX_MS: u16 = 500;
+
 /// Four bytes, because every connection has one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Beat {
@@ -50,7 +53,8 @@ impl Beat {
         let before_ms = self.active_ms;
         self.note_activity(now_ms);
         let silence_ms = self.active_ms.wrapping_sub(before_ms);
-        self.is_telemetry = may_wait && silence_ms >= SILENT_BEATS * u16::from(self.period_ms);
+        let needed_ms = (SILENT_BEATS * u16::from(self.period_ms)).min(SILENCE_MAX_MS);
+        self.is_telemetry = may_wait && silence_ms >= needed_ms;
     }
 
     /// The time until the next beat; `None` without a beat. `cluster_ms` is the cluster's time, so that all nodes send
@@ -85,6 +89,17 @@ mod tests {
         beat.note_activity(66_950);
         beat.note_publish(true, 67_000);
         assert!(!beat.is_telemetry());
+    }
+
+    #[test]
+    fn the_longest_beat_applies_to_a_device_that_publishes_once_a_second() {
+        let mut beat = Beat::default();
+        beat.set(100, 0);
+        beat.note_publish(true, 1_000);
+        // The PUBACK is written after the beat.
+        beat.note_activity(1_110);
+        beat.note_publish(true, 2_000);
+        assert!(beat.is_telemetry());
     }
 
     #[test]
