@@ -9,7 +9,7 @@ use bifrust_e2e::api::{Api, encoded};
 use bifrust_e2e::broker::{bifrust, run_cli};
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::nodes::wait_for_voters;
-use bifrust_e2e::{Broker, Client, Connect, Filter, Publish, Version, Will};
+use bifrust_e2e::{Broker, Client, Connect, Filter, Properties, Publish, Version, Will, wire};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -537,4 +537,25 @@ fn any_node_traces_and_explains_for_all() {
         let page = apis[1].get("/v1/tenants/dev/audit").ok();
         (page["items"][0]["subject"] == "ban b of tenant dev").then_some(())
     });
+}
+
+#[test]
+fn a_refused_qos_0_message_is_explained_although_its_publisher_left_at_once() {
+    let broker = Broker::start();
+    let api = Api::of(&broker);
+    api.cli_json(&["tenant", "create", "acme", "--quota", "TotalRetainTopics=1"]);
+    let connect = |id: &str| broker.connect(&Connect::v5(id).user("acme/u"));
+    let retained = |topic: &str| Publish::new(topic, "x").retain();
+    assert_eq!(connect("first").publish(&retained("first").qos(1)), 0);
+    for id in ["a", "b", "c"] {
+        let disconnect = wire::disconnect(Version::V5, 0, &Properties::default());
+        let mut client = connect(id);
+        client.send(&[retained(id).encode(Version::V5), disconnect].concat());
+        client.expect_closed();
+        let said = until("the refusal", || {
+            let output = api.cli(&["explain", "client", id, "--tenant", "acme"], "");
+            Some(output.stdout).filter(|it| it.contains("TotalRetainTopics"))
+        });
+        assert!(!said.contains("overloaded"), "{said}");
+    }
 }

@@ -26,11 +26,23 @@ pub(crate) fn complete(
     let reporter = Reporter { services, client };
     match what {
         // A publish of QoS 0 has no acknowledgement that could wait for these results.
-        Completion::RetainedQos0(topic, is_cleared, Ok(_)) => {
-            reporter.emit(retained_kind(is_cleared), None, |event| event.topic(&topic))
+        Completion::RetainedQos0(publisher, topic, is_cleared, result) => {
+            let client = Some(&publisher);
+            let reporter = Reporter { services, client };
+            match result {
+                Ok(_) => {
+                    reporter.emit(retained_kind(is_cleared), None, |event| event.topic(&topic))
+                }
+                Err(error) => reporter.unretained(&topic, error),
+            }
         }
-        Completion::RetainedQos0(topic, _, Err(error)) => reporter.unretained(&topic, error),
-        Completion::DeliveredQos0(Err(error)) => {
+        Completion::DeliveredQos0 {
+            publisher,
+            result: Err(error),
+            ..
+        } => {
+            let client = Some(&publisher);
+            let reporter = Reporter { services, client };
             reporter.error(EventKind::DeliverError, &error);
             cx.metrics.dropped(Drop::Undelivered);
             let dropped = Some(Drop::Undelivered.of(1));

@@ -103,7 +103,8 @@ impl Client<'_, Closing> {
         let is_done = |leaving: &mut Leaving| {
             // The connection is closed, so these acknowledgements cannot be sent.
             leaving.session.acks.drop_decided();
-            leaving.session.inbound.is_clear() && leaving.session.acks.is_empty()
+            let inbound = &leaving.session.inbound;
+            inbound.is_clear() && inbound.storing == 0 && leaving.session.acks.is_empty()
         };
         let has_seats = self.state.seats_to_leave > 0;
         let done = self.state.leaving.take_if(|it| is_done(it) && !has_seats);

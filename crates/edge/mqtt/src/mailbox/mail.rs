@@ -9,7 +9,7 @@ use bifrust_inbox::{
     Delivery, Fetched, FoundQueue, GroupNews, InboundId, InboxError, ListedSubscription, LoanPush,
     Opened, PicksError, Queued, SeatReply, Settle, Subscribed,
 };
-use bifrust_model::{Hlc, Subscription, Tenant, TenantNumber, Topic, TopicFilter};
+use bifrust_model::{ClientInfo, Hlc, Subscription, Tenant, TenantNumber, Topic, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, AuthAnswer, ExchangeAnswer};
 use bifrust_registry::RegistryError;
@@ -134,13 +134,19 @@ pub(crate) enum Completion {
     /// packet.
     FilterAccess(usize, Access),
 
-    /// For a QoS 0 message: its topic, and whether it cleared the retained message.
-    RetainedQos0(Topic, bool, Result<Hlc, RetainError>),
+    /// For a QoS 0 message: its publisher, whose connection may have ended, its topic, and whether it cleared the retained
+    /// message.
+    RetainedQos0(Arc<ClientInfo>, Topic, bool, Result<Hlc, RetainError>),
 
     /// The number is the token of the waiting acknowledgement.
     Delivered(u64, Result<(), PublishError>),
     /// Whether a QoS 0 publish reached its durable receivers.
-    DeliveredQos0(Result<(), PublishError>),
+    DeliveredQos0 {
+        publisher: Arc<ClientInfo>,
+        /// Whether the message has waited for a beat. Its session does not end before this answer.
+        is_on_beat: bool,
+        result: Result<(), PublishError>,
+    },
     /// A QoS 2 identifier has been freed, so its exchange can be answered: the token, identifier
     /// and reason of the answer.
     Released(u64, u16, ReasonCode, Result<(), InboxError>),
@@ -194,7 +200,7 @@ impl Completion {
         use Completion::{Delivered, DeliveredQos0, Released, RetainedQos0, Step};
         matches!(
             self,
-            Step(..) | RetainedQos0(..) | Delivered(..) | DeliveredQos0(_) | Released(..)
+            Step(..) | RetainedQos0(..) | Delivered(..) | DeliveredQos0 { .. } | Released(..)
         )
     }
 }

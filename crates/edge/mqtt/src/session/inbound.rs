@@ -102,7 +102,7 @@ pub(crate) struct Inbound {
     ids: Option<Box<HashMap<u16, Seen, RandomState>>>,
     /// Number of publishes that count against the Receive Maximum.
     unanswered: u32,
-    /// Number of routed publishes whose receivers have not answered.
+    /// Number of routed publishes whose receivers have not answered. One of QoS 0 counts only if it waits for a beat.
     pub(crate) storing: u32,
     /// Whether some publishes may have to wait for the will of an earlier connection. The shard knows which.
     pub(crate) has_holds: bool,

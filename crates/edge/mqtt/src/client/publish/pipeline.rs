@@ -148,12 +148,12 @@ impl<P: WithSession> Client<'_, P> {
         let is_cleared = message.payload.is_empty();
         let tenant = publication.tenant.number;
         edge.copies.begin(tenant);
-        let copies = edge.clone();
+        let (copies, publisher) = (edge.clone(), self.state.client.clone());
         let done = self
             .cx
             .store_reply(self.id, tenant, message.weight(), move |result| {
                 copies.copies.end(tenant);
-                Completion::RetainedQos0(topic, is_cleared, result)
+                Completion::RetainedQos0(publisher, topic, is_cleared, result)
             });
         let stamp = message.stamp;
         let stored = move |result: Result<Option<Hlc>, RetainError>| done(result.map(|_| stamp));

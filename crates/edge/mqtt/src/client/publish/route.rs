@@ -277,6 +277,7 @@ impl<P: WithSession> Client<'_, P> {
         } else {
             self.cx.stores.begin(tenant, bytes)
         };
+        let beat = self.until_beat(route.is_persistent && self.state.inbound.beat.is_telemetry());
         let done: Then<Result<(), PublishError>> = match *token {
             Some(token) => {
                 self.state.inbound.storing += 1;
@@ -294,9 +295,18 @@ impl<P: WithSession> Client<'_, P> {
                 };
                 self.cx.reply_with(self.id, ticket, delivered)
             }
-            None => self
-                .cx
-                .reply_with(self.id, ticket, Completion::DeliveredQos0),
+            None => {
+                // Otherwise the client's will, or its next connection to another node, could overtake the message.
+                let is_on_beat = beat.is_some();
+                self.state.inbound.storing += u32::from(is_on_beat);
+                let publisher = self.state.client.clone();
+                let delivered = move |result| Completion::DeliveredQos0 {
+                    publisher,
+                    is_on_beat,
+                    result,
+                };
+                self.cx.reply_with(self.id, ticket, delivered)
+            }
         };
         if route.is_persistent {
             let done = if elsewhere.is_empty() {
@@ -308,7 +318,7 @@ impl<P: WithSession> Client<'_, P> {
             };
             let persistent = self.cx.edge.services.dist.durable();
             let (matched, picks) = (&route.matched, &route.picks);
-            match self.until_beat(self.state.inbound.beat.is_telemetry()) {
+            match beat {
                 Some(wait) => persistent.deliver_within(wait, publication, matched, picks, done),
                 None => persistent.deliver(publication, matched, picks, done),
             }
