@@ -34,7 +34,7 @@ pub struct Found {
     pub connection: Option<Connection>,
     /// The persistent session, if the client has one.
     pub stored: Option<StoredSession>,
-    /// In a list, the session's share of what waits for its groups; see [`Details`].
+    /// In a list, the session's share of what waits for its groups.
     pub share_of_groups: u64,
 }
 
