@@ -7,6 +7,7 @@ use crate::rows::streams::Streams;
 use crate::stream::Span;
 
 mod beat;
+mod parts;
 
 const NODE: NodeId = NodeId(1);
 const RANGE: RangeId = RangeId(7);
