@@ -67,6 +67,8 @@ pub(crate) struct Record {
     /// Number of sessions of a client that have ended, or may have.
     ended_sessions: BTreeMap<u8, u32>,
     changes: Vec<groups::Change>,
+    /// When each client sent CONNECT, for the groups from which it has got no message since.
+    unserved: BTreeMap<(u8, Filter), Duration>,
     stalls: Vec<groups::Stall>,
     retained: retained::Known,
     /// When processes have ended.

@@ -9,7 +9,7 @@ use bifrust_sim_kv::Broken;
 
 use super::{Interest, Outcome, Record, Sent, refused};
 use crate::brokers::is_transient;
-use crate::packet::{FIRST_MIXED, Filter, GROUPS, Published};
+use crate::packet::{Delivery, FIRST_MIXED, Filter, GROUPS, Published};
 
 /// Time after which all nodes know of a change of members, while there are no faults.
 const KNOWN_AFTER: Duration = Duration::from_millis(300);
@@ -43,6 +43,8 @@ pub(super) struct Share {
     /// The number of changes before its first delivery. A group's queue picks the member only when it lends the message,
     /// which can be long after the acknowledgement.
     changes_before_delivery: usize,
+    /// When its first receiver sent CONNECT, if that connection had no earlier message of the group.
+    first_since: Option<Duration>,
     /// Whether no client has joined or left from its publish to its acknowledgement.
     is_certain: bool,
     /// Clients that have got it, and from which it cannot move on: those that got it with QoS 2.
@@ -68,6 +70,7 @@ impl Record {
                 barred: self.with(group, Interest::None),
                 got: BTreeSet::new(),
                 changes_before_delivery: 0,
+                first_since: None,
                 keepers: BTreeSet::new(),
                 is_in_doubt: false,
                 is_certain: self.with(group, Interest::Unknown).is_empty(),
@@ -84,6 +87,12 @@ impl Record {
             group,
             at: now,
         });
+    }
+
+    /// A client sends CONNECT. Only a message of a group shows that the group's queue knows of the new connection.
+    pub(super) fn await_seats(&mut self, client: u8, now: Duration) {
+        let groups = (0..GROUPS).map(|group| ((client, Filter::Group(group)), now));
+        self.unserved.extend(groups);
     }
 
     fn open_shares(&mut self, group: Filter) -> impl Iterator<Item = &mut Share> {
@@ -135,6 +144,24 @@ impl Record {
         }
     }
 
+    /// The group for which a client gets a message. A QoS 2 message that may have been sent stays with its member, and has no
+    /// subscription identifier if that member has unsubscribed since.
+    pub(crate) fn group_of(&self, client: u8, delivery: &Delivery) -> Option<u8> {
+        if delivery.group.is_some() || !delivery.is_repeated || delivery.qos != Qos::ExactlyOnce {
+            return delivery.group;
+        }
+        let sent = self.messages.get(&delivery.message)?;
+        if !sent.barred.contains(&client) && !sent.got.contains(&client) {
+            return None;
+        }
+        (0..GROUPS).find(|group| {
+            let group = Filter::Group(*group);
+            let has_left = self.interests.get(&(client, group)) != Some(&Interest::Held);
+            let share = sent.shares.get(&group);
+            has_left && share.is_some_and(|it| !it.barred.contains(&client) && it.got.is_empty())
+        })
+    }
+
     /// A client has got a message as a member of a group.
     pub(crate) fn deliver_share(
         &mut self,
@@ -172,8 +199,10 @@ impl Record {
             let what = format!("client {client} got {message:?}, but is not in {group:?}");
             return Err(("UNSUBACK takes effect", what));
         }
+        let first_since = self.unserved.remove(&(client, group));
         if share.got.is_empty() {
             share.changes_before_delivery = self.changes.len();
+            share.first_since = first_since;
         }
         // An ordered group lends a message again only if the member that had it has been away.
         let has_been_away = |member: &u8| {
@@ -295,6 +324,10 @@ impl Record {
                             is_later || change.group.map_or(!is_involved, |other| other != *group)
                         })
                 };
+                // A request that a fault has lost is repeated only after seconds, so this member may have joined just now.
+                if share.first_since.is_some_and(|connected| connected < since) {
+                    continue;
+                }
                 let Some((from, earlier)) = earlier.filter(is_steady) else {
                     continue;
                 };

@@ -125,6 +125,7 @@ impl Record {
             ended: None,
         };
         self.wills.connections.insert((client, number), connection);
+        self.await_seats(client, now);
         self.change_member(client, None, now);
     }
 
