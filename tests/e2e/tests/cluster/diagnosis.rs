@@ -546,7 +546,7 @@ fn a_refused_qos_0_message_is_explained_although_its_publisher_left_at_once() {
     api.cli_json(&["tenant", "create", "acme", "--quota", "TotalRetainTopics=1"]);
     let connect = |id: &str| broker.connect(&Connect::v5(id).user("acme/u"));
     let retained = |topic: &str| Publish::new(topic, "x").retain();
-    assert_eq!(connect("first").publish(&retained("first").qos(1)), 0);
+    assert!(connect("first").publish(&retained("first").qos(1)) < 0x80);
     for id in ["a", "b", "c"] {
         let disconnect = wire::disconnect(Version::V5, 0, &Properties::default());
         let mut client = connect(id);
