@@ -122,9 +122,11 @@ impl Brokers {
             if delivery.is_retained {
                 self.record.deliver_retained(client, message, is_repeated)?;
                 self.count(|summary| summary.retained += 1);
-            } else if let Some(group) = self.record.group_of(client, &delivery) {
+            } else if let Some(group) = delivery.group {
                 (self.record).deliver_share(client, group, message, qos, is_repeated)?;
                 self.count(|summary| summary.shared += 1);
+            } else if let Some(group) = self.record.former_group(client, &delivery) {
+                self.record.deliver_to_former(client, group, message)?;
             } else {
                 (self.record).deliver(client, message, qos, is_repeated)?;
             }

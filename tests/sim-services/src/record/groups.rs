@@ -144,22 +144,36 @@ impl Record {
         }
     }
 
-    /// The group for which a client gets a message. A QoS 2 message that may have been sent stays with its member, and has no
-    /// subscription identifier if that member has unsubscribed since.
-    pub(crate) fn group_of(&self, client: u8, delivery: &Delivery) -> Option<u8> {
-        if delivery.group.is_some() || !delivery.is_repeated || delivery.qos != Qos::ExactlyOnce {
-            return delivery.group;
-        }
-        let sent = self.messages.get(&delivery.message)?;
-        if !sent.barred.contains(&client) && !sent.got.contains(&client) {
-            return None;
-        }
+    /// The group that the client has left, if a message without a subscription identifier may be from that group. A QoS 2
+    /// message that may have been sent stays with its member, and has no identifier once that member has unsubscribed.
+    pub(crate) fn former_group(&self, client: u8, delivery: &Delivery) -> Option<u8> {
+        let is_bound = delivery.is_repeated && delivery.qos == Qos::ExactlyOnce;
+        let sent = self.messages.get(&delivery.message).filter(|_| is_bound)?;
         (0..GROUPS).find(|group| {
             let group = Filter::Group(*group);
             let has_left = self.interests.get(&(client, group)) != Some(&Interest::Held);
             let share = sent.shares.get(&group);
             has_left && share.is_some_and(|it| !it.barred.contains(&client) && it.got.is_empty())
         })
+    }
+
+    /// A client has got a message that may be from its [former group](Self::former_group).
+    pub(crate) fn deliver_to_former(
+        &mut self,
+        client: u8,
+        group: u8,
+        message: Published,
+    ) -> Result<(), Broken> {
+        let may_be_plain =
+            |sent: &&mut Sent| !sent.barred.contains(&client) && !sent.got.contains(&client);
+        let Some(sent) = self.messages.get_mut(&message).filter(may_be_plain) else {
+            return self.deliver_share(client, group, message, Qos::ExactlyOnce, true);
+        };
+        // The client cannot tell which of its two copies this is.
+        sent.due.remove(&client);
+        let share = sent.shares.entry(Filter::Group(group));
+        share.and_modify(|it| it.due.clear());
+        Ok(())
     }
 
     /// A client has got a message as a member of a group.

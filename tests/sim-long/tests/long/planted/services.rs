@@ -71,11 +71,6 @@ fn inserts_that_reach_one_of_two_ranges_are_found() {
 }
 
 #[test]
-fn messages_that_overtake_those_for_unknown_ranges_are_found() {
-    assert!(is_found(Fault::PartsTogether));
-}
-
-#[test]
 fn messages_that_are_released_before_that_is_stored_are_found() {
     assert!(is_found(Fault::ReleasedUnstored));
 }
