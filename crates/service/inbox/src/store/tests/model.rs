@@ -548,6 +548,13 @@ impl Test {
                 .map(|ks| bed.rows(*ks))
                 .collect::<Vec<_>>()
         };
+        // In a long queue, any settle may copy the next number from the totals to the cursor, which changes no result.
+        self.bed.apply(Command::Settle(Settle {
+            session: session(),
+            epoch: self.epoch,
+            received: Vec::new(),
+            done: Vec::new(),
+        }));
         let before = rows(&self.bed);
         self.bed.apply(command.clone());
         assert_eq!(before, rows(&self.bed), "{command:?}");
