@@ -46,10 +46,8 @@ impl Client<'_, Connected> {
     /// Takes a granted subscription to a group.
     pub(super) fn enter_group(&mut self, filter: &TopicFilter, options: SubscriptionOptions) {
         let tenant = &self.state.tenant;
-        self.cx
-            .agenda
-            .members
-            .enter(tenant.number, filter, self.id.slot);
+        let members = &mut self.cx.agenda.members;
+        let filter = members.enter(tenant.number, filter, self.id.slot);
         if self.connection.is_v5()
             && self.state.window.limit() == u32::from(u16::MAX)
             && self
@@ -65,7 +63,7 @@ impl Client<'_, Connected> {
                 .set_limit(u16::try_from(limit).unwrap_or(u16::MAX));
         }
         if let Some(seats) = self.state.seats_mut() {
-            seats.subscribe(filter, options);
+            seats.subscribe(&filter, options);
             self.mark_dirty();
         }
     }

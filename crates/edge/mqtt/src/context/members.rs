@@ -28,11 +28,22 @@ impl Members {
         filters.for_each(|filter| self.quit(tenant, filter, slot));
     }
 
-    pub(crate) fn enter(&mut self, tenant: TenantNumber, filter: &TopicFilter, slot: u32) {
-        // A filter from a packet would keep the memory of the whole packet alive.
-        let own = TopicFilter::new(filter.as_str().into());
-        self.by_group
-            .extend(own.map(|filter| (tenant, filter, slot)));
+    /// Returns the copy of the filter that the group's members on this shard share, because their tenant is not charged
+    /// for a copy of each.
+    pub(crate) fn enter(
+        &mut self,
+        tenant: TenantNumber,
+        filter: &TopicFilter,
+        slot: u32,
+    ) -> TopicFilter {
+        let with = |slot| (tenant, filter.clone(), slot);
+        let shared = match self.by_group.range(with(0)..=with(u32::MAX)).next() {
+            Some((_, shared, _)) => shared.clone(),
+            // A filter from a packet would keep the memory of the whole packet alive.
+            None => TopicFilter::new(filter.as_str().into()).unwrap_or_else(|_| filter.clone()),
+        };
+        self.by_group.insert((tenant, shared.clone(), slot));
+        shared
     }
 
     pub(crate) fn quit(&mut self, tenant: TenantNumber, filter: &TopicFilter, slot: u32) {
@@ -49,5 +60,20 @@ impl Members {
             .range(with(0)..=with(u32::MAX))
             .map(|(.., slot)| *slot)
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_members_of_a_group_share_one_copy_of_its_filter() {
+        let mut members = Members::default();
+        let filters = [1, 2].map(|_| TopicFilter::new("$share/g/t".to_owned().into()).unwrap());
+        let [first, second] =
+            [0, 1].map(|slot| members.enter(TenantNumber(1), &filters[slot as usize], slot));
+        assert_eq!(first.as_str().as_ptr(), second.as_str().as_ptr());
+        assert_ne!(first.as_str().as_ptr(), filters[0].as_str().as_ptr());
     }
 }

@@ -41,14 +41,10 @@ impl Group {
 impl Seats {
     /// Adds a subscription or replaces its options.
     pub(crate) fn subscribe(&mut self, filter: &TopicFilter, options: SubscriptionOptions) {
-        // A filter from a packet would keep the memory of the whole packet alive.
-        let Ok(filter) = TopicFilter::new(filter.as_str().into()) else {
-            return;
-        };
         let group = self.groups.entry(filter.clone()).or_default();
         (group.backlog, group.awaits_backlog) = (None, false);
         if group.options.replace(options).is_none() {
-            self.unknown.insert(filter);
+            self.unknown.insert(filter.clone());
         }
     }
 
