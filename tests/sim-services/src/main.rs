@@ -59,6 +59,8 @@ fn main() -> ExitCode {
             Ok::<_, Violation>(())
         }),
         Command::Life(seeds) => seeds.run(|seed, seen: &mut LifeHistogram| {
+            // The seeds of consumers follow, and a fresh seed can be large.
+            let seed = seed % (FIRST_CONSUMER_SEED - FIRST_LIFE_SEED);
             seen.add(&bifrust_sim_services::run(FIRST_LIFE_SEED + seed)?);
             Ok::<_, Violation>(())
         }),

@@ -7,7 +7,7 @@ use crate::client::stored::has_stored_changes;
 use crate::fitness::{has_sick_nodes, has_wrong_clock};
 use crate::life::{FIRST_CONSUMER_SEED, has_consumers};
 use crate::operation::is_operated;
-use crate::{Violation, has_groups, is_narrow, run};
+use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
 /// A seed that finds the fault. Any change of the bytes or the times in a seed can outdate it, which only makes the
 /// search longer. `planted --from 0` prints new ones.
@@ -47,6 +47,7 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         Fault::StoredChangesUnfenced => has_stored_changes,
         Fault::ExcludedNodesServe | Fault::NoticesIgnored => has_sick_nodes,
         Fault::OwnTimeKept => has_wrong_clock,
+        Fault::PartsTogether => has_bursts,
         Fault::ReleasedUnstored | Fault::RostersUnstored => is_operated,
         Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused => {
             has_groups
