@@ -28,8 +28,7 @@ impl Members {
         filters.for_each(|filter| self.quit(tenant, filter, slot));
     }
 
-    /// Returns the copy of the filter that the group's members on this shard share, because their tenant is not charged
-    /// for a copy of each.
+    /// Returns the copy of the filter that the group's members on this shard share.
     pub(crate) fn enter(
         &mut self,
         tenant: TenantNumber,

@@ -34,6 +34,8 @@ const FLIGHT_BYTES: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Seats {
     groups: BTreeMap<TopicFilter, Group>,
+    /// The length of their filters, in bytes.
+    filter_bytes: usize,
     /// The groups whose declaration has to be read.
     unknown: BTreeSet<TopicFilter>,
     /// The groups in which earlier connections may have left loans that are not known yet. Any packet identifier may be
@@ -101,6 +103,7 @@ impl Seats {
     pub(crate) fn new(memory: Memory) -> Self {
         Self {
             groups: BTreeMap::new(),
+            filter_bytes: 0,
             unknown: BTreeSet::new(),
             resuming: BTreeSet::new(),
             seats: BTreeMap::new(),
@@ -148,6 +151,7 @@ impl Seats {
     pub(crate) fn bytes(&self) -> usize {
         self.memory.bytes()
             + GROUP_BYTES * self.groups.len()
+            + self.filter_bytes
             + SEAT_BYTES * self.seats.len()
             + FLIGHT_BYTES * self.flights.len()
     }

@@ -39,9 +39,16 @@ impl Group {
 }
 
 impl Seats {
+    fn add_group(&mut self, filter: &TopicFilter) -> &mut Group {
+        self.groups.entry(filter.clone()).or_insert_with(|| {
+            self.filter_bytes += filter.as_str().len();
+            Group::default()
+        })
+    }
+
     /// Adds a subscription or replaces its options.
     pub(crate) fn subscribe(&mut self, filter: &TopicFilter, options: SubscriptionOptions) {
-        let group = self.groups.entry(filter.clone()).or_default();
+        let group = self.add_group(filter);
         (group.backlog, group.awaits_backlog) = (None, false);
         if group.options.replace(options).is_none() {
             self.unknown.insert(filter.clone());
@@ -59,7 +66,7 @@ impl Seats {
 
     /// Adds a group in which an earlier connection of the session may have left loans.
     pub(crate) fn resume(&mut self, filter: TopicFilter) {
-        let group = self.groups.entry(filter.clone()).or_default();
+        let group = self.add_group(&filter);
         (group.is_marked, group.awaits_backlog) = (true, group.options.is_none());
         self.unknown.insert(filter.clone());
         self.resuming.insert(filter);

@@ -101,6 +101,7 @@ impl Seats {
             self.unknown.remove(&filter);
             if !self.is_needed(&filter) {
                 let removed = self.groups.remove(&filter);
+                self.filter_bytes -= removed.as_ref().map_or(0, |_| filter.as_str().len());
                 requests.extend(removed.map(|group| Request::Forget {
                     filter,
                     is_marked: group.is_marked,
