@@ -72,6 +72,8 @@ pub(crate) struct Persistent {
     pub(crate) chain: Option<CommandChain>,
     /// Set while entries are checked against changed rules.
     pub(crate) recheck: Option<Box<Recheck>>,
+    /// The cluster's time when the subscriptions were judged under the present rules, in milliseconds.
+    pub(crate) judged_ms: u64,
     /// Set once the session has met an entry of a dormant subscription.
     passing: Option<Box<Passing>>,
     read_ahead: Option<Box<ReadAhead>>,
@@ -121,6 +123,7 @@ impl Persistent {
             incarnation,
             chain: None,
             recheck: None,
+            judged_ms: 0,
             passing: None,
             read_ahead: None,
             blocked: None,

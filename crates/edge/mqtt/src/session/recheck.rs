@@ -23,6 +23,8 @@ pub(crate) struct Recheck {
     pub(crate) is_outdated: bool,
     /// Entries from this number on were queued under the present rules; `None` until the subscriptions are judged.
     pub(crate) until: Option<u64>,
+    /// Whether the rules are those of the last review, and only a late message has caused this one.
+    pub(crate) is_repeated: bool,
     /// Whether a provider was asked about a topic under the present rules, and has not answered.
     pub(crate) is_asking: bool,
     /// The latest topic that a provider was asked about, and its answer.

@@ -3,7 +3,7 @@
 use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
-use crate::client::{staying, unmatched};
+use crate::client::{staying, unmatched, unsubscribe};
 use crate::node::{Client, Node, TICK_MS};
 
 #[test]
@@ -66,4 +66,30 @@ fn subscriptions_are_judged_again_when_a_session_is_resumed() {
     expect_unmatched(&mut publisher, "a");
     publisher.publish_acked("b", Qos::AtLeastOnce, 2, "y");
     client.expect("b", "y");
+}
+
+#[test]
+fn a_late_message_for_a_subscription_that_has_ended_needs_the_right() {
+    for (is_forbidden, reconnects) in [(false, true), (true, false), (true, true)] {
+        let node = Node::start();
+        let (mut client, _) = node.connect(staying(Version::V5, "c"));
+        client.subscribe("a", Qos::AtLeastOnce);
+        let mut publisher = node.client("p");
+        node.hold_command_of(|| publisher.publish("a", Qos::AtLeastOnce, 1, "late"));
+        client.send(&unsubscribe("a"));
+        assert!(matches!(client.read(), Packet::Unsuback(_)));
+        if is_forbidden {
+            node.provider.forbid("a");
+        }
+        if reconnects {
+            client.close();
+            client = node.connect(staying(Version::V5, "c")).0;
+        }
+        node.pass(1_000);
+        node.release_command();
+        if !is_forbidden {
+            client.expect("a", "late");
+        }
+        client.expect_nothing();
+    }
 }

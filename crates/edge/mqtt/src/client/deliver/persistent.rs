@@ -29,6 +29,7 @@ impl Client<'_, Connected> {
     /// Takes new entries of the session's queue that became durable while the client is connected.
     pub(crate) fn pushed(&mut self, mut deliveries: Vec<Delivery>) {
         let pace = self.connection.pace(self.state);
+        let has_late = self.recheck_late(&deliveries);
         if let Some(scans) = &mut self.state.scans {
             scans.note_entries(&deliveries);
         }
@@ -74,7 +75,9 @@ impl Client<'_, Connected> {
                 scans.note_delivery(&message, delivery.source);
             }
         }
-        if self.state.dormancy().is_some() || self.state.recheck().is_some_and(|it| it.is_outdated)
+        if has_late
+            || self.state.dormancy().is_some()
+            || self.state.recheck().is_some_and(|it| it.is_outdated)
         {
             self.state.queue.doubt_all();
         }
@@ -338,6 +341,9 @@ impl Client<'_, Connected> {
 
     pub(crate) fn fetched(&mut self, result: Result<Fetched, InboxError>) -> Result<(), Ending> {
         let pace = self.connection.pace(self.state);
+        if let Ok(fetched) = &result {
+            self.recheck_late(&fetched.deliveries);
+        }
         let Some(persistent) = &mut self.state.persistent else {
             return Ok(());
         };

@@ -1,5 +1,6 @@
 //! Checks messages that were queued before the client's rules changed, when their turn comes.
 
+use bifrust_inbox::{Delivery, Source};
 use bifrust_model::{EventKind, Message, Qos, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Access, Action, Answer};
@@ -76,6 +77,26 @@ impl Client<'_, Connected> {
         }
     }
 
+    /// Has new entries checked too if they were published before the last review. Such a message was delayed on its way, and
+    /// may have matched a subscription that had ended before the review. Returns whether there are any.
+    pub(super) fn recheck_late(&mut self, deliveries: &[Delivery]) -> bool {
+        let judged_ms = self.state.persistent.as_ref().map_or(0, |it| it.judged_ms);
+        let is_late =
+            |it: &&Delivery| it.message.stamp.millis() < judged_ms && it.source != Source::Retained;
+        let Some(last) = deliveries.iter().filter(is_late).map(|it| it.seq).max() else {
+            return false;
+        };
+        if let Some(recheck) = self.state.recheck() {
+            recheck.until = recheck.until.map(|until| until.max(last + 1));
+        } else {
+            self.review_stored();
+            if let Some(recheck) = self.state.recheck() {
+                recheck.is_repeated = true;
+            }
+        }
+        true
+    }
+
     /// Takes a provider's answer about the topic of the next entry.
     pub(crate) fn topic_reviewed(&mut self, topic: Topic, access: Access) {
         let is_granted = self.may_send_queued(access);
@@ -99,8 +120,11 @@ impl Client<'_, Connected> {
         if recheck.is_outdated {
             self.review_stored();
         } else if recheck.awaited == 0 {
-            let inbox = &self.cx.edge.services.inbox;
-            let queue_end = || inbox.queue_end_at_most(&persistent.session);
+            let services = &self.cx.edge.services;
+            if recheck.until.is_none() && !recheck.is_repeated {
+                persistent.judged_ms = services.clock.now_ms();
+            }
+            let queue_end = || services.inbox.queue_end_at_most(&persistent.session);
             recheck.until.get_or_insert_with(queue_end);
             self.mark_dirty();
         }
