@@ -137,9 +137,12 @@ class Fleet:
 
     def until(self, is_done: Callable[[], object], seconds: float = PATIENCE) -> bool:
         deadline = time.monotonic() + seconds
-        while not is_done() and time.monotonic() < deadline:
+        # A second call could get another answer, for example while leaders move.
+        while not is_done():
+            if time.monotonic() >= deadline:
+                return False
             self.turn()
-        return bool(is_done())
+        return True
 
     def require(self, what: str, is_done: Callable[[], object]) -> None:
         if not self.until(is_done, 2 * PATIENCE):

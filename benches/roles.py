@@ -82,13 +82,15 @@ def main() -> None:
             return done.stdout if done.returncode == 0 else sys.exit(f"{command}: {done.stderr}")
 
         deadline = time.monotonic() + PATIENCE
-        while any((json.loads(run("cluster status --json", node=it))["version"] or 0) < 5 for it in range(3)):
-            time.sleep(0.2 if time.monotonic() < deadline else sys.exit("the cluster version stays below 5"))
+        while any((json.loads(run("cluster status --json", node=it))["version"] or 0) < 6 for it in range(3)):
+            time.sleep(0.2 if time.monotonic() < deadline else sys.exit("the cluster version stays below 6"))
         run("user add --user fleet/user-0", PASSWORD)
         user = json.loads(run("get -o json"))["tenants"]["fleet"]["users"]["user-0"] | {"roles": ["devices"]}
         users = {f"user-{number}": user for number in range(max(options.users, LOGINS))}
         roles = {"devices": {"subscribe": ["down/%c"]}}
         run("apply -f -", json.dumps({"tenants": {"fleet": {"users": users, "roles": roles}}}))
+        # By default, a forbidden subscription stays dormant for a day.
+        run("tenant set fleet --setting DormantSubscriptionSeconds=0")
         for node in range(3):
             run("diff -f -", "{}", node)  # It waits until the node has all changes.
         with concurrent.futures.ThreadPoolExecutor(CONNECTS_AT_ONCE) as pool:
