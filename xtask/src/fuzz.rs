@@ -12,11 +12,11 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 use cargo_metadata::MetadataCommand;
+use parking_lot::Mutex;
 
 use report::Outcome;
 
@@ -74,11 +74,9 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> anyhow::Result<Vec<Strin
             Ok(outcome) => outcome.told(target),
             Err(error) => Some(format!("{target}: {error:#}")),
         };
-        taken(&problems).extend(problem);
+        problems.lock().extend(problem);
     });
-    Ok(problems
-        .into_inner()
-        .unwrap_or_else(PoisonError::into_inner))
+    Ok(problems.into_inner())
 }
 
 /// Runs all targets in order, with `workers` of them at the same time.
@@ -88,17 +86,13 @@ fn side_by_side(targets: &[String], workers: usize, run: impl Fn(&str) + Sync) {
         for _ in 0..workers {
             scope.spawn(|| {
                 // Not in the head of the loop: the lock would be held through its body.
-                let next = || taken(&queue).pop_front();
+                let next = || queue.lock().pop_front();
                 while let Some(target) = next() {
                     run(target);
                 }
             });
         }
     });
-}
-
-fn taken<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn parse(arguments: &[String]) -> anyhow::Result<Options> {
@@ -278,7 +272,8 @@ mod tests {
             2,
             |target| match target {
                 "b" => began.send(()).unwrap(),
-                _ => taken(&begun)
+                _ => begun
+                    .lock()
                     .recv_timeout(Duration::from_secs(60))
                     .expect("b runs beside a"),
             },

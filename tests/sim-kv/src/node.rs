@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_kv::{Config, Core, Disk, Hashing, OpenError, RangeId};
 use bifrust_model::NodeId;
 use bifrust_storage::{Engine, Journaled, Read, StorageError};
+use parking_lot::MutexGuard;
 
 use crate::service::{Door, Doors, Kind};
 use crate::world::guest::{Guest, Program, Running};
@@ -52,7 +53,7 @@ pub(crate) struct Life {
 impl Life {
     /// Access for clients to the ranges on this node.
     pub(crate) fn doors(&self) -> MutexGuard<'_, BTreeMap<RangeId, Box<dyn Door>>> {
-        self.doors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.doors.lock()
     }
 
     /// Whether a replica has reached a new term since the last call.

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_kv::sender::Answer;
 use bifrust_kv::stream::{Mark, Span};
@@ -20,6 +20,7 @@ use bifrust_kv::{Bounds, Core, ExecuteError, Handle, OpenError, RangeId, Then};
 use bifrust_model::{Hlc, TenantNumber};
 use bifrust_storage::{Direction, Keyspace, Read, StorageError};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::check::Broken;
@@ -150,7 +151,7 @@ impl Hosted {
             serve: |core, read, doors| {
                 let doors = doors.clone();
                 let opened = move |range, handle: Handle<C>| {
-                    let mut doors = doors.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut doors = doors.lock();
                     doors.insert(range, Box::new(handle));
                 };
                 core.serve(read, C::begin, |_, _| {}, opened)

@@ -1,13 +1,14 @@
 //! The simulated world: its events, in order.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_kv::{Core, RangeId};
 use bifrust_model::{Hlc, NodeId};
 use bifrust_storage::{Engine, Journaled};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::check::{Broken, Checks, Violation};

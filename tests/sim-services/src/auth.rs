@@ -1,6 +1,6 @@
 //! The provider of passwords and permissions. Some of its answers come late, fail, or never come.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::ClientInfo;
@@ -8,6 +8,7 @@ use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthError, AuthRequest, Granted, Refusal,
 };
 use bifrust_sim_kv::Running;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::brokers::{By, Outbox};
@@ -39,7 +40,7 @@ impl Provider {
     }
 
     fn one_in(&self, count: u8) -> bool {
-        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.rng.lock();
         rng.u8(0..count) == 0
     }
 

@@ -1,14 +1,15 @@
 //! The brokers of all nodes, and the events between them and their clients.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_kv::{Core, OpenError};
 use bifrust_mqtt_codec::Version;
 use bifrust_sim_kv::{Broken, Fault, Guest, Kind, Planned, Running, World};
 use bifrust_storage::{Journaled, Store};
+use parking_lot::Mutex;
 
 use crate::absences::LastMessage;
 use crate::client::{BUSY_END, Client};
@@ -64,12 +65,12 @@ impl Outbox {
         &self,
         act: impl FnOnce(&mut Brokers, &mut World) -> Result<(), Broken> + Send + 'static,
     ) {
-        let mut acts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut acts = self.0.lock();
         acts.push(Box::new(act));
     }
 
     pub(crate) fn take(&self) -> Vec<Act> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
@@ -196,7 +197,7 @@ impl Brokers {
     }
 
     pub(crate) fn count(&self, count: impl FnOnce(&mut Summary)) {
-        count(&mut self.summary.lock().unwrap_or_else(PoisonError::into_inner));
+        count(&mut self.summary.lock());
     }
 
     /// Looks at everything that a node does from time to time.

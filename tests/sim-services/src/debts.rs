@@ -33,9 +33,9 @@ impl Brokers {
         let mut witnesses = program.others();
         witnesses.retain(|node| !program.watch.observed.outsiders.contains(&node.id));
         let neighbours = program.neighbours.clone();
-        let serves_clients = neighbours.lock().expect("nothing panics").may_serve();
+        let serves_clients = neighbours.lock().may_serve();
         let status = |node: NodeRef| {
-            let neighbours = neighbours.lock().expect("nothing panics");
+            let neighbours = neighbours.lock();
             if neighbours.has_ended(node) {
                 NodeStatus::Ended
             } else if witnesses.contains(&node) {

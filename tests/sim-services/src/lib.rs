@@ -36,8 +36,10 @@ mod tenants;
 mod upgrade;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 pub use bifrust_sim_kv::Plan;
 use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
@@ -164,7 +166,7 @@ pub fn run_plan(plan: Plan, seed: u64) -> (Result<Summary, Violation>, World) {
     let summary = Arc::new(Mutex::new(Summary::default()));
     let brokers = brokers::Brokers::new(seed, plan.nodes, summary.clone());
     let (result, world) = World::run_guest(plan, seed, Box::new(brokers));
-    let seen = *summary.lock().unwrap_or_else(PoisonError::into_inner);
+    let seen = *summary.lock();
     let result = result.map(|report| seen.with(&report));
     (result.map_err(Violation), world)
 }

@@ -306,8 +306,7 @@ impl Brokers {
         let Some(program) = self.program(from) else {
             return;
         };
-        let neighbours = program.neighbours.lock();
-        let is_up = neighbours.is_ok_and(|neighbours| neighbours.is_up(to));
+        let is_up = program.neighbours.lock().is_up(to);
         if program.inbox().has_led() && is_up {
             self.tell(world, from, to, Message::Missed);
         }
@@ -323,10 +322,8 @@ impl Brokers {
             if let Some(delay) = world.transmit_datagram(running.node, other) {
                 let gossip = gossip.clone();
                 self.after(world, delay, By::Node(other), move |brokers, world| {
-                    if let Some(program) = brokers.program_on(other)
-                        && let Ok(mut neighbours) = program.neighbours.lock()
-                    {
-                        neighbours.hear(node, gossip);
+                    if let Some(program) = brokers.program_on(other) {
+                        program.neighbours.lock().hear(node, gossip);
                     }
                     brokers.record.reach(running, other, world.now());
                     Ok(())
@@ -336,9 +333,7 @@ impl Brokers {
         let Some(program) = self.program(running) else {
             return;
         };
-        let Ok(changed) = program.neighbours.lock().map(|mut known| known.look()) else {
-            return;
-        };
+        let changed = program.neighbours.lock().look();
         if changed.has_changed {
             program.handle_topology();
         } else if changed.has_grace_ended {

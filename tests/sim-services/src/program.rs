@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bifrust_channel::debts::Debts;
@@ -26,6 +26,7 @@ use bifrust_session_dict::{Claims, Dict};
 use bifrust_sim_kv::Running;
 use bifrust_storage::Store;
 use bifrust_usage::Usage;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::auth::Provider;
 use crate::brokers::Outbox;

@@ -7,11 +7,12 @@ mod ledger;
 mod sizes;
 mod turns;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use bifrust_management::access::holder::Holder;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -60,7 +61,7 @@ impl Budget {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger<Place>> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 }
 

@@ -19,7 +19,7 @@ mod subject;
 mod under_way;
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::connect_info::ConnectInfo;
@@ -37,6 +37,7 @@ use bifrust_management::audit::records::LogOwner;
 use bifrust_management::broker::Broker;
 use bifrust_model::{Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 pub(crate) use self::audit::Audit;
@@ -118,7 +119,7 @@ impl Guard {
         let Some(account) = Account::of(&caller) else {
             return Ok(caller);
         };
-        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.requests.lock();
         if requests.take(account, Instant::now()) {
             return Ok(caller);
         }
@@ -131,7 +132,7 @@ impl Guard {
 
     /// Counts a request without valid credentials. Returns whether its address is within the limit for them.
     fn may_fail(&self, peer: Peer) -> bool {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         failures.take(peer.ip(), Instant::now())
     }
 

@@ -13,13 +13,14 @@ pub mod intake;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bifrust_kv::backup::{Source, Totals};
 use bifrust_mqtt::MemoryPressure;
 use bifrust_threads::{Thread, contain};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
 use crate::error::{Error, ErrorKind};
@@ -133,8 +134,7 @@ impl BackupSlot {
     }
 
     fn under_way(&self) -> MutexGuard<'_, Option<UnderWay>> {
-        let under_way = self.0.under_way.lock();
-        under_way.unwrap_or_else(PoisonError::into_inner)
+        self.0.under_way.lock()
     }
 }
 

@@ -4,9 +4,9 @@
 //! random. A node fills it from the landscape, and the command line from `GET /v1/nodes/names`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bifrust_model::NodeId;
+use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::error::Error;
 
@@ -28,7 +28,7 @@ pub struct Profile {
 static PROFILES: RwLock<BTreeMap<NodeId, Profile>> = RwLock::new(BTreeMap::new());
 
 fn profiles() -> RwLockReadGuard<'static, BTreeMap<NodeId, Profile>> {
-    PROFILES.read().unwrap_or_else(PoisonError::into_inner)
+    PROFILES.read()
 }
 
 /// Whether a node may have this name. Such a name needs no quotes in a shell, a URL or a log.
@@ -40,12 +40,12 @@ pub fn is_valid(name: &str) -> bool {
 
 /// Adds a node to the table, or replaces its entry. The caller limits the number of entries with [`forget`].
 pub fn remember(node: NodeId, profile: Profile) {
-    (PROFILES.write().unwrap_or_else(PoisonError::into_inner)).insert(node, profile);
+    (PROFILES.write()).insert(node, profile);
 }
 
 /// Removes a node from the table.
 pub fn forget(node: NodeId) {
-    (PROFILES.write().unwrap_or_else(PoisonError::into_inner)).remove(&node);
+    (PROFILES.write()).remove(&node);
 }
 
 /// `None` for a node that this process has not heard of, and for one of version 0.2.0 or earlier.

@@ -18,7 +18,7 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_cluster::{Cluster, MemberState, MemberStatus};
@@ -28,6 +28,7 @@ use bifrust_rpc::{
 };
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, join_all};
+use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
@@ -183,7 +184,7 @@ impl Nodes {
                 answer.map_err(|_| Status::CANCELLED)?
             })
         });
-        let mut handlers = (self.0.handlers.write()).unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = self.0.handlers.write();
         let earlier = handlers.insert(kind.name, limited);
         debug_assert!(earlier.is_none(), "{} has two handlers", kind.name);
     }
@@ -193,7 +194,7 @@ impl Nodes {
         if let Some(links) = &self.0.links {
             links.rpc.unregister(SERVICE, 0);
         }
-        let mut handlers = (self.0.handlers.write()).unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = self.0.handlers.write();
         handlers.clear();
     }
 
@@ -328,7 +329,7 @@ impl Nodes {
 
 impl Inner {
     fn handler(&self, name: &str) -> Option<Handler> {
-        let handlers = self.handlers.read().unwrap_or_else(PoisonError::into_inner);
+        let handlers = self.handlers.read();
         handlers.get(name).cloned()
     }
 }

@@ -5,11 +5,10 @@
 //! messages waits for all copies that were under way when it started. The message then arrives
 //! retained, live or both (guarantee C3 in docs/reference/guarantees.md).
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use ahash::RandomState;
 use bifrust_model::TenantNumber;
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::mailbox::Then;
 
@@ -29,7 +28,7 @@ struct Copies {
 
 impl Barrier {
     fn lock(&self) -> MutexGuard<'_, HashMap<TenantNumber, Copies, RandomState>> {
-        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tenants.lock()
     }
 
     /// Notes that a copy is sent to the store. Call this before looking up the message's receivers.

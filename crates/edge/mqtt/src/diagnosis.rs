@@ -19,14 +19,15 @@ mod losses;
 mod repeats;
 mod traces;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bifrust_inbox::EndedConnection;
 use bifrust_kv::Clock;
 use bifrust_model::{EventKind, TenantName};
 use bifrust_registry::Registry;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::metrics::Dropped;
 use fair_map::Owner;
@@ -178,7 +179,7 @@ impl Diagnosis {
     /// Up to when trouble of the tenant was forgotten to make room, in milliseconds since 1970.
     pub fn trouble_forgotten_ms(&self, tenant: &TenantName) -> Option<u64> {
         let number = self.0.registry.known(tenant)?.number;
-        lock(&self.0.history).forgotten_ms(Some(number))
+        self.0.history.lock().forgotten_ms(Some(number))
     }
 
     /// The parts of the history that the audience may see under this name.
@@ -192,7 +193,7 @@ impl Diagnosis {
     /// The history, after the repeats that were only counted have been added to it.
     fn settled_history(&self) -> MutexGuard<'_, History> {
         // Locked first, so that no reader sees the history without the repeats that another thread has taken.
-        let mut history = lock(&self.0.history);
+        let mut history = self.0.history.lock();
         for repeated in self.0.repeats.take_all() {
             if let Some(filed) = repeated.filed {
                 history.repeat(filed, repeated.count, repeated.last_ms);
@@ -204,13 +205,13 @@ impl Diagnosis {
     /// What this node remembers of the last connection of a client that has no stored session.
     pub fn last_connection(&self, tenant: &TenantName, client: &str) -> Remembered {
         let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
-        lock(&self.0.last_connections).of(number, client)
+        self.0.last_connections.lock().of(number, client)
     }
 
     /// Remembers a connection that no stored session remembers.
     pub(crate) fn remember_end(&self, tenant: &TenantName, client: &str, ended: EndedConnection) {
         if let Some(number) = self.0.registry.owner_of(tenant) {
-            lock(&self.0.last_connections).add(number, client, ended);
+            self.0.last_connections.lock().add(number, client, ended);
         }
     }
 
@@ -243,7 +244,7 @@ impl Diagnosis {
         if self.0.settled_second.swap(now_ms / 1000, Ordering::Relaxed) != now_ms / 1000 {
             drop(self.settled_history());
         }
-        lock(&self.0.first_drops).advance(now_ms);
+        self.0.first_drops.lock().advance(now_ms);
     }
 
     /// Adds trouble to the history, and to the traces that want it.
@@ -261,9 +262,12 @@ impl Diagnosis {
         }
         let entry = self.complete(entry);
         if let Some(client) = first_drops::loser(&entry) {
-            lock(&self.0.first_drops).log(self.0.clock.boot_ms(), tenant, client, &entry);
+            self.0
+                .first_drops
+                .lock()
+                .log(self.0.clock.boot_ms(), tenant, client, &entry);
         } else if let Some(group) = first_drops::losing_group(&entry) {
-            lock(&self.0.first_drops).log_group(
+            self.0.first_drops.lock().log_group(
                 self.0.clock.boot_ms(),
                 tenant,
                 group,
@@ -271,7 +275,7 @@ impl Diagnosis {
                 count,
             );
         }
-        Some(lock(&self.0.history).add(number, tenant, entry, count))
+        Some(self.0.history.lock().add(number, tenant, entry, count))
     }
 
     /// Like [`Self::record`], for trouble that can happen with each message. Every occurrence is counted, but `make` runs
@@ -316,9 +320,4 @@ impl Diagnosis {
         entry.shorten();
         entry
     }
-}
-
-/// No code that holds one of these locks can panic, so a poisoned lock is safe to use.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

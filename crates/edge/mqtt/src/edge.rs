@@ -1,11 +1,12 @@
 //! What all shards and listeners of a node have in common.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bifrust_model::{ClientInfo, SessionKey};
 use bifrust_plugin_api::{AuthError, Counter, Gauge, Later, Meter};
 use bifrust_transport::TransportConfig;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::barrier::Barrier;
 use crate::config::{Config, Listener};
@@ -106,7 +107,7 @@ impl Edge {
     /// Records that a session was taken over by another connection of its client.
     pub(crate) fn taken_over(&self, key: SessionKey, client: &ClientInfo) {
         let now_ms = self.services.clock.now_ms();
-        let mut flapping = self.flapping.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut flapping = self.flapping.lock();
         let takeover = flapping.handle_takeover(key, now_ms);
         drop(flapping);
         if takeover != Takeover::Single {
@@ -125,7 +126,7 @@ impl Edge {
     }
 
     pub(crate) fn used_rates(&self) -> MutexGuard<'_, UsedRates> {
-        (self.used_rates.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.used_rates.lock()
     }
 
     pub(crate) fn leave(&self, listener: usize) {

@@ -1,11 +1,12 @@
 //! Waits for the late answers of providers without a thread: each turn of the server polls those that were woken.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use bifrust_plugin_api::Later;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::mailbox::Then;
 
@@ -102,6 +103,6 @@ impl LateAnswers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Waiting>> {
-        (self.0.waiting.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.0.waiting.lock()
     }
 }

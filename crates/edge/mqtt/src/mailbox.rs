@@ -11,12 +11,13 @@ pub(crate) mod stores;
 mod tests;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
 
 use bifrust_model::TenantNumber;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::admissions::Admissions;
 use load::{Load, bytes_of};
@@ -318,8 +319,7 @@ impl Mailbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing panics while holding the lock. If it did, the list would still be valid.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

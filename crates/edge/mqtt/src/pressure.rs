@@ -1,8 +1,9 @@
 //! What a node refuses while it is low on memory. The node's memory guard decides; listeners, shards and the API obey.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_plugin_api::{Counter, Meter, Meters};
+use parking_lot::Mutex;
 
 /// The restrictions in force. The default restricts nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,12 +62,12 @@ impl MemoryPressure {
 
     /// Replaces the restrictions. Shards follow at their next tick.
     pub fn set(&self, restrictions: Restrictions) {
-        *(self.0.restrictions.lock()).unwrap_or_else(PoisonError::into_inner) = restrictions;
+        *self.0.restrictions.lock() = restrictions;
     }
 
     /// The restrictions in force.
     pub fn restrictions(&self) -> Restrictions {
-        *(self.0.restrictions.lock()).unwrap_or_else(PoisonError::into_inner)
+        *self.0.restrictions.lock()
     }
 
     /// Whether a new backup is refused. Counts the refusal.

@@ -5,10 +5,10 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_model::ClientInfo;
 use bifrust_mqtt_codec::ReasonCode;
+use parking_lot::Mutex;
 
 use crate::line_limit::LineLimit;
 
@@ -126,7 +126,7 @@ impl Refusals {
     /// A client uses a prefix of another broker in a topic or a filter.
     #[cold]
     pub(crate) fn prefix(&self, now_ms: u64, sender: Sender<'_>, topic: &str, advice: &str) {
-        let mut limit = lock(&self.prefixes);
+        let mut limit = self.prefixes.lock();
         limit.advance(now_ms);
         if limit.admit() {
             drop(limit);
@@ -142,19 +142,15 @@ impl Refusals {
 
     /// Logs the number of suppressed lines when a window is over.
     pub(crate) fn advance(&self, now_ms: u64) {
-        advance(&mut lock(&self.connects), "CONNECT", now_ms);
-        advance(&mut lock(&self.publishes), "PUBLISH", now_ms);
-        advance(&mut lock(&self.connections), "connection", now_ms);
-        advance(&mut lock(&self.packets), "packet", now_ms);
+        advance(&mut self.connects.lock(), "CONNECT", now_ms);
+        advance(&mut self.publishes.lock(), "PUBLISH", now_ms);
+        advance(&mut self.connections.lock(), "connection", now_ms);
+        advance(&mut self.packets.lock(), "packet", now_ms);
     }
 }
 
-fn lock(limit: &Mutex<LineLimit>) -> MutexGuard<'_, LineLimit> {
-    limit.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn admit(limit: &Mutex<LineLimit>, packet: &str, now_ms: u64) -> bool {
-    let mut limit = lock(limit);
+    let mut limit = limit.lock();
     advance(&mut limit, packet, now_ms);
     limit.admit()
 }

@@ -4,10 +4,11 @@
 //! two nodes see each other. Both may then be refused, but never both accepted beyond the limit.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bifrust_model::{ClientId, SessionKey, TenantNumber};
 use bifrust_plugin_api::{Answer, Later};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Sums [`UserConnections::count_here`] over all nodes that answer in time.
 pub type CountEverywhere = dyn Fn(SessionKey, Arc<str>) -> Later<usize> + Send + Sync;
@@ -70,10 +71,7 @@ impl UserConnections {
     }
 
     fn lock(&self) -> MutexGuard<'_, Clients> {
-        self.0
-            .clients
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.clients.lock()
     }
 }
 

@@ -118,13 +118,9 @@ impl WillSender for Sender {
 /// Splits a callback into one for the result and one for "could not start". Only the first call has
 /// an effect.
 fn either(done: Then<bool>) -> (Then<bool>, impl FnOnce()) {
-    let slot = Arc::new(std::sync::Mutex::new(Some(done)));
+    let slot = Arc::new(parking_lot::Mutex::new(Some(done)));
     let other = slot.clone();
-    let take = |slot: &std::sync::Mutex<Option<Then<bool>>>| {
-        slot.lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .take()
-    };
+    let take = |slot: &parking_lot::Mutex<Option<Then<bool>>>| slot.lock().take();
     let done = Box::new(move |sent| {
         if let Some(done) = take(&slot) {
             done(sent);

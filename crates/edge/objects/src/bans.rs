@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::SystemTime;
 
 use bifrust_egress::{IpNet, network};
 use bifrust_model::{ClientId, ClientInfo, TenantName};
 use bifrust_mqtt::Bans;
 use bifrust_registry::{Object, Target};
+use parking_lot::RwLock;
 
 use crate::fields::BanFields;
 use crate::objects::entering::parse;
@@ -135,7 +136,7 @@ impl BanLists {
     pub(crate) fn replace(&self, target: &Target, object: Option<&Object>) {
         let ban = object.map(|it| Ban::open(&stored_fields(it))).transpose();
         let ban = ban.inspect_err(|why| tracing::warn!(why, "this node cannot use the {target}"));
-        let mut lists = self.lists.write().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.lists.write();
         let list = lists.entry(target.tenant.clone()).or_default();
         list.remove(&target.name);
         if let Ok(Some(ban)) = ban {
@@ -163,7 +164,7 @@ impl BanLists {
         if self.version() == 0 {
             return T::default();
         }
-        let lists = self.lists.read().unwrap_or_else(PoisonError::into_inner);
+        let lists = self.lists.read();
         lists.get(&owner.cloned()).map(ask).unwrap_or_default()
     }
 }

@@ -2,13 +2,14 @@
 
 mod confirmation;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use bifrust_model::TenantName;
 use bifrust_registry::Kind;
 use bifrust_tls_files::Issued;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -203,6 +204,6 @@ impl Entry {
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 }

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bifrust_egress::{Egress, Endpoint, Lane, RequestError, Slots};
 use bifrust_model::TenantName;
 use bifrust_providers::TenantShare;
 use bifrust_registry::{Kind, Target};
+use parking_lot::Mutex;
 
 use crate::authority::DeviceAuthority;
 use crate::entry::Opened;
@@ -119,7 +120,7 @@ impl Opener {
     }
 
     fn lane(&self, target: &Target) -> Arc<Lane> {
-        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lanes = self.lanes.lock();
         if lanes.len() == lanes.capacity() {
             lanes.retain(|_, lane| lane.strong_count() > 0);
             let kept = lanes.len();

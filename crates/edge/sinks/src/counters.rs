@@ -1,13 +1,13 @@
 //! Counts what each sink has sent and dropped, and writes its trouble to the log.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 use bifrust_threads::Thread;
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::pump::Failure;
 
 /// The target of the log lines, by which operators may filter them.
@@ -69,26 +69,26 @@ impl Counters {
 
     /// Counts the items of a batch by its final result.
     pub(crate) fn count(&self, items: usize, result: Result<(), Failure>) {
-        lock(&self.log).retrying = None;
+        self.log.lock().retrying = None;
         let (counter, dropped, why) = match result {
             Ok(()) => return self.sent.add(items as u64),
             Err(Failure::Passing(why)) => (&self.failed, items, why),
             Err(Failure::Refused(count, why)) => (&self.refused, count.min(items), why),
         };
-        lock(&self.log).error = Some(why);
+        self.log.lock().error = Some(why);
         counter.add(dropped as u64);
         self.sent.add((items - dropped) as u64);
     }
 
     pub(crate) fn count_retry(&self, why: &str) {
-        lock(&self.log).retrying = Some(why.to_owned());
+        self.log.lock().retrying = Some(why.to_owned());
         self.retries.add(1);
     }
 
     /// The number of items that were dropped since the last result, and the last error, unless a retry has overcome it.
     /// `None` if there was no trouble, or if the last result was less than `interval` ago.
     fn take_trouble(&self, interval: Duration) -> Option<(u64, Option<String>)> {
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         let total = self.full.value() + self.refused.value() + self.failed.value();
         let is_due = log.written_at.is_none_or(|at| at.elapsed() >= interval);
         if !is_due || (total == log.dropped && log.error.is_none() && log.retrying.is_none()) {

@@ -31,10 +31,3 @@ pub use config::{
     SpanConfig, WebhookConfig,
 };
 pub use sinks::Sinks;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// No code that holds a lock of this crate can panic, so a poisoned lock is safe to use.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

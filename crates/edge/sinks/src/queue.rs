@@ -1,15 +1,15 @@
 //! The bounded queue between the threads that report items and the thread of one sink.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::{FairQueue, Room, Usage, Weights};
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::Registry;
+use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::counters::Counters;
-use crate::lock;
 
 /// Bytes that a tenant of weight 1 may send per turn.
 const QUANTUM: u32 = 16 << 10;
@@ -86,14 +86,11 @@ impl<T> Queue<T> {
     }
 
     pub(crate) fn set_registry(&self, registry: Option<Registry>) {
-        *self
-            .registry
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = registry;
+        *self.registry.write() = registry;
     }
 
     fn ask_registry<R>(&self, ask: impl FnOnce(&Registry) -> Option<R>) -> Option<R> {
-        let registry = self.registry.read().unwrap_or_else(PoisonError::into_inner);
+        let registry = self.registry.read();
         ask(registry.as_ref()?)
     }
 
@@ -103,7 +100,7 @@ impl<T> Queue<T> {
 
     /// Adds an item, or drops and counts it if its lane has no room. Never waits for the sink.
     pub(crate) fn offer(&self, lane: Lane, bytes: usize, make: impl FnOnce() -> T) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let seq = self.next_seq(&mut state, lane);
         if !state.room.take(lane, bytes) {
             return self.counters.full.add(1);
@@ -153,11 +150,11 @@ impl<T> Queue<T> {
     /// Waits for the next batch. It is empty only when the queue is closed and nothing is left to send.
     pub(crate) fn next_batch(&self) -> Vec<Queued<T>> {
         let is_idle = |state: &mut State<T>| state.waiting.is_empty() && state.deadline.is_none();
-        let state = self.changed.wait_while(lock(&self.state), is_idle);
-        let state = state.unwrap_or_else(PoisonError::into_inner);
-        let mut state = self.wait(state, self.batching.wait, |state| {
-            !self.has_full_batch(state) && state.deadline.is_none()
-        });
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, is_idle);
+        let is_filling =
+            |state: &mut State<T>| !self.has_full_batch(state) && state.deadline.is_none();
+        (self.changed).wait_while_for(&mut state, is_filling, self.batching.wait);
         let (mut batch, mut total) = (Vec::new(), 0);
         if state.deadline.is_some_and(|at| at <= Instant::now()) {
             return batch;
@@ -176,28 +173,18 @@ impl<T> Queue<T> {
     /// Waits before another attempt, less long if the queue is closed meanwhile. Returns false if the time to stop has
     /// come by then.
     pub(crate) fn pause(&self, duration: Duration) -> bool {
-        let state = lock(&self.state);
+        let mut state = self.state.lock();
         let deadline = state.deadline;
         if deadline.is_some_and(|at| at <= Instant::now() + duration) {
             return false;
         }
-        drop(self.wait(state, duration, |state| state.deadline == deadline));
+        (self.changed).wait_while_for(&mut state, |state| state.deadline == deadline, duration);
         true
     }
 
     /// Lets the sink send what waits, until the deadline.
     pub(crate) fn close(&self, deadline: Instant) {
-        lock(&self.state).deadline = Some(deadline);
+        self.state.lock().deadline = Some(deadline);
         self.changed.notify_one();
-    }
-
-    fn wait<'a>(
-        &self,
-        state: MutexGuard<'a, State<T>>,
-        at_most: Duration,
-        goes_on: impl FnMut(&mut State<T>) -> bool,
-    ) -> MutexGuard<'a, State<T>> {
-        let waited = self.changed.wait_timeout_while(state, at_most, goes_on);
-        waited.unwrap_or_else(PoisonError::into_inner).0
     }
 }

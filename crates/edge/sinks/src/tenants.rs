@@ -2,7 +2,7 @@
 
 mod backlog;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bifrust_egress::{Cause, RequestError};
@@ -11,6 +11,7 @@ use bifrust_model::NodeRef;
 use bifrust_objects::{Entry, Objects, Webhook};
 use bifrust_plugin_api::Meters;
 use bifrust_registry::Kind;
+use parking_lot::Mutex;
 
 use self::backlog::Backlogs;
 use crate::counters::Counters;
@@ -19,7 +20,7 @@ use crate::pump::{BACKOFF_FIRST, Failure, next_pause};
 use crate::queue::{Queue, Queued};
 use crate::record::{Record, Report};
 use crate::webhook::{Post, is_passing};
-use crate::{EventTypes, http, lock, topic};
+use crate::{EventTypes, http, topic};
 
 /// Maximum size of the events that wait for `$events` topics, and for webhooks.
 const TOPIC_BYTES_MAX: usize = 16 << 20;
@@ -122,7 +123,7 @@ impl TenantSinks {
         let (mut item, bytes) = (report.to_record(), report.bytes());
         item.hide_from_clients();
         item.sink = Some(entry.number);
-        let mut backlogs = lock(&self.backlogs);
+        let mut backlogs = self.backlogs.lock();
         let added = backlogs.add(
             entry.number,
             Queued {
@@ -155,14 +156,14 @@ impl TenantSinks {
     async fn pump(self: Arc<Self>, first: Arc<Entry>, node: NodeRef) {
         tokio::time::sleep(BATCH_WAIT).await;
         let (number, mut backoff, mut answered) = (first.number, BACKOFF_FIRST, Instant::now());
-        while !lock(&self.backlogs).end_if_empty(number) {
+        while !self.backlogs.lock().end_if_empty(number) {
             let present = self.present(&first);
             let webhook = present
                 .as_ref()
                 .filter(|it| it.number == number)
                 .and_then(|it| it.sink()?.webhook.as_ref());
             let Some(webhook) = webhook.filter(|_| answered.elapsed() < RETRY_FOR) else {
-                let dropped = lock(&self.backlogs).end(number);
+                let dropped = self.backlogs.lock().end(number);
                 first.count_failure(dropped);
                 return self
                     .counters
@@ -171,7 +172,7 @@ impl TenantSinks {
             let began = Instant::now();
             let retry = self.send_batch(&first, webhook, node).await.err();
             if retry.is_some() || began.elapsed() > SLOW {
-                let dropped = lock(&self.backlogs).trim(number);
+                let dropped = self.backlogs.lock().trim(number);
                 self.count_overflow(&first, dropped);
             }
             if let Some(why) = retry {
@@ -213,7 +214,7 @@ impl TenantSinks {
             .turn(Cause::Tenant, 0)
             .await
             .ok_or("too many requests of the tenant wait")?;
-        let batch = lock(&self.backlogs).take_batch(entry.number);
+        let batch = self.backlogs.lock().take_batch(entry.number);
         let mut post = Post::of(&batch, node, webhook.secret.as_deref());
         let body = std::mem::take(&mut post.body);
         let result = match turn.post(&post.headers(), body).await.map(|it| it.status) {
@@ -229,11 +230,11 @@ impl TenantSinks {
                 entry.note_error(why);
             }
             Err(Failure::Passing(why)) => {
-                lock(&self.backlogs).put_back(entry.number, batch);
+                self.backlogs.lock().put_back(entry.number, batch);
                 return Err(why.clone());
             }
         }
-        lock(&self.backlogs).release(&batch);
+        self.backlogs.lock().release(&batch);
         self.counters.count(batch.len(), result);
         Ok(())
     }

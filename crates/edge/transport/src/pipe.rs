@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::event::epoll::EventFlags;
 
 use crate::epoll::Source;
@@ -54,10 +55,6 @@ struct State {
     is_reset: bool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Reports {
     /// A new connection that reports here. The server can write `room` bytes that the client has not read.
     pub fn pipe(&self, room: usize) -> (ClientEnd, ServerEnd) {
@@ -73,12 +70,12 @@ impl Reports {
 
     /// Whether no report waits.
     pub fn is_empty(&self) -> bool {
-        lock(&self.0).reports.is_empty()
+        self.0.lock().reports.is_empty()
     }
 
     /// Takes the reports.
     pub fn take(&self) -> Vec<(Source, EventFlags)> {
-        let reports = std::mem::take(&mut lock(&self.0).reports);
+        let reports = std::mem::take(&mut self.0.lock().reports);
         reports.into_values().collect()
     }
 }
@@ -105,13 +102,13 @@ impl State {
 impl Pipe {
     /// Changes the state, and reports the new one to the shard.
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         change(&mut state);
         let flags = state.flags();
         let Some(source) = state.source.filter(|_| !flags.is_empty()) else {
             return;
         };
-        let mut waiting = lock(&self.reports.0);
+        let mut waiting = self.reports.0.lock();
         if !waiting.reports.contains_key(&state.report) {
             waiting.last_number += 1;
             state.report = waiting.last_number;
@@ -121,7 +118,7 @@ impl Pipe {
 
     /// Takes as many bytes for the client as there is room for.
     fn send(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_reset || state.has_server_closed {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
@@ -141,7 +138,7 @@ impl Pipe {
 impl io::Read for &Pipe {
     /// Bytes that arrived before a reset can still be read.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         match state.to_server.len() {
             0 if state.is_reset => Err(io::ErrorKind::ConnectionReset.into()),
             0 if state.has_client_closed => Ok(0),
@@ -168,12 +165,12 @@ impl ClientEnd {
 
     /// Number of bytes that the server has not read yet.
     pub fn unread(&self) -> usize {
-        lock(&self.0.state).to_server.len()
+        self.0.state.lock().to_server.len()
     }
 
     /// Takes up to `max` of the bytes that the server has written, which makes room for more.
     pub fn read(&self, max: usize) -> Vec<u8> {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         let taken = max.min(state.to_client.len());
         let bytes = state.to_client.drain(..taken).collect();
         if state.was_full && state.is_writable() {
@@ -185,7 +182,7 @@ impl ClientEnd {
 
     /// Whether the server has closed its side, and all its bytes are read.
     pub fn has_ended(&self) -> bool {
-        let state = lock(&self.0.state);
+        let state = self.0.state.lock();
         state.has_server_closed && state.to_client.is_empty()
     }
 
@@ -211,7 +208,7 @@ impl ServerEnd {
 
     /// Also reports when there is room.
     pub(crate) fn watch_writes(&self) {
-        if !lock(&self.pipe.state).has_write_reports {
+        if !self.pipe.state.lock().has_write_reports {
             self.pipe.change(|state| state.has_write_reports = true);
         }
     }
@@ -224,7 +221,7 @@ impl ServerEnd {
 
     /// Closes the sending direction.
     pub(crate) fn shutdown(&self) {
-        lock(&self.pipe.state).has_server_closed = true;
+        self.pipe.state.lock().has_server_closed = true;
     }
 }
 
@@ -248,8 +245,8 @@ impl Drop for ServerEnd {
     fn drop(&mut self) {
         self.shutdown();
         // The next connection in this slot must not get the reports of this one.
-        let mut state = lock(&self.pipe.state);
+        let mut state = self.pipe.state.lock();
         state.source = None;
-        lock(&self.pipe.reports.0).reports.remove(&state.report);
+        self.pipe.reports.0.lock().reports.remove(&state.report);
     }
 }

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bifrust_model::{TenantName, TenantNumber};
 use hashbrown::HashMap;
+use parking_lot::RwLock;
 
 /// The length of a tenant's turn, relative to the turns of other tenants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +68,7 @@ struct Table {
 impl Weights {
     /// Sets the weight of a tenant. It applies from the tenant's next turn in each queue.
     pub fn set(&self, number: TenantNumber, name: &TenantName, weight: Weight) {
-        let mut table = (self.0.table.write()).unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.table.write();
         if weight == Weight::default() {
             table.by_number.remove(&number);
             // The name may already belong to a newer tenant.
@@ -113,7 +114,7 @@ impl Weights {
         if !self.0.is_used.load(Ordering::Relaxed) {
             return Weight::default();
         }
-        let table = self.0.table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0.table.read();
         find(&table).copied().unwrap_or_default()
     }
 }
@@ -175,7 +176,7 @@ mod tests {
         assert_eq!(name.weight(&weights), Weight(5));
 
         weights.set(new, &name, Weight::default());
-        let table = weights.0.table.read().unwrap();
+        let table = weights.0.table.read();
         assert!(table.by_number.is_empty() && table.numbers.is_empty());
     }
 }

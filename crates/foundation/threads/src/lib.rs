@@ -18,8 +18,3 @@ mod tests;
 
 pub use supervisor::{Failure, Supervisor, contain, supervised};
 pub use thread::{Stop, Thread, scoped};
-
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // No code that holds a lock of this crate can panic.
-    (mutex.lock()).unwrap_or_else(std::sync::PoisonError::into_inner)
-}

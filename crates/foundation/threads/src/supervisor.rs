@@ -5,11 +5,10 @@ use std::cell::RefCell;
 use std::fmt;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bifrust_planted::panics::Trigger;
-
-use crate::lock;
+use parking_lot::Mutex;
 
 thread_local! {
     static CURRENT: RefCell<Supervisor> = const { RefCell::new(Supervisor(None)) };
@@ -77,7 +76,7 @@ impl Supervisor {
     /// Calls `callback` on the first thread that fails, or now if a thread has failed. Callbacks run in order.
     pub fn on_failure(&self, callback: impl FnOnce(&Failure) + Send + 'static) {
         let Some(state) = &self.0 else { return };
-        let mut callbacks = lock(&state.callbacks);
+        let mut callbacks = state.callbacks.lock();
         let Some(failure) = state.failure.get() else {
             return callbacks.push(Box::new(callback));
         };
@@ -93,7 +92,7 @@ impl Supervisor {
         if let Some(state) = &self.0
             && state.failure.set(failure.clone()).is_ok()
         {
-            let callbacks = std::mem::take(&mut *lock(&state.callbacks));
+            let callbacks = std::mem::take(&mut *state.callbacks.lock());
             for callback in callbacks {
                 contain(|| callback(&failure));
             }

@@ -3,12 +3,13 @@
 use std::fmt;
 use std::io::{self, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::lock;
+use parking_lot::{Condvar, Mutex};
+
 use crate::supervisor::{Supervisor, message};
 
 /// How long a failed node waits for a thread, which may itself wait for the failed thread for ever.
@@ -68,7 +69,7 @@ impl Thread {
                 if let Err(panic) = catch_unwind(AssertUnwindSafe(run)) {
                     supervisor.fail(format!("fatal panic: {}", message(&*panic)));
                 }
-                *lock(&stop.0.is_finished) = true;
+                *stop.0.is_finished.lock() = true;
                 stop.0.finished.notify_all();
             })?;
         Ok(Self {
@@ -81,7 +82,7 @@ impl Thread {
 
     /// Sets how a stop reaches a thread that waits elsewhere than in [`Stop::sleep`], such as on a queue.
     pub fn on_stop(self, wake: impl FnOnce() + Send + 'static) -> Self {
-        *lock(&self.state.on_stop) = Some(Box::new(wake));
+        *self.state.on_stop.lock() = Some(Box::new(wake));
         self
     }
 
@@ -124,7 +125,7 @@ impl Thread {
         if self.is_current() {
             return;
         }
-        let Some(handle) = lock(&self.handle).take() else {
+        let Some(handle) = self.handle.lock().take() else {
             return;
         };
         while !self.finishes_within(JOIN_AFTER_FAILURE) {
@@ -143,14 +144,14 @@ impl Thread {
 
     /// Waits for at most `time`, and returns whether the thread has ended.
     pub fn finishes_within(&self, time: Duration) -> bool {
-        let is_finished = lock(&self.state.is_finished);
-        let waited = (self.state.finished).wait_timeout_while(is_finished, time, |it| !*it);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut is_finished = self.state.is_finished.lock();
+        (self.state.finished).wait_while_for(&mut is_finished, |it| !*it, time);
+        *is_finished
     }
 
     /// Whether the thread has ended.
     pub fn is_finished(&self) -> bool {
-        *lock(&self.state.is_finished)
+        *self.state.is_finished.lock()
     }
 
     /// Whether the caller runs on this thread.
@@ -183,7 +184,7 @@ impl State {
     fn request_stop(&self, thread: &thread::Thread) {
         self.is_stopping.store(true, Ordering::SeqCst);
         thread.unpark();
-        let wake = lock(&self.on_stop).take();
+        let wake = self.on_stop.lock().take();
         if let Some(wake) = wake {
             wake();
         }

@@ -15,14 +15,15 @@ mod target;
 use std::fmt;
 use std::io::{self, Write as _};
 use std::net::{Shutdown, TcpStream};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use bifrust_client_transport::Transport;
 use bifrust_mqtt_codec::{Ack, Connack, Connect, Disconnect, Packet, PacketId, encode};
 use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::endpoint::Route;
 use crate::escape::printable;
@@ -358,5 +359,5 @@ pub(crate) fn sent(written: std::io::Result<()>) -> anyhow::Result<()> {
 }
 
 fn lock(transport: &Mutex<Transport>) -> MutexGuard<'_, Transport> {
-    transport.lock().unwrap_or_else(PoisonError::into_inner)
+    transport.lock()
 }

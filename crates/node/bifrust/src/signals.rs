@@ -1,10 +1,11 @@
 //! Turns signals into requests to the main thread.
 
+use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bifrust_node::Ended;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -62,14 +63,13 @@ impl Wishes {
                 return Some(Asked::Reload);
             }
             let wake = &self.0.1;
-            waiting = match deadline {
+            match deadline {
                 Some(deadline) => {
                     let left = deadline.checked_duration_since(Instant::now())?;
-                    let woken = wake.wait_timeout(waiting, left);
-                    woken.unwrap_or_else(PoisonError::into_inner).0
+                    wake.wait_for(&mut waiting, left);
                 }
-                None => wake.wait(waiting).unwrap_or_else(PoisonError::into_inner),
-            };
+                None => wake.wait(&mut waiting),
+            }
         }
     }
 
@@ -85,7 +85,7 @@ impl Wishes {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock()
     }
 }
 

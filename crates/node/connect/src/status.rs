@@ -6,9 +6,11 @@ mod metrics;
 mod server;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
+
+use parking_lot::Mutex;
 
 pub(crate) use self::backlog::watch_backlog;
 pub(crate) use self::health::{Health, Notice};
@@ -126,10 +128,6 @@ pub(crate) struct Flow {
     oldest: Mutex<Option<SystemTime>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Route {
     pub(crate) fn of(route: &config::Route) -> Self {
         let bridge = route.bridge();
@@ -180,6 +178,6 @@ impl Flow {
 
     /// Sets when the oldest message was published that the target has not acknowledged.
     pub(crate) fn set_oldest(&self, time: Option<SystemTime>) {
-        *lock(&self.oldest) = time;
+        *self.oldest.lock() = time;
     }
 }

@@ -5,7 +5,7 @@ mod sinks;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use bifrust_api::{
@@ -23,6 +23,7 @@ use bifrust_registry::Registry;
 use bifrust_sinks::Sinks;
 use bifrust_storage::Store;
 use bifrust_threads::{Failure, Supervisor, Thread};
+use parking_lot::Mutex;
 
 use crate::bridge::Bridge;
 use crate::cluster::{Around, Ended, Part, WhenEnded};

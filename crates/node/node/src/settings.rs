@@ -1,6 +1,6 @@
 //! Checks the settings that an embedding program provides, and applies their changes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::{Settings, TenantName};
@@ -8,6 +8,7 @@ use bifrust_plugin_api::SettingsSource;
 use bifrust_providers::ConfigSettings;
 use bifrust_registry::Registry;
 use bifrust_threads::contain;
+use parking_lot::Mutex;
 
 /// Time between two checks of the provider's version.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -58,7 +59,7 @@ impl SettingsSource for ProvidedSettings {
             return settings;
         };
         let version = self.provided_version();
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         if reported.replace(version) != Some(version) {
             tracing::error!(
                 %tenant,

@@ -28,7 +28,7 @@ mod wakes;
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bifrust_api::Health;
@@ -47,6 +47,7 @@ use bifrust_registry::Registry;
 use bifrust_rpc::Rpc;
 use bifrust_session_dict::{Claims, ConnectionRef, Dict};
 use bifrust_threads::supervised;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;

@@ -6,7 +6,7 @@ mod peer;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bifrust_model::NodeRef;
@@ -14,6 +14,7 @@ use bifrust_plugin_api::Meters;
 use bifrust_rpc::Rpc;
 use bifrust_threads::supervised;
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -118,7 +119,7 @@ impl Channels {
     /// The channel to a node. It is opened if there is none. A changed address applies to the next batch.
     pub fn to(&self, node: NodeRef, address: SocketAddr) -> Arc<Peer> {
         let inner = &self.0;
-        let mut peers = lock(&inner.peers);
+        let mut peers = inner.peers.lock();
         if let Some(peer) = peers.open.get(&node) {
             peer.set_address(address);
             return peer.clone();
@@ -131,7 +132,7 @@ impl Channels {
 
     /// A node has sent something. If the channel to it was down, it accepts messages again.
     pub fn heard(&self, node: NodeRef) {
-        let peer = lock(&self.0.peers).open.get(&node).cloned();
+        let peer = self.0.peers.lock().open.get(&node).cloned();
         if let Some(peer) = peer {
             peer.heard();
         }
@@ -139,7 +140,7 @@ impl Channels {
 
     /// Closes the channels to nodes that are gone, or were restarted, and forgets what they have sent.
     pub fn retain(&self, nodes: &[NodeRef]) {
-        let mut peers = lock(&self.0.peers);
+        let mut peers = self.0.peers.lock();
         let gone = peers.open.extract_if(|node, _| !nodes.contains(node));
         let gone: Vec<_> = gone.map(|(_, peer)| peer).collect();
         peers.closing.extend(gone.iter().cloned());
@@ -160,7 +161,7 @@ impl Inner {
     fn tick(&self) -> u64 {
         // Channels that become due earlier wake the task again.
         self.timer.due_ms.store(u64::MAX, Ordering::SeqCst);
-        let mut peers = lock(&self.peers);
+        let mut peers = self.peers.lock();
         peers.closing.retain(|peer| !peer.is_idle());
         let all: Vec<_> = peers.open.values().chain(&peers.closing).cloned().collect();
         drop(peers);
@@ -196,9 +197,4 @@ async fn keep_time(inner: Weak<Inner>) {
 fn now_ms() -> u64 {
     let since = clock_gettime(ClockId::Boottime);
     since.tv_sec.unsigned_abs() * 1_000 + since.tv_nsec.unsigned_abs() / 1_000_000
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while it holds a lock. If it did, the state would still be valid.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! One URL of a tenant, with its idle connections.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bifrust_http_client::{IDLE_FOR, Location, PRODUCT, Response};
@@ -8,6 +8,7 @@ use bifrust_tls_files::ServerCheck;
 use bytes::Bytes;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
 use hyper::{Method, Request, Uri};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use tokio::sync::OwnedSemaphorePermit;
@@ -148,7 +149,7 @@ impl Endpoint {
 
     /// The result of the last handshake; `None` if requests need no consent.
     pub fn confirmation(&self) -> Option<Confirmation> {
-        Some(lock(self.consent.as_ref()?).last)
+        Some(self.consent.as_ref()?.lock().last)
     }
 
     /// Asks for the server's consent now, instead of before the first request.
@@ -209,7 +210,7 @@ impl Endpoint {
     }
 
     fn check_pause(&self) -> Result<(), RequestError> {
-        if *lock(&self.paused_until) > Some(Instant::now()) {
+        if *self.paused_until.lock() > Some(Instant::now()) {
             return Err(failed(bifrust_http_client::RequestError::Paused));
         }
         Ok(())
@@ -228,7 +229,7 @@ impl Endpoint {
             request = request.header(AUTHORIZATION, value);
         }
         if let Some(consent) = &self.consent {
-            request = request.header(REQUEST_ORIGIN, lock(consent).origin.as_str());
+            request = request.header(REQUEST_ORIGIN, consent.lock().origin.as_str());
         }
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -237,7 +238,7 @@ impl Endpoint {
     }
 
     async fn exchange(&self, request: Request<Bytes>) -> Result<Response, RequestError> {
-        let mut newest = std::iter::from_fn(|| Some(lock(&self.idle).pop()?.connection));
+        let mut newest = std::iter::from_fn(|| Some(self.idle.lock().pop()?.connection));
         let is_usable = |it: &Connection| !it.is_closed() && self.lacks_consent(it).is_none();
         if let Some(mut connection) = newest.find(is_usable) {
             match self.exchange_on(&mut connection, request.clone()).await {
@@ -260,7 +261,7 @@ impl Endpoint {
         (self.sent)((head + request.body().len()) as u64);
         let response = connection.exchange(request).await?;
         if let Some(pause) = connection.pause {
-            *lock(&self.paused_until) = Some(Instant::now() + pause);
+            *self.paused_until.lock() = Some(Instant::now() + pause);
         }
         Ok(response)
     }
@@ -283,7 +284,7 @@ impl Endpoint {
 
     /// The record of consent, if the server of this connection has to be asked first.
     fn lacks_consent(&self, connection: &Connection) -> Option<&Mutex<Consent>> {
-        (self.consent.as_ref()).filter(|it| !lock(it).covers(connection.peer, Instant::now()))
+        (self.consent.as_ref()).filter(|it| !it.lock().covers(connection.peer, Instant::now()))
     }
 
     async fn ask_consent(
@@ -304,7 +305,7 @@ impl Endpoint {
         };
         let answer = (status, connection.allowed_origin.as_deref());
         let now = (Instant::now(), SystemTime::now());
-        (lock(consent).record(connection.peer, answer, now)).map_err(failed)?;
+        (consent.lock().record(connection.peer, answer, now)).map_err(failed)?;
         *next = None;
         Ok(())
     }
@@ -318,10 +319,10 @@ impl Endpoint {
         let _expiry = self.egress.run(async move {
             tokio::time::sleep_until(until).await;
             if let Some(idle) = idle.upgrade() {
-                lock(&idle).retain(|it| it.until > until);
+                idle.lock().retain(|it| it.until > until);
             }
         });
-        lock(&self.idle).push(Idle {
+        self.idle.lock().push(Idle {
             connection,
             until,
             _place,
@@ -380,8 +381,4 @@ fn tls_config(check: ServerCheck) -> Arc<ClientConfig> {
         .with_no_client_auth();
     config.resumption = Resumption::disabled(); // Tenants share no TLS sessions.
     Arc::new(config)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,10 +2,10 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Mutex, PoisonError};
 use std::task::ready;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep_until};
 
@@ -25,7 +25,7 @@ impl Pace {
 
     /// Charges the processor time of each step of the work, and delays the next step while the tenant is in debt.
     pub(crate) async fn run<T>(&self, mut work: impl Future<Output = T> + Unpin) -> T {
-        let paid_at = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let paid_at = || self.0.lock();
         let mut pause = pin!(sleep_until(Instant::now()));
         poll_fn(|context| {
             let (now, paid) = (Instant::now(), *paid_at());

@@ -24,14 +24,15 @@ mod server;
 mod wire;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bifrust_tls_files::{FileError, ServerCheck};
 use bytes::Bytes;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri};
+use parking_lot::{Mutex, MutexGuard};
 use rustls::ClientConfig;
 
 use self::dialer::Dialer;
@@ -233,7 +234,7 @@ impl Client {
     }
 
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        (self.paused_until.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.paused_until.lock()
     }
 
     fn send(

@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::io::ErrorKind::{ConnectionAborted, ConnectionReset, TimedOut, UnexpectedEof};
 use std::io::{self, Read as _, Write as _};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::header::{ACCEPT, HeaderValue, TRANSFER_ENCODING};
 use hyper::{HeaderMap, Request};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, DuplexStream, ReadBuf};
 
 use crate::{ExchangeError, Http1, Response, Wire};
@@ -74,7 +75,7 @@ impl Pool {
         let deadline = Instant::now() + limits.timeout.min(Duration::from_secs(u32::MAX.into()));
         let any_type = HeaderValue::from_static("*/*");
         request.headers_mut().entry(ACCEPT).or_insert(any_type);
-        let idle = || idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = || idle.lock();
         idle().retain(|(_, used)| used.elapsed() < limits.idle_for);
         let kept =
             std::iter::from_fn(|| idle().pop()).find(|(link, used)| link.wire.is_usable(*used));

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
@@ -131,8 +132,7 @@ impl Server {
             left = rest.min(left / 4);
         }
         let must_wait = |state: &mut State| state.looking_up_since.is_some();
-        let waited = self.0.looked_up.wait_timeout_while(state, left, must_wait);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        (self.0.looked_up).wait_while_for(&mut state, must_wait, left);
         if !state.addresses.is_empty() {
             return Ok(state.addresses.clone());
         }
@@ -146,7 +146,7 @@ impl Server {
 
 impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn look_up(&self) {

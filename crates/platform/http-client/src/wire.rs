@@ -4,9 +4,10 @@ use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvFlags, recv};
 use rustls::{ClientConnection, StreamOwned};
@@ -32,7 +33,7 @@ impl<S: AsFd> Limited<S> {
         mut call: impl FnMut(&mut S) -> io::Result<T>,
     ) -> io::Result<T> {
         loop {
-            let deadline = *self.deadline.lock().unwrap_or_else(PoisonError::into_inner);
+            let deadline = *self.deadline.lock();
             let left = deadline.map(|it| it.saturating_duration_since(Instant::now()));
             if left == Some(Duration::ZERO) {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -102,7 +103,7 @@ impl Wire {
 
     /// Sets the time limit of the next calls.
     pub(crate) fn limit(&self, deadline: Instant) {
-        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = Some(deadline);
+        *self.deadline.lock() = Some(deadline);
     }
 
     /// Records that the server did not answer in time.

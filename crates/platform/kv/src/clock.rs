@@ -7,11 +7,12 @@
 //! [`Clock::observe`] orders their stamps within the small difference that remains.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bifrust_model::{DriftError, Hlc, HybridClock};
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The clocks that the node's time is made from.
@@ -154,7 +155,7 @@ impl Clock {
     pub(crate) fn settle(&self, by_ms: i64) {
         self.adjust(by_ms);
         self.0.latest_ms.store(0, Ordering::Relaxed);
-        *lock(&self.0.stamps) = HybridClock::new();
+        *self.0.stamps.lock() = HybridClock::new();
         self.0.is_settled.store(true, Ordering::Release);
     }
 
@@ -213,20 +214,20 @@ impl Clock {
     /// The same with a recent result of [`Self::now_ms`].
     #[inline]
     pub fn stamp_at(&self, now_ms: u64) -> Hlc {
-        lock(&self.0.stamps).tick(now_ms)
+        self.0.stamps.lock().tick(now_ms)
     }
 
     /// When an event happened by the wall clock, for people to read; later than every one before it. No deadline
     /// may be made from it.
     pub fn event_stamp(&self) -> Hlc {
         let now_ms = self.wall_ms();
-        lock(&self.0.event_stamps).tick(now_ms)
+        self.0.event_stamps.lock().tick(now_ms)
     }
 
     /// Makes the node's time, and every further stamp, later than a stamp that an earlier life of this node
     /// stored.
     pub fn resume_after(&self, stored: Hlc) {
-        lock(&self.0.stamps).resume_after(stored);
+        self.0.stamps.lock().resume_after(stored);
         if stored.millis() > self.now_ms() {
             self.set(stored.millis());
         }
@@ -238,7 +239,7 @@ impl Clock {
             return Ok(()); // The node serves no client yet, and cannot tell whose clock is wrong.
         }
         let now_ms = self.now_ms();
-        lock(&self.0.stamps).observe(remote, now_ms)
+        self.0.stamps.lock().observe(remote, now_ms)
     }
 
     /// Sets the node's time. To be called before anything relies on it.
@@ -266,10 +267,6 @@ impl Clock {
             .store(before_ms, Ordering::Relaxed);
         self.0.uncounted_ms.store(uncounted.ms, Ordering::Release);
     }
-}
-
-fn lock(stamps: &Mutex<HybridClock>) -> MutexGuard<'_, HybridClock> {
-    stamps.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

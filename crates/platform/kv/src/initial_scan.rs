@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_storage::{Direction, Read, StorageError};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Coprocessor, RangeId};
 
@@ -73,6 +73,6 @@ impl Subtotals {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RangeId, i64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -11,7 +11,7 @@ mod routed;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, Snapshot};
@@ -19,6 +19,7 @@ use bifrust_model::{NodeId, NodeRef};
 use bifrust_rpc::Rpc;
 use bifrust_storage::Store;
 use bifrust_threads::supervised;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use crate::balance::Rules;
@@ -320,11 +321,7 @@ impl Node {
 
     pub(crate) fn stop(&self) {
         let owner = &*self.owner;
-        let balancer = (owner
-            .balancer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner))
-        .take();
+        let balancer = (owner.balancer.lock()).take();
         if let Some(balancer) = balancer {
             balancer.abort();
         }
@@ -353,6 +350,6 @@ impl Owner {
     }
 
     fn services(&self) -> MutexGuard<'_, Vec<Hosting>> {
-        self.services.lock().unwrap_or_else(PoisonError::into_inner)
+        self.services.lock()
     }
 }

@@ -189,12 +189,12 @@ async fn one_way(node: &Node, server: &Server, count: u64) -> f64 {
 struct Sequence {
     node: Node,
     left: AtomicU64,
-    done: std::sync::Mutex<Option<tokio::sync::oneshot::Sender<()>>>,
+    done: parking_lot::Mutex<Option<tokio::sync::oneshot::Sender<()>>>,
 }
 
 fn next(sequence: Arc<Sequence>) {
     if sequence.left.fetch_sub(1, Ordering::Relaxed) == 0 {
-        let done = sequence.done.lock().unwrap().take();
+        let done = sequence.done.lock().take();
         done.unwrap().send(()).unwrap();
         return;
     }
@@ -213,7 +213,7 @@ async fn lone(node: &Node, count: u64) -> f64 {
     next(Arc::new(Sequence {
         node: node.clone(),
         left: AtomicU64::new(count),
-        done: std::sync::Mutex::new(Some(done)),
+        done: parking_lot::Mutex::new(Some(done)),
     }));
     is_done.await.unwrap();
     (cpu_ns().0 - before) as f64 / count as f64

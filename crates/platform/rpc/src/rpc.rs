@@ -8,7 +8,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -17,6 +17,7 @@ use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::Meters;
 use bifrust_threads::supervised;
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -105,7 +106,7 @@ pub(crate) struct PeerLinks {
 
 impl PeerLinks {
     pub(crate) fn address(&self) -> SocketAddr {
-        *self.address.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.address.lock()
     }
 }
 
@@ -285,14 +286,14 @@ impl Rpc {
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let mut tasks = std::mem::take(&mut *lock(&inner.tasks));
+        let mut tasks = std::mem::take(&mut *inner.tasks.lock());
         tasks.shutdown().await;
     }
 }
 
 impl Inner {
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeRef, Arc<PeerLinks>>> {
-        lock(&self.peers)
+        self.peers.lock()
     }
 
     /// All nodes that this node has links to, connected or not.
@@ -307,7 +308,7 @@ impl Inner {
     ) -> Result<Arc<PeerLinks>, CallError> {
         let mut peers = self.peers();
         if let Some(peer) = peers.get(&node) {
-            *lock(&peer.address) = address;
+            *peer.address.lock() = address;
             return Ok(peer.clone());
         }
         if self.is_stopping.load(Ordering::SeqCst) {
@@ -351,7 +352,7 @@ impl Inner {
     }
 
     fn spawn_on(&self, runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = lock(&self.tasks);
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn_on(task, runtime);
     }
@@ -379,16 +380,16 @@ impl Inner {
         if self.is_stopping.load(Ordering::SeqCst) {
             return None;
         }
-        Some(lock(&self.accepted).insert(handle.clone()))
+        Some(self.accepted.lock().insert(handle.clone()))
     }
 
     pub(crate) fn remove_accepted(&self, key: usize) {
-        lock(&self.accepted).try_remove(key);
+        self.accepted.lock().try_remove(key);
     }
 
     /// Closes the links made by other nodes. Returns false once none is left.
     fn close_accepted(&self) -> bool {
-        let accepted = lock(&self.accepted);
+        let accepted = self.accepted.lock();
         accepted.iter().for_each(|(_, link)| link.close());
         !accepted.is_empty()
     }
@@ -400,7 +401,7 @@ impl Inner {
     /// Counts a refusal, and reports it unless the same was reported recently.
     pub(crate) fn refused(&self, address: SocketAddr, refusal: &Refusal) {
         self.dispatcher.metrics.count(refusal);
-        let mut recent_refusals = lock(&self.recent_refusals);
+        let mut recent_refusals = self.recent_refusals.lock();
         if recent_refusals.since.elapsed() >= REFUSAL_INTERVAL {
             recent_refusals.since = Instant::now();
             recent_refusals.refusals.clear();
@@ -432,8 +433,4 @@ impl Inner {
         };
         self.observe(&Event::Ended { node, address, why });
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

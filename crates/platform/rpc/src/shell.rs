@@ -7,13 +7,14 @@ mod stream;
 mod wire;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use bifrust_cluster::NodeRef;
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 
 use crate::config::Config;
 use crate::error::{CallError, Status};
@@ -139,7 +140,7 @@ impl LinkHandle {
 
     /// Like [`update`](Self::update), for the task itself, which needs no wake-up.
     fn update_from_task<T>(&self, act: impl FnOnce(&mut Core) -> T) -> T {
-        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut core = self.core.lock();
         act(&mut core)
     }
 

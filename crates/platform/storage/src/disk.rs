@@ -9,7 +9,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
@@ -22,6 +22,7 @@ use fjall::{
     compaction::Leveled,
     config::{BlockSizePolicy, CompressionPolicy, PartitioningPolicy},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     Direction, Engine, FjallConfig, Keyspace, Op, OpenError, Read, Rows, StorageError, SyncMode,
@@ -168,7 +169,7 @@ struct Table {
 
 impl Table {
     fn found_tidy(&self) -> MutexGuard<'_, Option<(Fingerprint, Policy)>> {
-        (self.found_tidy.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.found_tidy.lock()
     }
 }
 

@@ -6,10 +6,10 @@ use std::{
     io::{self, Read as _, Write as _},
     path::Path,
     str::FromStr,
-    sync::{Mutex, PoisonError},
 };
 
 use bifrust_versions::FolderFormat;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{OpenError, folder::sync_folder};
@@ -156,7 +156,7 @@ impl Manifest {
     pub(crate) fn update(folder: &Path, change: impl FnOnce(&mut Self)) -> io::Result<()> {
         // Several threads change the manifest, and none may undo the change of another.
         static UPDATING: Mutex<()> = Mutex::new(());
-        let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _updating = UPDATING.lock();
         let text = fs::read(folder.join(MANIFEST_FILE))?;
         let mut manifest = Self::parse(&text).map_err(io::Error::other)?;
         change(&mut manifest);

@@ -4,13 +4,10 @@
 //! snapshot copies one pointer per keyspace. The first write after it copies the index, which has
 //! one entry per chunk, and the changed chunks.
 
-use std::{
-    collections::BTreeMap,
-    ops::Bound,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 
 use crate::{
     Direction, Engine, Keyspace, Op, Read, Row, Rows, StorageError, WriteBatch,
@@ -46,8 +43,7 @@ impl Memory {
 
     fn table(&self, ks: Keyspace) -> Result<Arc<Table>, StorageError> {
         let index = position(&self.keyspaces, ks)?;
-        // A poisoned lock is ignored: a panic in a writer ends the process.
-        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.read();
         Ok(tables[index].clone())
     }
 }
@@ -55,7 +51,7 @@ impl Memory {
 impl Read for Memory {
     fn get(&self, ks: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let index = position(&self.keyspaces, ks)?;
-        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.read();
         Ok(tables[index].get(key))
     }
 
@@ -79,7 +75,7 @@ impl Engine for Memory {
             check_limits(op)?;
             position(&self.keyspaces, op.keyspace())?;
         }
-        let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tables = self.tables.write();
         for op in batch.into_ops() {
             let table = Arc::make_mut(&mut tables[position(&self.keyspaces, op.keyspace())?]);
             match op {
@@ -95,7 +91,7 @@ impl Engine for Memory {
     }
 
     fn snapshot(&self) -> Box<dyn Read> {
-        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.read();
         Box::new(MemorySnapshot {
             keyspaces: self.keyspaces.clone(),
             tables: tables.clone(),

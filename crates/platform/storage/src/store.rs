@@ -8,13 +8,14 @@ use std::{
     io, mem,
     path::PathBuf,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use bifrust_versions::FolderFormat;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
@@ -299,7 +300,7 @@ impl Store {
 
     /// The current format of the folder, with the cluster version that it stores. Blocks while the format changes.
     pub fn format(&self) -> FolderFormat {
-        *(self.owner.format.lock()).unwrap_or_else(PoisonError::into_inner)
+        *self.owner.format.lock()
     }
 
     /// Gives the folder the format for data of a cluster version, so that older programs refuse it. Never lowers the
@@ -309,7 +310,7 @@ impl Store {
     }
 
     fn change_format(&self, change: impl FnOnce(FolderFormat) -> FolderFormat) -> io::Result<()> {
-        let mut format = (self.owner.format.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut format = self.owner.format.lock();
         let changed = change(*format);
         if let Some(folder) = &self.owner.folder
             && changed != *format
@@ -360,8 +361,7 @@ impl Inner {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        // No code under this lock can panic.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Refuses further writes, and makes the next round of the writer its last one.
@@ -393,10 +393,7 @@ impl Inner {
             // All unsynced bytes may come from `write_unsynced`, which does not request a sync.
             queue.wants_sync = true;
             self.work.notify_one();
-            queue = self
-                .space_freed
-                .wait(queue)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.space_freed.wait(&mut queue);
         }
     }
 

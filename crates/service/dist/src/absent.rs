@@ -18,13 +18,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use ahash::RandomState;
 use bifrust_model::TenantNumber;
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::Matched;
 use crate::store::Gap;
@@ -208,17 +209,11 @@ impl Absent {
     }
 
     fn read(&self, at: usize) -> RwLockReadGuard<'_, Part> {
-        // No code that holds the lock can panic halfway through a change, so a poisoned lock is
-        // safe to use.
-        self.parts[at]
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.parts[at].read()
     }
 
     fn write(&self, at: usize) -> RwLockWriteGuard<'_, Part> {
-        self.parts[at]
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.parts[at].write()
     }
 
     fn place(&self, tenant: TenantNumber) -> usize {

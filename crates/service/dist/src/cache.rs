@@ -15,8 +15,8 @@
 
 use std::hash::Hash;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use bifrust_model::{TenantNumber, TopicFilter};
@@ -24,6 +24,7 @@ use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 use bytestring::ByteString;
 use hashbrown::Equivalent;
 use papaya::Guard as _;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Config, MatchError, Matched, Then};
 
@@ -282,7 +283,5 @@ impl Cache {
 }
 
 fn lock(part: &Mutex<Index>) -> MutexGuard<'_, Index> {
-    // No code that holds the lock can panic halfway through a change, so a poisoned lock is safe to
-    // use.
-    part.lock().unwrap_or_else(PoisonError::into_inner)
+    part.lock()
 }

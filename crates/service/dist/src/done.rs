@@ -1,6 +1,8 @@
 //! Callbacks of publishes that several services or nodes have to answer.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::{PublishError, Then};
 
@@ -31,7 +33,7 @@ pub fn share_done(done: Done, parts: usize) -> Vec<Done> {
     let part = |_| -> Done {
         let progress = progress.clone();
         Box::new(move |result| {
-            let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut progress = progress.lock();
             progress.left -= 1;
             progress.worst = worse(progress.worst, result);
             let is_last = progress.left == 0;

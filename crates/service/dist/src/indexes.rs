@@ -7,14 +7,15 @@
 //! A change of a route looks for the tenant's index after the row has changed, and an index is in the
 //! map before its first page is read. So the index either gets the change or reads the changed row.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
 use ahash::RandomState;
 use bifrust_model::TenantNumber;
 use bifrust_model::record::RecordError;
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 use crate::route_index::{Change, RouteIndex, Steps};
 use crate::schema::route_value::RouteValue;
@@ -105,7 +106,7 @@ impl Indexes {
             return None;
         }
         held.note_use();
-        let index = held.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = held.index.read();
         index.as_ref().map(read)
     }
 
@@ -274,8 +275,6 @@ impl Held {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Option<RouteIndex>> {
-        // No code that holds the lock can panic halfway through a change, so a poisoned lock is safe to
-        // use.
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        self.index.write()
     }
 }

@@ -23,7 +23,7 @@ pub use reconcile::Reconciliation;
 pub use restore::Lookup;
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use bifrust_dist::{Deliverer, Dist};
@@ -35,6 +35,7 @@ use bifrust_session_dict::Dict;
 use bifrust_storage::Read;
 use bifrust_usage::{Stored, Usage};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::gather::{Start, gather};
 use crate::metrics::Metrics;
@@ -287,7 +288,7 @@ impl Inbox {
     /// ended.
     fn settle_routes(&self) {
         let mut in_doubt = {
-            let mut waiting = (self.inner.in_doubt.lock()).unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.inner.in_doubt.lock();
             std::mem::take(&mut *waiting)
         };
         while !in_doubt.is_empty() {

@@ -1,8 +1,9 @@
 //! Runs a call for each of many items and collects the results.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_kv::Then;
+use parking_lot::Mutex;
 
 /// Maximum number of calls in flight.
 const CHUNK: usize = 128;
@@ -61,7 +62,7 @@ struct Waiting<T> {
 impl<T> Waiting<T> {
     fn take(waiting: &Mutex<Self>, at: usize, answer: T) {
         let finished = {
-            let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = waiting.lock();
             waiting.answers[at] = Some(answer);
             waiting.left -= 1;
             let is_last = waiting.left == 0;
@@ -87,10 +88,10 @@ mod tests {
                 let held: Mutex<Option<(u64, Then<u64>)>> = Mutex::default();
                 let start: Start<u64, u64> = Arc::new(move |item, then: Then<u64>| {
                     // Complete the calls of each pair in reverse order.
-                    let before = held.lock().unwrap().take();
+                    let before = held.lock().take();
                     match before {
                         None if item % 2 == 0 && item + 1 < count as u64 => {
-                            *held.lock().unwrap() = Some((item, then));
+                            *held.lock() = Some((item, then));
                         }
                         None => then(item * 2),
                         Some((first, first_then)) => {

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bifrust_model::{TenantName, TenantNumber};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::schema::item::{self, Id};
 use crate::{ApiKey, Item, Kind, Target};
@@ -91,7 +92,7 @@ fn tell(watcher: &Watcher, mut changed: Vec<(Target, Option<Kept>)>) {
 impl Items {
     /// Sets the watcher, and tells it of all items.
     pub(crate) fn watch(&self, watcher: Watcher) {
-        let mut slot = self.watcher.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.watcher.lock();
         let mut state = self.lock();
         state.changed = Vec::new();
         let all = state.all.iter();
@@ -101,7 +102,7 @@ impl Items {
 
     /// Tells the watcher what has changed since the last call.
     pub(crate) fn tell_watcher(&self) {
-        let watcher = self.watcher.lock().unwrap_or_else(PoisonError::into_inner);
+        let watcher = self.watcher.lock();
         let changed = std::mem::take(&mut self.lock().changed);
         if let Some(watcher) = watcher.as_ref().filter(|_| !changed.is_empty()) {
             tell(watcher, changed);
@@ -206,7 +207,7 @@ impl Items {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

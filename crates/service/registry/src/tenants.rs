@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use arc_swap::ArcSwap;
 use bifrust_fair_queue::Weights;
 use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::store::Known;
 use crate::{DEFAULT_PLAN, Plan, TenantState};
@@ -346,6 +347,6 @@ impl Tenants {
     }
 
     fn lock(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 }

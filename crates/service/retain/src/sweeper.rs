@@ -1,12 +1,13 @@
 //! Removes expired messages of topics that no scan reads, page by page at a bounded rate.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bifrust_kv::Clock;
 use bifrust_threads::Thread;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{Inner, Retain};
 
@@ -69,7 +70,6 @@ impl Sweeper {
     }
 
     fn lock(&self) -> MutexGuard<'_, Place> {
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+        self.place.lock()
     }
 }

@@ -4,12 +4,13 @@ pub(crate) mod claims;
 pub(crate) mod order;
 pub(crate) mod wire;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use ahash::RandomState;
 use bifrust_model::{Hlc, SessionKey};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{ConnectionRef, Connections};
 use order::{Connect, ConnectTime, Ended, refusal};
@@ -425,8 +426,7 @@ impl Dict {
 }
 
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    // A poisoned lock is safe to use: no panic can leave an entry half changed.
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
+    shard.lock()
 }
 
 /// Answers claims, the oldest first, and the ones behind them.

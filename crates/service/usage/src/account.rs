@@ -1,9 +1,10 @@
 //! What one tenant uses, as this node knows it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_registry::{Metered, Quota};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::rate::{Rate, Time, WAIT_MAX, WAVE_WAIT_MAX};
 use crate::{Churn, Level, Levels, Statistics};
@@ -270,7 +271,7 @@ impl Account {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,11 +4,12 @@ pub(crate) mod exchange;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::{Metered, TenantUse};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::largest::Largest;
 use crate::last_hour::LastHour;
@@ -186,6 +187,6 @@ impl Ledger {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Book> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::ops::{Bound, Range};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use bifrust_kv::RangeId;
@@ -15,6 +15,7 @@ use bifrust_model::TenantNumber;
 use bifrust_storage::{Direction, Keyspace, Read, StorageError, Store};
 use bifrust_threads::Thread;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Levels, Usage};
 
@@ -153,7 +154,7 @@ impl Stored {
         // Replacing the handle joins the previous thread, which has found no range left and needs the lock no more.
         match Thread::job("usage-census", move |_| inner.count_all()) {
             Ok(thread) => {
-                *self.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+                *self.thread.lock() = Some(thread);
             }
             Err(error) => {
                 self.inner.is_counting.store(false, Ordering::Relaxed);
@@ -222,6 +223,6 @@ impl Inner {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RangeId, Led>> {
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ranges.lock()
     }
 }

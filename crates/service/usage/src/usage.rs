@@ -1,13 +1,14 @@
 //! The accounts of a node.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use ahash::RandomState;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use bifrust_registry::{Limits, Quota, Registry};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::rate::Time;
 use crate::{Account, Level, Levels};
@@ -130,6 +131,6 @@ impl Usage {
     }
 
     fn lock(&self) -> MutexGuard<'_, Accounts> {
-        (self.0.accounts.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.0.accounts.lock()
     }
 }

@@ -1,6 +1,5 @@
 //! The operations of clients, and checks of the answers.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bifrust_kv::{Disk, ExecuteError};
@@ -113,7 +112,7 @@ impl World {
         let range = *range;
         let answers = self.answers.clone();
         let answer = move |outcome| {
-            let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut answers = answers.lock();
             answers.push(Answer {
                 client,
                 attempt,
@@ -163,8 +162,7 @@ impl World {
 
     pub(super) fn take_answers(&mut self) -> Result<(), Broken> {
         self.take_frames();
-        let answers =
-            std::mem::take(&mut *self.answers.lock().unwrap_or_else(PoisonError::into_inner));
+        let answers = std::mem::take(&mut *self.answers.lock());
         for answer in answers {
             let client = answer.client;
             if self.clients[client].attempt != answer.attempt {

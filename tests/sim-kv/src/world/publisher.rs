@@ -1,7 +1,6 @@
 //! The links between the publisher and the nodes. They keep the order of frames. A link may break,
 //! and a frame that was under way may still arrive, long after its sender gave it up.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bifrust_kv::sender::{Answer, Effect, Found, Frame};
@@ -237,7 +236,7 @@ impl World {
         };
         let all = self.answered_frames.clone();
         let done = move |answer| {
-            let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = all.lock();
             all.push(answered(answer));
         };
         door.write_frame(frame.commands, Box::new(done));
@@ -250,8 +249,7 @@ impl World {
 
     /// Sends the answers of nodes to the publisher.
     pub(super) fn take_frames(&mut self) {
-        let all = self.answered_frames.lock();
-        let all = std::mem::take(&mut *all.unwrap_or_else(PoisonError::into_inner));
+        let all = std::mem::take(&mut *self.answered_frames.lock());
         for answered in all {
             self.answer_frame(answered);
         }

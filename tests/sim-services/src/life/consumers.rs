@@ -7,13 +7,14 @@ mod record;
 mod worker;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_dist::Order;
 use bifrust_inbox::Declaration;
 use bifrust_model::TopicFilter;
 use bifrust_sim_kv::{Broken, Kind, Operator, Plan, Running, World};
+use parking_lot::Mutex;
 
 use super::Environment;
 use super::tenants::{self, TENANTS, User};
@@ -159,7 +160,7 @@ impl Consumers {
     fn declare(&self, serving: &[&Program], world: &mut World) -> bool {
         let mut is_done = true;
         for (group, state) in (0..).zip(&self.declaring) {
-            let known = *state.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = *state.lock();
             is_done &= known == Declaring::Done;
             let is_due = match known {
                 Declaring::Due => true,
@@ -172,11 +173,11 @@ impl Consumers {
             else {
                 continue;
             };
-            *state.lock().unwrap_or_else(PoisonError::into_inner) = Declaring::Since(world.now());
+            *state.lock() = Declaring::Since(world.now());
             let state = state.clone();
             let declared = move |result: Result<(), _>| {
                 if result.is_ok() {
-                    *state.lock().unwrap_or_else(PoisonError::into_inner) = Declaring::Done;
+                    *state.lock() = Declaring::Done;
                 }
             };
             let filter = TopicFilter::new(GROUPS[usize::from(group)].into()).expect("a filter");

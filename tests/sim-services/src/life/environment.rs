@@ -1,8 +1,8 @@
 //! What outlives the processes of a seed: the skipped time, the rights of users, and the counts of drops.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bifrust_model::ClientInfo;
@@ -11,6 +11,7 @@ use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthRequest, Counter, Gauge, Granted, Histogram,
     Meter, Meters, Refusal, Review,
 };
+use parking_lot::Mutex;
 
 use super::ledger::{Drops, REASONS};
 use super::tenants::{Client, User};
@@ -39,14 +40,14 @@ impl Environment {
     }
 
     pub(super) fn forbidden(&self) -> BTreeSet<(User, u8)> {
-        lock(&self.forbidden).clone()
+        self.forbidden.lock().clone()
     }
 
     pub(super) fn set_right(&self, right: (User, u8), is_allowed: bool) {
         if is_allowed {
-            lock(&self.forbidden).remove(&right);
+            self.forbidden.lock().remove(&right);
         } else {
-            lock(&self.forbidden).insert(right);
+            self.forbidden.lock().insert(right);
         }
         self.rights_version.fetch_add(1, Ordering::Relaxed);
     }
@@ -64,12 +65,12 @@ impl Environment {
         services
             .inbox
             .observe_losses(services.diagnosis.loss_observer());
-        lock(&self.diagnoses).push(services.diagnosis.clone());
+        self.diagnoses.lock().push(services.diagnosis.clone());
     }
 
     /// Ends the circle of references through the clocks of the diagnoses.
     pub(super) fn close(&self) {
-        lock(&self.diagnoses).clear();
+        self.diagnoses.lock().clear();
     }
 
     pub(super) fn drops(&self) -> Drops {
@@ -80,7 +81,7 @@ impl Environment {
         let (tenant, id) = (client.user.settings().name(), client.id());
         let read =
             |it: &Diagnosis| it.trouble_of_client(&tenant, &id, Audience::Operator, usize::MAX);
-        let all: Vec<_> = lock(&self.diagnoses).iter().flat_map(read).collect();
+        let all: Vec<_> = self.diagnoses.lock().iter().flat_map(read).collect();
         REASONS.map(|reason| {
             let drops = all.iter().filter(|it| it.last.drop_reason == Some(reason));
             drops.map(|it| it.count).sum()
@@ -128,7 +129,7 @@ impl Auth for Rights {
         };
         let user = client.user.as_deref().and_then(User::named);
         let topic = filter.split('/').nth(1).and_then(|it| it.parse().ok());
-        let is_allowed = |right| !lock(&self.environment.forbidden).contains(&right);
+        let is_allowed = |right| !self.environment.forbidden.lock().contains(&right);
         self.delays
             .answer(Ok(user.zip(topic).is_some_and(is_allowed)))
     }
@@ -140,8 +141,4 @@ impl Auth for Rights {
     fn review(&self, _: &Arc<ClientInfo>, _: u64) -> Review {
         Review::NewRules
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

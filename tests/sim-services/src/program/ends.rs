@@ -1,6 +1,6 @@
 //! What the services and the shards of a process call to reach other nodes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_channel::Parcel;
@@ -13,6 +13,7 @@ use bifrust_registry::NodeLease;
 use bifrust_session_dict::{Claims, ConnectionRef, Connections, Question, Surroundings};
 use bifrust_sim_kv::Running;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::brokers::{By, Outbox};
 use crate::links::Message;
@@ -32,7 +33,7 @@ pub(super) struct Ends {
 
 impl Ends {
     pub(super) fn neighbours(&self) -> MutexGuard<'_, Neighbours> {
-        (self.neighbours.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.neighbours.lock()
     }
 
     pub(super) fn tell(&self, to: NodeRef, message: Message) {
@@ -52,8 +53,7 @@ impl Ends {
 
     /// Sends the kicks in the order of their sessions: nodes name their owners to a new leader in that of a random hash.
     fn send_kicks(&self) {
-        let mut kicks =
-            std::mem::take(&mut *self.kicks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut kicks = std::mem::take(&mut *self.kicks.lock());
         kicks.sort_by_key(|(key, it)| (key.clone(), it.node, it.shard, it.generation));
         for (key, connection) in kicks {
             if connection.node == node_ref(self.running) {
@@ -235,7 +235,7 @@ impl bifrust_inbox::OtherNodes for Ends {
 
 impl Connections for Ends {
     fn kick(&self, key: &SessionKey, connection: ConnectionRef) -> bool {
-        let mut kicks = self.kicks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kicks = self.kicks.lock();
         kicks.push((key.clone(), connection));
         let running = self.running;
         self.outbox.push(move |brokers, _| {

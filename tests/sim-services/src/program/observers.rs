@@ -1,7 +1,7 @@
 //! Passes on the calls between the services and the shards by which wills are sent and messages stored, and tells the
 //! record about them. When the process ends, they are cut, because the services refer to each other through them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey};
 use bifrust_inbox::{Will, WillClaim, WillSender};
@@ -9,6 +9,7 @@ use bifrust_kv::Then;
 use bifrust_model::{Event, EventKind, Message, Tenant};
 use bifrust_plugin_api::{EventSet, EventSink};
 use bifrust_sim_kv::Running;
+use parking_lot::Mutex;
 
 use crate::brokers::Outbox;
 use crate::packet::{Published, published};
@@ -30,12 +31,12 @@ impl<T: ?Sized> Observer<T> {
     }
 
     pub(super) fn cut(&self) {
-        let target = (self.target.lock().unwrap_or_else(PoisonError::into_inner)).take();
+        let target = (self.target.lock()).take();
         drop(target);
     }
 
     fn target(&self) -> Option<Arc<T>> {
-        (self.target.lock().unwrap_or_else(PoisonError::into_inner)).clone()
+        (self.target.lock()).clone()
     }
 }
 

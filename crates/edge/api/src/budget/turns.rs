@@ -1,9 +1,10 @@
 //! Lets callers take turns at work that needs a core for itself.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bifrust_management::access::holder::Holder;
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, MutexGuard, OwnedMutexGuard};
 
 use crate::problem::Problem;
@@ -63,7 +64,7 @@ impl Turns {
     }
 
     fn queue_of(&self, holder: Holder) -> Arc<Queue<()>> {
-        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut holders = self.holders.lock();
         let mut own = holders.iter().filter(|it| it.0 == holder);
         if let Some(queue) = own.find_map(|it| it.1.upgrade()) {
             return queue;

@@ -6,11 +6,11 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::ready;
 use std::time::Duration;
 
 use bifrust_model::TenantNumber;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
 
 /// The debt up to which a tenant goes on without a pause.
@@ -50,6 +50,6 @@ impl Paces {
     }
 
     fn debts(&self) -> MutexGuard<'_, HashMap<TenantNumber, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use axum::http::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::problem::Problem;
 
@@ -32,7 +32,7 @@ pub(super) struct Entered<'a, K: Hash + Eq> {
 
 impl<K: Hash + Eq> UnderWay<K> {
     fn counts(&self) -> MutexGuard<'_, HashMap<K, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn enter(&self, account: K) -> Result<Entered<'_, K>, Problem>

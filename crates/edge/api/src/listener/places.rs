@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bifrust_management::access::holder::Holder;
 use bifrust_plugin_api::Counter;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::shares::{self, Share};
@@ -63,7 +64,7 @@ impl Places {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// A place for a new connection, at the cost of another one if none is free.

@@ -12,10 +12,11 @@ mod links;
 mod seal;
 
 use std::future::ready;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_formats::types::Role;
 use bifrust_model::NodeId;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use self::links::Links;
@@ -120,16 +121,10 @@ impl Logins {
     ) -> Self {
         let links = Arc::<Mutex<Links>>::default();
         let own = links.clone();
-        nodes.serve(move |Redeem { number, now }| {
-            ready(
-                own.lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .take(number, now),
-            )
-        });
+        nodes.serve(move |Redeem { number, now }| ready(own.lock().take(number, now)));
         let own = links.clone();
         nodes.serve(move |Preview(Redeem { number, now })| {
-            let links = own.lock().unwrap_or_else(PoisonError::into_inner);
+            let links = own.lock();
             ready(links.get(number, now))
         });
         Self {
@@ -152,7 +147,7 @@ impl Logins {
 
     /// The secret of a new link, and when it expires.
     pub fn link_to(&self, login: Login, maker: Holder, now: u64) -> Result<(String, u64), Error> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         let (number, expires_at) = links.add(maker, login, now)?;
         // Sealed, so that strangers cannot make nodes ask each other.
         let sealed = self.seal.close("link", &(self.nodes.own().0, number))?;

@@ -6,13 +6,14 @@
 mod waiting;
 
 use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bifrust_formats::types::AuditRecord;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::{AuditSection, Registry};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -68,7 +69,7 @@ struct Inner {
 
 impl AuditRecords {
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        (self.0.waiting.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.0.waiting.lock()
     }
 
     /// Adds the records of one request.

@@ -9,13 +9,14 @@
 //! The client sends one piece after the other. A piece that is sent again, because the answer was lost, is stored once.
 //! The restore ends when the client has sent nothing for 15 s. Only one runs at a time.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bifrust_formats::types::Restored;
 use bifrust_model::TenantName;
 use bifrust_storage::Id;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task;
 
 use crate::error::{Error, ErrorKind};
@@ -96,10 +97,6 @@ struct Progress {
     latest: (u64, Result<Restored, IntakeError>),
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl IntakeSlot {
     /// Sets the function that begins to take over a tenant. Further calls have no effect.
     pub fn set(
@@ -115,9 +112,9 @@ impl IntakeSlot {
     /// Ends the current restore, if there is one. Does not wait for a piece that is being stored: what it leaves
     /// incomplete is removed at the next start.
     pub fn end(&self) {
-        let ended = lock(&self.0.under_way).take();
+        let ended = self.0.under_way.lock().take();
         if let Some(ended) = ended
-            && let Ok(mut state) = ended.state.try_lock()
+            && let Some(mut state) = ended.state.try_lock()
         {
             state.intake = None;
         }
@@ -148,7 +145,7 @@ impl IntakeSlot {
 
     /// Fails if another restore is running.
     fn check_free(&self) -> Result<MutexGuard<'_, Option<Arc<UnderWay>>>, Error> {
-        let under_way = lock(&self.0.under_way);
+        let under_way = self.0.under_way.lock();
         if under_way.as_ref().is_some_and(|one| !one.is_over()) {
             return Err(Error::fixed(
                 ErrorKind::Conflict,
@@ -159,7 +156,7 @@ impl IntakeSlot {
     }
 
     fn find(&self, id: &str) -> Result<Arc<UnderWay>, Error> {
-        let under_way = lock(&self.0.under_way);
+        let under_way = self.0.under_way.lock();
         under_way.clone().filter(|one| one.id == id).ok_or(GONE)
     }
 }
@@ -169,11 +166,11 @@ impl UnderWay {
         // While a piece is being stored, the lock is held.
         self.state
             .try_lock()
-            .is_ok_and(|state| state.intake.is_none())
+            .is_some_and(|state| state.intake.is_none())
     }
 
     fn store(&self, number: u64, piece: Bytes) -> Result<Restored, Error> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let latest = state.latest.0;
         if number == latest {
             return Ok(state.latest.1.clone()?);
@@ -209,7 +206,7 @@ impl UnderWay {
         }
         state.latest = (number, answer.clone());
         drop(state);
-        *lock(&self.heard) = Instant::now();
+        *self.heard.lock() = Instant::now();
         Ok(answer?)
     }
 }
@@ -262,13 +259,13 @@ async fn give_up_on(under_way: Arc<UnderWay>, slot: IntakeSlot) {
         if !is_current || under_way.is_over() {
             return;
         }
-        let is_storing = under_way.state.try_lock().is_err();
-        if !is_storing && lock(&under_way.heard).elapsed() > PATIENCE {
+        let is_storing = under_way.state.try_lock().is_none();
+        if !is_storing && under_way.heard.lock().elapsed() > PATIENCE {
             tracing::warn!(
                 "the client stopped sending a tenant's backup, so the restore was aborted"
             );
             // This removes what is incomplete.
-            let end = move || lock(&under_way.state).intake = None;
+            let end = move || under_way.state.lock().intake = None;
             let _ = task::spawn_blocking(end).await; // a panic was printed where it happened
             return;
         }

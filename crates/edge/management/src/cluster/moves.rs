@@ -13,13 +13,14 @@ mod rounds;
 
 use std::future::ready;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bifrust_formats::types::Rebalance;
 use bifrust_mqtt::{Drain, Mailboxes};
 use bifrust_registry::Registry;
 use bifrust_threads::supervised;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use self::pace::{Logins, Pace};
@@ -165,7 +166,7 @@ impl Mover {
     }
 
     fn draining(&self) -> MutexGuard<'_, Option<Draining>> {
-        (self.draining.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.draining.lock()
     }
 
     /// Sets the rate of the drain. Returns false if the drain has ended.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, MemberState, NodeId};
 use bifrust_formats::types::{LastBackup, RunningCopy, StuckReplica};
 use bifrust_kv::StuckReplicas;
 use bifrust_registry::Registry;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cluster::health::findings::Findings;
 use crate::cluster::maintenance::{Gatekeeper, OR_FORCE};
@@ -86,14 +87,12 @@ impl ClusterSlot {
 
     /// Sets which nodes have other files than this one, and what differs.
     pub fn set_differing(&self, differing: Vec<(NodeId, &'static str)>) {
-        *(self.0.differing.lock()).unwrap_or_else(PoisonError::into_inner) = differing;
+        *self.0.differing.lock() = differing;
     }
 
     /// What [`Self::set_differing`] has set.
     pub fn differing(&self) -> Vec<(NodeId, &'static str)> {
-        (self.0.differing.lock())
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.differing.lock().clone()
     }
 
     /// Sets whether a check has found a range whose replicas have different rows.
@@ -103,12 +102,12 @@ impl ClusterSlot {
 
     /// Sets the replicas that cannot follow the log of their range.
     pub fn set_stuck_replicas(&self, stuck: StuckReplicas) {
-        *(self.0.stuck_replicas.lock()).unwrap_or_else(PoisonError::into_inner) = stuck;
+        *self.0.stuck_replicas.lock() = stuck;
     }
 
     /// Sets the copies of ranges that nodes fetch or install.
     pub fn set_running_copies(&self, copies: Vec<RunningCopy>) {
-        *(self.0.running_copies.lock()).unwrap_or_else(PoisonError::into_inner) = copies;
+        *self.0.running_copies.lock() = copies;
     }
 
     /// Sets what makes a node with data of its own share it. Further calls have no effect.
@@ -157,42 +156,38 @@ impl ClusterSlot {
 
     /// Sets the certificates that this node uses from the files of its config.
     pub fn set_certificates(&self, certificates: Vec<FileCertificate>) {
-        *(self.0.certificates.lock()).unwrap_or_else(PoisonError::into_inner) = certificates;
+        *self.0.certificates.lock() = certificates;
     }
 
     pub(crate) fn certificates(&self) -> Vec<FileCertificate> {
-        let certificates = self.0.certificates.lock();
-        certificates.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.certificates.lock().clone()
     }
 
     /// Sets the paths of the changed certificate files that this node cannot use.
     pub fn set_failed_reloads(&self, paths: BTreeSet<String>) {
-        *(self.0.failed_reloads.lock()).unwrap_or_else(PoisonError::into_inner) = paths;
+        *self.0.failed_reloads.lock() = paths;
     }
 
     pub(crate) fn failed_reloads(&self) -> BTreeSet<String> {
-        let paths = self.0.failed_reloads.lock();
-        paths.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.failed_reloads.lock().clone()
     }
 
     pub(crate) fn set_last_backup(&self, backup: LastBackup) {
-        *(self.0.last_backup.lock()).unwrap_or_else(PoisonError::into_inner) = Some(backup);
+        *self.0.last_backup.lock() = Some(backup);
     }
 
     /// The last backup that this node knows of.
     pub(crate) fn last_backup(&self) -> Option<LastBackup> {
-        let backup = self.0.last_backup.lock();
-        backup.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.last_backup.lock().clone()
     }
 
     pub(crate) fn set_findings(&self, findings: Findings) {
-        *(self.0.findings.lock()).unwrap_or_else(PoisonError::into_inner) = findings;
+        *self.0.findings.lock() = findings;
     }
 
     /// What the health depends on, besides the membership. A node without a cluster has findings too.
     pub fn findings(&self) -> Findings {
-        let findings = self.0.findings.lock();
-        findings.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.findings.lock().clone()
     }
 
     pub(crate) fn replicas_differ(&self) -> bool {
@@ -200,13 +195,13 @@ impl ClusterSlot {
     }
 
     pub(crate) fn running_copies(&self) -> Vec<RunningCopy> {
-        let copies = (self.0.running_copies.lock()).unwrap_or_else(PoisonError::into_inner);
+        let copies = self.0.running_copies.lock();
         copies.clone()
     }
 
     /// The replicas that cannot follow the log of their range.
     pub fn stuck_replicas(&self) -> Vec<StuckReplica> {
-        let stuck = (self.0.stuck_replicas.lock()).unwrap_or_else(PoisonError::into_inner);
+        let stuck = self.0.stuck_replicas.lock();
         let replicas = stuck.iter().map(|((range, node), reason)| StuckReplica {
             range: format!("{:016x}", range.0),
             node: node.to_string(),
@@ -281,7 +276,7 @@ impl ClusterSlot {
     }
 
     pub(crate) fn waiting(&self) -> MutexGuard<'_, Option<String>> {
-        (self.0.waiting.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.0.waiting.lock()
     }
 
     /// Records that a link with another node was refused.
@@ -306,11 +301,7 @@ impl ClusterSlot {
     }
 
     pub(crate) fn recently_refused(&self) -> MutexGuard<'_, Vec<RefusedLink>> {
-        let mut refused = self
-            .0
-            .refused
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.0.refused.lock();
         refused.retain(|link| link.at.elapsed() < REFUSED_FOR);
         refused
     }

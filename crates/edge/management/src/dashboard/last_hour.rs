@@ -2,13 +2,14 @@
 //! before a restart. The file is not synced, so a loss of power may leave no history.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bifrust_formats::fields::Time;
 use bifrust_session_dict::Dict;
 use bifrust_usage::STEP;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::history::{Counts, History, Recent, Sample};
 use crate::metrics::meters::MeterRegistry;
@@ -109,7 +110,7 @@ impl LastHour {
 
     /// The history with a new sample.
     fn sampled(&self) -> MutexGuard<'_, History> {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.history.lock();
         history.record(self.counters.sample());
         history
     }

@@ -1,9 +1,9 @@
 //! The registry of all metrics of the process.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_plugin_api::{Counter, Gauge, Histogram, Meter, Meters};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Maximum number of series. Further ones are not shown.
 const SERIES_MAX: usize = 200_000;
@@ -45,7 +45,7 @@ impl MeterRegistry {
     }
 
     pub(crate) fn families(&self) -> MutexGuard<'_, Families> {
-        self.families.lock().unwrap_or_else(PoisonError::into_inner)
+        self.families.lock()
     }
 
     /// The value of each series of a counter or gauge, with the value of its first label. Negative values count as 0.

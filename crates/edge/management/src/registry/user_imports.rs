@@ -5,11 +5,12 @@
 
 use std::collections::HashMap;
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_formats::types::{UserImport, UserImportState};
 use bifrust_model::TenantNumber;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind};
@@ -119,7 +120,7 @@ impl UserImports {
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<TenantNumber, Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,8 +6,8 @@
 //! an expiry, so they disappear after the feature is switched off.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_dist::{Publication, PublishError};
@@ -15,6 +15,7 @@ use bifrust_model::{ClientId, Message, Qos, Tenant, TenantName, Topic};
 use bifrust_plugin_api::Counter;
 use bifrust_threads::Thread;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::metrics;
 use crate::others::Figures;
@@ -208,5 +209,5 @@ fn store(services: &Services, tenant: &Arc<Tenant>, message: Message, last: Arc<
 }
 
 fn locked(last: &Mutex<String>) -> MutexGuard<'_, String> {
-    last.lock().unwrap_or_else(PoisonError::into_inner)
+    last.lock()
 }

@@ -5,7 +5,7 @@ use bifrust_model::TenantName;
 
 use super::entry::shortened;
 use super::fair_map::FairMap;
-use super::{Audience, Diagnosis, Trouble, lock};
+use super::{Audience, Diagnosis, Trouble};
 
 /// Maximum number of memberships that a node remembers. Each has two texts of at most 256 bytes.
 const MEMBERSHIPS_MAX: usize = 4_096;
@@ -25,7 +25,7 @@ impl Diagnosis {
             return;
         };
         let pair = (shortened(client).to_owned(), shortened(group).to_owned());
-        let mut former = lock(&self.0.former_groups);
+        let mut former = self.0.former_groups.lock();
         let key = former.0.key(Some(number), &pair);
         former.0.insert(Some(number), key, pair);
     }
@@ -33,7 +33,7 @@ impl Diagnosis {
     /// The groups of the client's ended sessions, newest first, at most `max`.
     pub fn former_groups(&self, tenant: &TenantName, client: &str, max: usize) -> Vec<String> {
         let number = self.0.registry.known(tenant).map(|tenant| tenant.number);
-        let (former, client) = (lock(&self.0.former_groups), shortened(client));
+        let (former, client) = (self.0.former_groups.lock(), shortened(client));
         let own = former.0.of(number).filter(|(_, (id, _))| id == client);
         let groups = Vec::from_iter(own.map(|(_, (_, group))| group));
         groups.into_iter().rev().take(max).cloned().collect()

@@ -4,13 +4,12 @@
 //! the counter, until [`Repeats::take_all`] closes it: each second, and before the history is read.
 
 use std::hash::Hash;
-use std::sync::Mutex;
 
 use ahash::RandomState;
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 
 use super::history::Filed;
-use super::lock;
 
 /// Number of locks, so that threads seldom wait for each other.
 const PARTS: usize = 32;
@@ -40,7 +39,7 @@ impl Repeats {
 
     /// Adds to the counter. Returns false if none is open.
     pub(super) fn add(&self, key: u64, count: u64, now_ms: u64) -> bool {
-        let mut counters = lock(&self.parts[key as usize % PARTS]);
+        let mut counters = self.parts[key as usize % PARTS].lock();
         let Some(repeated) = counters.get_mut(&key) else {
             return false;
         };
@@ -51,7 +50,7 @@ impl Repeats {
 
     /// Opens a counter, unless another thread has just done so.
     pub(super) fn open(&self, key: u64, filed: Option<Filed>) {
-        let mut counters = lock(&self.parts[key as usize % PARTS]);
+        let mut counters = self.parts[key as usize % PARTS].lock();
         if counters.len() < COUNTERS_MAX {
             counters.entry(key).or_insert(Repeated {
                 filed,
@@ -65,7 +64,7 @@ impl Repeats {
     pub(super) fn take_all(&self) -> Vec<Repeated> {
         let mut taken = Vec::new();
         for part in &self.parts {
-            let mut counters = lock(part);
+            let mut counters = part.lock();
             taken.extend(counters.drain().map(|it| it.1).filter(|it| it.count > 0));
         }
         taken

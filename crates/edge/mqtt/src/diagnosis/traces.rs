@@ -1,13 +1,14 @@
 //! The traces of a node, each with a bounded buffer of entries.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bifrust_model::{ClientId, TenantName, TenantNumber, TopicFilter};
+use parking_lot::Mutex;
 
-use super::{Audience, Entry, Subject, lock};
+use super::{Audience, Entry, Subject};
 
 /// Maximum number of traces of a node, and of one tenant. Those of the operator and those that tenants start count apart.
 const TRACES_MAX: usize = 16;
@@ -110,7 +111,7 @@ pub struct TracePage {
 impl Trace {
     /// At most `max` entries, from number `from` on. The first entry of a trace has number 0.
     pub fn read(&self, from: u64, max: usize) -> TracePage {
-        let buffer = lock(&self.buffer);
+        let buffer = self.buffer.lock();
         let first = from.max(buffer.first);
         let skipped = usize::try_from(first - buffer.first).unwrap_or(usize::MAX);
         let entries = buffer.entries.iter().skip(skipped).take(max);
@@ -137,7 +138,7 @@ impl Trace {
     }
 
     fn add(&self, entry: Entry) {
-        let mut buffer = lock(&self.buffer);
+        let mut buffer = self.buffer.lock();
         buffer.bytes += entry.bytes();
         buffer.entries.push_back(entry);
         while buffer.bytes > BUFFER_BYTES_MAX
@@ -234,7 +235,7 @@ impl Traces {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Vec<Arc<Trace>>) -> T) -> T {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let mut list = Vec::clone(&self.list.load());
         let result = change(&mut list);
         self.list.store(Arc::new(list));

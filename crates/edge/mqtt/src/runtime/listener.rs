@@ -4,11 +4,11 @@ use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bifrust_model::{Event, EventKind};
 use bifrust_transport::{Refused, Stream, canonical};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, acceptfrom_with};
@@ -96,10 +96,7 @@ impl Acceptor {
 
     /// No connection is handed over after this. The operating system refuses those that were not accepted yet.
     pub(crate) fn stop(&self) {
-        *self
-            .is_stopped
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = true;
+        *self.is_stopped.lock() = true;
         for socket in &self.sockets {
             let _ = SockRef::from(socket).shutdown(Shutdown::Both); // If this fails, the socket is broken anyway.
         }
@@ -107,10 +104,7 @@ impl Acceptor {
 
     /// Accepts waiting connections of the listener with this index.
     pub(crate) fn accept(&self, edge: &Edge, index: usize) -> Next {
-        let is_stopped = self
-            .is_stopped
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let is_stopped = self.is_stopped.lock();
         if *is_stopped {
             return Next::Never;
         }

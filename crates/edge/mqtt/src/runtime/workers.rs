@@ -11,13 +11,14 @@ mod schedule;
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use bifrust_threads::{Stop, Thread};
 use bifrust_transport::epoll::{Epoll, Ready, Source};
+use parking_lot::Mutex;
 use rustix::event::epoll::EventFlags;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::runtime::Handle;
@@ -136,10 +137,6 @@ impl Workers {
         let threads = threads.collect::<io::Result<_>>()?;
         Ok((workers, threads))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Worker {
@@ -290,7 +287,7 @@ impl Worker {
             self.window = (now, Duration::ZERO);
             self.schedule.take();
         }
-        for mut shard in std::mem::take(&mut lock(&self.workers.moves).given[self.id]) {
+        for mut shard in std::mem::take(&mut self.workers.moves.lock().given[self.id]) {
             shard.cx.epoll = self.epoll.clone();
             self.set.shards.push(shard);
         }
@@ -320,7 +317,7 @@ impl Worker {
         let part = |time: Duration| time.div_duration_f32(elapsed).min(1.0);
         let [ran, waited] = self.schedule.take().map(part);
         let busy = 1.0 - part(slept);
-        let mut moves = lock(&self.workers.moves);
+        let mut moves = self.workers.moves.lock();
         // Shards on their way here would be left with a worker that counts as unused.
         if !moves.given[self.id].is_empty() {
             return;

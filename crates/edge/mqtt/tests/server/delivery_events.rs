@@ -1,11 +1,12 @@
 //! The events for messages that are pushed to subscribers and confirmed by them, on each path of delivery.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bifrust_model::{Event, TenantName};
 use bifrust_mqtt::{Activity, ActivitySink, DeliveryTenants, Exports};
 use bifrust_mqtt_codec::{Ack, Packet, Publish, Qos, ReasonCode, Version};
+use parking_lot::Mutex;
 
 use crate::client::{ack, numbered, packet_id, publish, staying};
 use crate::node::{Node, Setup, TICK_MS};
@@ -38,13 +39,13 @@ impl ActivitySink for Lines {
                 .map(|code| format!("{code:#x}")),
         ];
         let line = Vec::from_iter(words.into_iter().flatten()).join(" ");
-        self.0.lock().unwrap().push(line);
+        self.0.lock().push(line);
     }
 }
 
 impl Lines {
     fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 }
 

@@ -9,8 +9,8 @@ pub(crate) mod ranges;
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bifrust_dist::{Dist, PublishError};
@@ -28,6 +28,7 @@ use bifrust_registry::{NodeLease, Registry};
 use bifrust_session_dict::Dict;
 use bifrust_usage::Usage;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use self::auth::Provider;
 use self::durable::{Held, Refusing};
@@ -365,12 +366,12 @@ impl Node {
 
     /// Number of publishes to the topic `held` that wait for [`Self::finish_held`].
     pub(crate) fn held(&self) -> usize {
-        self.held.lock().unwrap().len()
+        self.held.lock().len()
     }
 
     /// Gives the oldest waiting publish this outcome.
     pub(crate) fn finish_held(&self, outcome: Result<(), PublishError>) {
-        let done = self.held.lock().unwrap().pop_front();
+        let done = self.held.lock().pop_front();
         done.expect("a publish waits")(outcome);
         self.pass(0);
     }
@@ -506,7 +507,7 @@ impl Parts {
                 let searched = self.server.search_steps().saturating_sub(searched);
                 self.most_steps = self.most_steps.max(allocations + searched);
             }
-            let notices = std::mem::take(&mut *self.cluster.notices.lock().unwrap());
+            let notices = std::mem::take(&mut *self.cluster.notices.lock());
             let has_notices = !notices.is_empty();
             if !self.loses_lease_messages {
                 for notice in notices {
@@ -529,7 +530,7 @@ impl NodeLease for Cluster {
 
 impl bifrust_dist::OtherNodes for Cluster {
     fn send(&self, _: NodeRef, message: Bytes) {
-        self.notices.lock().unwrap().push(message);
+        self.notices.lock().push(message);
     }
 
     fn tell_all(&self, _: Bytes) {}

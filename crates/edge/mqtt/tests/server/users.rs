@@ -1,10 +1,11 @@
 //! The settings `BindClientIds` and `MaxUserConnections`.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_mqtt::Config;
 use bifrust_mqtt_codec::{Connect, ReasonCode, Version};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::node::{Client, Node, Setup, TICK_MS};
@@ -145,10 +146,10 @@ fn the_count_for_an_ended_connection_does_not_reach_the_next_one_in_its_slot() {
     let questions = asked.clone();
     node.services.user_connections.share(Box::new(move |_, _| {
         let (question, count) = oneshot::channel();
-        questions.lock().unwrap().push(question);
+        questions.lock().push(question);
         Box::pin(async move { count.await.unwrap() })
     }));
-    let answer_oldest = |count: usize| asked.lock().unwrap().remove(0).send(count).unwrap();
+    let answer_oldest = |count: usize| asked.lock().remove(0).send(count).unwrap();
 
     let mut first = node.begin(login(Version::V5, "pump", "a"));
     node.pass(10_000);

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bifrust_model::{ClientId, ClientInfo, TenantName};
@@ -12,6 +12,7 @@ use bifrust_providers::{Decision, TenantRoles};
 use bifrust_registry::Kind;
 use bifrust_tls_files::{Flaw, Issued, Issuer, Serial, Untrusted, subject_and_issuer};
 use bifrust_transport::read_certificate;
+use parking_lot::RwLock;
 
 use crate::authority::{DeviceAuthority, overlap};
 use crate::fields::IdentitySource;
@@ -44,7 +45,7 @@ impl Issuers {
                 issuers.map(|issuer| (*issuer, Some(entry.tenant.clone()), entry.number)),
             )
         };
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write();
         for key in old.into_iter().flat_map(keys) {
             all.remove(&key);
         }
@@ -56,7 +57,7 @@ impl Issuers {
     /// The authorities that may have signed a certificate of the chain, the nearest first; more than [`CANDIDATES_MAX`] if
     /// there are too many. Any tenant can copy a name but not a key, so once a key is known, only the names of its tenant count.
     fn candidates(&self, chain: &[Issued], only: Option<&TenantName>) -> Vec<Arc<Entry>> {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.read();
         let named = |issuer: Issuer, only: Option<&TenantName>| {
             let from = all.range((issuer, only.cloned(), 0)..);
             let found = from.take_while(|(key, it)| {

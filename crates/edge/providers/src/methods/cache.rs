@@ -3,11 +3,11 @@
 //! Its keys are keyed hashes of the questions, so it holds no password. The hash key is random for each start.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_model::TenantName;
 use bifrust_plugin_api::Counter;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{ServerLimits, Surroundings};
 
@@ -69,7 +69,7 @@ impl<T: Clone> Cache<T> {
     /// Whether a tenant may add an answer of this weight.
     pub(super) fn admits(&self, tenant: &TenantName, weight: usize, now: Instant) -> bool {
         self.added.as_ref().is_none_or(|added| {
-            let mut added = added.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut added = added.lock();
             if now >= added.0 + self.keep_for {
                 *added = (now, HashMap::new());
             }
@@ -125,7 +125,7 @@ impl<T: Clone> Cache<T> {
     }
 
     fn generations(&self) -> MutexGuard<'_, Generations<T>> {
-        (self.generations.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.generations.lock()
     }
 }
 

@@ -4,13 +4,14 @@
 //! only under load and delay no check.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bifrust_fair_queue::{FairQueue, Key, Room, Usage, Weight, Weights};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{AuthError, Counter, Gauge};
 use bifrust_threads::{Supervisor, Thread};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::breaker::Breaker;
 use super::{ServerLimits, Surroundings};
@@ -229,7 +230,7 @@ impl<C, A> Drop for Pool<C, A> {
 
 impl<C, A> Inner<C, A> {
     fn state(&self) -> MutexGuard<'_, State<C, A>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn work(&self) {
@@ -277,7 +278,7 @@ impl<C, A> Inner<C, A> {
                 return Some(batch);
             }
             state.idle_threads += 1;
-            state = (self.ready.wait(state)).unwrap_or_else(PoisonError::into_inner);
+            self.ready.wait(&mut state);
             state.idle_threads -= 1;
         }
         None

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use arc_swap::ArcSwap;
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::Review;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::account::{Account, Extras};
 use super::decoys::{self, Decoys};
@@ -147,7 +148,7 @@ impl Accounts {
     }
 
     fn decoys(&self) -> MutexGuard<'_, Decoys> {
-        self.decoys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.decoys.lock()
     }
 
     /// What has changed for a client since this version.
@@ -172,7 +173,7 @@ impl Accounts {
     }
 
     pub(super) fn replace_file(&self, users: &[User]) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let version = self.version() + 1;
         let table = Table::new(users, Some(&self.file.load()), version);
         self.warn_of_hidden(users);
@@ -201,7 +202,7 @@ impl Accounts {
     }
 
     pub(super) fn change_roles(&self, changes: &[RoleChange]) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let version = self.version() + u64::from(!changes.is_empty());
         self.roles.change(changes, version);
         self.version.store(version, Ordering::Release);
@@ -209,7 +210,7 @@ impl Accounts {
 
     /// Ends the old passwords whose time is over. Each node does that by its own clock, so the registry need not be writable.
     pub(super) fn end_old_passwords(&self, now_seconds: u64) {
-        let mut endings = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut endings = self.changing.lock();
         let version = self.version() + 1;
         let mut has_ended = false;
         while endings.first().is_some_and(|it| it.0 <= now_seconds)
@@ -230,7 +231,7 @@ impl Accounts {
 
     pub(super) fn change_registry(&self, changes: Vec<UserChange>) {
         let now_seconds = wall_ms() / 1000;
-        let mut endings = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut endings = self.changing.lock();
         // New users concern no connected client, so they start no review of all clients.
         let exists = |(tenant, name, _): &UserChange| self.with(tenant, name, |_| ()).is_some();
         let version = self.version() + u64::from(changes.iter().any(exists));

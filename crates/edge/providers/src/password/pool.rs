@@ -8,12 +8,13 @@
 mod tests;
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::{AuthAnswer, AuthError};
 use bifrust_threads::{Thread, contain};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::REFUSED;
 use super::job::{Job, Owner};
@@ -57,7 +58,7 @@ impl State {
 
 impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Waits for a turn; `None` when the pool has stopped.
@@ -69,7 +70,7 @@ impl Inner {
             {
                 return Some(turn);
             }
-            state = (self.ready.wait(state)).unwrap_or_else(PoisonError::into_inner);
+            self.ready.wait(&mut state);
         }
         None
     }

@@ -3,11 +3,12 @@
 //! A proof also lets its holder test guesses quickly. So proofs stay in memory, and reach other nodes only over private links.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bifrust_model::TenantName;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::PasswordAuth;
@@ -116,7 +117,7 @@ impl NewProofs {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Unsent>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,11 +8,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher as _;
 use bifrust_model::TenantName;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::account::Account;
 use super::cost::Cost;
@@ -132,7 +132,7 @@ impl WeakPasswords {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

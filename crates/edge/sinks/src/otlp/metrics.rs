@@ -1,8 +1,8 @@
 //! Sends all metrics of the node once per interval.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use bifrust_http_client::Client;
@@ -17,10 +17,10 @@ use opentelemetry_proto::tonic::metrics::v1::{
     ResourceMetrics, ScopeMetrics, Sum, metric::Data, number_data_point::Value,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
+use parking_lot::Mutex;
 
 use super::{export, scope, text, unix_nanos};
 use crate::counters::Counters;
-use crate::lock;
 use crate::pump::Pump;
 
 /// The name of this export in metrics and log lines.
@@ -47,14 +47,14 @@ impl MetricExport {
         Pump::spawn(
             self.counters.clone(),
             move |_| stop.send(()).unwrap_or_default(),
-            move || *lock(&released) = None,
+            move || *released.lock() = None,
             move || {
                 let (mut began, mut goes_on) = (Instant::now(), true);
                 while goes_on {
                     let pause = self.interval.saturating_sub(began.elapsed());
                     goes_on = stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
                     began = Instant::now();
-                    let Some(metrics) = lock(&scrape).as_ref().map(|scrape| scrape()) else {
+                    let Some(metrics) = scrape.lock().as_ref().map(|scrape| scrape()) else {
                         return;
                     };
                     self.send(&resource, metrics);

@@ -1,7 +1,7 @@
 //! Limits the spans of each tenant, and sends them with the attributes of OpenTelemetry's conventions.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::Weights;
@@ -18,13 +18,14 @@ use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_proto::tonic::trace::v1::{
     self as otlp, ResourceSpans, ScopeSpans, SpanFlags, Status,
 };
+use parking_lot::Mutex;
 
 use super::{export, number, scope, text, unix_nanos};
+use crate::SpanConfig;
 use crate::counters::{self, Counters};
 use crate::pump::{Failure, Target};
 use crate::queue::{Batching, Lane, Queue, Queued};
 use crate::record::{client_bytes, version};
-use crate::{SpanConfig, lock};
 
 /// The name of this export in metrics and log lines.
 pub(crate) const NAME: &str = "otlp.traces";
@@ -75,7 +76,7 @@ impl SpanInlet {
 
     /// Clients can ask for a span with each request, so each tenant has a limit.
     fn admits(&self, lane: Lane) -> bool {
-        let (began, counts) = &mut *lock(&self.second);
+        let (began, counts) = &mut *self.second.lock();
         if began.elapsed() >= Duration::from_secs(1) {
             (*began, *counts) = (Instant::now(), HashMap::new());
         }

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bifrust_client_transport::Transport;
 use bifrust_mqtt_codec::{Connack, Connect, Packet, ReasonCode, encode};
 use bytes::BytesMut;
+use parking_lot::Mutex;
 
 use super::reader::Reader;
 use super::{reason, sent, write};

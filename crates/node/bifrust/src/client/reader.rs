@@ -2,13 +2,14 @@
 
 use std::io::Read as _;
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, Mutex};
 
 use anyhow::ensure;
 use bifrust_client_transport::Transport;
 use bifrust_mqtt_codec::{Packet, Version, decode_owned, peek};
 use bytes::BytesMut;
+use parking_lot::Mutex;
 
 use super::{Input, lock};
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Mutex, Once, PoisonError};
+use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -12,6 +12,7 @@ use bifrust_api::types::{
 };
 use bifrust_http_client::{ExchangeError, Limits, Pool};
 use hyper::{Method, Request, StatusCode, header};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -289,11 +290,7 @@ impl Client {
         let mut next = Some(String::new());
         while let Some(after) = next {
             take(&self.bytes(Method::GET, &format!("{path}&after={after}"), &[])?)?;
-            next = self
-                .next
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take();
+            next = self.next.lock().take();
         }
         Ok(())
     }
@@ -351,7 +348,7 @@ impl Client {
         let request = request.body(body.to_vec().into());
         let answer = (self.pool).send(request.map_err(io::Error::other)?, |_, headers| {
             let next = headers.get(NEXT_HEADER).and_then(|it| it.to_str().ok());
-            *self.next.lock().unwrap_or_else(PoisonError::into_inner) = next.map(str::to_owned);
+            *self.next.lock() = next.map(str::to_owned);
             if let Some(name) = headers.get(CREATED_TENANT_HEADER) {
                 let name = printable(name.to_str().unwrap_or_default());
                 eprintln!("note: created the tenant {name}, which did not exist");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bifrust_http_client::{Client, Config};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::{Route, lock};
+use super::Route;
 
 const ASK_EVERY: Duration = Duration::from_secs(5);
 
@@ -31,7 +31,7 @@ pub(crate) async fn watch_backlog(mut api: Config, client_id: String, route: Arc
             tracing::warn!(route = %route.name, "the backlog is unknown: source.api: {why}");
         }
         has_warned = asked.is_err();
-        *lock(&route.backlog) = asked.ok().flatten();
+        *route.backlog.lock() = asked.ok().flatten();
         tokio::time::sleep(ASK_EVERY).await;
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Fate, Part, Route, lock};
+use super::{Fate, Part, Route};
 
 /// Minimum time between two lines about the same trouble, and between two of any kind.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
@@ -81,12 +81,15 @@ impl Health {
             self.is_trouble_logged.set(true);
             tracing::warn!(route = %self.route.name, part = %self.part.name(), "{why}; trying again");
         }
-        lock(&self.route.troubles).insert(self.part, why);
+        self.route.troubles.lock().insert(self.part, why);
     }
 
     /// The same for a state that is reported again and again.
     pub(crate) fn fail_once(&self, why: &str) {
-        if lock(&self.route.troubles)
+        if self
+            .route
+            .troubles
+            .lock()
             .get(&self.part)
             .is_none_or(|known| known != why)
         {
@@ -97,17 +100,20 @@ impl Health {
     /// The part is not ready yet, although nothing has failed.
     pub(crate) fn prepare(&self, doing: &str) {
         self.is_well.set(false);
-        lock(&self.route.troubles).insert(self.part, doing.to_owned());
+        self.route
+            .troubles
+            .lock()
+            .insert(self.part, doing.to_owned());
     }
 
     /// Ends [`Self::prepare`] without claiming in the log that the part works.
     pub(crate) fn end_preparation(&self) {
-        lock(&self.route.troubles).remove(&self.part);
+        self.route.troubles.lock().remove(&self.part);
     }
 
     pub(crate) fn recover(&self) {
         if !self.is_well.replace(true)
-            && lock(&self.route.troubles).remove(&self.part).is_some()
+            && self.route.troubles.lock().remove(&self.part).is_some()
             && self.is_trouble_logged.replace(false)
         {
             tracing::info!(route = %self.route.name, part = %self.part.name(), "works");

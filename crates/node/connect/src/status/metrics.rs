@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bifrust_text::escape::printable;
 
-use super::{Fate, Flow, Part, Route, lock};
+use super::{Fate, Flow, Part, Route};
 
 /// A line for each part that does not work.
 pub(crate) fn troubles(routes: &[Arc<Route>]) -> String {
     let mut text = String::new();
     for route in routes {
-        for (part, why) in lock(&route.troubles).iter() {
+        for (part, why) in route.troubles.lock().iter() {
             let _ = writeln!(
                 text,
                 "route {}, {}: {}",
@@ -48,7 +48,7 @@ pub(super) fn metrics(routes: &[Arc<Route>]) -> String {
     text.add(
         "route_up",
         "1 while all parts of the route work.",
-        of_routes().map(|(labels, route)| (labels, u8::from(lock(&route.troubles).is_empty()))),
+        of_routes().map(|(labels, route)| (labels, u8::from(route.troubles.lock().is_empty()))),
     );
     text.add(
         "messages_total",
@@ -61,7 +61,8 @@ pub(super) fn metrics(routes: &[Arc<Route>]) -> String {
         }),
     );
     let age = |flow: &Flow| {
-        lock(&flow.oldest)
+        flow.oldest
+            .lock()
             .and_then(|it| it.elapsed().ok())
             .unwrap_or_default()
     };
@@ -73,7 +74,7 @@ pub(super) fn metrics(routes: &[Arc<Route>]) -> String {
     text.add(
         "backlog_messages",
         "Messages in the queue of the route's session at the source.",
-        of_routes().filter_map(|(labels, route)| Some((labels, (*lock(&route.backlog))?))),
+        of_routes().filter_map(|(labels, route)| Some((labels, (*route.backlog.lock())?))),
     );
     text.add(
         "failures_total",

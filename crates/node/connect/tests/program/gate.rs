@@ -2,8 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread;
+
+use parking_lot::Mutex;
 
 pub(crate) struct Gate {
     pub(crate) address: SocketAddr,
@@ -15,10 +17,6 @@ struct State {
     is_cut: bool,
     /// Both sockets of each connection.
     sockets: Vec<TcpStream>,
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().expect("no thread has panicked")
 }
 
 impl Gate {
@@ -40,17 +38,17 @@ impl Gate {
     }
 
     pub(crate) fn move_to(&self, server: SocketAddr) {
-        lock(&self.state).server = server;
+        self.state.lock().server = server;
     }
 
     /// From now on all bytes vanish, and neither side is told.
     pub(crate) fn cut(&self) {
-        lock(&self.state).is_cut = true;
+        self.state.lock().is_cut = true;
     }
 
     /// New connections work again. The old ones have lost bytes, and end.
     pub(crate) fn mend(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for socket in state.sockets.drain(..) {
             let _ = socket.shutdown(Shutdown::Both); // It may be closed.
         }
@@ -59,9 +57,10 @@ impl Gate {
 }
 
 fn join(near: TcpStream, state: &Arc<Mutex<State>>) -> std::io::Result<()> {
-    let server = lock(state).server;
+    let server = state.lock().server;
     let far = TcpStream::connect(server)?;
-    lock(state)
+    state
+        .lock()
         .sockets
         .extend([near.try_clone()?, far.try_clone()?]);
     for (mut from, mut to) in [(near.try_clone()?, far.try_clone()?), (far, near)] {
@@ -70,11 +69,11 @@ fn join(near: TcpStream, state: &Arc<Mutex<State>>) -> std::io::Result<()> {
         thread::spawn(move || {
             let mut buffer = vec![0; 64 << 10];
             while let Ok(read @ 1..) = from.read(&mut buffer) {
-                if !lock(&state).is_cut && to.write_all(&buffer[..read]).is_err() {
+                if !state.lock().is_cut && to.write_all(&buffer[..read]).is_err() {
                     break;
                 }
             }
-            if !lock(&state).is_cut {
+            if !state.lock().is_cut {
                 let _ = to.shutdown(Shutdown::Both);
             }
         });

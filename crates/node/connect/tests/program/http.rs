@@ -1,11 +1,12 @@
 //! Routes to HTTP services.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::web::{Reply, Request, WebServer};
 use bifrust_e2e::{Broker, Connect, Publish};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::connector::Connector;
@@ -56,13 +57,13 @@ fn messages_arrive_unchanged_in_batches_and_a_refused_one_does_not_take_its_batc
         if batch.iter().any(|it| it["topic"] == "t/bad") {
             return Reply::Status(409, b"no\r\nway".to_vec());
         }
-        of_server.lock().unwrap().push(batch);
+        of_server.lock().push(batch);
         Reply::empty(204)
     });
     let headers = "headers = { X-Site = \"hall 7\", x-api-key = { file = \"s3cret\" } }";
     let connector = Connector::ready(broker.tcp(), &(route(&server) + headers));
     connector.wait_for("delivered", messages.len() - 1);
-    let batches = taken.lock().unwrap().clone();
+    let batches = taken.lock().clone();
     assert!(batches.len() < 12, "{}", batches.len());
     for (got, sent) in batches.concat().iter().zip(hostile_messages()) {
         let payload = got["payload"].as_str().map_or_else(
@@ -112,7 +113,7 @@ fn retry_after_is_honoured_and_a_wrong_key_loses_nothing() {
     );
     let of_server = times.clone();
     let server = WebServer::start(move |_| {
-        let mut times = of_server.lock().unwrap();
+        let mut times = of_server.lock();
         times.push(Instant::now());
         match times.len() {
             1 => Reply::empty(401),
@@ -121,7 +122,7 @@ fn retry_after_is_honoured_and_a_wrong_key_loses_nothing() {
         }
     });
     Connector::ready(broker.tcp(), &route(&server)).wait_for("delivered", 1);
-    let times = times.lock().unwrap();
+    let times = times.lock();
     assert!(
         times.len() == 3 && times[2] - times[1] >= Duration::from_secs(3),
         "{times:?}"
@@ -136,7 +137,7 @@ fn a_message_that_was_under_way_at_a_kill_comes_again_with_its_id() {
     );
     let of_server = ids.clone();
     let server = WebServer::start(move |request| {
-        let mut ids = of_server.lock().unwrap();
+        let mut ids = of_server.lock();
         ids.push(messages_of(request)[0]["id"].clone());
         if ids.len() == 1 {
             Reply::Hang
@@ -150,13 +151,11 @@ fn a_message_that_was_under_way_at_a_kill_comes_again_with_its_id() {
         route(&server)
     );
     let mut connector = Connector::start(&config, "1");
-    until("the service has the message", || {
-        ids.lock().unwrap().len() == 1
-    });
+    until("the service has the message", || ids.lock().len() == 1);
     connector.process.kill();
     connector.process.revive();
     connector.wait_for("delivered", 1);
-    let ids = ids.lock().unwrap();
+    let ids = ids.lock();
     assert!(ids[0].is_string() && ids[0] == ids[1], "{ids:?}");
 }
 

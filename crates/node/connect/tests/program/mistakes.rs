@@ -4,11 +4,12 @@
 //! for another one.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::connector::Connector;
@@ -197,7 +198,7 @@ fn mistakes_around_an_http_service_lose_nothing() {
             _ if request.header("authorization").is_none() => 401,
             0 if topics.iter().any(|it| it.ends_with("bad")) => 409,
             0 => {
-                arrived.lock().unwrap().extend(topics);
+                arrived.lock().extend(topics);
                 204
             }
             wrong => wrong,
@@ -215,7 +216,7 @@ fn mistakes_around_an_http_service_lose_nothing() {
         "[routes.r.http]\nurl = \"{}\"\ntoken_file = \"s3cret\"\n",
         server.url("/")
     );
-    survive(&target, mistakes, || topics.lock().unwrap().clone());
+    survive(&target, mistakes, || topics.lock().clone());
 }
 
 #[test]

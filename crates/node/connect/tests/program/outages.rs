@@ -8,12 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish, Received, Version, nodes};
+use parking_lot::Mutex;
 
 use crate::connector::Connector;
 use crate::gate::Gate;
@@ -134,7 +135,7 @@ impl System {
             3 => {
                 self.edge.kill_and_restart(0, |_| thread::sleep(time));
                 self.to_edge.move_to(self.edge.tcp());
-                *self.edge_address.lock().expect("no device has panicked") = self.edge.tcp();
+                *self.edge_address.lock() = self.edge.tcp();
             }
             4 => cut(std::slice::from_ref(&self.to_edge)),
             5 => self.kill_nodes(&[node], time),
@@ -187,7 +188,7 @@ fn publish(topic: &str, edge: &Mutex<SocketAddr>, is_over: &AtomicBool) -> Vec<u
     let (mut acknowledged, mut number) = (Vec::new(), 0);
     while !is_over.load(Ordering::Relaxed) {
         thread::sleep(PUBLISH_EVERY);
-        let address = *edge.lock().expect("no thread has panicked");
+        let address = *edge.lock();
         let Ok(stream) = TcpStream::connect(address) else {
             continue;
         };

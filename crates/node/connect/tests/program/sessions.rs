@@ -1,10 +1,11 @@
 //! The commands `sessions` and `replay`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::{Api, Connect, Publish};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::connector::Connector;
@@ -22,7 +23,7 @@ fn service() -> (WebServer, Arc<AtomicBool>, Arc<Mutex<Vec<Value>>>) {
         if flag.load(Ordering::Relaxed) && batch.iter().any(|it| it["payload"] == "bad") {
             return Reply::empty(422);
         }
-        all.lock().expect("no thread has panicked").extend(batch);
+        all.lock().extend(batch);
         Reply::empty(204)
     });
     (server, is_strict, accepted)
@@ -69,7 +70,7 @@ fn a_dead_letter_waits_for_a_session_and_is_replayed_with_its_origin() {
             (0, format!("{delivered} delivered\n"))
         );
     }
-    let replayed = accepted.lock().unwrap().pop().unwrap();
+    let replayed = accepted.lock().pop().unwrap();
     assert_eq!(
         [
             &replayed["topic"],
@@ -124,7 +125,7 @@ fn the_queue_of_a_route_that_becomes_shared_is_reported_and_can_be_delivered() {
         connector.run("replay web --session connect-web").stdout,
         "1 delivered\n"
     );
-    assert_eq!(accepted.lock().unwrap()[1]["payload"], "old");
+    assert_eq!(accepted.lock()[1]["payload"], "old");
 }
 
 #[test]

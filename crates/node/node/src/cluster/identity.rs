@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bifrust_kv::fitness::{IdentityError, check_identity};
@@ -13,6 +13,7 @@ use bifrust_rpc::Rpc;
 use bifrust_rpc::hello::Reason;
 use bifrust_storage::Store;
 use bifrust_threads::supervised;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
@@ -50,7 +51,7 @@ impl Gate {
     }
 
     fn senders(&self) -> MutexGuard<'_, BTreeSet<SocketAddr>> {
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.senders.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Connects the membership and the links to the rest of the node.
 
 use std::io;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use bifrust_api::ClusterSlot;
 use bifrust_cluster::{Cluster, ClusterId, Departure, Event, NodeId, NodeRef};
@@ -9,6 +9,7 @@ use bifrust_rpc::hello::{Reason, Refusal};
 use bifrust_rpc::{ClusterMessages, Logged, Observer, Rpc};
 use bifrust_storage::{Id, Store};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::sharing;
 
@@ -65,11 +66,11 @@ impl WhenEnded {
     }
 
     pub(crate) fn asks_for_restart(&self) -> bool {
-        (self.0.lock().unwrap_or_else(PoisonError::into_inner)).asks_for_restart
+        (self.0.lock()).asks_for_restart
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         change(&mut state);
         let Some(ended) = state.ended else {
             return;

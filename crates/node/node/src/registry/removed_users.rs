@@ -3,7 +3,7 @@
 //! those of its messages that the new rules allow.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_inbox::{Inbox, Sessions, StoredSession};
@@ -11,6 +11,7 @@ use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Tenant, TenantName};
 use bifrust_providers::PasswordAuth;
 use bifrust_registry::Registry;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::deletions::ask;
 
@@ -87,7 +88,7 @@ impl RemovedUsers {
     }
 
     fn waiting(&self) -> MutexGuard<'_, HashMap<TenantName, Removals>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Tells nodes that may have missed messages for their persistent sessions to read the queues.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bifrust_model::NodeRef;
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 
 use super::messages::{LEADS, MEMBERS_WANTED, MISSED};
 use super::{HashSet, Sharing};
@@ -47,6 +48,6 @@ impl Sharing {
     }
 
     fn behind(&self) -> MutexGuard<'_, HashSet<NodeRef>> {
-        self.behind.lock().unwrap_or_else(PoisonError::into_inner)
+        self.behind.lock()
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! A round does not wait for the end of the one before. Otherwise a silent node would delay a SUBACK twice.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_lease::Pace;
 use bifrust_model::Hlc;
 use bifrust_session_dict::Surroundings as _;
+use parking_lot::MutexGuard;
 
 use super::messages::STAMP;
 use super::{Sharing, Then};
@@ -92,7 +92,7 @@ impl Sharing {
     }
 
     fn clock_rounds(&self) -> MutexGuard<'_, ClockRounds<Then<()>>> {
-        (self.clock_rounds.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.clock_rounds.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Sends live publishes to other nodes, and connects the [rules for their acknowledgement](bifrust_channel::debts) with
 //! the channels and the state of the cluster.
 
-use std::sync::{PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Instant;
 
 use bifrust_channel::debts::{Debts, Effect, NodeStatus, Telling, View};
@@ -138,7 +138,7 @@ impl Sharing {
 
     /// Changes the debts, and performs the effects after their lock is released.
     fn change_debts<T>(&self, change: impl FnOnce(&mut Debts<Then<bool>>) -> T) -> T {
-        let mut debts = self.debts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut debts = self.debts.lock();
         let result = change(&mut debts);
         let effects = debts.take_effects();
         drop(debts);

@@ -4,7 +4,6 @@
 //! an effect makes the channel ask while the change is being stored, so that notices and stamps need not wait later.
 //! The nodes that get the message wake their channels too, because notices and their acknowledgements travel between them.
 
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::Sharing;
@@ -46,7 +45,7 @@ impl Sharing {
         if !self.cluster_has(bifrust_versions::CHANNEL_WAKES) {
             return;
         }
-        let mut last = (self.last_wake.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_wake.lock();
         if !last.renew(Instant::now()) {
             return;
         }

@@ -1,7 +1,7 @@
 //! Stores the rows of a tenant that come from a backup.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use bifrust_registry::Registry;
 use bifrust_retain::{Retain, RetainError};
 use bifrust_session_dict::Dict;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::automatic_group::RestoringQueue;
@@ -165,10 +166,10 @@ impl Intake {
         let (failure, has_failed) = (Mutex::new(None), AtomicBool::new(false));
         let fail = |error| {
             has_failed.store(true, Ordering::Relaxed);
-            *lock(&failure) = Some(error);
+            *failure.lock() = Some(error);
         };
         let work = || {
-            let next = || lock(&parts).next();
+            let next = || parts.lock().next();
             let mut restored = Restored::default();
             while !has_failed.load(Ordering::Relaxed)
                 && let Some(part) = next()
@@ -177,7 +178,7 @@ impl Intake {
                 let stored = stored.and_then(|open| complete(open, &mut restored));
                 stored.unwrap_or_else(fail);
             }
-            lock(&total).add(&restored);
+            total.lock().add(&restored);
         };
         thread::scope(|scope| {
             for _ in 0..threads {
@@ -186,8 +187,8 @@ impl Intake {
                 }
             }
         });
-        let mut restored = total.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let failure = failure.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut restored = total.into_inner();
+        let failure = failure.into_inner();
         let open = failure.map_or_else(|| self.add(last, &mut restored), Err);
         self.restored = restored;
         self.open = Some(open?);
@@ -339,10 +340,6 @@ impl TenantIntake for Intake {
     fn restored(&self) -> Restored {
         self.restored
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Completes a session, if it is being restored.

@@ -1,15 +1,16 @@
 //! Receives the batches of other nodes.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bifrust_model::{NodeId, NodeRef, TenantNumber};
 use bifrust_rpc::{Body, Reply, Request, Service, Status};
 use bytes::Bytes;
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::metrics::Metrics;
-use super::{lock, now_ms};
+use super::now_ms;
 use crate::channel::{ChannelTerms, Lane};
 use crate::receiver::{Receiver, Verdict};
 use crate::wire::{Answer, Head};
@@ -90,7 +91,7 @@ impl Receivers {
         })?;
         let lanes = self.of(peer.id).ok_or(Status::OVERLOADED)?;
         // Held while the messages are handled: after a broken connection, the same batch may arrive on two threads.
-        let mut receiver = lock(&lanes[method]);
+        let mut receiver = lanes[method].lock();
         let verdict = receiver.judge(now_ms(), peer.incarnation.0, &head);
         match verdict {
             Verdict::Handle => self.handle(peer, lane, parcels),
@@ -119,7 +120,7 @@ impl Receivers {
     }
 
     fn of(&self, node: NodeId) -> Option<Arc<[Mutex<Receiver>; 2]>> {
-        let mut nodes = lock(&self.nodes);
+        let mut nodes = self.nodes.lock();
         if let Some(lanes) = nodes.get(&node) {
             return Some(lanes.clone());
         }
@@ -134,10 +135,10 @@ impl Receivers {
 
     /// Forgets nodes that are gone.
     pub(super) fn retain(&self, is_there: impl Fn(NodeId) -> bool) {
-        lock(&self.nodes).retain(|node, lanes| {
+        self.nodes.lock().retain(|node, lanes| {
             let is_there = is_there(*node);
             if !is_there {
-                lanes.iter().for_each(|lane| lock(lane).close());
+                lanes.iter().for_each(|lane| lane.lock().close());
             }
             is_there
         });

@@ -1,16 +1,17 @@
 //! The channel to one node.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeRef, TenantNumber};
 use bifrust_rpc::{Body, CallError, Outgoing, Priority, Rpc, Target};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 
 use super::metrics::Metrics;
-use super::{Arrivals, CHANNEL_SERVICE, Inner, Timer, lock, now_ms};
+use super::{Arrivals, CHANNEL_SERVICE, Inner, Timer, now_ms};
 use crate::channel::{Channel, Lane};
 use crate::parcel::{Done, Outcome, Parcel};
 use crate::sender::{State, Transmission, TransmissionId};
@@ -78,7 +79,7 @@ impl Peer {
     }
 
     pub(super) fn set_address(&self, address: SocketAddr) {
-        *lock(&self.address) = address;
+        *self.address.lock() = address;
     }
 
     /// Sends parcels: for publishes, all of a shard's turn at once. Each waiter learns that the other node has
@@ -86,7 +87,7 @@ impl Peer {
     /// [burst](bifrust_rpc::gather_wakes), in one batch with its other parcels.
     pub fn send(self: &Arc<Self>, lane: Lane, parcels: impl IntoIterator<Item = (Parcel, Waiter)>) {
         let mut refused = Vec::new();
-        let mut core = lock(&self.core);
+        let mut core = self.core.lock();
         let now_ms = now_ms();
         for (parcel, waiter) in parcels {
             (core.channel).push(now_ms, lane, parcel, waiter, &mut refused);
@@ -99,12 +100,12 @@ impl Peer {
     /// Whether a tenant's publishers must wait, because too much of it is queued here or on the other node. If
     /// so, [`Arrivals::has_room`] is called when they should ask again.
     pub fn must_wait(&self, tenant: TenantNumber) -> bool {
-        let mut core = lock(&self.core);
+        let mut core = self.core.lock();
         core.channel.lane(Lane::Publishes).must_wait(tenant.0)
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        lock(&self.core).channel.is_idle()
+        self.core.lock().channel.is_idle()
     }
 
     pub(super) fn close(self: &Arc<Self>) {
@@ -129,7 +130,7 @@ impl Peer {
         act: impl FnOnce(&mut Channel<Waiter>, u64, &mut Vec<Done<Waiter>>),
     ) -> u64 {
         let mut done = Vec::new();
-        let mut core = lock(&self.core);
+        let mut core = self.core.lock();
         act(&mut core.channel, now_ms(), &mut done);
         // If another thread sends, it goes on with what this one has queued.
         while !core.is_sending
@@ -138,7 +139,7 @@ impl Peer {
             core.is_sending = true;
             drop(core);
             self.transmit(lane, transmission);
-            core = lock(&self.core);
+            core = self.core.lock();
             core.is_sending = false;
         }
         let (due_ms, has_relief) = self.settle(core);
@@ -211,7 +212,7 @@ impl Peer {
             },
         };
         // Asked for each time, because links are closed when a node seems to have left the cluster.
-        let address = *lock(&self.address);
+        let address = *self.address.lock();
         let node = match self.rpc.node(self.node, address) {
             Ok(node) => node,
             Err(error) => return self.handle_result(lane, id, Err(error), false),

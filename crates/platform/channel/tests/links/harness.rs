@@ -1,7 +1,7 @@
 //! Nodes on loopback that remember what they handle.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bifrust_channel::{
@@ -13,6 +13,7 @@ use bifrust_plugin_api::NoMeters;
 use bifrust_rpc::hello::{Identity, Versions};
 use bifrust_rpc::{Config, Limits, Logged, Rpc};
 use bytes::{BufMut as _, Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 
 /// A guard against hanging.
@@ -65,7 +66,7 @@ impl Recorder {
         let number = |at: usize| u64::from_le_bytes(body[at..at + 8].try_into().unwrap());
         let entry = (lane, number(0), number(8));
         println!("handled {}", entry.2); // read by the test of stopped processes
-        self.0.lock().unwrap().push(entry);
+        self.0.lock().push(entry);
     }
 }
 

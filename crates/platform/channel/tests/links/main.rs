@@ -34,7 +34,7 @@ fn messages_of_many_threads_arrive_once_and_in_order() {
             scope.spawn(move || send_all(tenant));
         }
     });
-    let handled = b.handled.lock().unwrap();
+    let handled = b.handled.lock();
     for lane in Lane::ALL {
         for tenant in 0..THREADS {
             let own = handled

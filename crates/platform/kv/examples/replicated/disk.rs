@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Length of the file from the start, like that of a journal.
 const FILE_BYTES: u64 = 64 << 20;
@@ -32,7 +34,7 @@ impl Disk {
 
     /// Longest sync since the last call, in milliseconds.
     pub(crate) fn mark(&self) -> f64 {
-        let mut longest = self.longest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut longest = self.longest.lock();
         std::mem::take(&mut *longest).as_secs_f64() * 1e3
     }
 }
@@ -46,7 +48,7 @@ fn sync_on(mut file: File, longest: &Weak<Mutex<Duration>>) -> io::Result<()> {
         let begun = Instant::now();
         file.sync_data()?;
         let took = begun.elapsed();
-        let mut longest = longest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut longest = longest.lock();
         *longest = took.max(*longest);
         drop(longest);
         std::thread::sleep(Duration::from_secs(1) / crate::STEADY as u32);

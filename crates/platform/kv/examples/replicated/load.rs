@@ -1,13 +1,14 @@
 //! The load that a node puts on its ranges.
 
+use std::sync::Arc;
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_kv::testing::inserts::{Insert, Inserts};
 use bifrust_kv::{ExecuteError, Handle, Router};
 use bifrust_model::TenantNumber;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::Error;
@@ -135,7 +136,7 @@ impl Steady {
                 writes.spawn(async move {
                     let written = write(&router, session, body).await;
                     let now = Instant::now();
-                    let mut taken = taken.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut taken = taken.lock();
                     match written {
                         Ok(()) => taken.writes.push((now, now - at)),
                         Err(_) => taken.refused += 1,
@@ -155,7 +156,7 @@ impl Steady {
     /// median, 99th percentile and maximum of their times, and the longest time without an
     /// acknowledged write.
     pub(crate) fn mark(&self) -> String {
-        let taken = std::mem::take(&mut *self.taken.lock().unwrap_or_else(PoisonError::into_inner));
+        let taken = std::mem::take(&mut *self.taken.lock());
         let mut at: Vec<_> = taken.writes.iter().map(|one| one.0).collect();
         at.sort_unstable();
         let gap = at.windows(2).map(|pair| pair[1] - pair[0]).max();

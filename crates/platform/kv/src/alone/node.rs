@@ -1,10 +1,11 @@
 //! Opens the ranges of this node, distributes them over worker threads, and stops them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 
 use bifrust_fair_queue::{Admission, Usage};
 use bifrust_model::NodeId;
 use bifrust_storage::{Store, WriteBatch};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::alone::client::{Client, Inner, Target};
 use crate::alone::range::Range;
@@ -159,7 +160,7 @@ impl Node {
 
 impl Owner {
     fn hosting(&self) -> MutexGuard<'_, Hosting> {
-        self.hosting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hosting.lock()
     }
 
     /// Finds the range of a service, or creates it.

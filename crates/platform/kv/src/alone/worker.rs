@@ -1,11 +1,12 @@
 //! Worker threads. Each one runs several ranges in turn.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use bifrust_threads::Thread;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Deferred rows are stored after this time at the latest. Deleted rows keep their disk space until then.
 const DEFERRED_MAX: Duration = Duration::from_secs(10);
@@ -131,7 +132,7 @@ impl Mailbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wake_if_asleep(&self, mut state: MutexGuard<'_, State>) {
@@ -160,8 +161,7 @@ impl Mailbox {
                 break;
             }
             state.is_asleep = true;
-            let woken = self.wake.wait_timeout(state, left);
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            self.wake.wait_for(&mut state, left);
             state.is_asleep = false;
         }
         tasks.append(&mut state.new);

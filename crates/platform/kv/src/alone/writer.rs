@@ -2,11 +2,11 @@
 //! queries and backups have them stored first.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_fair_queue::Usage;
 use bifrust_storage::{StorageError, Store, WriteBatch};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::KV_META;
 use crate::alone::log::Log;
@@ -153,6 +153,6 @@ impl LockedWriter {
 
     fn lock(&self) -> MutexGuard<'_, Writer> {
         // A command that panics has taken the deferred rows with it, so they are never stored in part.
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 }

@@ -9,13 +9,12 @@
 //! The newest rules apply. Every node publishes the rules that it knows, so that a node that was
 //! away learns them from any other.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bifrust_cluster::{Cluster, RowKey, RowKind, RowName, Snapshot};
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{Hlc, NodeId};
 use bifrust_storage::{StorageError, Store, WriteBatch};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::balance::Rules;
@@ -179,7 +178,7 @@ impl StoredRules {
     }
 
     fn lock(&self) -> MutexGuard<'_, StampedRules> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock()
     }
 }
 

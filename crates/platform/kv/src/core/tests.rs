@@ -1,9 +1,10 @@
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
 
 use bifrust_model::TenantNumber;
 use bifrust_storage::{Engine, Journaled, Read};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::sender::Answer;
@@ -179,7 +180,7 @@ impl Cluster {
         let (core, _, handles) = &mut self.nodes[node];
         let done = Box::new(move |outcome| tell.send(outcome).unwrap_or_default());
         let key = &text.as_bytes()[1..];
-        handles.lock().unwrap()[&range].execute(TenantNumber(1), key, Text(text.to_owned()), done);
+        handles.lock()[&range].execute(TenantNumber(1), key, Text(text.to_owned()), done);
         core.handle_arrivals(range);
         told
     }
@@ -201,7 +202,7 @@ fn open_with(
     let handles = Handles::default();
     let opened = handles.clone();
     let opened = move |range, handle| {
-        opened.lock().unwrap().insert(range, handle);
+        opened.lock().insert(range, handle);
     };
     core.serve(disk.read(), || Toy, effects, opened).unwrap();
     (core, handles)
@@ -299,7 +300,7 @@ fn followers_refuse_commands_and_reads() {
     let told = cluster.execute(follower, "+a");
     let (tell, read) = channel();
     let done = Box::new(move |outcome| tell.send(outcome).unwrap_or_default());
-    cluster.nodes[follower].2.lock().unwrap()[&RANGE].read(b"a", done);
+    cluster.nodes[follower].2.lock()[&RANGE].read(b"a", done);
     cluster.settle();
     assert_eq!(told.try_recv().unwrap(), Err(ExecuteError::NotLeader));
     assert_eq!(read.try_recv().unwrap(), Err(ExecuteError::NotLeader));
@@ -474,7 +475,7 @@ fn a_command_that_only_newer_nodes_know_is_left_to_them() {
     let newer = Bytes::from_static(b"\x02+key");
     let command = (mark, Span::of(Bytes::from_static(b"key")), newer);
     let (core, _, handles) = &mut cluster.nodes[leader];
-    let handle = handles.lock().unwrap()[&RANGE].clone();
+    let handle = handles.lock()[&RANGE].clone();
     handle.execute_frame(vec![command], false, Box::new(done));
     core.handle_arrivals(RANGE);
     cluster.settle();

@@ -2,10 +2,10 @@
 //! whose network failed, comes back with its clients.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_model::NodeRef;
+use parking_lot::{Mutex, MutexGuard};
 
 /// How long a node does not answer at least before the others call it down, in milliseconds.
 const SUSPECTED_MS: u64 = 2_000;
@@ -180,8 +180,7 @@ impl<A: Copy> Absent<A> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<A>> {
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

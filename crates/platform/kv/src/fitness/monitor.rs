@@ -2,8 +2,8 @@
 //! waits for the disk.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, HostState, Snapshot};
@@ -12,6 +12,7 @@ use bifrust_rpc::{
     Body, CallError, Outgoing, Priority, Reply, Request, Rpc, Service, Status, Target,
 };
 use bifrust_storage::{StorageError, Store, WriteBatch};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
@@ -72,7 +73,7 @@ struct Inner {
 
 impl Inner {
     fn lock(&self) -> MutexGuard<'_, (Observer, Memory)> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -2,7 +2,8 @@
 //! others at once unless earlier effects still wait.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 type Handler<E> = Box<dyn Fn(Vec<E>) + Send>;
 
@@ -89,7 +90,7 @@ impl<E> Outbox<E> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<E>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -104,14 +105,16 @@ impl<E> State<E> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
     fn outbox() -> (Outbox<u32>, Arc<Mutex<Vec<u32>>>) {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let sink = seen.clone();
-        let outbox = Outbox::new(move |mut effects| sink.lock().unwrap().append(&mut effects));
+        let outbox = Outbox::new(move |mut effects| sink.lock().append(&mut effects));
         (outbox, seen)
     }
 
@@ -122,12 +125,12 @@ mod tests {
         outbox.at_once(vec![2]);
         outbox.begin(vec![3]);
         outbox.at_once(vec![4]);
-        assert!(seen.lock().unwrap().is_empty());
+        assert!(seen.lock().is_empty());
         outbox.synced();
-        assert_eq!(*seen.lock().unwrap(), [1, 2]);
+        assert_eq!(*seen.lock(), [1, 2]);
         outbox.synced();
         outbox.at_once(vec![5]);
-        assert_eq!(*seen.lock().unwrap(), [1, 2, 3, 4, 5]);
+        assert_eq!(*seen.lock(), [1, 2, 3, 4, 5]);
     }
 
     #[test]
@@ -135,7 +138,7 @@ mod tests {
         let (outbox, seen) = outbox();
         outbox.begin(vec![]);
         outbox.at_once(vec![1]);
-        assert_eq!(*seen.lock().unwrap(), [1]);
+        assert_eq!(*seen.lock(), [1]);
     }
 
     #[test]

@@ -3,10 +3,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_fair_queue::{Room, Usage};
 use bifrust_model::TenantNumber;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::progress::ProgressCounters;
 use crate::queue::proposal::Proposal;
@@ -187,6 +187,6 @@ impl<C: Coprocessor> Submissions<C> {
 
     fn lock(&self) -> MutexGuard<'_, State<C>> {
         // Nothing that can panic runs under this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -1,9 +1,10 @@
 //! Commands of a stream that arrive together, and are answered together.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::Handle;
 use crate::sender::Answer;
@@ -73,7 +74,7 @@ impl<C: Coprocessor> Handle<C> {
 
 impl<C: Coprocessor> Outcomes<C> {
     fn note(&self, place: usize, outcome: Result<C::Reply, ExecuteError>) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         let Some(found) = open.as_mut() else {
             return;
         };

@@ -1,10 +1,11 @@
 //! How commands and reads reach a replica, from any thread.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bifrust_fair_queue::Usage;
 use bifrust_model::TenantNumber;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::traffic::Traffic;
 use crate::descriptor::Descriptor;
@@ -74,7 +75,7 @@ impl<C: Coprocessor> Handle<C> {
     /// Replaces the bounds.
     pub(super) fn move_bounds(&self, range: &Descriptor) {
         let keys = (range.bounds.clone(), range.boundary);
-        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        *self.keys.write() = keys;
         self.traffic.restart();
     }
 
@@ -87,7 +88,7 @@ impl<C: Coprocessor> Handle<C> {
 
     /// The version of the bounds, if they contain the key.
     fn boundary_of(&self, key: &[u8]) -> Option<u64> {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.read();
         keys.0.contains(key).then_some(keys.1)
     }
 
@@ -98,7 +99,7 @@ impl<C: Coprocessor> Handle<C> {
 
     /// The bounds of the range, as far as this replica knows.
     pub fn bounds(&self) -> Bounds {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.read();
         keys.0.clone()
     }
 
@@ -152,7 +153,7 @@ impl<C: Coprocessor> Handle<C> {
         bytes: Bytes,
         done: Then<Result<C::Reply, ExecuteError>>,
     ) -> Proposal<C> {
-        let bounds = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let bounds = self.keys.read();
         // Only the replica knows whether it applied the command before the keys left the range.
         let is_here = keys.is_within(&bounds.0);
         let boundary = if is_here { bounds.1 } else { NOT_HERE };
@@ -239,7 +240,7 @@ impl<C: Coprocessor> Handle<C> {
     }
 
     fn pending(&self) -> MutexGuard<'_, PendingReads> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reads.lock()
     }
 }
 

@@ -4,9 +4,9 @@
 //! waits does not count: a slow disk would cause splits, and a split cannot be undone.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Bounds;
 use crate::group::mix;
@@ -177,7 +177,7 @@ impl Traffic {
     }
 
     fn lock(&self) -> MutexGuard<'_, Windows> {
-        self.windows.lock().unwrap_or_else(PoisonError::into_inner)
+        self.windows.lock()
     }
 }
 

@@ -141,10 +141,11 @@ fn terms(read: &dyn Read, range: RangeId) -> Result<Terms, OpenError> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use bifrust_model::NodeId;
     use bifrust_storage::{Engine, Keyspace, Rows};
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::Core;
@@ -208,7 +209,7 @@ mod tests {
 
     impl Engine for Recorder {
         fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
-            self.1.lock().unwrap().push(batch.clone());
+            self.1.lock().push(batch.clone());
             self.0.write_unsynced(batch)
         }
 
@@ -261,7 +262,7 @@ mod tests {
         let recorded = Arc::new(Mutex::new(Vec::new()));
         let store = Store::over(Recorder(with_held_log(), recorded.clone()));
         repair_after_loss(&store, &["notes"], Duration::ZERO).unwrap();
-        let batches = recorded.lock().unwrap().clone();
+        let batches = recorded.lock().clone();
         let sizes: Vec<_> = batches.iter().map(WriteBatch::len).collect();
         assert_eq!(sizes, [2 + 1_024, 1_024, 952, 1]);
         for written in 1..=batches.len() {

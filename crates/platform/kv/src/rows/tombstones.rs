@@ -6,10 +6,10 @@
 //! any more.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_model::Hlc;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::stream::Span;
 
@@ -87,7 +87,7 @@ impl Tombstones {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Stamped>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 //! links.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Wake;
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use bifrust_model::NodeId;
 use bifrust_rpc::HeldCredit;
 use bifrust_storage::{Done, Read, StorageError, Store};
 use bifrust_threads::{Supervisor, Thread};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::shell::event_log::EventLog;
 use crate::shell::hasher::Hasher;
@@ -175,13 +176,12 @@ impl Mailbox {
 
     /// Takes what has arrived; waits for it until `until`.
     fn take(&self, until: Instant) -> Mail {
-        let mail = self.lock();
-        let left = until.saturating_duration_since(Instant::now());
-        let waited = self.wake.wait_timeout_while(mail, left, |mail| {
+        let mut mail = self.lock();
+        let is_awaited = |mail: &mut Mail| {
             mail.is_awaited = mail.is_empty();
             mail.is_awaited
-        });
-        let (mut mail, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        };
+        self.wake.wait_while_until(&mut mail, is_awaited, until);
         std::mem::take(&mut *mail)
     }
 
@@ -199,7 +199,7 @@ impl Mailbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Mail> {
-        self.mail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mail.lock()
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_fair_queue::{FairQueue, Room, Usage};
 use bifrust_model::TenantNumber;
 use bifrust_storage::{Read, StorageError, Store};
 use bifrust_threads::Thread;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::queue::QUANTUM_BYTES;
 use crate::{Config, Coprocessor, QueryError, Then};
@@ -165,10 +166,7 @@ impl Queries {
                 return false;
             }
             state.sleeping += 1;
-            state = self
-                .work
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.work.wait(&mut state);
             state.sleeping -= 1;
         }
     }
@@ -204,7 +202,7 @@ impl Queries {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,11 +1,12 @@
 //! Answers the requests of routers for the replicas of a service on this node.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_rpc::{Body, Reply, Request, Service, Status};
 use bifrust_storage::{Read, Store};
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 
 use crate::backup::exports::Exports;
 use crate::fitness::Admission;
@@ -149,11 +150,7 @@ where
             handle,
             driver: driver.clone(),
         };
-        let mut local_ranges = self
-            .inner
-            .local_ranges
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut local_ranges = self.inner.local_ranges.write();
         // Ranges that have left this node take no more requests.
         local_ranges.retain(|one| one.range != range && !one.handle.is_closed());
         local_ranges.push(local);
@@ -162,11 +159,7 @@ where
 
     /// The range that has the key, if a replica of it is here.
     fn local(&self, key: &[u8]) -> Option<LocalRange<C>> {
-        let local_ranges = self
-            .inner
-            .local_ranges
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let local_ranges = self.inner.local_ranges.read();
         let behind = local_ranges.partition_point(|local| local.start[..] <= *key);
         let before = behind.checked_sub(1).and_then(|at| local_ranges.get(at));
         // The key may belong to a range between those that have replicas here.
@@ -175,11 +168,7 @@ where
 
     /// The range with this id, if a replica of it is here.
     fn range(&self, range: RangeId) -> Option<LocalRange<C>> {
-        let local_ranges = self
-            .inner
-            .local_ranges
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let local_ranges = self.inner.local_ranges.read();
         let local = local_ranges.iter().find(|local| local.range == range);
         local.cloned()
     }

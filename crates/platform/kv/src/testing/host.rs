@@ -7,13 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bifrust_fair_queue::Weights;
 use bifrust_model::{NodeId, NodeRef};
 use bifrust_storage::{Read, Store};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{Answered, within};
 use crate::replicated::{Client, Leaders};
@@ -190,13 +191,16 @@ impl Host {
         let opened = move |range, handle: Handle<C>| {
             let notified = inner.clone();
             let handle = handle.with_notifier(move || {
-                lock(&notified.arrivals).insert(range);
+                notified.arrivals.lock().insert(range);
             });
-            lock(&inner.replicas).insert(range, Arc::new(handle));
+            inner.replicas.lock().insert(range, Arc::new(handle));
         };
         let open: Opening = Box::new(move |core, read| core.serve(read, make, effects, opened));
-        lock(&self.0.openings).push(open);
-        lock(&self.0.divides).insert(C::NAME, divide_commands_of::<C>());
+        self.0.openings.lock().push(open);
+        self.0
+            .divides
+            .lock()
+            .insert(C::NAME, divide_commands_of::<C>());
         let leaders = Sending::<C> {
             host: self.0.clone(),
             service: PhantomData,
@@ -206,7 +210,7 @@ impl Host {
 
     /// Opens the replicas of all services that were opened on [`Host::node`].
     pub fn serve(&self, core: &mut Core, read: &dyn Read) -> Result<(), OpenError> {
-        let openings = std::mem::take(&mut *lock(&self.0.openings));
+        let openings = std::mem::take(&mut *self.0.openings.lock());
         openings.into_iter().try_for_each(|open| open(core, read))
     }
 
@@ -222,34 +226,34 @@ impl Host {
         } = &*self.0;
         // Taken out first: what is dropped may call back.
         let dropped = (
-            std::mem::take(&mut *lock(requests)),
-            std::mem::take(&mut *lock(openings)),
-            std::mem::take(&mut *lock(replicas)),
-            std::mem::take(&mut *lock(queries)),
-            std::mem::take(&mut *lock(handlers)),
+            std::mem::take(&mut *requests.lock()),
+            std::mem::take(&mut *openings.lock()),
+            std::mem::take(&mut *replicas.lock()),
+            std::mem::take(&mut *queries.lock()),
+            std::mem::take(&mut *handlers.lock()),
         );
         drop(dropped);
     }
 
     /// The requests that the services have made since the last call.
     pub fn take_requests(&self) -> Vec<Request> {
-        std::mem::take(&mut *lock(&self.0.requests))
+        std::mem::take(&mut *self.0.requests.lock())
     }
 
     /// Ranges for which [`Core::handle_arrivals`] has to be called.
     pub fn take_arrivals(&self) -> BTreeSet<RangeId> {
-        std::mem::take(&mut *lock(&self.0.arrivals))
+        std::mem::take(&mut *self.0.arrivals.lock())
     }
 
     /// Answers the queries that may read the node's rows now. To be called after each turn of the core.
     pub fn answer_queries(&self, read: &dyn Read) {
-        let queries = std::mem::take(&mut *lock(&self.0.queries));
+        let queries = std::mem::take(&mut *self.0.queries.lock());
         queries.into_iter().for_each(|query| query(read));
     }
 
     /// How the commands of a service are divided.
     pub fn divide(&self, service: &str) -> Option<Divide> {
-        lock(&self.0.divides).get(service).cloned()
+        self.0.divides.lock().get(service).cloned()
     }
 
     /// The range of a key, as this node knows it.
@@ -259,7 +263,7 @@ impl Host {
     }
 
     fn replica_of(&self, service: &str, key: &[u8]) -> Option<(RangeId, Arc<dyn AnyReplica>)> {
-        let mut replicas = lock(&self.0.replicas);
+        let mut replicas = self.0.replicas.lock();
         replicas.retain(|_, replica| !replica.is_closed());
         let has = |(_, replica): &(&RangeId, &Arc<dyn AnyReplica>)| {
             replica.service() == service && replica.bounds().contains(key)
@@ -275,7 +279,7 @@ impl Host {
         commands: Vec<(Mark, Span, Bytes)>,
         done: Then<Answer<Bytes>>,
     ) {
-        let replica = lock(&self.0.replicas).get(&range).cloned();
+        let replica = self.0.replicas.lock().get(&range).cloned();
         match replica {
             Some(replica) => replica.execute(commands, done),
             None => done(Answer {
@@ -306,7 +310,7 @@ impl Host {
                     Err(why) => Answered::refusal(why, range, bounds),
                 });
             });
-            lock(&inner.queries).push(answer);
+            inner.queries.lock().push(answer);
         };
         replica.read(key, Box::new(may_read));
     }
@@ -320,7 +324,7 @@ impl Host {
         question: Bytes,
         done: Then<Answered>,
     ) {
-        let handler = lock(&self.0.handlers).get(service).cloned();
+        let handler = self.0.handlers.lock().get(service).cloned();
         let (Some(handler), Some((range, replica))) = (handler, self.replica_of(service, key))
         else {
             return done(Answered::unavailable());
@@ -334,7 +338,7 @@ impl Host {
             let node = inner.node;
             let answered = Box::new(move |answer| done(Answered::of(node, bounds, answer)));
             let ask: Query = Box::new(move |read| handler(range, read, from, question, answered));
-            lock(&inner.queries).push(ask);
+            inner.queries.lock().push(ask);
         };
         replica.read(key, Box::new(may_ask));
     }
@@ -351,7 +355,7 @@ where
     C: Coprocessor,
 {
     fn request(&self, deadline: Instant, want: Want) {
-        lock(&self.host.requests).push(Request {
+        self.host.requests.lock().push(Request {
             service: C::NAME,
             deadline,
             want,
@@ -416,10 +420,6 @@ where
     }
 
     fn answer_calls(&self, handler: CallHandler) {
-        lock(&self.host.handlers).insert(C::NAME, handler);
+        self.host.handlers.lock().insert(C::NAME, handler);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

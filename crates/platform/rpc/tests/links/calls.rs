@@ -19,10 +19,10 @@ fn encrypted() -> Config {
 async fn calls_work(a: &Member, b: &Member) {
     for payload in [vec![], vec![1; 256], vec![2; 1_000_000]] {
         let answer = a.to(b).call(to(ECHO, payload.clone()), LONG).await;
-        let events = a.events.0.lock().unwrap().clone();
+        let events = a.events.0.lock().clone();
         assert!(answer == Ok(Body::payload(payload)), "{events:?}");
     }
-    assert_eq!(b.seen.peers.lock().unwrap()[0], a.id);
+    assert_eq!(b.seen.peers.lock()[0], a.id);
     let failed = a.to(b).call(to(FAIL, "x"), LONG).await;
     let header = bytes::Bytes::from("no");
     let status = Status(300);
@@ -88,7 +88,7 @@ async fn call_to_the_own_node_is_a_function_call() {
     assert_eq!(count.load(Ordering::SeqCst), 1);
     calls_work(&a, &a).await;
     here.one_way(to(0, "told")).expect("it is here");
-    assert_eq!(a.seen.told.lock().unwrap().len(), 1);
+    assert_eq!(a.seen.told.lock().len(), 1);
     let mut stray = to(0, "no such service");
     stray.target.service += 1;
     here.one_way(stray).expect("the sender is not told");
@@ -97,7 +97,7 @@ async fn call_to_the_own_node_is_a_function_call() {
         .call(to(KEEP, "x"), std::time::Duration::from_millis(20))
         .await;
     assert_eq!(late, Err(CallError::Unknown));
-    assert!(!a.seen.kept.lock().unwrap()[0].is_wanted());
+    assert!(!a.seen.kept.lock()[0].is_wanted());
 }
 
 #[tokio::test]
@@ -115,8 +115,8 @@ async fn one_way_messages_of_a_lane_arrive_in_order() {
         })
         .collect();
     a.to(&b).one_way_batch(&mut batch).expect("there is room");
-    until("all arrived", || b.seen.told.lock().unwrap().len() == 1000).await;
-    let told = b.seen.told.lock().unwrap();
+    until("all arrived", || b.seen.told.lock().len() == 1000).await;
+    let told = b.seen.told.lock();
     for (i, body) in told.iter().enumerate() {
         assert_eq!(body.payload[..4], u32::try_from(i).unwrap().to_le_bytes());
     }
@@ -128,12 +128,9 @@ async fn dropped_call_cancels_the_request() {
     let call = a.to(&b);
     tokio::select! {
         answer = call.call(to(KEEP, "x"), LONG) => panic!("{answer:?}"),
-        () = until("it is kept", || !b.seen.kept.lock().unwrap().is_empty()) => {}
+        () = until("it is kept", || !b.seen.kept.lock().is_empty()) => {}
     }
-    until("it is cancelled", || {
-        !b.seen.kept.lock().unwrap()[0].is_wanted()
-    })
-    .await;
+    until("it is cancelled", || !b.seen.kept.lock()[0].is_wanted()).await;
 }
 
 #[tokio::test]
@@ -143,7 +140,7 @@ async fn slow_requests_do_not_delay_others() {
     for _ in 0..100 {
         call.request(to(KEEP, "slow"), Instant::now() + LONG, |_| {});
     }
-    until("all are kept", || b.seen.kept.lock().unwrap().len() == 100).await;
+    until("all are kept", || b.seen.kept.lock().len() == 100).await;
     for _ in 0..100 {
         let answer = call.call(to(ECHO, "quick"), LONG).await;
         assert!(answer.is_ok());
@@ -180,7 +177,7 @@ async fn flooding_peer_is_stopped_by_flow_control() {
     }
     // Messages beyond the window are queued by the sender.
     assert!(sent <= window + bounds.waiting_bytes as u64);
-    let taken = || b.seen.told.lock().unwrap().len() as u64 * 4000;
+    let taken = || b.seen.told.lock().len() as u64 * 4000;
     until("the window is full", || taken() > window * 9 / 10).await;
     assert!(taken() <= window);
     // Other priorities have credit of their own.
@@ -189,10 +186,10 @@ async fn flooding_peer_is_stopped_by_flow_control() {
         ..to(ECHO, "urgent")
     };
     assert!(call.call(urgent, LONG).await.is_ok());
-    b.seen.held.lock().unwrap().clear();
+    b.seen.held.lock().clear();
     until("the rest arrives", || {
         taken() == sent || {
-            b.seen.held.lock().unwrap().clear();
+            b.seen.held.lock().clear();
             false
         }
     })

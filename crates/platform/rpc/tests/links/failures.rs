@@ -52,7 +52,7 @@ async fn lost_connection_fails_open_requests() {
     let (address, passing) = proxy(b.address).await;
     let call = a.rpc.node(b.id, address).expect("there is room");
     let waits = call.call(to(KEEP, "x"), LONG);
-    let kept = until("it is kept", || !b.seen.kept.lock().unwrap().is_empty());
+    let kept = until("it is kept", || !b.seen.kept.lock().is_empty());
     let cut = async {
         kept.await;
         passing.abort(); // breaks both connections
@@ -60,10 +60,7 @@ async fn lost_connection_fails_open_requests() {
     let (lost, ()) = tokio::join!(waits, cut);
     assert_eq!(lost, Err(CallError::Lost));
     // The service sees that the request was cancelled.
-    until("it is cancelled", || {
-        !b.seen.kept.lock().unwrap()[0].is_wanted()
-    })
-    .await;
+    until("it is cancelled", || !b.seen.kept.lock()[0].is_wanted()).await;
 }
 
 /// Waits until both ends of a link have reported its end, and returns whether each counted it as
@@ -127,7 +124,7 @@ async fn call_to_a_hanging_peer_fails_at_its_deadline() {
         }
         // The deadline passed before the request left, so the peer must not have the request.
         call.call(to(ECHO, ""), LONG).await.expect("it lives");
-        assert!(b.seen.kept.lock().unwrap().is_empty());
+        assert!(b.seen.kept.lock().is_empty());
         limit *= 2;
     }
 }
@@ -162,10 +159,10 @@ async fn stopping_node_answers_open_requests() {
     let waits = call.call(to(KEEP, "x"), LONG);
     let seen = b.seen.clone();
     let stops = async {
-        until("it is kept", || !seen.kept.lock().unwrap().is_empty()).await;
+        until("it is kept", || !seen.kept.lock().is_empty()).await;
         let answers = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let reply = seen.kept.lock().unwrap().remove(0);
+            let reply = seen.kept.lock().remove(0);
             reply.done(Body::payload("last"));
         };
         tokio::join!(b.rpc.stop(LONG), answers);

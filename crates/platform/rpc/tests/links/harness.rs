@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{ClusterId, ClusterKey, Incarnation, NodeId, NodeRef};
@@ -12,6 +12,7 @@ use bifrust_rpc::{
     Body, Config, Event, HeldCredit, Limits, MessageCredit, Node, Observer, Outgoing, Reply,
     Request, Rpc, Service, Setup, Status, Target,
 };
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 /// Number of the test service.
@@ -59,10 +60,10 @@ pub(crate) struct Seen {
 
 impl Service for Seen {
     fn request(&self, request: Request, reply: Reply) {
-        self.peers.lock().unwrap().push(request.peer);
+        self.peers.lock().push(request.peer);
         match request.target.method {
             ECHO => reply.done(request.body),
-            KEEP => self.kept.lock().unwrap().push(reply),
+            KEEP => self.kept.lock().push(reply),
             FAIL => reply.fail(Status(300), Body::header("no")),
             _ => drop(reply),
         }
@@ -70,9 +71,9 @@ impl Service for Seen {
 
     fn one_way(&self, message: Request, credit: &mut MessageCredit<'_>) {
         if message.target.method == HOLD {
-            self.held.lock().unwrap().push(credit.hold());
+            self.held.lock().push(credit.hold());
         }
-        self.told.lock().unwrap().push(message.body);
+        self.told.lock().push(message.body);
     }
 }
 
@@ -85,12 +86,12 @@ pub(crate) struct Numbers(
 impl Meters for Numbers {
     fn counter(&self, meter: Meter) -> Counter {
         let name = name_of(&meter);
-        self.0.lock().unwrap().entry(name).or_default().clone()
+        self.0.lock().entry(name).or_default().clone()
     }
 
     fn gauge(&self, meter: Meter) -> Gauge {
         let name = name_of(&meter);
-        self.1.lock().unwrap().entry(name).or_default().clone()
+        self.1.lock().entry(name).or_default().clone()
     }
 
     fn histogram(&self, _meter: Meter) -> Histogram {
@@ -105,12 +106,12 @@ fn name_of(meter: &Meter) -> String {
 
 impl Numbers {
     pub(crate) fn of(&self, name: &str) -> u64 {
-        let counters = self.0.lock().unwrap();
+        let counters = self.0.lock();
         counters.get(name).map_or(0, Counter::value)
     }
 
     pub(crate) fn gauge_of(&self, name: &str) -> i64 {
-        self.1.lock().unwrap().get(name).map_or(0, Gauge::value)
+        self.1.lock().get(name).map_or(0, Gauge::value)
     }
 }
 
@@ -119,7 +120,7 @@ pub(crate) struct Events(pub(crate) Mutex<Vec<Event>>);
 
 impl Observer for Events {
     fn observe(&self, event: &Event) {
-        self.0.lock().unwrap().push(event.clone());
+        self.0.lock().push(event.clone());
     }
 }
 
@@ -180,7 +181,7 @@ impl Member {
     }
 
     pub(crate) fn refusals(&self) -> Vec<bifrust_rpc::hello::Refusal> {
-        let events = self.events.0.lock().unwrap();
+        let events = self.events.0.lock();
         let refusal = |event: &Event| match event {
             Event::Refused { refusal, .. } => Some(refusal.clone()),
             _ => None,
@@ -190,7 +191,7 @@ impl Member {
 
     /// The reason for the end of each link; `None` for links that were closed.
     pub(crate) fn ends(&self) -> Vec<Option<String>> {
-        let events = self.events.0.lock().unwrap();
+        let events = self.events.0.lock();
         let end = |event: &Event| match event {
             Event::Ended { why, .. } => Some(why.clone()),
             _ => None,

@@ -11,8 +11,10 @@ use std::{
     io::{self, BufReader, Seek as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 use super::{
     mark::{Mark, MarkFile},
@@ -52,7 +54,7 @@ impl JournalSync {
     /// Syncs the journal and moves the mark. The engine must have written a batch to the file whose
     /// sequence number is at least `next_seqno - 1`, unless `next_seqno` is 0.
     pub(super) fn sync(&self, next_seqno: u64) -> io::Result<()> {
-        let mut kept = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.active.lock();
         let mut active = match kept.take() {
             Some(active) if self.is_newest(active.number, &active.file)? => active,
             _ => {
@@ -84,7 +86,7 @@ impl JournalSync {
     pub(super) fn close_removed(&self) {
         let is_removed =
             |active: &mut Active| active.file.metadata().is_ok_and(|it| it.nlink() == 0);
-        let mut kept = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.active.lock();
         kept.take_if(is_removed);
     }
 

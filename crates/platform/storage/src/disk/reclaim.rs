@@ -13,7 +13,7 @@ mod levels;
 mod policy;
 mod schedule;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{iter, thread};
 
@@ -271,7 +271,7 @@ fn await_compactions(disk: &Disk, compacted_bytes: u64) {
 /// Rewrites all tables of a keyspace at once, and deletes the old ones.
 fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
     let tree = &table.rows.tree;
-    let compacting = (table.compacting.lock()).unwrap_or_else(PoisonError::into_inner);
+    let compacting = table.compacting.lock();
     let replaced = tree.current_version().iter_tables().cloned().collect();
     (tree.major_compact(table.table_bytes, disk.watermark())).map_err(tree_error)?;
     drop(compacting);

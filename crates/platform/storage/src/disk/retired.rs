@@ -4,9 +4,10 @@
 //! read and write of the keyspace needs, and mostly on the writer's thread that seals the next memtable.
 //! The same thread drops the versions of detached snapshots, which may delete gigabytes of replaced tables.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use lsm_tree::Memtable;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::detached::VersionReader;
 
@@ -45,13 +46,11 @@ impl Retired {
     }
 
     fn versions(&self) -> MutexGuard<'_, Vec<VersionReader>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.versions.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Memtable>>> {
-        self.memtables
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.memtables.lock()
     }
 }
 

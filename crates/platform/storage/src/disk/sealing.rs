@@ -5,11 +5,12 @@
 //! batches. So a keyspace never has two sealed memtables: [`Table::seal`] waits for the previous flush, and the engine's
 //! own limits, at which it seals without waiting, are out of reach. `docs/internals/design/storage.md` has the proof.
 
-use std::sync::{MutexGuard, PoisonError, atomic::Ordering};
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree as _, SeqNo};
+use parking_lot::MutexGuard;
 
 use super::{Table, engine_error};
 use crate::{KEY_BYTES_MAX, StorageError};
@@ -38,7 +39,7 @@ impl Seals {
 
 impl Table {
     fn seals(&self) -> MutexGuard<'_, Seals> {
-        self.seals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seals.lock()
     }
 
     /// Whether a compaction has dropped the newest rows, so that the engine keeps their journal and all later ones.

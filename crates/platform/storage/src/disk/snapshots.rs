@@ -5,10 +5,11 @@
 //! before the write instead, and never wait for the write, which may itself wait for the disk.
 
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fjall::{Database, OwnedWriteBatch, Readable as _, Snapshot};
+use parking_lot::{Mutex, RwLock};
 
 use super::{Tables, detached::Detached, rows};
 use crate::engine::{clamp_bounds, is_possible_key};
@@ -34,14 +35,14 @@ impl Snapshots {
     /// A snapshot with all completed writes. No later snapshot has a lower sequence number.
     pub(super) fn open(&self) -> Snapshot {
         // The lock keeps a write from starting until the snapshot is open.
-        let before_write = (self.before_write.read()).unwrap_or_else(PoisonError::into_inner);
+        let before_write = self.before_write.read();
         before_write.clone().unwrap_or_else(|| self.db.snapshot())
     }
 
     /// Writes a batch. After an error or a panic the engine refuses all writes, and readers keep the earlier rows.
     pub(super) fn commit(&self, batch: OwnedWriteBatch) -> fjall::Result<()> {
-        let before_write = || (self.before_write.write()).unwrap_or_else(PoisonError::into_inner);
-        let _one_at_a_time = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let before_write = || self.before_write.write();
+        let _one_at_a_time = self.writing.lock();
         before_write().get_or_insert_with(|| self.db.snapshot());
         batch.commit()?;
         *before_write() = None;

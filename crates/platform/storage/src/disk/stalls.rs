@@ -4,14 +4,15 @@
 //! compaction, all its compacting threads may wait for that one keyspace. So this module compacts the keyspaces that
 //! are behind, and slows writes down gradually.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use bifrust_threads::{Stop, Thread};
 use fjall::AbstractTree as _;
 use lsm_tree::compaction::PullDown;
+use parking_lot::Mutex;
 
 use super::{Disk, Table};
 
@@ -44,8 +45,8 @@ impl Stalls {
         let is_behind = |table: &&Table| waiting_flushes(table) >= COMPACT_FROM;
         let behind: Vec<_> = disk.tables.all.iter().filter(is_behind).collect();
         self.is_behind.store(!behind.is_empty(), Ordering::Relaxed);
-        let mut compaction = (self.compaction.lock()).unwrap_or_else(PoisonError::into_inner);
-        let idle = (behind.into_iter()).filter(|table| table.compacting.try_lock().is_ok());
+        let mut compaction = self.compaction.lock();
+        let idle = (behind.into_iter()).filter(|table| table.compacting.try_lock().is_some());
         if compaction.as_ref().is_none_or(Thread::is_finished)
             && let Some(table) = idle.max_by_key(|table| waiting_flushes(table))
         {
@@ -84,7 +85,7 @@ fn catch_up(disk: &Disk, table: &Table) -> impl FnOnce(&Stop) + use<> {
         Ok::<_, lsm_tree::Error>(())
     };
     move |_| {
-        if let Ok(_compacting) = compacting.try_lock()
+        if let Some(_compacting) = compacting.try_lock()
             && let Err(error) = compact()
         {
             // Like a failure of the engine's own compactions. Each repetition would leave more unfinished tables.
@@ -112,7 +113,7 @@ mod tests {
             batch.put(ROWS, "key", vec![7; bytes]);
             disk.write(batch).unwrap();
         };
-        let major_compaction = table.compacting.lock().unwrap();
+        let major_compaction = table.compacting.lock();
         for _ in 0..DELAY_FROM + 4 {
             write(1);
             // The threads of the engine do not learn of this flush.

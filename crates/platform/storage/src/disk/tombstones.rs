@@ -8,14 +8,12 @@
 //! the memtable early and compacts the tables, on a separate thread and with limits on the time spent.
 
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
 use fjall::AbstractTree as _;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Disk, Table, engine_error};
 use crate::StorageError;
@@ -109,7 +107,7 @@ impl Tombstones {
     }
 
     fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        self.schedule.lock()
     }
 
     /// Updates the number in tables, because the engine also compacts by itself.

@@ -1,13 +1,10 @@
 //! An engine in memory with a simulated journal, of which only synced batches are certain to
 //! survive a crash.
 
-use std::{
-    collections::VecDeque,
-    ops::Bound,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Memory, Table};
 use crate::{Direction, Engine, Keyspace, Read, Rows, StorageError, WriteBatch};
@@ -81,7 +78,7 @@ impl Journaled {
     }
 
     fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+        self.journal.lock()
     }
 }
 
@@ -129,7 +126,7 @@ impl Engine for Journaled {
 impl Memory {
     /// An independent copy of the rows.
     fn copy(&self) -> Self {
-        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.read();
         let tables: Vec<Arc<Table>> = tables.clone();
         Self {
             keyspaces: self.keyspaces.clone(),

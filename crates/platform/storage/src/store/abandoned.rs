@@ -4,10 +4,11 @@
 //! finishes its work, closes the engine and unlocks the folder.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_threads::Thread;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::OpenError;
 use crate::folder::{self, FolderLock};
@@ -17,7 +18,7 @@ const STOP_WAIT: Duration = Duration::from_secs(3);
 
 fn threads() -> MutexGuard<'static, Vec<Arc<Thread>>> {
     static THREADS: Mutex<Vec<Arc<Thread>>> = Mutex::new(Vec::new());
-    let mut threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut threads = THREADS.lock();
     threads.retain(|thread| !thread.is_finished());
     threads
 }

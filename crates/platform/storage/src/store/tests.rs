@@ -2,12 +2,14 @@ use std::{
     fs, io,
     path::Path,
     sync::{
-        Arc, Barrier, Mutex,
+        Arc, Barrier,
         atomic::{AtomicU64, Ordering},
         mpsc,
     },
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::*;
 use crate::{FORMAT_VERSION, FjallConfig, FreshCluster, Row, Rows, SyncMode, space::Space};
@@ -63,7 +65,7 @@ impl Engine for Reluctant {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.sync.lock().unwrap().recv().unwrap_or(Ok(()))
+        self.sync.lock().recv().unwrap_or(Ok(()))
     }
 
     fn snapshot(&self) -> Box<dyn Read> {
@@ -75,7 +77,7 @@ impl Engine for Reluctant {
     }
 
     fn reclaim(&self, _room: u64) -> Result<(), StorageError> {
-        if let Some(end) = self.compaction.lock().unwrap().take() {
+        if let Some(end) = self.compaction.lock().take() {
             let _ = end.recv_timeout(Duration::from_secs(60));
             // The folder is still locked when the test opens it again.
             std::thread::sleep(Duration::from_millis(100));

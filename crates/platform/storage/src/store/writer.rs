@@ -3,7 +3,7 @@
 
 use std::{
     mem,
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -122,17 +122,12 @@ impl Writer {
                 limit.min(due.saturating_duration_since(Instant::now()))
             });
             queue.writer_sleeps = true;
-            let waited = self.inner.work.wait_timeout(queue, limit);
-            queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.inner.work.wait_for(&mut queue, limit);
             queue.writer_sleeps = false;
         }
         if let Some(left) = self.gap_left() {
             // Not marked as sleeping: writes that are queued meanwhile need no wake-up.
-            let waited = self
-                .inner
-                .work
-                .wait_timeout_while(queue, left, |_| !is_closed());
-            queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+            (self.inner.work).wait_while_for(&mut queue, |_| !is_closed(), left);
         }
         let now = Instant::now();
         let is_due = queue.sync_by.is_some_and(|due| due <= now);

@@ -3,8 +3,9 @@
 //! webpki would compare names byte by byte, read only one list of an issuer, and verify that list in every handshake.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use webpki::Error;
 use x509_parser::certificate::X509Certificate;
@@ -121,19 +122,14 @@ impl Coverage {
 
     fn signed_by(&self, issuer: &X509Certificate<'_>) -> Arc<SignedLists> {
         let key = Issuer::of(issuer.subject(), issuer.public_key().raw);
-        if let Some(cached) = self
-            .issuers
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&key)
-        {
+        if let Some(cached) = self.issuers.read().get(&key) {
             return cached.clone();
         }
         let (signed, max) = (
             Arc::new(self.verify(issuer)),
             ISSUERS_MAX + self.lists.len(),
         );
-        let mut issuers = self.issuers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut issuers = self.issuers.write();
         if issuers.len() >= max {
             issuers.retain(|_, it| !it.scopes.is_empty());
         }

@@ -1,10 +1,10 @@
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::thread;
 
 use bifrust_kv::testing::Bed;
 use bifrust_model::{ClientId, Hlc, SubscriptionOptions, TopicFilter};
 use bifrust_plugin_api::NoMeters;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::*;
@@ -234,7 +234,7 @@ fn racing_reads_changes_and_evictions_never_hide_a_route() {
     let read = |tenant: TenantNumber, topic: &str| {
         let since = absent.moment(tenant);
         let at = key_of(tenant, topic);
-        let rows: BTreeSet<Bytes> = rows.lock().unwrap().clone();
+        let rows: BTreeSet<Bytes> = rows.lock().clone();
         if !rows.contains(&at) {
             let own = tenant.key().to_vec()..TenantNumber(tenant.0 + 1).key().to_vec();
             let below = rows
@@ -256,13 +256,13 @@ fn racing_reads_changes_and_evictions_never_hide_a_route() {
                     let own = name(round * 4 + thread);
                     let key = key_of(tenant, &own);
                     let before = absent.known_empty(tenant, &own);
-                    rows.lock().unwrap().insert(key.clone());
+                    rows.lock().insert(key.clone());
                     absent.added(tenant, &key);
                     assert!(before.is_none_or(|before| before.is_stale()));
                     read(tenant, &name(round * 7 + thread));
                     assert!(absent.known_empty(tenant, &own).is_none(), "{own}");
                     if round % 3 > 0 {
-                        rows.lock().unwrap().remove(&key);
+                        rows.lock().remove(&key);
                         read(tenant, &own);
                     }
                 }
@@ -271,7 +271,7 @@ fn racing_reads_changes_and_evictions_never_hide_a_route() {
     });
     assert!(absent.usage().1 <= 2_000);
     // No remaining gap contains a row.
-    let rows = rows.into_inner().unwrap();
+    let rows = rows.into_inner();
     let held = |row: &Bytes| (0..PARTS).any(|at| absent.read(at).gaps.around(row).is_some());
     assert!(rows.len() > 10 && !rows.iter().any(held));
 }

@@ -41,7 +41,7 @@ type Answers = Arc<Mutex<Vec<Result<Arc<Matched>, MatchError>>>>;
 
 fn begin(cache: &Cache, tenant: TenantNumber, topic: &str, answers: &Answers) -> bool {
     let answers = answers.clone();
-    let done = Box::new(move |answer| answers.lock().unwrap().push(answer));
+    let done = Box::new(move |answer| answers.lock().push(answer));
     matches!(cache.begin(tenant, topic, done), Next::Read)
 }
 
@@ -52,7 +52,7 @@ fn keep(cache: &Cache, tenant: TenantNumber, topic: &str) -> Arc<Matched> {
         cache.finish(tenant, topic, Ok(matched(1))),
         Next::Nothing
     ));
-    let answer = answers.lock().unwrap().pop().unwrap();
+    let answer = answers.lock().pop().unwrap();
     answer.unwrap()
 }
 
@@ -74,11 +74,11 @@ fn requests_during_a_read_share_its_result() {
     assert!(begin(&cache, TENANT, "a", &answers));
     assert!(!begin(&cache, TENANT, "a", &answers));
     assert!(!begin(&cache, TENANT, "a", &answers));
-    assert!(answers.lock().unwrap().is_empty());
+    assert!(answers.lock().is_empty());
     cache.finish(TENANT, "a", Ok(matched(1)));
-    assert_eq!(answers.lock().unwrap().len(), 3);
+    assert_eq!(answers.lock().len(), 3);
     assert!(!begin(&cache, TENANT, "a", &answers));
-    assert_eq!(answers.lock().unwrap().len(), 4);
+    assert_eq!(answers.lock().len(), 4);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_read_under_which_a_route_changed_is_not_kept() {
         Next::Nothing
     ));
     // The callback that came before the change gets the match, marked as stale.
-    let answer = early.lock().unwrap().pop().unwrap().unwrap();
+    let answer = early.lock().pop().unwrap().unwrap();
     assert!(answer.is_stale());
     assert!(cache.get(TENANT, "a/b").is_none());
     assert_eq!(cache.usage(), (0, 0, 0));
@@ -109,13 +109,13 @@ fn a_request_after_a_change_gets_a_new_read() {
         cache.finish(TENANT, "a", Ok(matched(1))),
         Next::Read
     ));
-    assert_eq!(early.lock().unwrap().len(), 1);
-    assert!(late.lock().unwrap().is_empty());
+    assert_eq!(early.lock().len(), 1);
+    assert!(late.lock().is_empty());
     assert!(matches!(
         cache.finish(TENANT, "a", Ok(matched(2))),
         Next::Nothing
     ));
-    let answer = late.lock().unwrap().pop().unwrap().unwrap();
+    let answer = late.lock().pop().unwrap().unwrap();
     assert_eq!(answer.live[0].shards, 2);
     assert!(!answer.is_stale());
     assert!(Arc::ptr_eq(&answer, &cache.get(TENANT, "a").unwrap()));
@@ -128,7 +128,7 @@ fn a_failed_read_is_told_to_all_and_leaves_nothing() {
     begin(&cache, TENANT, "a", &answers);
     begin(&cache, TENANT, "a", &answers);
     cache.finish(TENANT, "a", Err(MatchError::Busy));
-    let answers = std::mem::take(&mut *answers.lock().unwrap());
+    let answers = std::mem::take(&mut *answers.lock());
     assert_eq!(answers.len(), 2);
     assert!(answers.iter().all(|a| matches!(a, Err(MatchError::Busy))));
     assert_eq!(cache.usage(), (0, 0, 0));
@@ -227,8 +227,8 @@ fn racing_reads_changes_and_evictions_keep_the_invariants() {
                         cache.invalidate(tenant, &filter("a/+"));
                     }
                 }
-                let answers = std::mem::take(&mut *answers.lock().unwrap());
-                held.lock().unwrap().extend(answers.into_iter().flatten());
+                let answers = std::mem::take(&mut *answers.lock());
+                held.lock().extend(answers.into_iter().flatten());
             });
         }
     });
@@ -236,7 +236,7 @@ fn racing_reads_changes_and_evictions_keep_the_invariants() {
     assert_eq!(entries, indexed);
     assert!(entries <= 20);
     // A match that is not stale is in the cache, so a route change will reach all its holders.
-    let mut fresh: Vec<_> = held.into_inner().unwrap();
+    let mut fresh: Vec<_> = held.into_inner();
     fresh.retain(|matched| !matched.is_stale());
     fresh.sort_by_key(Arc::as_ptr);
     fresh.dedup_by(|a, b| Arc::ptr_eq(a, b));

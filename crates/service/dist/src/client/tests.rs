@@ -1,7 +1,7 @@
 use std::collections::VecDeque;
 use std::ops::Bound;
+use std::sync::LazyLock;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{LazyLock, Mutex};
 use std::thread;
 
 use bifrust_kv::testing::wait;
@@ -12,6 +12,7 @@ use bifrust_model::{
 };
 use bifrust_plugin_api::{Counter, Gauge, Histogram, NoMeters};
 use bifrust_storage::{Direction, Keyspace, Store};
+use parking_lot::Mutex;
 
 use super::*;
 use crate::store::{Answer, Query};
@@ -410,23 +411,23 @@ impl RouteRange for Arc<Held> {
         _ack: Ack,
         done: Then<Result<crate::schema::reply::Reply, ExecuteError>>,
     ) {
-        let refuses = *self.refuses.lock().unwrap();
+        let refuses = *self.refuses.lock();
         done(refuses.map_or(Ok(crate::schema::reply::Reply::of(Some(Bytes::new()))), Err));
     }
 
     fn ask(&self, key: &[u8], query: Query, done: Then<Result<Answer, QueryError>>) {
-        self.keys.lock().unwrap().push(Bytes::copy_from_slice(key));
+        self.keys.lock().push(Bytes::copy_from_slice(key));
         if matches!(query, Query::Page(_)) {
             // All topics are matched by reading rows.
             return done(Err(QueryError::Busy));
         }
-        self.asked.lock().unwrap().push_back(done);
+        self.asked.lock().push_back(done);
     }
 }
 
 impl Held {
     fn answer(&self) {
-        let done = self.asked.lock().unwrap().pop_front().unwrap();
+        let done = self.asked.lock().pop_front().unwrap();
         done(Ok(Answer::Matched(Targets::default(), Vec::new())));
     }
 
@@ -458,7 +459,7 @@ fn the_range_with_the_members_of_a_group_knows_whether_it_has_room() {
     let done = Box::new(|_| ());
     (held.dist()).join_group(TENANT, &group, inbox("c", 1), 2, done);
     let members = route_key::prefix(TENANT, &group);
-    assert_eq!(*held.keys.lock().unwrap(), [members]);
+    assert_eq!(*held.keys.lock(), [members]);
 }
 
 #[test]
@@ -482,7 +483,7 @@ fn after_a_change_during_a_read_later_requests_read_again() {
         Box::new(|done| done.unwrap()),
     );
     ask();
-    assert_eq!(held.asked.lock().unwrap().len(), 1);
+    assert_eq!(held.asked.lock().len(), 1);
     held.answer();
     assert_eq!(answers.load(Ordering::SeqCst), 1);
     assert!(dist.matched(TENANT, "a").is_none());
@@ -496,16 +497,16 @@ fn new_topics_that_lead_nowhere_are_not_asked_for() {
     let held = Arc::new(Held::default());
     let dist = held.dist();
     dist.match_topic(TENANT, &topic("a"), Box::new(|_| {}));
-    let done = held.asked.lock().unwrap().pop_front().unwrap();
+    let done = held.asked.lock().pop_front().unwrap();
     let gap = Gap {
         start: TENANT.key().to_vec(),
         end: TenantNumber(TENANT.0 + 1).key().to_vec(),
     };
     done(Ok(Answer::Matched(Targets::default(), vec![gap])));
     let asked = |text: &str| {
-        let before = held.asked.lock().unwrap().len();
+        let before = held.asked.lock().len();
         dist.match_topic(TENANT, &topic(text), Box::new(|_| {}));
-        held.asked.lock().unwrap().len() > before
+        held.asked.lock().len() > before
     };
     assert!(!asked("b/c"));
     let known = dist.matched(TENANT, "b").unwrap();
@@ -513,7 +514,7 @@ fn new_topics_that_lead_nowhere_are_not_asked_for() {
 
     // Only a change that may have been applied invalidates matches.
     for (error, is_stale) in [(ExecuteError::Busy, false), (ExecuteError::Unknown, true)] {
-        *held.refuses.lock().unwrap() = Some(error);
+        *held.refuses.lock() = Some(error);
         let added = wait(|done| dist.add_route(TENANT, &filter("b/#"), live(0), done));
         assert_eq!(added, Err(RouteError::from(error)));
         assert_eq!(known.is_stale(), is_stale);
@@ -531,7 +532,7 @@ fn only_a_change_known_not_to_be_made_leaves_matches_alone() {
         dist.match_topic(TENANT, &topic("a"), Box::new(|_| {}));
         held.answer();
         let matched = dist.matched(TENANT, "a").unwrap();
-        *held.refuses.lock().unwrap() = Some(error);
+        *held.refuses.lock() = Some(error);
         let added = wait(|done| dist.add_route(TENANT, &filter("a"), live(0), done));
         assert_eq!(added, Err(RouteError::from(error)));
         assert_eq!(matched.is_stale(), is_stale);

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_kv::{Bounds, Clock, RangeId};
 use bifrust_lease::{BootTime, Changes, Holder, HolderEffect, Terms};
 use bifrust_model::Qos;
 use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Keys, now};
 
@@ -158,7 +158,7 @@ impl Holding {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Leases and notices for other nodes, on the ranges of routes that this node leads.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bifrust_kv::{Bounds, Clock, RangeId};
@@ -11,6 +11,7 @@ use bifrust_lease::{
 use bifrust_model::NodeRef;
 use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::wire::{Answered, Told};
 use super::{Keys, OtherNodes, now};
@@ -301,7 +302,6 @@ impl Leading {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RangeId, Led>> {
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ranges.lock()
     }
 }

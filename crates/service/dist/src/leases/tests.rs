@@ -1,12 +1,13 @@
 use std::cell::RefCell;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bifrust_kv::RangeId;
 use bifrust_kv::testing::SetClocks;
 use bifrust_lease::{Holder, HolderEffect, Recent, Renewal, Roster, RosterCommand};
 use bifrust_model::{Incarnation, NodeId, Qos};
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -30,7 +31,7 @@ struct Mail(Mutex<Sender<Bytes>>);
 impl OtherNodes for Mail {
     fn send(&self, to: NodeRef, message: Bytes) {
         assert_eq!(to, HOLDER);
-        self.0.lock().unwrap().send(message).unwrap();
+        self.0.lock().send(message).unwrap();
     }
 
     fn tell_all(&self, _: Bytes) {}

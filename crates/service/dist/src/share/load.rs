@@ -2,11 +2,12 @@
 //! messages wait for them.
 
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use ahash::RandomState;
 use bifrust_model::{NodeRef, TenantNumber, TopicFilter};
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::online_members::{Here, OnlineMembers};
 use super::{GroupSet, MemberId};
@@ -256,9 +257,7 @@ impl Loads {
     }
 
     fn lock(&self) -> MutexGuard<'_, (Known, usize)> {
-        // No code that holds the lock can panic halfway through a change, so a poisoned lock is
-        // safe to use.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

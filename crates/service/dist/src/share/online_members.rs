@@ -2,13 +2,14 @@
 //! they keep up, so that publishers everywhere prefer members that are online and ready. These are hints: a message for
 //! a persistent member that has just left waits in its queue.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use ahash::RandomState;
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{ClientId, NodeRef, TenantNumber};
 use bytes::Bytes;
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::load::{Elsewhere, Loads, Readiness, Status};
 use super::{GroupSet, LiveMember, MemberId};
@@ -166,8 +167,7 @@ impl OnlineMembers {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // No code that holds the lock can panic halfway through a change, so a poisoned lock is safe to use.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

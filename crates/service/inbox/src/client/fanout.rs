@@ -1,10 +1,11 @@
 //! Divides the sessions that get a message among insert commands, and combines the results of these commands.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_dist::{Publication, PublishError};
 use bifrust_kv::{Ack, CommandSet, ExecuteError, Progress, ROW_BYTES, Related, Then};
+use parking_lot::Mutex;
 use smallvec::{SmallVec, smallvec};
 
 use super::Inbox;
@@ -175,7 +176,7 @@ impl Parts {
 
     fn take(all: &Mutex<Self>, result: Result<(), PublishError>) {
         let finished = {
-            let mut parts = all.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut parts = all.lock();
             parts.left -= 1;
             match result {
                 Ok(()) => parts.applied += 1,

@@ -11,7 +11,6 @@ mod wills;
 use std::collections::HashSet;
 use std::num::NonZeroU32;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -25,6 +24,7 @@ use bifrust_model::{
 };
 use bifrust_plugin_api::{EventSet, EventSink, NoMeters};
 use bifrust_session_dict::ConnectionRef;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
 use crate::server::{AsOf, RouteEnd};
@@ -54,13 +54,13 @@ struct FakeRoutes {
 
 impl FakeRoutes {
     fn stand(&self) -> MutexGuard<'_, HashSet<(String, u64, String)>> {
-        self.stand.lock().unwrap()
+        self.stand.lock()
     }
 
     /// Makes a change, unless the process is dead. Returns whether the process is still alive to
     /// get the result.
     fn change(&self, make: impl FnOnce(&mut HashSet<(String, u64, String)>)) -> bool {
-        let lives = match &mut *self.dies_after.lock().unwrap() {
+        let lives = match &mut *self.dies_after.lock() {
             None => true,
             Some((0, _)) => return false,
             Some((left, makes_last)) => {
@@ -81,7 +81,7 @@ impl FakeRoutes {
     }
 
     fn tell(&self, count: usize) {
-        if let Some(changed) = &*self.changed.lock().unwrap() {
+        if let Some(changed) = &*self.changed.lock() {
             let _ = changed.send(count); // The test no longer listens.
         }
     }
@@ -89,7 +89,7 @@ impl FakeRoutes {
     /// From now on, sends the number of routes after each change.
     fn listen(&self) -> Receiver<usize> {
         let (tell, told) = mpsc::channel();
-        *self.changed.lock().unwrap() = Some(tell);
+        *self.changed.lock() = Some(tell);
         told
     }
 }
@@ -119,8 +119,8 @@ impl Routes for FakeRoutes {
         as_of: Hlc,
         done: Then<Result<(), RouteError>>,
     ) {
-        self.added_as_of.lock().unwrap().push(as_of);
-        if let Some(error) = *self.refuses.lock().unwrap() {
+        self.added_as_of.lock().push(as_of);
+        if let Some(error) = *self.refuses.lock() {
             return done(Err(error));
         }
         let route = (
@@ -156,7 +156,7 @@ impl Routes for FakeRoutes {
         _: Hlc,
         done: Then<Result<(), RouteError>>,
     ) {
-        if let Some(error) = *self.refuses.lock().unwrap() {
+        if let Some(error) = *self.refuses.lock() {
             return done(Err(error));
         }
         let route = (end.client.to_string(), end.incarnation, filter.to_string());
@@ -174,7 +174,7 @@ impl Routes for FakeRoutes {
         group: TopicFilter,
         done: Then<Result<bool, InboxError>>,
     ) {
-        if self.refuses.lock().unwrap().is_some() {
+        if self.refuses.lock().is_some() {
             return done(Err(InboxError::Refused));
         }
         let text = String::from_utf8_lossy(&publication.message.payload).into_owned();
@@ -183,7 +183,7 @@ impl Routes for FakeRoutes {
         };
         let passed = (client.to_string(), group.to_string(), text);
         let count = {
-            let mut all = self.passed.lock().unwrap();
+            let mut all = self.passed.lock();
             all.push(passed);
             all.len()
         };
@@ -213,7 +213,7 @@ impl EventSink for Told {
     }
 
     fn accept(&self, event: &Event) {
-        let _ = self.0.lock().unwrap().send(event.clone()); // The test no longer listens.
+        let _ = self.0.lock().send(event.clone()); // The test no longer listens.
     }
 }
 
@@ -253,7 +253,7 @@ impl Owner for Ends {
             epoch,
             deliveries,
         };
-        self.pushes.lock().unwrap().send(push).unwrap();
+        self.pushes.lock().send(push).unwrap();
     }
 }
 
@@ -266,8 +266,8 @@ impl WillSender for Ends {
         claim: crate::WillClaim,
         done: Then<bool>,
     ) {
-        self.claims.lock().unwrap().send(claim).unwrap();
-        self.wills.lock().unwrap().send((will, key, done)).unwrap();
+        self.claims.lock().send(claim).unwrap();
+        self.wills.lock().send((will, key, done)).unwrap();
     }
 }
 

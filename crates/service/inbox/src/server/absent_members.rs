@@ -1,10 +1,9 @@
 //! Paces the [moves](super::adoption) from the sessions of absent members, on the node that leads their range.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use ahash::RandomState;
 use bifrust_kv::Then;
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::adoption::{Moved, Mover};
 use super::{Hub, Outcome, RouteEnd, Task, Tasks};
@@ -60,7 +59,7 @@ pub(crate) struct AbsentMembers(Mutex<HashMap<RouteEnd, Progress, RandomState>>)
 
 impl AbsentMembers {
     fn lock(&self) -> MutexGuard<'_, HashMap<RouteEnd, Progress, RandomState>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

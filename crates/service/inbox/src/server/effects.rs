@@ -1,7 +1,7 @@
 //! Acts on the effects of commands once they are durable: pushes to connections, timers, events.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use ahash::RandomState;
 use bifrust_kv::{Bounds, Clock, Node, RangeId};
@@ -10,6 +10,7 @@ use bifrust_plugin_api::Events;
 use bifrust_session_dict::ConnectionRef;
 use bifrust_usage::Usage;
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 
 use super::absent_members::AbsentMembers;
 use super::full::FullSessions;

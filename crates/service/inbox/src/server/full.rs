@@ -1,13 +1,14 @@
 //! The sessions for which this node refuses publishers. It learns of one from the reply to an insert, and then asks
 //! until the session has room again. So a session exceeds its limits by at most what each node had under way.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use ahash::RandomState;
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{ClientId, SessionKey, TenantNumber};
 use hashbrown::{HashMap, HashSet};
+use parking_lot::RwLock;
 
 use super::{Hub, Outcome, Task, Tasks};
 use crate::client::bounds;
@@ -38,28 +39,19 @@ impl FullSessions {
         if !self.has_any.load(Ordering::Acquire) {
             return None;
         }
-        let all = self
-            .by_tenant
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let all = self.by_tenant.read();
         search(all.get(&tenant)?)
     }
 
     /// Returns whether the session was not known to be full.
     fn add(&self, session: &SessionKey, incarnation: u64) -> bool {
-        let mut all = self
-            .by_tenant
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.by_tenant.write();
         self.has_any.store(true, Ordering::Release);
         (all.entry(session.tenant).or_default()).insert((session.client.clone(), incarnation))
     }
 
     fn remove(&self, session: SessionKey, incarnation: u64) {
-        let mut all = self
-            .by_tenant
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.by_tenant.write();
         if let Some(of_tenant) = all.get_mut(&session.tenant) {
             of_tenant.remove(&(session.client, incarnation));
             if of_tenant.is_empty() {

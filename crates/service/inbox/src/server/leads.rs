@@ -1,10 +1,10 @@
 //! The ranges of sessions that this node leads.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bifrust_kv::{Bounds, RangeId};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::SessionRanges;
 
@@ -51,7 +51,7 @@ impl Leads {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RangeId, Bounds>> {
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ranges.lock()
     }
 }
 

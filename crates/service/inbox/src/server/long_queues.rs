@@ -1,11 +1,12 @@
 //! The leader's work on long queues: has those of earlier versions indexed, and measures all for the metrics.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bifrust_kv::Then;
 use bifrust_model::{SessionKey, TenantName};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Hub, Outcome, Task, Tasks};
 use crate::gather::{Start, gather};
@@ -38,13 +39,13 @@ pub(crate) struct LongQueues {
 
 impl LongQueues {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<SessionKey>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 
     /// Logs the queues that have come at risk, because the metrics name no client.
     fn warn<'a>(&self, all: impl Iterator<Item = &'a Measurement>) {
         let now = all.filter(|it| it.fill_percent.max(it.expiry_percent) >= AT_RISK_PERCENT);
-        let mut before = self.at_risk.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut before = self.at_risk.lock();
         let (mut named, mut new): (Vec<_>, Vec<_>) =
             now.partition(|it| before.contains(&it.session));
         new.truncate(WARNINGS_MAX);

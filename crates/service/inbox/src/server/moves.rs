@@ -1,12 +1,13 @@
 //! Passes messages of shared subscriptions from an ended session or queue to other members of the group.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use ahash::RandomState;
 use bifrust_dist::{MemberId, Publication};
 use bifrust_kv::Then;
 use bifrust_model::{Expiry, Hlc, Message, Qos, SessionKey, Tenant, TopicFilter};
 use hashbrown::HashMap;
+use parking_lot::MutexGuard;
 
 use super::tasks::{SWEEP_ROWS, Tasks};
 use super::{Hub, Outcome, RouteEnd};
@@ -46,9 +47,7 @@ impl PassingOn {
 
 impl Hub {
     fn passing_on(&self) -> MutexGuard<'_, PassingOn> {
-        self.passing_on
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.passing_on.lock()
     }
 
     /// Passes on a message whose member had ended when it was to be queued. Its publisher may repeat a message of

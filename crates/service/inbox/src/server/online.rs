@@ -3,13 +3,13 @@
 
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use bifrust_dist::RoutingKey;
 use bifrust_model::{ClientId, NodeRef, SessionKey, TenantNumber};
 use bifrust_session_dict::ConnectionRef;
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::SessionRanges;
 use crate::store::{Named, Ownership};
@@ -84,7 +84,7 @@ impl Online {
         let change = self.changes.fetch_add(1, Ordering::Relaxed);
         let mut connections = Vec::new();
         for shard in &self.shards {
-            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = shard.lock();
             for (_, entry) in shard.iter_mut().filter(|(key, _)| sessions.contains(key)) {
                 let durable = entry.durable.as_mut();
                 if let Some(durable) = durable.filter(|durable| durable.owner.node == *this) {
@@ -108,7 +108,7 @@ impl Online {
     }
 
     fn early(&self) -> MutexGuard<'_, HashMap<SessionKey, (u64, u64), RandomState>> {
-        self.early.lock().unwrap_or_else(PoisonError::into_inner)
+        self.early.lock()
     }
 
     /// Records the owner of a persistent session. Called twice per connect, for the effect and for
@@ -250,8 +250,7 @@ impl Online {
     fn shard(&self, named: Named<'_>) -> MutexGuard<'_, HashMap<SessionKey, Entry, RandomState>> {
         let hash = self.hasher.hash_one(named);
         let shard = &self.shards[hash as usize % SHARDS];
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        shard.lock().unwrap_or_else(PoisonError::into_inner)
+        shard.lock()
     }
 }
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ahash::RandomState;
 use bifrust_model::SessionKey;
 use bifrust_storage::{Direction, Read, StorageError};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::RouteEnd;
 use crate::schema::{DEADLINE, DeadlineKey, SessionDeadline, parse_deadline};
@@ -100,8 +100,7 @@ impl Presence {
     }
 
     fn wills(&self) -> MutexGuard<'_, BTreeSet<(u64, u64)>> {
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        self.wills.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wills.lock()
     }
 
     fn bucket(&self, session: &SessionKey) -> &AtomicU32 {

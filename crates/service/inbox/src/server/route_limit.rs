@@ -2,12 +2,13 @@
 //! need more changes than the range of routes can queue. Without this limit, some clients would get
 //! an error.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bifrust_dist::{Publication, RouteCalls, RouteError};
 use bifrust_fair_queue::Weights;
 use bifrust_kv::Then;
 use bifrust_model::{Hlc, Subscription, TenantNumber, TopicFilter};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Hub, RouteEnd, Routes, Task};
 use crate::InboxError;
@@ -214,7 +215,6 @@ impl RouteLimit {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }

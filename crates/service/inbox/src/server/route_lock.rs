@@ -2,11 +2,12 @@
 //! overtake each other.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use ahash::RandomState;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::RouteEnd;
 
@@ -46,9 +47,7 @@ impl RouteLocks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        // Jobs run outside this lock, and nothing else can panic, so a poisoned lock is safe to
-        // use.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -91,29 +90,21 @@ mod tests {
         let take = |number, incarnation| {
             let (log, held) = (log.clone(), held.clone());
             locks.take(end(incarnation), move |lock| {
-                log.lock().unwrap().push(number);
-                held.lock().unwrap().push(lock);
+                log.lock().push(number);
+                held.lock().push(lock);
             });
         };
         take(1, 7);
         take(2, 7);
         take(3, 7);
         take(4, 8);
-        assert_eq!(
-            *log.lock().unwrap(),
-            [1, 4],
-            "another session does not wait"
-        );
+        assert_eq!(*log.lock(), [1, 4], "another session does not wait");
         for so_far in [&[1, 4, 2][..], &[1, 4, 2, 3], &[1, 4, 2, 3]] {
-            let first = held
-                .lock()
-                .unwrap()
-                .extract_if(.., |lock| lock.end == end(7))
-                .next();
+            let first = held.lock().extract_if(.., |lock| lock.end == end(7)).next();
             drop(first);
-            assert_eq!(*log.lock().unwrap(), so_far);
+            assert_eq!(*log.lock(), so_far);
         }
-        held.lock().unwrap().clear();
+        held.lock().clear();
         assert!(locks.lock().is_empty());
     }
 
@@ -123,7 +114,7 @@ mod tests {
         locks.take(end(7), drop);
         let log: Arc<Mutex<Vec<u32>>> = Arc::default();
         let told = log.clone();
-        locks.take(end(7), move |_lock| told.lock().unwrap().push(1));
-        assert_eq!(*log.lock().unwrap(), [1]);
+        locks.take(end(7), move |_lock| told.lock().push(1));
+        assert_eq!(*log.lock(), [1]);
     }
 }

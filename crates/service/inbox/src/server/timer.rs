@@ -1,10 +1,11 @@
 //! The thread that starts tasks when they are due.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bifrust_kv::Clock;
 use bifrust_threads::{Stop, Thread};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Outcome, Schedule, Task};
 use crate::Config;
@@ -130,7 +131,7 @@ impl Inner {
                 if let Some(task) = state.next(now_ms) {
                     break task;
                 }
-                state = self.wait(state, now_ms);
+                self.wait(&mut state, now_ms);
             };
             drop(state);
             begin(task);
@@ -138,17 +139,15 @@ impl Inner {
     }
 
     /// Waits until a task may be due.
-    fn wait<'a>(&self, state: MutexGuard<'a, State>, now_ms: u64) -> MutexGuard<'a, State> {
+    fn wait(&self, state: &mut MutexGuard<'_, State>, now_ms: u64) {
         let Some(at_ms) = state.schedule.next_at().filter(|_| state.is_started) else {
-            let woken = self.wake.wait(state);
-            return woken.unwrap_or_else(PoisonError::into_inner);
+            return self.wake.wait(state);
         };
         let wait = Duration::from_millis(at_ms.saturating_sub(now_ms).max(1)).min(LOOK_EVERY);
-        let woken = self.wake.wait_timeout(state, wait);
-        woken.unwrap_or_else(PoisonError::into_inner).0
+        self.wake.wait_for(state, wait);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -1,13 +1,14 @@
 //! Sends a will: reads it, claims it if other nodes share the sessions, hands it to the [`WillSender`](crate::WillSender),
 //! and deletes it. The leader of the session's range does this, and so does a node whose connection waits for the will.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
 
 use bifrust_dist::RoutingKey;
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::NodeRef;
 use bifrust_planted::{planted, ranges::Fault};
+use parking_lot::MutexGuard;
 
 use super::awaited::{Awaited, CLAIM_MS, Claimer, Step, WillId};
 use super::{Hub, Outcome, Task, Tasks};
@@ -82,8 +83,7 @@ impl Hub {
     }
 
     pub(crate) fn awaited(&self) -> MutexGuard<'_, Awaited> {
-        // No code that holds the lock can panic, so a poisoned lock is safe to use.
-        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
+        self.awaited.lock()
     }
 
     /// Schedules the task that sends a will, or finds it gone.

@@ -1,8 +1,7 @@
 //! How much the items of tenants may take. Every node holds all items in memory.
 
-use std::sync::{Mutex, PoisonError};
-
 use bifrust_model::{TenantName, TenantNumber};
+use parking_lot::Mutex;
 
 use crate::schema::command::Bounds;
 use crate::schema::item;
@@ -76,11 +75,7 @@ impl Registry {
     }
 
     fn raised_room(&self) -> u64 {
-        let mut summed = self
-            .raised_room
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut summed = self.raised_room.0.lock();
         let version = self.limits_version();
         if let Some((_, bytes)) = summed.filter(|it| it.0 == version) {
             return bytes;

@@ -4,13 +4,14 @@
 //! present message is read, because replacing it may need no room. A tenant's messages keep their order meanwhile.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bifrust_kv::Ack;
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Quotas, Resource};
 use bifrust_registry::{Limits, Quota};
 use bifrust_usage::{Account, Level, Reservation, Usage};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Retain;
 use crate::schema::body;
@@ -104,7 +105,7 @@ impl Gate {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<TenantNumber, Line>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lines.lock()
     }
 }
 

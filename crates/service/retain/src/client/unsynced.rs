@@ -3,13 +3,14 @@
 //! A message adds a few hundred bytes to the journal, but each sync writes at least a page of 4 KiB. A sync for each
 //! value of a few sensors would wear out a memory card.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_kv::Ack;
 use bifrust_model::{Durability, Hlc, Message, Tenant};
 use bifrust_registry::MEMORY_SYNC_DELAY;
 use bifrust_storage::Store;
+use parking_lot::Mutex;
 
 use super::Retain;
 use crate::{RetainError, Then};
@@ -42,7 +43,7 @@ impl Unsynced {
     /// Counts the message, and returns whether it is within [`BYTES_PER_SECOND`].
     fn admits(&self, message: &Message) -> bool {
         let second = message.stamp.millis() / 1_000;
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counted = self.counted.lock();
         if second > counted.0 {
             *counted = (second, 0);
         }

@@ -1,7 +1,7 @@
 //! Claims of sessions that nodes share: the node that leads a session's range decides which connection owns the
 //! session.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use ahash::RandomState;
@@ -9,6 +9,7 @@ use bifrust_model::record::RecordError;
 use bifrust_model::{NodeRef, SessionKey};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Claim, Claimant, ConnectTime, ConnectionRef, Dict, Home, Question, Then};
 
@@ -301,8 +302,7 @@ impl Claims {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ConnectionRef, Claimed, RandomState>> {
-        let claimed = self.0.claimed.lock();
-        claimed.unwrap_or_else(PoisonError::into_inner)
+        self.0.claimed.lock()
     }
 }
 

@@ -15,7 +15,7 @@ const ENDED: u32 = 1_000_000;
 
 impl Connections for Kicks {
     fn kick(&self, _: &SessionKey, connection: ConnectionRef) -> bool {
-        self.0.lock().unwrap().push(connection);
+        self.0.lock().push(connection);
         connection.slot < ENDED
     }
 
@@ -49,20 +49,20 @@ impl Bed {
             user.map(Arc::from),
             connection(slot),
             Hlc(slot.into()),
-            Box::new(move |claim| claims.lock().unwrap().push((slot, claim))),
+            Box::new(move |claim| claims.lock().push((slot, claim))),
         );
     }
 
     fn claim_at(&self, slot: u32, ms: u64) {
         let claims = self.claims.clone();
-        let done = Box::new(move |claim| claims.lock().unwrap().push((slot, claim)));
+        let done = Box::new(move |claim| claims.lock().push((slot, claim)));
         let stamp = Hlc::from_millis(ms);
         (self.dict).claim(key("c"), None, connection(slot), stamp, done);
     }
 
     fn claim_if_free(&self, slot: u32) {
         let claims = self.claims.clone();
-        let done = move |claim| claims.lock().unwrap().push((slot, claim));
+        let done = move |claim| claims.lock().push((slot, claim));
         let mut claimant = Claimant::new(connection(slot), Hlc(slot.into()), Box::new(done));
         claimant.only_if_free = true;
         self.dict.claim_for(key("c"), None, claimant);
@@ -78,11 +78,11 @@ impl Bed {
     }
 
     fn claims(&self) -> Vec<(u32, Claim)> {
-        std::mem::take(&mut self.claims.lock().unwrap())
+        std::mem::take(&mut self.claims.lock())
     }
 
     fn kicked(&self) -> Vec<u32> {
-        let kicks = std::mem::take(&mut *self.kicks.0.lock().unwrap());
+        let kicks = std::mem::take(&mut *self.kicks.0.lock());
         kicks
             .into_iter()
             .map(|connection| connection.slot)
@@ -174,7 +174,7 @@ fn owner_is_kicked_and_claimant_waits_for_its_release() {
     bed.claims();
     bed.claim(2, Some("u"));
     assert!(bed.claims().is_empty());
-    let kicks = bed.kicks.0.lock().unwrap().clone();
+    let kicks = bed.kicks.0.lock().clone();
     assert_eq!(kicks, [connection(1)]);
     assert_eq!(bed.dict.owner(&key("c")), Some(connection(1)));
     bed.release(1);

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Instant, SystemTime};
 
 use bifrust_formats::types::{MissingNode, Rebalance, RebalanceState, RebalancedNode};
 use bifrust_model::NodeId;
 use bifrust_threads::supervised;
 use futures_util::future::{join, join_all};
+use parking_lot::MutexGuard;
 
 use super::pace::{Logins, Pace};
 use super::rounds::{Outcome, Rounds, Step, is_even, surplus};
@@ -176,7 +177,7 @@ impl Mover {
     }
 
     pub(super) fn own_rebalance(&self) -> MutexGuard<'_, Option<Rebalance>> {
-        (self.rebalance.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.rebalance.lock()
     }
 
     pub(super) async fn look(&self) -> Look {

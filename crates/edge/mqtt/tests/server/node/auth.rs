@@ -1,12 +1,13 @@
 //! A provider of authentication and permissions that answers when the test says so.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthError, AuthRequest, Granted, Refusal, Review,
 };
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub(crate) fn tenant() -> TenantName {
@@ -55,13 +56,13 @@ impl Provider {
     /// Answers the waiting questions, and further ones at once. Returns how many answers were still awaited.
     pub(crate) fn answer(&self, is_allowed: bool) -> usize {
         self.stop_delaying();
-        let asked = std::mem::take(&mut *self.asked.lock().unwrap());
+        let asked = std::mem::take(&mut *self.asked.lock());
         let sent = asked.into_iter().map(|one| one.send(is_allowed));
         sent.flatten().count()
     }
 
     pub(crate) fn forbid(&self, filter: &'static str) {
-        self.forbidden.lock().unwrap().push(filter);
+        self.forbidden.lock().push(filter);
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -72,29 +73,29 @@ impl Provider {
 
     /// Replaces the ACLs, which name the topics that clients may not receive.
     pub(crate) fn set_unreadable(&self, unreadable: &[(&'static str, &'static str)]) {
-        *self.unreadable.lock().unwrap() = unreadable.to_vec();
+        *self.unreadable.lock() = unreadable.to_vec();
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Like an HTTP service, which has no version.
     pub(crate) fn allow_unannounced(&self, filter: &str) {
-        self.forbidden.lock().unwrap().retain(|it| *it != filter);
+        self.forbidden.lock().retain(|it| *it != filter);
     }
 
     pub(crate) fn forbid_publishing(&self, topic: &'static str) {
-        self.closed_topics.lock().unwrap().push(topic);
+        self.closed_topics.lock().push(topic);
     }
 
     pub(crate) fn ban(&self, client: &str) {
-        self.banned.lock().unwrap().push(client.to_owned());
+        self.banned.lock().push(client.to_owned());
     }
 
     pub(crate) fn is_asked(&self) -> bool {
-        !self.asked.lock().unwrap().is_empty()
+        !self.asked.lock().is_empty()
     }
 
     pub(crate) fn answer_oldest(&self, is_allowed: bool) {
-        let oldest = self.asked.lock().unwrap().remove(0);
+        let oldest = self.asked.lock().remove(0);
         oldest.send(is_allowed).unwrap();
     }
 
@@ -106,7 +107,7 @@ impl Provider {
             return Answer::Now(answer(true));
         }
         let (question, is_allowed) = oneshot::channel();
-        self.asked.lock().unwrap().push(question);
+        self.asked.lock().push(question);
         Answer::Later(Box::pin(async move { answer(is_allowed.await.unwrap()) }))
     }
 }
@@ -149,17 +150,17 @@ impl Auth for Provider {
             return self.ask(|_| Err(AuthError::Failed("no database".to_owned())));
         }
         let is_forbidden = topic.starts_with("forbidden")
-            || listed.is_some_and(|list| list.lock().unwrap().contains(&topic));
+            || listed.is_some_and(|list| list.lock().contains(&topic));
         self.ask(move |is_allowed| Ok(is_allowed && !is_forbidden))
     }
 
     fn version(&self) -> u64 {
-        let changes = self.closed_topics.lock().unwrap().len() + self.banned.lock().unwrap().len();
+        let changes = self.closed_topics.lock().len() + self.banned.lock().len();
         changes as u64 + self.changes.load(Ordering::Relaxed)
     }
 
     fn review(&self, client: &Arc<ClientInfo>, _: u64) -> Review {
-        let banned = self.banned.lock().unwrap();
+        let banned = self.banned.lock();
         if banned.iter().any(|id| id == client.client.as_str()) {
             Review::Revoked
         } else {
@@ -172,7 +173,6 @@ impl bifrust_mqtt::Acls for Provider {
     fn has_acl(&self, client: &ClientInfo) -> bool {
         self.unreadable
             .lock()
-            .unwrap()
             .iter()
             .any(|(id, _)| *id == client.client.as_str())
     }
@@ -181,7 +181,6 @@ impl bifrust_mqtt::Acls for Provider {
         !self
             .unreadable
             .lock()
-            .unwrap()
             .iter()
             .any(|it| *it == (client.client.as_str(), topic))
     }

@@ -1,10 +1,11 @@
 //! Lets a test decide when persistent sessions take a message.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, Then};
+use parking_lot::Mutex;
 
 /// Publishes that wait until a test completes them.
 pub(super) type Held = Arc<Mutex<VecDeque<Then<Result<(), PublishError>>>>>;
@@ -29,7 +30,7 @@ impl Deliverer for Refusing {
         match publication.message.topic.as_str() {
             "refused" => done(Err(PublishError::Refused)),
             "chained" if publication.chain.is_none() => done(Err(PublishError::Refused)),
-            "held" => self.held.lock().unwrap().push_back(done),
+            "held" => self.held.lock().push_back(done),
             _ if !self.admits() => done(Err(PublishError::Refused)),
             _ => self.inbox.deliver(publication, matched, picks, done),
         }

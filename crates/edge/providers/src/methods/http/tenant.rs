@@ -1,11 +1,12 @@
 //! The HTTP service of a tenant, behind a circuit breaker of its own.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bifrust_egress::{Cause, Endpoint, RequestError};
 use bifrust_plugin_api::AuthError;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Checked, format, results};
 use crate::methods::breaker::Breaker;
@@ -79,6 +80,6 @@ impl TenantServer {
     }
 
     fn breaker(&self) -> MutexGuard<'_, Breaker> {
-        self.breaker.lock().unwrap_or_else(PoisonError::into_inner)
+        self.breaker.lock()
     }
 }

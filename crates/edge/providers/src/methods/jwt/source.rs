@@ -1,11 +1,12 @@
 //! Keeps the keys of a JWT method up to date. If they cannot be read, the last ones stay in force.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 
 use bifrust_plugin_api::Counter;
 use bifrust_threads::Thread;
@@ -113,7 +114,7 @@ impl Source {
     }
 
     pub(super) fn start(&self) -> std::io::Result<()> {
-        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reader = self.reader.lock();
         if let Some(reader) = reader.take() {
             // Not joined, because a request for the keys cannot be interrupted.
             Thread::job("jwt-keys", move |_| reader.run())?.detach();

@@ -1,11 +1,12 @@
 //! The JWT method of a tenant. It has no thread, and fetches its keys only when a client needs them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_egress::Endpoint;
 use bifrust_plugin_api::AuthError;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::claims::Notices;
@@ -205,7 +206,7 @@ impl Fetched {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -7,12 +7,13 @@
 //! With `BIFRUST_KAFKA_ROUNDS=8`, Kafka has three nodes, and each of that many rounds also kills a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::{Broker, Connect, Packet, Publish, Received, localhost};
+use parking_lot::Mutex;
 
 use super::{Client, Kafka, System};
 use crate::connector::Connector;
@@ -78,9 +79,7 @@ fn receive(broker: &Broker) -> Arc<Mutex<Vec<u64>>> {
             receiver.poll(Instant::now() + 2 * crate::PATIENCE)
         {
             receiver.acknowledge(&publish);
-            all.lock()
-                .expect("no thread has panicked")
-                .push(number(&publish.payload));
+            all.lock().push(number(&publish.payload));
         }
     });
     received
@@ -137,12 +136,7 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
     let catch_up = || {
         let count = count.load(Relaxed);
         until("all messages so far have come back", || {
-            let seen: BTreeSet<_> = received
-                .lock()
-                .expect("no thread has panicked")
-                .iter()
-                .copied()
-                .collect();
+            let seen: BTreeSet<_> = received.lock().iter().copied().collect();
             seen.range(..count).count() as u64 == count
         });
     };
@@ -183,9 +177,7 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
         }
     }
 
-    until("messages come back", || {
-        received.lock().expect("no thread has panicked").len() > 50
-    });
+    until("messages come back", || received.lock().len() > 50);
     connectors[0].process.kill();
     connectors[0].process.revive();
     connectors[1].process.kill();
@@ -202,11 +194,7 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
         .map(|it| number(&it.value))
         .collect();
     let in_kafka = check("Kafka", &records, count);
-    let at_receiver = check(
-        "the receiver",
-        &received.lock().expect("no thread has panicked"),
-        count,
-    );
+    let at_receiver = check("the receiver", &received.lock(), count);
     println!(
         "{rounds} rounds: {count} messages, of which Kafka got {in_kafka} again and the receiver {at_receiver}"
     );

@@ -314,8 +314,8 @@ fn a_panic_in_apply_stops_that_range_and_is_reported() {
     let (tell, told) = channel();
     let config = Config {
         on_fatal: Arc::new({
-            let tell = std::sync::Mutex::new(tell);
-            move |message: &str| tell.lock().unwrap().send(message.to_owned()).unwrap()
+            let tell = parking_lot::Mutex::new(tell);
+            move |message: &str| tell.lock().send(message.to_owned()).unwrap()
         }),
         ..Config::default()
     };

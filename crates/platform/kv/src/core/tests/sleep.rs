@@ -78,7 +78,7 @@ fn a_read_of_a_range_that_slept_waits_for_a_quorum() {
     let (tell, read) = channel();
     let done = Box::new(move |outcome| tell.send(outcome).unwrap_or_default());
     let (core, disk, handles) = &mut cluster.nodes[leader];
-    handles.lock().unwrap()[&RANGE].read(b"a", done);
+    handles.lock()[&RANGE].read(b"a", done);
     core.handle_arrivals(RANGE);
     let work = core.turn(disk);
     assert_eq!(work.messages.len(), 2);

@@ -17,7 +17,7 @@ impl Cluster {
         let (tell, told) = channel();
         let done = Box::new(move |outcome| tell.send(outcome).unwrap_or_default());
         let (core, _, handles) = &mut self.nodes[node];
-        handles.lock().unwrap()[&range].read(key.as_bytes(), done);
+        handles.lock()[&range].read(key.as_bytes(), done);
         core.handle_arrivals(range);
         self.settle();
         told.try_recv().unwrap()
@@ -271,7 +271,7 @@ fn a_new_range_permits_reads_after_its_first_term_ended_with_an_open_question() 
 
     cluster.away = Some(leader);
     let (core, _, handles) = &mut cluster.nodes[leader];
-    handles.lock().unwrap()[&child].read(b"z", Box::new(|_| ()));
+    handles.lock()[&child].read(b"z", Box::new(|_| ()));
     core.handle_arrivals(child);
     cluster.settle();
     cluster.away = None;

@@ -6,10 +6,11 @@
 //! Time is counted in the samples of the fitness monitor, so a process that stood still has no paused thread.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_rpc::{Body, HeldCredit, Reply, Status};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::fitness::SAMPLE_EVERY;
 
@@ -118,7 +119,7 @@ impl PauseWatch {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -23,7 +23,7 @@ struct Wires(NodeId, Network);
 
 impl Links for Wires {
     fn send(&mut self, to: NodeId, message: Message) {
-        let to = self.1.lock().unwrap().get(&to).cloned();
+        let to = self.1.lock().get(&to).cloned();
         if let Some(to) = to {
             to.receive(self.0, Message::decode(message.encode()).unwrap());
         }
@@ -60,7 +60,7 @@ impl Node {
         };
         let wires = Wires(id, network.clone());
         let driver = Driver::start::<OpenError>(store.clone(), wires, core, open).unwrap();
-        network.lock().unwrap().insert(id, driver.clone());
+        network.lock().insert(id, driver.clone());
         Self {
             id,
             store,
@@ -85,7 +85,7 @@ impl Node {
     }
 
     fn stop(self) {
-        self.network.lock().unwrap().remove(&self.id);
+        self.network.lock().remove(&self.id);
         self.driver.stop();
         self.store.shutdown();
     }

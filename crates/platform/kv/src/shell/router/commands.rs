@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_rpc::{Body, CallError, Node, Outgoing, Priority, Rpc, Target};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use slab::Slab;
 
 use super::frames;
@@ -116,7 +117,7 @@ impl<R: Wire> Commands<R> {
     }
 
     fn mail(&self) -> MutexGuard<'_, Vec<Mail<R>>> {
-        self.mail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mail.lock()
     }
 
     fn put(self: &Arc<Self>, mail: Mail<R>) {
@@ -127,10 +128,8 @@ impl<R: Wire> Commands<R> {
     fn handle_mail(&self) {
         // A thread that holds the sender looks for mail again after it has released it.
         while !self.mail().is_empty() {
-            let mut state = match self.state.try_lock() {
-                Ok(state) => state,
-                Err(TryLockError::Poisoned(state)) => state.into_inner(),
-                Err(TryLockError::WouldBlock) => return,
+            let Some(mut state) = self.state.try_lock() else {
+                return;
             };
             gather_wakes(|| {
                 let answers = self.turn(&mut state);

@@ -4,13 +4,14 @@
 //! pauses, and one for all requests that wait for long.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_rpc::{Body, CallError, Outgoing, Pending, Priority, Rpc, Status, Target};
 use bifrust_threads::supervised;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::attempts::{Attempts, Step};
 use super::leaders::LeaderCache;
@@ -268,7 +269,7 @@ impl Requests {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

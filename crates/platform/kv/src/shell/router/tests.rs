@@ -5,7 +5,6 @@ mod pauses;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Bound;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bifrust_cluster::{ClusterId, ClusterKey};
@@ -14,6 +13,7 @@ use bifrust_model::{Incarnation, NodeRef};
 use bifrust_rpc::hello::{Identity, Versions};
 use bifrust_rpc::{Body, Limits, Logged, Outgoing, Setup, Target};
 use bifrust_storage::{Direction, FreeSpaceFloor, Keyspace, Read, StorageError, Store};
+use parking_lot::Mutex;
 
 use super::*;
 use crate::{
@@ -94,11 +94,11 @@ struct Known(Mutex<BTreeMap<NodeId, (NodeRef, SocketAddr)>>);
 
 impl Peers for Known {
     fn find(&self, node: NodeId) -> Option<(NodeRef, SocketAddr)> {
-        self.0.lock().unwrap().get(&node).copied()
+        self.0.lock().get(&node).copied()
     }
 
     fn all(&self) -> Vec<NodeId> {
-        self.0.lock().unwrap().keys().copied().collect()
+        self.0.lock().keys().copied().collect()
     }
 }
 
@@ -143,7 +143,7 @@ impl Member {
         });
         let rpc = rpc.unwrap();
         let address = rpc.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        known.0.lock().unwrap().insert(node.id, (node, address));
+        known.0.lock().insert(node.id, (node, address));
         let founders = [1, 2, 3].map(NodeId);
         let rows = Core::first_rows(RANGE, Notes::NAME, &founders);
         store.write_unsynced(rows).unwrap();

@@ -1,11 +1,12 @@
 //! Gives the ranges that this node leads to the backups of other nodes.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_storage::Read;
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 
 use super::{Answer, Inner, LocalRange, Server};
 use crate::backup::exports::{self, Exported, Exports, Wanted};
@@ -78,7 +79,7 @@ impl<C: Coprocessor> Inner<C> {
     }
 
     fn exports(&self) -> MutexGuard<'_, Exports> {
-        self.exports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.exports.lock()
     }
 }
 

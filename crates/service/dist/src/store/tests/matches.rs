@@ -1,10 +1,10 @@
 //! The receivers of a topic, and what the search for them costs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 
 use bifrust_kv::Bounds;
 use bifrust_kv::testing::within;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use bifrust_storage::Direction;
@@ -189,7 +189,7 @@ impl<'a> Watched<'a> {
 
     /// Number of seeks that would step over the row if it were deleted.
     fn looks_over(&self, key: &[u8]) -> usize {
-        let looks = self.looks.lock().unwrap();
+        let looks = self.looks.lock();
         let spans = looks.iter().filter(|look| {
             let (start, end) = look;
             let bounds = (
@@ -218,7 +218,7 @@ impl Read for Watched<'_> {
             start.map(Bytes::copy_from_slice),
             end.map(Bytes::copy_from_slice),
         );
-        self.looks.lock().unwrap().push(look);
+        self.looks.lock().push(look);
         self.rows.range(ks, start, end, direction)
     }
 
@@ -237,7 +237,7 @@ fn the_cost_does_not_grow_with_filters_that_do_not_match() {
     let (targets, gaps) = matching::targets(&watched, TENANT, "site/77/x/temp").unwrap();
     assert!(gaps.is_empty());
     assert_eq!(targets.live.len(), 1);
-    let reads = watched.looks.into_inner().unwrap().len();
+    let reads = watched.looks.into_inner().len();
     assert!(reads <= 4, "{reads} reads");
 }
 

@@ -122,8 +122,8 @@ fn an_ended_session_passes_on_what_its_groups_gave_it() {
         clean_start: true,
         ..bed.open("a")
     });
-    while changes.recv().unwrap() != 2 || bed.routes.passed.lock().unwrap().len() < 2 {}
-    let passed = bed.routes.passed.lock().unwrap().clone();
+    while changes.recv().unwrap() != 2 || bed.routes.passed.lock().len() < 2 {}
+    let passed = bed.routes.passed.lock().clone();
     // A QoS 2 message may already have been sent, so it is not passed on (MQTT-4.8.2-5). Messages
     // for the session's plain subscriptions end with it.
     let expected = ["1", "3"].map(|text| ("a".into(), "$share/g/t".into(), text.into()));

@@ -20,9 +20,9 @@ fn subscriptions_have_routes_before_the_answer_and_lose_them_first() {
 fn a_subscription_without_a_route_is_not_there() {
     let bed = Bed::new();
     let (session, _) = bed.attach(bed.open("a"));
-    *bed.routes.refuses.lock().unwrap() = Some(RouteError::Unread);
+    *bed.routes.refuses.lock() = Some(RouteError::Unread);
     assert_eq!(bed.subscribe(&session, "t"), [Subscribed::Failed]);
-    *bed.routes.refuses.lock().unwrap() = None;
+    *bed.routes.refuses.lock() = None;
     assert_eq!(bed.subscribe(&session, "t"), [Subscribed::New]);
 }
 
@@ -31,7 +31,7 @@ fn a_route_that_has_to_wait_keeps_the_time_of_its_change() {
     let bed = Bed::new();
     let (session, _) = bed.attach(bed.open("a"));
     let busy = RouteError::Refused(bifrust_kv::ExecuteError::Busy);
-    *bed.routes.refuses.lock().unwrap() = Some(busy);
+    *bed.routes.refuses.lock() = Some(busy);
     let subscription = Subscription {
         filter: TopicFilter::new("t".into()).unwrap(),
         options: Default::default(),
@@ -40,15 +40,15 @@ fn a_route_that_has_to_wait_keeps_the_time_of_its_change() {
     let done = Box::new(move |result| tell.send(result).unwrap());
     (bed.inbox).subscribe(&session, vec![subscription], 10, done);
     let began = std::time::Instant::now();
-    while bed.routes.added_as_of.lock().unwrap().len() < 3 {
+    while bed.routes.added_as_of.lock().len() < 3 {
         assert!(began.elapsed().as_secs() < 60, "the call is not repeated");
         std::thread::sleep(Duration::from_millis(5));
     }
     assert!(told.try_recv().is_err(), "it waits for its route");
-    *bed.routes.refuses.lock().unwrap() = None;
+    *bed.routes.refuses.lock() = None;
     let answer = told.recv_timeout(Duration::from_secs(60)).unwrap();
     assert_eq!(answer, Ok(vec![Subscribed::New]));
-    let calls = bed.routes.added_as_of.lock().unwrap();
+    let calls = bed.routes.added_as_of.lock();
     assert!(calls.len() >= 3);
     assert!(calls.iter().all(|as_of| *as_of == calls[0]));
 }
@@ -61,7 +61,7 @@ fn a_repair_has_the_time_of_the_change_that_it_repeats() {
     let end = RouteEnd::of(&session.key(), opened.incarnation);
     let route_repair = &bed.inbox.inner.route_repair;
     assert!(wait(|done| route_repair.repair(end, done)));
-    let calls = bed.routes.added_as_of.lock().unwrap();
+    let calls = bed.routes.added_as_of.lock();
     assert_eq!(calls.len(), 2);
     assert_eq!(calls[0], calls[1], "a change on another node is later");
 }
@@ -120,7 +120,7 @@ fn after_a_crash_at_any_point_a_change_is_there_or_not_and_stays_so() {
                 if matches!(doubt, Doubt::Unsubscribe) {
                     wait(|done| bed.begin_subscribe(&session, &FILTERS, done)).unwrap();
                 }
-                *bed.routes.dies_after.lock().unwrap() = Some((changes, makes_last));
+                *bed.routes.dies_after.lock() = Some((changes, makes_last));
                 let (tell, told) = mpsc::channel::<()>();
                 match doubt {
                     Doubt::Subscribe => {
@@ -135,7 +135,7 @@ fn after_a_crash_at_any_point_a_change_is_there_or_not_and_stays_so() {
                 }
                 // The process dies with the last change, so the client gets no answer.
                 assert!(told.recv().is_err());
-                *bed.routes.dies_after.lock().unwrap() = None;
+                *bed.routes.dies_after.lock() = None;
                 let case = format!("{doubt:?}, {changes}, {makes_last}");
 
                 let bed = bed.restart();
@@ -171,7 +171,7 @@ fn an_unconfirmed_change_is_settled_before_start_returns() {
     let bed = Bed::new();
     let (session, _) = bed.attach(bed.open("a"));
     bed.subscribe(&session, "t");
-    *bed.routes.refuses.lock().unwrap() = Some(RouteError::Unread);
+    *bed.routes.refuses.lock() = Some(RouteError::Unread);
     let ended = wait(|done| bed.inbox.unsubscribe(&session, filters(&["t"]), done));
     assert_eq!(ended, Err(InboxError::Refused));
     assert_eq!(
@@ -179,7 +179,7 @@ fn an_unconfirmed_change_is_settled_before_start_returns() {
         1,
         "its route could not be removed"
     );
-    *bed.routes.refuses.lock().unwrap() = None;
+    *bed.routes.refuses.lock() = None;
     let bed = bed.restart();
     assert!(bed.routes.stand().is_empty());
 }
@@ -190,10 +190,10 @@ fn what_could_not_be_settled_is_tried_again() {
     let (session, _) = bed.attach(bed.open("a"));
     bed.subscribe(&session, "t");
     let changes = bed.routes.listen();
-    *bed.routes.refuses.lock().unwrap() = Some(RouteError::Unread);
+    *bed.routes.refuses.lock() = Some(RouteError::Unread);
     let ended = wait(|done| bed.inbox.unsubscribe(&session, filters(&["t"]), done));
     assert_eq!(ended, Err(InboxError::Refused));
-    *bed.routes.refuses.lock().unwrap() = None;
+    *bed.routes.refuses.lock() = None;
     assert_eq!(changes.recv().unwrap(), 0);
     assert_eq!(bed.subscribe(&session, "t"), [Subscribed::New]);
     assert_eq!(bed.routes.stand().len(), 1);
@@ -203,16 +203,16 @@ fn what_could_not_be_settled_is_tried_again() {
 fn a_start_that_cannot_settle_everything_goes_on_and_tries_later() {
     let bed = Bed::new();
     let (session, _) = bed.attach(bed.open("a"));
-    *bed.routes.dies_after.lock().unwrap() = Some((1, false));
+    *bed.routes.dies_after.lock() = Some((1, false));
     let (tell, told) = mpsc::channel::<()>();
     bed.begin_subscribe(&session, &["t"], Box::new(move |_| drop(tell)));
     assert!(told.recv().is_err());
-    *bed.routes.dies_after.lock().unwrap() = None;
-    *bed.routes.refuses.lock().unwrap() = Some(RouteError::Unread);
+    *bed.routes.dies_after.lock() = None;
+    *bed.routes.refuses.lock() = Some(RouteError::Unread);
     let changes = bed.routes.listen();
     let bed = bed.restart();
     assert!(bed.routes.stand().is_empty());
-    *bed.routes.refuses.lock().unwrap() = None;
+    *bed.routes.refuses.lock() = None;
     assert_eq!(changes.recv().unwrap(), 1);
 }
 
@@ -273,7 +273,7 @@ fn a_repeated_subscribe_stores_its_route_again_only_if_that_is_missing_or_unconf
     bed.subscribe(&session, "t");
     let calls_after_repeating = || {
         assert_eq!(bed.subscribe(&session, "t"), [Subscribed::Replaced]);
-        bed.routes.added_as_of.lock().unwrap().len()
+        bed.routes.added_as_of.lock().len()
     };
     assert_eq!(calls_after_repeating(), 1);
     bed.routes.stand().clear();
@@ -281,7 +281,7 @@ fn a_repeated_subscribe_stores_its_route_again_only_if_that_is_missing_or_unconf
     assert_eq!(calls_after_repeating(), 2);
 
     // The failed change leaves the routes unconfirmed, and no repair succeeds.
-    *bed.routes.refuses.lock().unwrap() = Some(RouteError::Unread);
+    *bed.routes.refuses.lock() = Some(RouteError::Unread);
     assert_eq!(bed.subscribe(&session, "u"), [Subscribed::Failed]);
     assert_eq!(bed.subscribe(&session, "t"), [Subscribed::Failed]);
 }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{PoisonError, RwLock};
 
 use bifrust_kv::Then;
+use parking_lot::RwLock;
 
 use super::Groups;
 use crate::PartitionKey;
@@ -33,12 +33,12 @@ impl FullGroups {
         if !self.has_any.load(Ordering::Acquire) {
             return None;
         }
-        let full = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let full = self.keys.read();
         keys.find(|key| full.contains(key))
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeSet<PartitionKey>) -> bool) -> bool {
-        let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.keys.write();
         let has_changed = change(&mut keys);
         self.has_any.store(!keys.is_empty(), Ordering::Release);
         has_changed

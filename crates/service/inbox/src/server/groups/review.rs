@@ -5,11 +5,12 @@
 //! clean sessions. It is deleted when these members have emptied it, or are gone too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bifrust_dist::MemberId;
 use bifrust_kv::Then;
 use bifrust_model::Hlc;
+use parking_lot::Mutex;
 
 use super::Groups;
 use super::expiry::Expiries;
@@ -167,10 +168,7 @@ impl Review {
                 let expiries = expiries.clone();
                 let revise = move |found, session: Option<MemberSession>| {
                     if let Some(session) = session {
-                        expiries
-                            .lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                            .push(session.expiry);
+                        expiries.lock().push(session.expiry);
                     }
                     correction(row, found, since_ms)
                 };
@@ -187,8 +185,7 @@ impl Review {
             if !self.declared.declaration.is_automatic {
                 return self.finish(true);
             }
-            let sessions =
-                std::mem::take(&mut *all_expiries.lock().unwrap_or_else(PoisonError::into_inner));
+            let sessions = std::mem::take(&mut *all_expiries.lock());
             let has_messages = size.messages() > 0;
             self.groups.hub.note_expiries(
                 &self.key,

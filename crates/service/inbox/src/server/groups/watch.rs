@@ -2,11 +2,12 @@
 //! ended.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bifrust_kv::{Then, Wire as _};
 use bifrust_model::{SessionKey, TenantNumber};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Groups;
 use super::expiry::{Expiries, ExpiryWatch};
@@ -51,7 +52,7 @@ struct Watch {
 
 impl Watched {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, Watch>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

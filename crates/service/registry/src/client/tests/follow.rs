@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::*;
@@ -262,7 +262,7 @@ proptest! {
         let items = Arc::new(Items::default());
         let watched = Arc::new(Mutex::new(BTreeMap::new()));
         let told = watched.clone();
-        items.watch(Box::new(move |_, users| told.lock().unwrap().extend(users.flatten())));
+        items.watch(Box::new(move |_, users| told.lock().extend(users.flatten())));
         let follower = || Follower::new(registry.range.clone(), tenants.clone(), items.clone());
         let mut away = follower();
         set(&registry, Target::tenant(&name("c")), Some(Item::Tenant(TenantState::default()))).unwrap();
@@ -287,7 +287,7 @@ proptest! {
         prop_assert_eq!(numbers(tenants.deleted()), numbers(registry.unfinished_deletions()));
         for (tenant, who) in [("a", "u"), ("a", "v"), ("b", "u"), ("b", "v")] {
             let target = Target::user(&name(tenant), who);
-            let told = watched.lock().unwrap().get(&target).cloned().flatten();
+            let told = watched.lock().get(&target).cloned().flatten();
             prop_assert_eq!(told, registry.get(&target));
         }
         node.stop();

@@ -25,11 +25,11 @@ impl Surroundings for Node {
 
     fn ask_leader(&self, _: &SessionKey, question: Bytes, _: Then<Option<Bytes>>) {
         let question = Question::decode(question).unwrap();
-        self.asked.lock().unwrap().push(question);
+        self.asked.lock().push(question);
     }
 
     fn kick(&self, _: &SessionKey, connection: ConnectionRef) {
-        self.kicked.lock().unwrap().push(connection);
+        self.kicked.lock().push(connection);
     }
 }
 
@@ -63,9 +63,9 @@ fn with_claim() -> (Claims, Arc<Node>, SessionKey) {
 fn closed_by_kick(node: u128) -> Vec<ConnectionRef> {
     let (claims, surroundings, key) = with_claim();
     claims.kick_here(&key, connection(node));
-    let asked = surroundings.asked.lock().unwrap();
+    let asked = surroundings.asked.lock();
     let is_release = |question: &&Question| matches!(question, Question::Release { connection: given_up, .. } if *given_up == connection(node));
-    let kicked = surroundings.kicked.lock().unwrap().clone();
+    let kicked = surroundings.kicked.lock().clone();
     assert_eq!(asked.iter().filter(is_release).count(), 1 - kicked.len());
     kicked
 }
@@ -85,7 +85,7 @@ fn a_kick_closes_no_connection_in_the_same_slot_of_another_node() {
 fn a_check_releases_only_sessions_of_connections_that_have_ended() {
     let (claims, surroundings, key) = with_claim();
     assert!(claims.check_here(&key, connection(1)));
-    assert_eq!(surroundings.asked.lock().unwrap().len(), 1, "the claim");
+    assert_eq!(surroundings.asked.lock().len(), 1, "the claim");
     let ended = ConnectionRef {
         generation: 2,
         ..connection(1)
@@ -95,8 +95,8 @@ fn a_check_releases_only_sessions_of_connections_that_have_ended() {
         connection: ended,
     };
     claims.handle_check(release.encode()).unwrap();
-    assert_eq!(surroundings.asked.lock().unwrap()[1..], [release]);
-    assert!(surroundings.kicked.lock().unwrap().is_empty());
+    assert_eq!(surroundings.asked.lock()[1..], [release]);
+    assert!(surroundings.kicked.lock().is_empty());
 }
 
 #[test]
@@ -117,11 +117,11 @@ struct Cluster {
 
 impl Cluster {
     fn pass(&self, ms: u64) {
-        *self.now.lock().unwrap() += Duration::from_millis(ms);
+        *self.now.lock() += Duration::from_millis(ms);
     }
 
     fn travel(&self) {
-        let mut delays = self.delays.lock().unwrap();
+        let mut delays = self.delays.lock();
         self.pass(if delays.is_empty() {
             2
         } else {
@@ -132,7 +132,7 @@ impl Cluster {
 
 impl Surroundings for Cluster {
     fn now(&self) -> Instant {
-        *self.now.lock().unwrap()
+        *self.now.lock()
     }
 
     fn after(&self, _: Duration, then: Box<dyn FnOnce() + Send>) {
@@ -190,7 +190,7 @@ fn gets_session(later_ms: i64, clock_ms: i64, delays: &[u64], has_rival_left: bo
         cluster.dict.release_here(&key, connection(1));
     }
     cluster.pass(3_000 - 4);
-    *cluster.delays.lock().unwrap() = delays.to_vec();
+    *cluster.delays.lock() = delays.to_vec();
     let read_ms = READ_MS.strict_add_signed(later_ms + clock_ms);
     claim(2, read_ms, (3_000 - later_ms).cast_unsigned())
 }

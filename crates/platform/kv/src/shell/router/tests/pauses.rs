@@ -20,7 +20,7 @@ struct Neighbours(NodeRef, Arc<Mutex<BTreeMap<NodeId, Cluster>>>);
 
 impl LinkSender for Neighbours {
     fn send(&self, to: &Host, message: Bytes) {
-        if let Some(cluster) = self.1.lock().unwrap().get(&to.node.id) {
+        if let Some(cluster) = self.1.lock().get(&to.node.id) {
             cluster.link_message(self.0, message);
         }
     }
@@ -67,7 +67,7 @@ async fn start_monitors(members: &[Member], known: &Known) -> Vec<watch::Receive
             neighbours.clone(),
             neighbours,
         );
-        clusters.lock().unwrap().insert(node.id, cluster.clone());
+        clusters.lock().insert(node.id, cluster.clone());
         let others = OtherNodes {
             node,
             cluster,
@@ -92,7 +92,7 @@ async fn start_monitors(members: &[Member], known: &Known) -> Vec<watch::Receive
         findings.push(monitor.observed());
         tokio::spawn(monitor.run());
     }
-    let cluster = clusters.lock().unwrap()[&members[0].id].clone();
+    let cluster = clusters.lock()[&members[0].id].clone();
     let mut topology = cluster.landscape().watch_topology();
     drop(
         in_time(
