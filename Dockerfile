@@ -1,6 +1,6 @@
 # Builds the image from a clone. It needs only Git and Docker, also on macOS and Windows:
-#     docker build -t bifrust:0.4.0 .
-#     docker run -d -p 1883:1883 -v bifrust:/var/lib/bifrust -e BIFRUST_FIRST_USER=alice -e BIFRUST_FIRST_PASSWORD=s3cret bifrust:0.4.0
+#     docker build -t bifrust:0.5.0 .
+#     docker run -d -p 1883:1883 -v bifrust:/var/lib/bifrust -e BIFRUST_FIRST_USER=alice -e BIFRUST_FIRST_PASSWORD=s3cret bifrust:0.5.0
 # The build takes up to 40 CPU-minutes. The files in deploy/compose use the image under this name.
 #
 # The build reads the commit from the folder .git, so a linked worktree or a download of the source does not work.

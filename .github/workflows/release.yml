@@ -1,4 +1,4 @@
-# A tag such as v0.4.0 gives a draft of a release, with an archive, a Debian package, an image and an SBOM for
+# A tag such as v0.5.0 gives a draft of a release, with an archive, a Debian package, an image and an SBOM for
 # each architecture. A maintainer publishes the draft.
 name: Release
 

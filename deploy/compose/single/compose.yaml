@@ -6,7 +6,7 @@ name: bifrust
 
 services:
   bifrust:
-    image: ${BIFRUST_IMAGE:-bifrust:0.4.0}
+    image: ${BIFRUST_IMAGE:-bifrust:0.5.0}
     build: ../../..
     restart: unless-stopped
     environment:

@@ -20,6 +20,8 @@ const FOLDER_FORMATS: &[FolderFormat] = &[
     FolderFormat::replicated(4, Some(5)),
     FolderFormat::replicated(5, Some(6)),
     FolderFormat::single(6, Some(6)),
+    FolderFormat::replicated(7, Some(7)),
+    FolderFormat::single(8, Some(7)),
 ];
 
 impl FolderFormat {

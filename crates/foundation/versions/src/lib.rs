@@ -12,7 +12,7 @@ mod formats;
 pub use formats::{FolderFormat, backup_format, of_backup_format};
 
 /// The cluster version that this program announces.
-pub const CURRENT: u16 = 6;
+pub const CURRENT: u16 = 7;
 
 /// The cluster version of the previous release, whose nodes can run in one cluster with this program.
 pub const PREVIOUS: u16 = CURRENT - 1;
@@ -87,5 +87,9 @@ features! {
         USER_SECRETS: "Users with a generated secret or a previous password.",
         CLIENT_BINDING: "Client ids can be bound to user names, a user's connections can be limited, and users without rules can be denied everything.",
         REBALANCE: "A node passes some of its clients on to other nodes.",
+    }
+    // Release 0.5.0
+    7 => {
+        OWN_MERGES: "The storage engine merges no tables by itself: the node decides when they are merged.",
     }
 }
