@@ -19,25 +19,26 @@ use bytes::Bytes;
 use fjall::{
     AbstractTree as _, CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable,
     SeqNo,
-    compaction::Leveled,
     config::{BlockSizePolicy, CompressionPolicy, PartitioningPolicy},
 };
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    Direction, Engine, FjallConfig, Keyspace, Op, OpenError, Read, Rows, StorageError, SyncMode,
-    WriteBatch, damage,
+    Compactor, Direction, Engine, FjallConfig, Keyspace, Op, OpenError, Read, Rows, StorageError,
+    SyncMode, WriteBatch, damage,
     engine::{check_limits, clamp_bounds, is_possible_key},
     folder::{remove_if_present, sync_folder},
 };
 
 mod checksums;
+mod compactions;
 mod detached;
 mod garbage;
 mod journal;
 mod mark;
 mod memtables;
 mod numbered;
+mod overlaps;
 mod reclaim;
 mod retired;
 mod salvage;
@@ -55,6 +56,7 @@ pub(crate) mod damage_tests;
 
 use checksums::Suspicion;
 pub(crate) use checksums::request_check;
+use compactions::{Compactions, Turns};
 use detached::Pins;
 use journal::JournalSync;
 use mark::MarkFile;
@@ -92,13 +94,28 @@ pub fn open_fjall(
     keyspaces: &[Keyspace],
     config: FjallConfig,
 ) -> Result<impl Engine + use<>, OpenError> {
-    if !path
-        .try_exists()
-        .map_err(|error| OpenError::from_io(path, error))?
-    {
-        create(path, keyspaces, &config)?;
+    open_or_create(path, keyspaces, &config)
+}
+
+fn open_or_create(
+    path: &Path,
+    keyspaces: &[Keyspace],
+    config: &FjallConfig,
+) -> Result<Disk, OpenError> {
+    let exists = path.try_exists();
+    if exists.map_err(|error| OpenError::from_io(path, error))? {
+        return Disk::open(path, keyspaces, config);
     }
-    Disk::open(path, keyspaces, &config)
+    create(path, keyspaces, config)?;
+    // A new folder learns its format only later, and must not need a restart for safe compactions. The engine reads its
+    // options only while it opens, so the folder gets those of `config` back at once, for the next program that opens it.
+    let for_this_run = FjallConfig {
+        compactor: Compactor::Node,
+        ..config.clone()
+    };
+    let opened = Disk::open(path, keyspaces, &for_this_run);
+    stored_options::update(path, config.compactor).map_err(|error| open_error(path, error))?;
+    opened
 }
 
 fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(), OpenError> {
@@ -116,8 +133,11 @@ fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(
 
 struct Disk {
     /// The first two fields, so that their threads release the engine before the engine is closed.
+    _compactions: Compactions,
+    trickle: Arc<Trickle>,
+    turns: Arc<Turns>,
+    compactor: Compactor,
     stalls: Stalls,
-    trickle: Trickle,
     /// Each open read holds a clone until it is detached, so that the reference count shows whether there are any.
     tables: Arc<Tables>,
     snapshots: Snapshots,
@@ -144,15 +164,19 @@ struct Tables {
 /// An opened keyspace.
 struct Table {
     keyspace: Keyspace,
+    /// The position among all keyspaces.
+    index: usize,
     rows: fjall::Keyspace,
     /// Counts tombstones, in keyspaces that are scanned.
     tombstones: Option<Tombstones>,
     /// Held while a memtable is sealed.
     seals: Mutex<Seals>,
-    /// Held during a major compaction that may take long, and during a compaction of [`Stalls`].
-    compacting: Arc<Mutex<()>>,
-    /// Whether two levels may be merged as a whole, which writes tables of 64 MB. The engine could never compact such
-    /// tables in a keyspace of small ones, and the long keys of a scanned keyspace would need too much memory.
+    /// Is told of each flush.
+    turns: Arc<Turns>,
+    /// Bytes of room that the last repair of overlapping tables lacked.
+    repair_bytes: AtomicU64,
+    /// Whether two levels may be merged as a whole, which writes tables of 64 MB. The leveled strategy could never compact
+    /// such tables in a keyspace of small ones, and the long keys of a scanned keyspace would need too much memory.
     may_merge_levels: bool,
     /// Bytes of all memtables that were sealed since the start.
     sealed_bytes: AtomicU64,
@@ -219,33 +243,45 @@ impl Disk {
         let names = path.join("keyspaces");
         sync_folder(&names).map_err(|error| OpenError::from_io(names, error))?;
         let retired = Retired::default();
-        let tables = opened.into_iter().map(|(keyspace, rows)| {
-            let is_counted = config.scanned.contains(&keyspace);
-            let tombstones = is_counted.then(|| Tombstones::count_existing(&rows));
-            Table {
-                keyspace,
-                seals: Mutex::new(Seals::at_start(&rows)),
-                rows,
-                tombstones,
-                compacting: Arc::default(),
-                may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
-                sealed_bytes: AtomicU64::new(0),
-                retired: retired.clone(),
-                pins: Pins::default(),
-                keeps_journals: AtomicBool::new(false),
-                table_bytes: table_bytes(keyspace, config),
-                found_tidy: Mutex::default(),
-            }
+        let turns = Arc::new(Turns::new(opened.len()));
+        let tables = opened
+            .into_iter()
+            .enumerate()
+            .map(|(index, (keyspace, rows))| {
+                let is_counted = config.scanned.contains(&keyspace);
+                let tombstones = is_counted.then(|| Tombstones::count_existing(&rows));
+                Table {
+                    keyspace,
+                    index,
+                    seals: Mutex::new(Seals::at_start(&rows)),
+                    rows,
+                    tombstones,
+                    turns: turns.clone(),
+                    repair_bytes: AtomicU64::new(0),
+                    may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
+                    sealed_bytes: AtomicU64::new(0),
+                    retired: retired.clone(),
+                    pins: Pins::default(),
+                    keeps_journals: AtomicBool::new(false),
+                    table_bytes: table_bytes(keyspace, config),
+                    found_tidy: Mutex::default(),
+                }
+            });
+        let tables = Arc::new(Tables {
+            all: tables.collect(),
+            suspicion: Arc::new(Suspicion::new(path)),
         });
-        let tables: Vec<_> = tables.collect();
-        let written = tables.iter().map(|table| table.rows.clone()).collect();
+        let written = tables.all.iter().map(|table| table.rows.clone()).collect();
+        let trickle = Trickle::start(path, db.clone(), written, mark, retired);
+        let trickle = Arc::new(trickle.map_err(io_error)?);
+        let compactions = Compactions::start(&db, &tables, &turns, &trickle, config);
         Ok(Self {
+            _compactions: compactions.map_err(io_error)?,
+            trickle,
+            turns,
+            compactor: config.compactor,
             stalls: Stalls::default(),
-            trickle: Trickle::start(path, db.clone(), written, mark, retired).map_err(io_error)?,
-            tables: Arc::new(Tables {
-                all: tables,
-                suspicion: Arc::new(Suspicion::new(path)),
-            }),
+            tables,
             snapshots: Snapshots::new(db.clone()),
             db,
             path: path.to_owned(),
@@ -259,9 +295,8 @@ impl Disk {
         })
     }
 
-    /// The sequence number below which the engine knows that no read needs old versions.
     fn watermark(&self) -> SeqNo {
-        self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+        snapshots::watermark(&self.db)
     }
 
     /// Hands the buffer of the journal to the operating system.
@@ -299,7 +334,7 @@ fn try_open_database(
     keyspaces: &[Keyspace],
     config: &FjallConfig,
 ) -> fjall::Result<(Database, OpenedTables)> {
-    stored_options::update(path)?;
+    stored_options::update(path, config.compactor)?;
     let db = Database::builder(path)
         .cache_size(config.cache_bytes)
         // The buffer of the journal is written in `sync`, not after each batch.
@@ -311,8 +346,9 @@ fn try_open_database(
         let mut options = KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
             .max_memtable_size(sealing::UNLIMITED)
-            .compaction_strategy(Arc::new(
-                Leveled::default().with_table_target_size(table_bytes(*ks, config)),
+            .compaction_strategy(stored_options::strategy(
+                table_bytes(*ks, config),
+                config.compactor,
             ))
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
         // While the engine writes a table, its index keeps a key of each block, and thereby the
@@ -517,7 +553,9 @@ impl Engine for Disk {
     fn reclaim(&self, room: u64) -> Result<(), StorageError> {
         self.journal.close_removed();
         self.trickle.free_at_once();
-        reclaim::reclaim(self, room, Policy::NearlyFull, &[])
+        self.turns.set_short_of_room(true);
+        overlaps::repair(self, room)
+            .and_then(|()| reclaim::reclaim(self, room, Policy::NearlyFull, &[]))
             .inspect_err(|_| self.tables.suspicion.raise())
     }
 
@@ -527,19 +565,26 @@ impl Engine for Disk {
     }
 
     fn needs_tidying(&self, now: Instant) -> bool {
-        self.reclaiming.is_due(self, now) || tombstones::is_due(self, now)
+        self.turns.set_short_of_room(false);
+        self.reclaiming.is_due(self, now) || tombstones::is_due(self, now) || overlaps::is_due(self)
     }
 
     fn tidy(&self, room: u64, now: Instant) -> Result<(), StorageError> {
         let tidy = || {
+            overlaps::repair(self, room)?;
             if tombstones::is_due(self, now) {
                 (self.trickle).while_compacting(|| tombstones::clear(self, room, now))?;
                 reclaim::drop_old_tables(self)?;
             }
-            // The other half is for new rows and the engine's own compactions.
+            // The other half is for new rows and leveled compactions.
             self.reclaiming.run(self, room / 2, now)
         };
         tidy().inspect_err(|_| self.tables.suspicion.raise())
+    }
+
+    fn missing_repair_bytes(&self) -> u64 {
+        let missing = self.tables.all.iter().map(|it| &it.repair_bytes);
+        (missing.map(|it| it.load(Ordering::Relaxed)).max()).unwrap_or_default()
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -120,6 +120,11 @@ pub trait Engine: Read {
         Ok(())
     }
 
+    /// See [`Store::missing_repair_bytes`](crate::Store::missing_repair_bytes). Never waits for the disk.
+    fn missing_repair_bytes(&self) -> u64 {
+        0
+    }
+
     /// Approximate disk usage in bytes; 0 for an engine in memory.
     fn disk_bytes(&self) -> u64;
 }

@@ -18,8 +18,8 @@ use bifrust_versions::FolderFormat;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
-    StorageError, WriteBatch, damage,
+    Compactor, Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError,
+    Read, StorageError, WriteBatch, damage,
     folder::FolderLock,
     restoring,
     space::{self, SpaceProbe},
@@ -119,7 +119,7 @@ impl Store {
         let Config {
             data_dir,
             cluster,
-            engine,
+            mut engine,
             unsynced_bytes_max,
             sync_gap,
             free_space_floor,
@@ -136,6 +136,7 @@ impl Store {
             damage::announce_start(&data_dir).map_err(|it| OpenError::from_io(&engine_path, it))?;
         }
         let mut manifest = Manifest::advance(&data_dir, has_data, cluster)?;
+        engine.compactor = Compactor::for_format(manifest.format());
         let (engine, has_accepted_loss) =
             damage::open_engine(&data_dir, &mut manifest, keyspaces, &engine, on_damage)?;
         let inner = Inner {
@@ -329,6 +330,11 @@ impl Store {
     /// Free bytes of the disk above the floor at which writes stop; `u64::MAX` if unknown. Never waits for the disk.
     pub fn spare_bytes(&self) -> u64 {
         self.owner.inner.spare_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of free space that the disk lacks for the repair of overlapping tables; 0 if no repair waits.
+    pub fn missing_repair_bytes(&self) -> u64 {
+        self.owner.inner.engine.missing_repair_bytes()
     }
 
     /// Syncs all writes, calls their callbacks and ends the writer thread. Later writes are

@@ -159,6 +159,7 @@ impl Noticer {
             failed_reloads: failed_reloads.take(notices::FILES_MAX).collect(),
             busy_logins: self.busy.update(at, busy.unwrap_or(0)),
             slow_logins: self.slow.update(at, logins::slow(&watch.meters)),
+            missing_repair_bytes: watch.store.missing_repair_bytes(),
             last_backup: finished.map(|since| since.as_secs()),
             backup_overdue_seconds: watch.backup_overdue_seconds,
         };

@@ -1,5 +1,5 @@
 //! What only one node can notice, although devices or operators suffer from it: expired or unusable certificates, logins that wait or
-//! are refused, and the time of the last backup.
+//! are refused, a repair that waits for disk space, and the time of the last backup.
 //!
 //! Each node publishes its notices in the landscape, so the health asks no node. Nodes of version 0.3.0 pass that row on
 //! without reading it, and publish none.
@@ -46,6 +46,8 @@ pub(crate) struct Notices {
     pub(crate) busy_logins: u64,
     /// Number of slow logins within that time.
     pub(crate) slow_logins: u64,
+    /// Bytes of free space that the node lacks to repair overlapping tables.
+    pub(crate) missing_repair_bytes: u64,
     /// The end of the last backup that the node knows of, in seconds since 1970.
     pub(crate) last_backup: Option<u64>,
     /// `storage.backup_overdue_seconds`, if the node's config has that key.

@@ -1,6 +1,6 @@
 //! Gives the disk space of deleted and replaced rows back.
 //!
-//! By itself, the engine frees space only while new rows arrive. It removes a journal when all
+//! Without this module, space is freed only while new rows arrive. The engine removes a journal when all
 //! keyspaces have flushed its rows, and a keyspace with few writes never flushes. Deleted rows leave
 //! the tables when a compaction merges them with their tombstones, which are too small to cause one.
 //! And replaced tables stay until the next flush.
@@ -21,7 +21,10 @@ use fjall::{AbstractTree as _, SeqNo};
 use lsm_tree::Guard as _;
 
 pub(super) use self::{policy::Policy, schedule::Schedule};
-use super::{Disk, Table, engine_error, garbage::Garbage, journal::NEW_JOURNAL_BYTES};
+use super::{
+    Disk, Table, engine_error, garbage::Garbage, journal::NEW_JOURNAL_BYTES, overlaps,
+    snapshots::update_watermark,
+};
 use crate::{KEY_BYTES_MAX, StorageError};
 
 /// Upper estimate of the bytes that a row needs in a table beside its key and value.
@@ -33,9 +36,6 @@ const TABLE_BYTES: u64 = 64 * 1024;
 /// Upper estimate of the bytes for [`Table::write_marker`]: the journal has its key, and so have the
 /// data, both levels of the index, the index of the filter and the bounds of a table.
 const MARKER_BYTES: u64 = 7 * KEY_BYTES_MAX as u64;
-
-/// Closed snapshots after which the engine checks which old versions are still readable.
-const SNAPSHOTS_PER_CHECK: usize = 10_000;
 
 /// The estimate of the garbage is wrong by less than this fraction of a keyspace, with rare exceptions. For these, a
 /// healthy disk has as much space again.
@@ -58,19 +58,12 @@ fn has_work(disk: &Disk, policy: Policy, flush_gaps: &[Duration]) -> bool {
     let has_old_tables = |table: &Table| table.rows.tree.version_free_list_len() > 0;
     let may_shrink = |(table, gap): (&Table, &Duration)| {
         has_old_tables(table)
-            || has_overlapping_tables(table)
+            || overlaps::first_level(&table.rows).is_some()
             || may_have_garbage(table, policy, *gap)
     };
     // If the size of the journals is unknown, the pass reports the error.
     disk.tables.all.iter().zip(flush_gaps).any(may_shrink)
         || are_journals_due(disk, policy).unwrap_or(true)
-}
-
-/// Whether two simultaneous compactions have left two runs of tables in a level other than 0. The engine's later
-/// compactions ignore the second run, so they could drop a tombstone and keep its row.
-fn has_overlapping_tables(table: &Table) -> bool {
-    let version = table.rows.tree.current_version();
-    (version.iter_levels().skip(1)).any(|level| level.run_count() > 1)
 }
 
 /// Runs one pass, with at most `room` bytes of temporary files. `flush_gaps` has the time between two flushes of each
@@ -84,7 +77,7 @@ pub(super) fn reclaim(
     // Reads that start later see all tombstones that exist now.
     let visible = disk.snapshots.open().seqno();
     let is_read = has_reads(disk);
-    check_snapshots(disk);
+    update_watermark(&disk.db);
     drop_old_tables(disk)?;
     let mut pass = Pass {
         disk,
@@ -99,13 +92,7 @@ pub(super) fn reclaim(
         .copied()
         .chain(iter::repeat(Duration::MAX));
     for (table, flush_gap) in disk.tables.all.iter().zip(flush_gaps) {
-        if has_overlapping_tables(table) && pass.take_room(table.rows.disk_space()) {
-            tracing::info!(
-                keyspace = table.keyspace.0,
-                "compacting a keyspace because the tables of one level overlap"
-            );
-            (disk.trickle).while_compacting(|| major_compact(disk, table))?;
-        } else if may_have_garbage(table, policy, flush_gap) {
+        if may_have_garbage(table, policy, flush_gap) {
             pass.compact(table, flush_gap)?;
         }
     }
@@ -191,7 +178,7 @@ impl Pass<'_> {
         } else {
             return Ok(());
         };
-        (self.disk.trickle).while_compacting(|| compact(self.disk, table))?;
+        compact(self.disk, table)?;
         let after = rows.disk_space();
         self.room = self.room.saturating_sub(after);
         if self.policy == Policy::NearlyFull {
@@ -269,12 +256,11 @@ fn await_compactions(disk: &Disk, compacted_bytes: u64) {
 }
 
 /// Rewrites all tables of a keyspace at once, and deletes the old ones.
-fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
-    let tree = &table.rows.tree;
-    let compacting = table.compacting.lock();
-    let replaced = tree.current_version().iter_tables().cloned().collect();
-    (tree.major_compact(table.table_bytes, disk.watermark())).map_err(tree_error)?;
-    drop(compacting);
+pub(super) fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
+    let version = table.rows.tree.current_version();
+    let replaced = version.iter_tables().cloned().collect();
+    drop(version);
+    disk.major_compact(table).map_err(tree_error)?;
     delete_replaced(disk, table, replaced)
 }
 
@@ -289,7 +275,7 @@ fn delete_replaced(
     drop_old_tables(disk)?;
     for _ in (0..polls).take_while(|_| table.rows.tree.version_free_list_len() > 0) {
         thread::sleep(WAIT_POLL);
-        check_snapshots(disk);
+        update_watermark(&disk.db);
         drop_old_tables(disk)?;
     }
     for old in replaced {
@@ -332,13 +318,6 @@ fn are_journals_due(disk: &Disk, policy: Policy) -> Result<bool, StorageError> {
 fn can_journals_shrink(disk: &Disk) -> Result<bool, StorageError> {
     let bytes = disk.db.journal_disk_space().map_err(engine_error)?;
     Ok(disk.db.journal_count() > 1 || bytes > NEW_JOURNAL_BYTES)
-}
-
-/// Makes the engine update its [`Disk::watermark`]. Otherwise it does so only when it seals a memtable.
-fn check_snapshots(disk: &Disk) {
-    for _ in 0..SNAPSHOTS_PER_CHECK {
-        drop(disk.db.snapshot());
-    }
 }
 
 /// Whether an open read may need old versions.

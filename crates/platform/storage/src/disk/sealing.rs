@@ -65,6 +65,7 @@ impl Table {
             self.sealed_bytes
                 .fetch_add(memtable.size(), Ordering::Relaxed);
             self.retired.add(memtable);
+            self.turns.wake();
         }
         Ok(true)
     }

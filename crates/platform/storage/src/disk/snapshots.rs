@@ -50,6 +50,21 @@ impl Snapshots {
     }
 }
 
+/// Closed snapshots after which the engine checks which old versions are still readable.
+const SNAPSHOTS_PER_CHECK: usize = 10_000;
+
+/// The sequence number below which the engine knows that no read needs old versions.
+pub(super) fn watermark(db: &Database) -> fjall::SeqNo {
+    db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+}
+
+/// Makes the engine update its [`watermark`]. Otherwise it does so only when it seals a memtable.
+pub(super) fn update_watermark(db: &Database) {
+    for _ in 0..SNAPSHOTS_PER_CHECK {
+        drop(db.snapshot());
+    }
+}
+
 /// A snapshot before and after [`Read::detach`].
 pub(super) enum DiskSnapshot {
     Attached(Snapshot, Arc<Tables>),

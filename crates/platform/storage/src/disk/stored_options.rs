@@ -1,12 +1,14 @@
-//! Updates the options that earlier releases have stored. The engine reads the options of an existing keyspace only from
-//! its folder, and has no function to change them.
+//! Updates the stored options of keyspaces. The engine reads the options of an existing keyspace only from its folder,
+//! and has no function to change them.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use fjall::SeqNo;
+use fjall::{SeqNo, compaction::Leveled};
 use lsm_tree::{AbstractTree as _, Guard as _, SequenceNumberCounter};
 
 use super::{SCANNED_BLOCK_BYTES, TABLE_BYTES, sealing::UNLIMITED};
+use crate::Compactor;
 
 /// The engine keeps the options of all keyspaces in a tree of their own. A key is `c`, the id of the keyspace, and the
 /// name of the option.
@@ -14,6 +16,7 @@ const FOLDER: &str = "keyspaces/0";
 const PREFIX: &[u8] = b"c";
 const MEMTABLE_SIZE: &[u8] = b"max_memtable_size";
 const TABLE_SIZE: &[u8] = b"leveled_target_size";
+const FLUSHED_TABLES: &[u8] = b"leveled_l0_threshold";
 const FILTER_PARTITIONS: &[u8] = b"filter_block_partitioning_policy";
 const INDEX_PARTITIONS: &[u8] = b"index_block_partitioning_policy";
 const INDEX_COMPRESSION: &[u8] = b"index_block_compression_policy";
@@ -25,9 +28,45 @@ const ON_ALL_LEVELS: [u8; 2] = [1, 1];
 /// A list with the one value `Lz4`.
 const LZ4_ON_ALL_LEVELS: [u8; 2] = [1, 1];
 
-/// Lifts the limits for memtables of the closed engine in `folder`, turns on partitioned filters for large tables, and
-/// makes the indexes of scanned keyspaces small. Existing tables stay as they are until their next compaction.
-pub(super) fn update(folder: &Path) -> fjall::Result<()> {
+/// Under [`Compactor::Node`], the engine gets a table size with this many more bits, so that no level is ever full. It
+/// then only moves new tables to a level that no compaction uses. Each real size is below 1 GiB.
+const IDLE_SHIFT: u32 = 24;
+
+/// The table size and the number of flushed tables from which the engine compacts.
+fn leveled_options(table_bytes: u64, compactor: Compactor) -> (u64, u8) {
+    match compactor {
+        Compactor::Node => (table_bytes << IDLE_SHIFT, u8::MAX),
+        Compactor::Engine => (table_bytes, 4),
+    }
+}
+
+/// The real table size for a stored one.
+fn table_bytes_of(stored: &[u8]) -> u64 {
+    match stored.try_into().map_or(TABLE_BYTES, u64::from_le_bytes) {
+        bytes if bytes < 1 << 30 => bytes,
+        bytes => bytes >> IDLE_SHIFT,
+    }
+}
+
+/// The engine's strategy for a new keyspace.
+pub(super) fn strategy(table_bytes: u64, compactor: Compactor) -> Arc<Leveled> {
+    let (table_bytes, flushed_tables) = leveled_options(table_bytes, compactor);
+    let leveled = Leveled::default().with_table_target_size(table_bytes);
+    Arc::new(leveled.with_l0_threshold(flushed_tables))
+}
+
+/// The table size with which a keyspace was created. Release 0.1.0 made tables of 64 MiB, which the leveled strategy
+/// could not merge if it expected smaller ones.
+pub(super) fn leveled_table_bytes(rows: &fjall::Keyspace) -> u64 {
+    let options = rows.config.compaction_strategy.get_config();
+    let size = options.iter().find(|(name, _)| name[..] == *TABLE_SIZE);
+    size.map_or(TABLE_BYTES, |(_, stored)| table_bytes_of(stored))
+}
+
+/// Stores who compacts the engine in `folder`. For folders of earlier releases, also lifts the limits for memtables,
+/// turns on partitioned filters for large tables, and makes the indexes of scanned keyspaces small. Existing tables stay
+/// as they are until their next compaction. An open engine keeps the options that it has read.
+pub(super) fn update(folder: &Path, compactor: Compactor) -> fjall::Result<()> {
     let path = folder.join(FOLDER);
     if !path.join("current").try_exists()? {
         return Ok(());
@@ -40,13 +79,17 @@ pub(super) fn update(folder: &Path) -> fjall::Result<()> {
         let (key, value) = option.into_inner()?;
         if key.ends_with(MEMTABLE_SIZE) {
             wanted.push((key.to_vec(), UNLIMITED.to_le_bytes().to_vec()));
-        } else if let Some(keyspace) = key.strip_suffix(TABLE_SIZE)
-            && value[..] != TABLE_BYTES.to_le_bytes()
-        {
-            wanted.push((
-                [keyspace, FILTER_PARTITIONS].concat(),
-                ON_ALL_LEVELS.to_vec(),
-            ));
+        } else if let Some(keyspace) = key.strip_suffix(TABLE_SIZE) {
+            let table_bytes = table_bytes_of(&value);
+            let (size, flushed_tables) = leveled_options(table_bytes, compactor);
+            wanted.push((key.to_vec(), size.to_le_bytes().to_vec()));
+            wanted.push(([keyspace, FLUSHED_TABLES].concat(), vec![flushed_tables]));
+            if table_bytes != TABLE_BYTES {
+                wanted.push((
+                    [keyspace, FILTER_PARTITIONS].concat(),
+                    ON_ALL_LEVELS.to_vec(),
+                ));
+            }
         } else if let Some(keyspace) = key.strip_suffix(INDEX_PARTITIONS)
             && value[..] != ON_ALL_LEVELS
         {

@@ -33,14 +33,14 @@ const PUTS_PER_SAMPLE: u64 = 16;
 /// Tables are compacted if at least 1/64 of their rows are tombstones.
 const REMOVED_SHARE: u64 = 64;
 
-/// Larger keyspaces are left to the engine's own compaction, so that one step takes a few seconds
+/// Larger keyspaces are left to leveled compactions, so that one step takes a few seconds
 /// at most.
 const COMPACTED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Pause after a compaction, as a multiple of its duration.
 const COMPACTION_PAUSE: u32 = 20;
 
-/// Tables that wait for the engine's own compaction. With more of them, the engine would slow down
+/// Tables that wait for a leveled compaction. With more of them, the engine would slow down
 /// writes.
 pub(super) const WAITING_TABLES_MAX: usize = 8;
 
@@ -110,7 +110,7 @@ impl Tombstones {
         self.schedule.lock()
     }
 
-    /// Updates the number in tables, because the engine also compacts by itself.
+    /// Updates the number in tables, because leveled compactions also drop tombstones.
     fn update(&self, rows: &fjall::Keyspace) {
         let in_tables = rows.tree.tombstone_count();
         self.in_tables.store(in_tables, Ordering::Relaxed);
@@ -176,9 +176,7 @@ fn compact(
 ) -> Result<(), StorageError> {
     let before = tombstones.in_tables.load(Ordering::Relaxed);
     let begun = Instant::now();
-    // By default the new tables would have 64 MB, and the index of a table is in memory while the table is written.
-    let compacted = (table.rows.tree).major_compact(table.table_bytes, disk.watermark());
-    compacted.map_err(|error| engine_error(error.into()))?;
+    (disk.major_compact(table)).map_err(|error| engine_error(error.into()))?;
     let took = begun.elapsed();
     tombstones.update(&table.rows);
     tombstones.schedule().compact_from = Some(now + took * COMPACTION_PAUSE);

@@ -28,6 +28,7 @@ pub(super) enum Kind {
     BusyLogins,
     SlowLogins,
     BackupOverdue,
+    WaitingRepair,
 }
 
 impl Kind {
@@ -64,6 +65,7 @@ impl Kind {
             Self::FailedReload => ("failed_reload", "transports.md#certificate-files"),
             Self::BusyLogins => ("busy_logins", "health.md#warnings"),
             Self::SlowLogins => ("slow_logins", "health.md#warnings"),
+            Self::WaitingRepair => ("waiting_repair", "health.md#warnings"),
             Self::BackupOverdue => ("backup_overdue", "health.md#warnings"),
         };
         HealthCause {

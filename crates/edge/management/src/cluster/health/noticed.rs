@@ -58,6 +58,17 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
             format!("{count} logins on {nodes} waited at least {seconds} s in the last minute");
         causes.push(Kind::SlowLogins.warning(message));
     }
+    let short = (all.by_node.iter()).filter(|(_, it)| it.missing_repair_bytes > 0);
+    for (node, notices) in short.take(NAMED_MAX) {
+        let (node, mib) = (
+            name(&[node]),
+            notices.missing_repair_bytes.div_ceil(1 << 20),
+        );
+        let message = format!(
+            "{node} needs {mib} MiB more free disk space to repair overlapping tables, through which deleted data could return; enlarge the disk"
+        );
+        causes.push(Kind::WaitingRepair.warning(message));
+    }
     causes.extend(overdue_backup(all).map(|message| Kind::BackupOverdue.warning(message)));
     causes
 }

@@ -343,7 +343,10 @@ fn requests_give_up_only_on_a_service_that_cannot_elect_a_leader() {
 fn only_the_expired_certificate_of_a_listener_changes_the_state() {
     let mut scene = Scene::standard("alive", "alive");
     scene.notices.expired_of_tenants = 2;
-    scene.notice("a", json!({"a_field_of_a_later_version": 1}));
+    scene.notice(
+        "a",
+        json!({"a_field_of_a_later_version": 1, "missing_repair_bytes": 5_000_000}),
+    );
     scene.notice(
         "b",
         json!({"busy_logins": 7, "expired_of_others": ["ca.pem"]}),
@@ -360,6 +363,7 @@ fn only_the_expired_certificate_of_a_listener_changes_the_state() {
             "hosts or authorities of tenants have an expired certificate (2 in all); `bifrust dashboard` lists them",
             "nodes b and c refused 37 logins as busy in the last minute",
             "9 logins on node c waited at least 2 s in the last minute",
+            "node a needs 5 MiB more free disk space to repair overlapping tables, through which deleted data could return; enlarge the disk",
         ],
     );
     assert!(scene.health().causes.iter().all(|it| it.is_warning));

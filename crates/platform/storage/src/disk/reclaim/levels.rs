@@ -1,10 +1,10 @@
-//! Compacts a large keyspace of messages level by level, while the engine goes on compacting new flushes.
+//! Compacts a large keyspace of messages level by level, while new flushes are still compacted.
 //!
-//! A major compaction locks the engine's compactions out of its keyspace. That takes minutes for the backlog of a
-//! weekend, and all writes of the node would halt once 30 flushes wait. A merge of two levels occupies only their tables,
-//! and [`Stalls`](super::super::stalls) opens a level above them for the flushes.
+//! A major compaction locks all other compactions out of its keyspace. That takes minutes for the backlog of a
+//! weekend, and all writes of the node would halt once 30 flushes wait. A merge of two levels leaves the levels above
+//! them free for the [flushes](super::super::compactions).
 //!
-//! Each step joins two adjacent levels, so newer rows stay above older ones whatever the engine does between two steps.
+//! Each step joins two adjacent levels, so newer rows stay above older ones whatever happens between two steps.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,14 +14,13 @@ use std::time::Duration;
 use fjall::AbstractTree as _;
 use lsm_tree::compaction::{MoveDown, PullDown};
 
-use super::{
-    Disk, LARGE_BYTES, Table, delete_replaced, has_overlapping_tables, major_compact, tree_error,
-};
+use super::{Disk, LARGE_BYTES, Table, delete_replaced, major_compact, overlaps, tree_error};
 use crate::StorageError;
 
 const LAST: u8 = 6;
 
-/// The engine declines a step while it compacts one of the two levels. After this many tries, the pass gives up.
+/// An engine that compacts by itself declines a step while it uses one of the two levels. After this many tries, the
+/// pass gives up.
 const TRIES: usize = 600;
 const RETRY_GAP: Duration = Duration::from_millis(200);
 
@@ -45,13 +44,15 @@ pub(super) fn tombstone_bytes(table: &Table) -> u64 {
 
 /// Merges all tables into the last level, where tombstones are dropped.
 pub(super) fn compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
+    let has_overlap = || overlaps::first_level(&table.rows).is_some();
     for upper in 0..LAST {
-        let Some(replaced) = step(disk, table, upper)? else {
+        let Some(replaced) = disk.compact_in_turn(table, upper, || step(disk, table, upper))?
+        else {
             break;
         };
-        // During a long step under a flood, the engine may move new tables into a gap that the merged tables span.
-        // Its next compaction could then bring deleted rows back, so it must be locked out at once.
-        if has_overlapping_tables(table) {
+        // During a long step under a flood, an engine that compacts by itself may move new tables into a gap that the
+        // merged tables span. Its next compaction could then bring deleted rows back, so it must be locked out at once.
+        if has_overlap() {
             drop(replaced);
             return major_compact(disk, table);
         }
@@ -74,8 +75,10 @@ fn step(
             return Ok(Some(Vec::new()));
         }
         // A move joins all runs of a level into one, and level 0 has several.
-        let is_move =
-            upper > 0 && lower < LAST && below.is_empty() && !has_overlapping_tables(table);
+        let is_move = upper > 0
+            && lower < LAST
+            && below.is_empty()
+            && overlaps::first_level(&table.rows).is_none();
         let (taken, left) = if is_move {
             (tree.compact(Arc::new(MoveDown(upper, lower)), 0)).map_err(tree_error)?;
             (emptied, tables_of(table, upper))

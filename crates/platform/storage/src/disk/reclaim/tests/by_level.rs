@@ -100,7 +100,7 @@ fn overlapping_tables_are_merged_before_tombstones_come_near_them() {
     }
     node.delete(QUEUES, 4..5);
     flush_into(table, 2);
-    check_snapshots(&node.disk);
+    update_watermark(&node.disk.db);
     let tables_before = table.rows.tree.next_table_id();
     levels::compact(&node.disk, table).unwrap();
     assert_eq!(table.rows.tree.next_table_id(), tables_before + 1);
@@ -128,7 +128,7 @@ fn the_newest_version_of_each_row_wins_whichever_levels_have_tables() {
             node.disk.write(batch).unwrap();
             flush_into(table, level);
         }
-        check_snapshots(&node.disk);
+        update_watermark(&node.disk.db);
         levels::compact(&node.disk, table).unwrap();
         assert_eq!(runs(table), [0, 0, 0, 0, 0, 0, 1]);
         assert_eq!(table.rows.tree.tombstone_count(), 0);

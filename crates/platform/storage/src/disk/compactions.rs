@@ -1,0 +1,210 @@
+//! Runs all compactions, one at a time for each keyspace.
+//!
+//! The engine runs several compactions of a keyspace at once. One of them can then move a table into the key range that
+//! another one is writing, so that the tables of a level [overlap](super::overlaps), and deleted rows can return. So
+//! the engine gets [options under which it only flushes](super::stored_options), and the threads of this module run its
+//! leveled strategy. Other modules compact a keyspace only in a [turn](turns).
+//!
+//! Flushes go on during a long compaction, and the engine halts writes when 30 of them wait. Another thread therefore
+//! merges [whole levels](stack) above the running compaction. A whole level has no gap that a table could be moved into.
+
+mod stack;
+mod turns;
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bifrust_threads::{Stop, Thread};
+use fjall::{AbstractTree as _, Database, SeqNo};
+use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
+
+use self::stack::Step;
+pub(super) use self::turns::Turns;
+use self::turns::{Debt, Task};
+use super::{
+    Disk, Table, Tables, checksums::Suspicion, overlaps, snapshots, stalls, stored_options,
+    trickle::Trickle,
+};
+use crate::{Compactor, FjallConfig};
+
+/// Time between two checks of a running flush, whose end the engine does not report.
+const FLUSH_POLL: Duration = Duration::from_millis(10);
+
+/// The threads that compact. Dropping them waits for their running compactions.
+pub(super) struct Compactions {
+    _threads: Vec<Thread>,
+}
+
+/// What the threads share.
+struct Scheduler {
+    db: Database,
+    trees: Vec<Tree>,
+    turns: Arc<Turns>,
+    trickle: Arc<Trickle>,
+    suspicion: Arc<Suspicion>,
+    compactor: Compactor,
+}
+
+/// The tables of a keyspace.
+struct Tree {
+    rows: fjall::Keyspace,
+    leveled: Arc<dyn CompactionStrategy + Send + Sync>,
+    may_merge_levels: bool,
+}
+
+impl Compactions {
+    pub(super) fn start(
+        db: &Database,
+        tables: &Tables,
+        turns: &Arc<Turns>,
+        trickle: &Arc<Trickle>,
+        config: &FjallConfig,
+    ) -> io::Result<Self> {
+        let trees = tables.all.iter().map(|table| {
+            let table_bytes = stored_options::leveled_table_bytes(&table.rows);
+            Tree {
+                rows: table.rows.clone(),
+                leveled: Arc::new(Leveled::default().with_table_target_size(table_bytes)),
+                may_merge_levels: table.may_merge_levels,
+            }
+        });
+        let scheduler = Arc::new(Scheduler {
+            db: db.clone(),
+            trees: trees.collect(),
+            turns: turns.clone(),
+            trickle: trickle.clone(),
+            suspicion: tables.suspicion.clone(),
+            compactor: config.compactor,
+        });
+        let start = |waiting_min| {
+            let (scheduler, turns) = (scheduler.clone(), turns.clone());
+            let run = move |stop: &Stop| scheduler.run(stop, waiting_min);
+            Ok(Thread::service("storage-compact", run)?.on_stop(move || turns.wake()))
+        };
+        let regular = match config.compactor {
+            Compactor::Node => config.compaction_threads,
+            Compactor::Engine => 0,
+        };
+        // One more thread is kept free for keyspaces that are about to delay writes.
+        let limits = std::iter::repeat_n(0, regular).chain([stalls::BEHIND_FROM]);
+        Ok(Self {
+            _threads: limits.map(start).collect::<io::Result<_>>()?,
+        })
+    }
+}
+
+impl Scheduler {
+    /// Compacts the keyspaces in which at least `waiting_min` flushes wait.
+    fn run(&self, stop: &Stop, waiting_min: usize) {
+        loop {
+            let wakes = self.turns.wakes();
+            if stop.is_requested() {
+                return;
+            }
+            // First, so that the debts include each flush that has ended.
+            let is_flushing = (self.trees.iter()).any(|tree| tree.rows.sealed_memtable_count() > 0);
+            let debts: Vec<_> = self.trees.iter().map(Tree::debt).collect();
+            let Some(turn) = self.turns.take_due(&debts, waiting_min) else {
+                self.turns.wait(wakes, is_flushing.then_some(FLUSH_POLL));
+                continue;
+            };
+            let tree = &self.trees[turn.keyspace];
+            let compact = || self.compact(tree, turn.task);
+            let compact = || self.trickle.while_compacting(compact);
+            // Damaged tables can make the engine panic. A repetition would only leave more unfinished tables.
+            match catch_unwind(AssertUnwindSafe(compact)) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => self.suspicion.fail(error.into()),
+                Err(_) => self.suspicion.fail(fjall::Error::Poisoned),
+            }
+        }
+    }
+
+    fn compact(&self, tree: &Tree, task: Task) -> lsm_tree::Result<()> {
+        let (watermark, before) = (snapshots::watermark(&self.db), tree.debt());
+        let overlapping = overlaps::first_level(&tree.rows);
+        match (task, overlapping) {
+            // The engine's own compactions may be using any other level.
+            (Task::Beside { .. }, _) if self.compactor == Compactor::Engine => {
+                tree.merge_above(turns::ONLY_FLUSHES, watermark)?;
+            }
+            (Task::Beside { free_levels }, _) => {
+                tree.merge_above(free_levels.min(overlapping.unwrap_or(u8::MAX)), watermark)?;
+            }
+            // The leveled strategy reads only one run of a level, so it has to wait for the repair.
+            (Task::Leveled, Some(level)) if self.compactor == Compactor::Node => {
+                if before.waiting >= stalls::BEHIND_FROM {
+                    tree.merge_above(level, watermark)?;
+                }
+            }
+            (Task::Leveled, _) => {
+                tree.rows.tree.compact(tree.leveled.clone(), watermark)?;
+                // The strategy does nothing while it cannot shrink the level that is furthest above its size.
+                let after = tree.debt();
+                if after.version == before.version && after.needs_whole_levels {
+                    tree.merge_above(turns::ONLY_FLUSHES, watermark)?;
+                }
+            }
+        }
+        overlaps::assert_none_added(self.compactor, overlapping, &tree.rows);
+        if tree.debt().version != before.version {
+            // Without a flush, the engine would keep the replaced tables of all following compactions.
+            snapshots::update_watermark(&self.db);
+        }
+        Ok(())
+    }
+}
+
+impl Tree {
+    fn debt(&self) -> Debt {
+        let version = self.rows.tree.current_version();
+        let waiting = stalls::waiting_flushes(&self.rows);
+        Debt {
+            version: version.id(),
+            waiting,
+            flushed_tables: version.l0().table_count(),
+            needs_whole_levels: self.may_merge_levels && waiting >= stalls::WHOLE_LEVELS_FROM,
+        }
+    }
+
+    /// Takes one step towards an empty level 0. Uses only the first `levels`, but at least two.
+    fn merge_above(&self, levels: u8, watermark: SeqNo) -> lsm_tree::Result<()> {
+        let version = self.rows.tree.current_version();
+        let free = (version.iter_levels()).take(levels.max(turns::ONLY_FLUSHES).into());
+        let sizes: Vec<_> = free.map(|level| level.size()).collect();
+        drop(version);
+        let strategy: Arc<dyn CompactionStrategy> = match stack::next_step(&sizes) {
+            Step::Move(upper) => Arc::new(MoveDown(upper, upper + 1)),
+            Step::Merge(upper) => Arc::new(PullDown(upper, upper + 1)),
+        };
+        self.rows.tree.compact(strategy, watermark)
+    }
+}
+
+impl Disk {
+    /// Waits for the turn of a keyspace, and runs a compaction that leaves its first `free_levels` alone.
+    pub(super) fn compact_in_turn<T>(
+        &self,
+        table: &Table,
+        free_levels: u8,
+        compaction: impl FnOnce() -> T,
+    ) -> T {
+        let _turn = self.turns.take(table.index, free_levels);
+        let overlapping = overlaps::first_level(&table.rows);
+        let result = self.trickle.while_compacting(compaction);
+        overlaps::assert_none_added(self.compactor, overlapping, &table.rows);
+        result
+    }
+
+    /// Rewrites all tables of a keyspace at once. Its flushes wait meanwhile.
+    pub(super) fn major_compact(&self, table: &Table) -> lsm_tree::Result<()> {
+        // By default the new tables would have 64 MB, and the index of a table is in memory while the table is written.
+        let compact = || (table.rows.tree).major_compact(table.table_bytes, self.watermark());
+        self.compact_in_turn(table, 0, compact)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,192 @@
+use std::collections::BTreeSet;
+use std::ops::{Bound, Range};
+use std::path::Path;
+use std::thread;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::*;
+use crate::disk::TABLE_BYTES;
+use crate::{Config, Direction, Engine as _, Keyspace, Read as _, Store, SyncMode, WriteBatch};
+
+const ROWS: Keyspace = Keyspace("test.rows");
+
+fn open(folder: &Path, compactor: Compactor, has_messages: bool) -> Disk {
+    let config = FjallConfig {
+        compactor,
+        memtable_bytes: 128 << 20,
+        messages: Vec::from_iter(has_messages.then_some(ROWS)),
+        sync: SyncMode::NoneForTests,
+        ..FjallConfig::default()
+    };
+    Disk::open(folder, &[ROWS], &config).unwrap()
+}
+
+fn key(queue: usize, number: u64) -> Vec<u8> {
+    [(queue as u64).to_be_bytes(), number.to_be_bytes()].concat()
+}
+
+fn keys(disk: &Disk) -> BTreeSet<Vec<u8>> {
+    let rows = disk.range(ROWS, Bound::Unbounded, Bound::Unbounded, Direction::Forward);
+    rows.map(|row| row.unwrap().0.to_vec()).collect()
+}
+
+fn wait_until(is_so: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < Duration::from_secs(120), "timed out");
+        thread::sleep(Duration::from_micros(200));
+    }
+}
+
+/// For one flush: the rows that each queue gets, and the rows that its consumer deletes.
+type Round = Vec<(usize, u64, u64)>;
+
+/// The size of the messages in each queue. The merge of a queue with many small rows takes long.
+const VALUE_BYTES: [usize; 5] = [8_000, 8_000, 8_000, 400, 8_000];
+
+/// Publishers and consumers that work by turns, so that new tables fit into the keys of a long merge.
+fn rounds() -> Vec<Round> {
+    let (idle, flood, late, backlog, last) = (0, 1, 2, 3, 4);
+    // Slightly less than a full table, so that a merged table also takes the first rows of the next queue.
+    let [table, of_backlog] =
+        [idle, backlog].map(|it| TABLE_BYTES / (VALUE_BYTES[it] as u64 * 104 / 100));
+    let mut rounds = vec![vec![(idle, table, 0)]; 45];
+    rounds.push(vec![(flood, table, 0)]);
+    rounds.extend(vec![vec![(backlog, of_backlog, 0)]; 42]);
+    rounds.push(vec![(last, 2, 0)]);
+    // This burst stays in level 5, which is then nearly full.
+    rounds.push(vec![(last, 38 * table, 1)]);
+    rounds.extend(vec![vec![(flood, 1, 0)]; 3]);
+    // The merge of these tombstones spans the free keys behind the first queue, which the flood then fills.
+    rounds.push(vec![(late, 5 * table, 0), (backlog, 0, 41 * of_backlog)]);
+    rounds.extend(vec![vec![(flood, table, 0)]; 40]);
+    // The flood is delivered, and further messages push its tombstones down.
+    rounds.push(vec![(flood, 0, 41 * table), (late, 5 * table, 0)]);
+    rounds.extend(vec![vec![(late, table, 0)]; 60]);
+    rounds
+}
+
+/// Writes the [`rounds`]. Returns whether tables overlapped, and whether exactly the undeleted rows remain.
+fn fill_and_drain_queues(compactor: Compactor) -> (bool, bool) {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = open(folder.path(), compactor, false);
+    let table = &disk.tables.all[0];
+    let noise = (0_u64..10_000).map(|n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()));
+    let noise = Bytes::from_iter(noise.flat_map(u64::to_le_bytes));
+    let value = |queue: usize, row: u64| {
+        let start = row as usize % 100 * 400;
+        noise.slice(start..start + VALUE_BYTES[queue])
+    };
+    let (mut queues, mut has_overlapped) = (<[Range<u64>; 5]>::default(), false);
+    for round in rounds() {
+        let mut batch = WriteBatch::new();
+        for (at, added, deleted) in round {
+            let Range { start, end } = queues[at];
+            (end..end + added).for_each(|row| batch.put(ROWS, key(at, row), value(at, row)));
+            (start..start + deleted).for_each(|row| batch.delete(ROWS, key(at, row)));
+            queues[at] = start + deleted..end + added;
+        }
+        disk.write(batch).unwrap();
+        assert!(table.seal().unwrap());
+        wait_until(|| table.rows.sealed_memtable_count() == 0);
+        disk.check().unwrap();
+        has_overlapped |= overlaps::first_level(&table.rows).is_some();
+    }
+    disk.major_compact(table).unwrap();
+    disk.check().unwrap();
+    let kept = (queues.into_iter().enumerate()).flat_map(|(at, it)| it.map(move |n| key(at, n)));
+    (has_overlapped, keys(&disk) == kept.collect())
+}
+
+#[test]
+fn no_tables_overlap_and_no_deleted_row_returns() {
+    assert_eq!(fill_and_drain_queues(Compactor::Node), (false, true));
+}
+
+/// Shows that the order of writes in the previous test is able to cause the fault. The fault is a race.
+#[test]
+fn the_compactions_of_the_engine_leave_overlapping_tables() {
+    assert!((0..10).any(|_| fill_and_drain_queues(Compactor::Engine).0));
+}
+
+/// Gives the last level a table with the rows 4 and 5, and one that spans it.
+fn open_with_overlap(folder: &Path, has_messages: bool) -> Disk {
+    let disk = open(folder, Compactor::Engine, has_messages);
+    for rows in [[4, 5], [1, 9]] {
+        let mut batch = WriteBatch::new();
+        (rows.into_iter()).for_each(|row| batch.put(ROWS, key(0, row), "value"));
+        disk.write(batch).unwrap();
+        let tree = &disk.tables.all[0].rows.tree;
+        tree.flush_active_memtable(0).unwrap();
+        tree.compact(Arc::new(MoveDown(0, 6)), 0).unwrap();
+    }
+    drop(disk);
+    open(folder, Compactor::Node, has_messages)
+}
+
+#[test]
+fn an_overlap_without_room_for_its_repair_is_reported_and_neither_halts_writes_nor_returns_rows() {
+    for has_messages in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = open_with_overlap(folder.path(), has_messages);
+        let (table, now) = (&disk.tables.all[0], Instant::now());
+        assert!(disk.needs_tidying(now));
+        disk.tidy(10, now).unwrap();
+        assert!(disk.missing_repair_bytes() > 0 && !disk.needs_tidying(now));
+        for _ in 0..40 {
+            let mut batch = WriteBatch::new();
+            batch.delete(ROWS, key(0, 4));
+            batch.put(ROWS, key(0, 1), "value");
+            disk.write(batch).unwrap();
+            while !table.flush().unwrap() {}
+        }
+        let kept = BTreeSet::from([1, 5, 9].map(|row| key(0, row)));
+        assert_eq!(overlaps::first_level(&table.rows), Some(6));
+        assert_eq!(keys(&disk), kept);
+
+        let later = now + Duration::from_secs(20);
+        assert!(disk.needs_tidying(later));
+        disk.tidy(u64::MAX, later).unwrap();
+        assert_eq!(overlaps::first_level(&table.rows), None);
+        assert_eq!((disk.missing_repair_bytes(), keys(&disk)), (0, kept));
+    }
+}
+
+/// Whether a program that knows nothing of this module would have the folder compacted by the engine.
+fn is_compacted_by_engine(data: &Path) -> bool {
+    let db = Database::builder(data.join("engine")).open().unwrap();
+    let rows = db.keyspace(ROWS.0, || unreachable!()).unwrap();
+    assert_eq!(stored_options::leveled_table_bytes(&rows), TABLE_BYTES);
+    let released = Leveled::default().with_table_target_size(TABLE_BYTES);
+    rows.config.compaction_strategy.get_config() == released.get_config()
+}
+
+#[test]
+fn the_previous_release_can_use_a_folder_until_its_first_start_with_the_new_format() {
+    let folder = tempfile::tempdir().unwrap();
+    for (raised_to, is_by_engine) in [(6, true), (7, true), (7, false), (7, false)] {
+        let store = Store::open(Config::new(folder.path()), &[ROWS]).unwrap();
+        store.raise_version(raised_to).unwrap();
+        drop(store);
+        assert_eq!(is_compacted_by_engine(folder.path()), is_by_engine);
+    }
+}
+
+#[test]
+fn the_engine_does_not_compact_a_new_folder() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = FjallConfig {
+        compactor: Compactor::Engine,
+        ..FjallConfig::default()
+    };
+    let path = folder.path().join("engine");
+    let disk = crate::disk::open_or_create(&path, &[ROWS], &config).unwrap();
+    let idle = stored_options::strategy(TABLE_BYTES, Compactor::Node);
+    let strategy = &disk.tables.all[0].rows.config.compaction_strategy;
+    assert_eq!(strategy.get_config(), idle.get_config());
+    assert_eq!(disk.compactor, Compactor::Node);
+    drop(disk);
+    assert!(is_compacted_by_engine(folder.path()));
+}
