@@ -3,6 +3,7 @@
 
     rehearsal   three nodes collect 10 million messages of 256 bytes. Then, while 2,000 more arrive each second: a
                   backup, a check, a rolling restart, a node replaced by an empty one, and the consumer's return
+    store       only collects those messages, and prints the CPU time and the written bytes, to compare two programs
     bulk        three nodes collect 4 GB in messages of 4,000 bytes: a quarter during a backup, and 3 MB a second while
                   a node is stopped for five minutes. Then a node is replaced, the consumer returns, and space is freed
     pause       the replica thread of a follower, then of the leader, pauses for 30 s beside 1.5 MB/s; needs ptrace
@@ -34,7 +35,7 @@ import disturbances
 import goals
 from backlog_steps import Steps
 from clients import Client, Failure, Loop
-from rig import Node, Rig
+from rig import Node, Rig, field
 
 BULK_BYTES, BULK_RATE = 4000, 750
 CROWD_FILTERS, CROWD_AT_ONCE = 40, 10
@@ -56,6 +57,18 @@ def rehearsal(steps: Steps) -> None:
             steps.replace()
     steps.deliver()
     steps.results.note("largest folder", max(node.peak_folder_mib for node in nodes), "MiB")
+
+
+def store(steps: Steps) -> None:
+    options, rig = steps.options, steps.rig
+    steps.start(options.nodes, options.messages, 256)
+    steps.store(options.messages)
+    # Compactions that the messages have made due belong to their cost.
+    rig.wait(steps.size(20, 0))
+    counters = (pathlib.Path(f"/proc/{node.process.pid}/io").read_text() for node in rig.nodes)
+    written = sum(field(text, "\nwrite_bytes") for text in counters)
+    steps.results.note("CPU time of a message", 1e6 * rig.cpu_seconds() / options.messages, "us")
+    steps.results.note("written for a message", written / options.messages, "bytes")
 
 
 def bulk(steps: Steps) -> None:
@@ -170,7 +183,7 @@ def crowd(steps: Steps) -> None:
     steps.deliver()
 
 
-CASES = {"rehearsal": rehearsal, "bulk": bulk, "pause": pause, "catch-up": catch_up, "crowd": crowd}
+CASES = {"rehearsal": rehearsal, "store": store, "bulk": bulk, "pause": pause, "catch-up": catch_up, "crowd": crowd}
 
 
 def run_case(name: str, options: argparse.Namespace, results: goals.Results) -> None:
@@ -195,8 +208,8 @@ def run_case(name: str, options: argparse.Namespace, results: goals.Results) -> 
 def main() -> None:
     parser = command_line.parser(__doc__)
     parser.add_argument("--only", default="rehearsal", help="comma-separated cases; default: rehearsal")
-    parser.add_argument("--nodes", default=3, type=int, choices=(1, 3), help="of rehearsal and bulk")
-    parser.add_argument("--messages", default=10_000_000, type=int, help="the backlog of rehearsal")
+    parser.add_argument("--nodes", default=3, type=int, choices=(1, 3), help="of rehearsal, store and bulk")
+    parser.add_argument("--messages", default=10_000_000, type=int, help="the backlog of rehearsal and store")
     parser.add_argument("--group", action="store_true", help="the consumer is a declared group with new client ids")
     parser.add_argument("--gigabytes", default=4.0, type=float, help="the backlog of bulk")
     parser.add_argument("--stop-seconds", default=300.0, type=float, help="how long bulk stops a node")

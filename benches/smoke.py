@@ -78,13 +78,14 @@ def scale_lines() -> list[str]:
 def backlog_runs() -> list[Run]:
     rehearsal = ["without journals and compactions | NUMBER MB", "healthy | POSITIVE s", "arrived | POSITIVE messages"]
     others = [
+        "store: CPU time of a message | POSITIVE us",
         "bulk: more memory during the backup | NUMBER MiB",
         "bulk: largest folder after that wait | POSITIVE MiB",
         "pause: leader: until the API shows other leaders | NUMBER s",
         "catch-up: arrived | POSITIVE messages",
         "crowd: clients that fit | POSITIVE clients",
     ]
-    return [Run(rehearsal), Run(others, ["--only", "bulk,pause,catch-up,crowd", "--nodes", "1"])]
+    return [Run(rehearsal), Run(others, ["--only", "store,bulk,pause,catch-up,crowd", "--nodes", "1"])]
 
 
 def compare_runs(program: str) -> list[Run]:
