@@ -173,8 +173,7 @@ struct Table {
     seals: Mutex<Seals>,
     /// Is told of each flush.
     turns: Arc<Turns>,
-    /// Bytes of room that the last repair of overlapping tables lacked.
-    repair_bytes: AtomicU64,
+    repair: Mutex<overlaps::Repair>,
     /// Whether two levels may be merged as a whole, which writes tables of 64 MB. The leveled strategy could never compact
     /// such tables in a keyspace of small ones, and the long keys of a scanned keyspace would need too much memory.
     may_merge_levels: bool,
@@ -257,7 +256,7 @@ impl Disk {
                     rows,
                     tombstones,
                     turns: turns.clone(),
-                    repair_bytes: AtomicU64::new(0),
+                    repair: Mutex::default(),
                     may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
                     sealed_bytes: AtomicU64::new(0),
                     retired: retired.clone(),
@@ -553,8 +552,7 @@ impl Engine for Disk {
     fn reclaim(&self, room: u64) -> Result<(), StorageError> {
         self.journal.close_removed();
         self.trickle.free_at_once();
-        self.turns.set_short_of_room(true);
-        overlaps::repair(self, room)
+        overlaps::repair(self, room, Instant::now())
             .and_then(|()| reclaim::reclaim(self, room, Policy::NearlyFull, &[]))
             .inspect_err(|_| self.tables.suspicion.raise())
     }
@@ -565,13 +563,14 @@ impl Engine for Disk {
     }
 
     fn needs_tidying(&self, now: Instant) -> bool {
-        self.turns.set_short_of_room(false);
-        self.reclaiming.is_due(self, now) || tombstones::is_due(self, now) || overlaps::is_due(self)
+        self.reclaiming.is_due(self, now)
+            || tombstones::is_due(self, now)
+            || overlaps::is_due(self, now)
     }
 
     fn tidy(&self, room: u64, now: Instant) -> Result<(), StorageError> {
         let tidy = || {
-            overlaps::repair(self, room)?;
+            overlaps::repair(self, room, now)?;
             if tombstones::is_due(self, now) {
                 (self.trickle).while_compacting(|| tombstones::clear(self, room, now))?;
                 reclaim::drop_old_tables(self)?;
@@ -583,8 +582,7 @@ impl Engine for Disk {
     }
 
     fn missing_repair_bytes(&self) -> u64 {
-        let missing = self.tables.all.iter().map(|it| &it.repair_bytes);
-        (missing.map(|it| it.load(Ordering::Relaxed)).max()).unwrap_or_default()
+        overlaps::missing_bytes(self)
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -318,6 +318,13 @@ impl Store {
         {
             Manifest::update(folder, |manifest| manifest.format_version = changed.number)?;
         }
+        let compactors = [*format, changed].map(Compactor::for_format);
+        if compactors[0] != compactors[1] && self.owner.manifest.incarnation > 1 {
+            tracing::warn!(
+                "restart this node once more to complete its upgrade: until then, its storage engine compacts tables as \
+                 release 0.4.0 did; see docs/operating/upgrades.md"
+            );
+        }
         *format = changed;
         Ok(())
     }

@@ -34,7 +34,14 @@ const FLUSH_POLL: Duration = Duration::from_millis(10);
 
 /// The threads that compact. Dropping them waits for their running compactions.
 pub(super) struct Compactions {
-    _threads: Vec<Thread>,
+    threads: Vec<Thread>,
+}
+
+impl Drop for Compactions {
+    fn drop(&mut self) {
+        // Otherwise the later threads would begin compactions while the first one is joined.
+        self.threads.iter().for_each(Thread::request_stop);
+    }
 }
 
 /// What the threads share.
@@ -90,7 +97,7 @@ impl Compactions {
         // One more thread is kept free for keyspaces that are about to delay writes.
         let limits = std::iter::repeat_n(0, regular).chain([stalls::BEHIND_FROM]);
         Ok(Self {
-            _threads: limits.map(start).collect::<io::Result<_>>()?,
+            threads: limits.map(start).collect::<io::Result<_>>()?,
         })
     }
 }
@@ -133,7 +140,8 @@ impl Scheduler {
             (Task::Beside { free_levels }, _) => {
                 tree.merge_above(free_levels.min(overlapping.unwrap_or(u8::MAX)), watermark)?;
             }
-            // The leveled strategy reads only one run of a level, so it has to wait for the repair.
+            // The leveled strategy reads only one run of a level, so it has to wait for the repair. Until then,
+            // even a keyspace of small tables gets large ones, because its writes would halt otherwise.
             (Task::Leveled, Some(level)) if self.compactor == Compactor::Node => {
                 if before.waiting >= stalls::BEHIND_FROM {
                     tree.merge_above(level, watermark)?;
@@ -149,22 +157,21 @@ impl Scheduler {
             }
         }
         overlaps::assert_none_added(self.compactor, overlapping, &tree.rows);
-        if tree.debt().version != before.version {
-            // Without a flush, the engine would keep the replaced tables of all following compactions.
-            snapshots::update_watermark(&self.db);
-        }
         Ok(())
     }
 }
 
 impl Tree {
     fn debt(&self) -> Debt {
+        // In this order, a flush that counts is in the version. Memtables have consecutive ids.
+        let sealed = self.rows.tree.active_memtable().id();
+        let flushes = sealed.saturating_sub(self.rows.sealed_memtable_count() as u64);
         let version = self.rows.tree.current_version();
         let waiting = stalls::waiting_flushes(&self.rows);
         Debt {
             version: version.id(),
             waiting,
-            flushed_tables: version.l0().table_count(),
+            flushes,
             needs_whole_levels: self.may_merge_levels && waiting >= stalls::WHOLE_LEVELS_FROM,
         }
     }

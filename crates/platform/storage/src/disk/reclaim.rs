@@ -57,9 +57,7 @@ pub(super) type Fingerprint = (Option<SeqNo>, u64);
 fn has_work(disk: &Disk, policy: Policy, flush_gaps: &[Duration]) -> bool {
     let has_old_tables = |table: &Table| table.rows.tree.version_free_list_len() > 0;
     let may_shrink = |(table, gap): (&Table, &Duration)| {
-        has_old_tables(table)
-            || overlaps::first_level(&table.rows).is_some()
-            || may_have_garbage(table, policy, *gap)
+        has_old_tables(table) || may_have_garbage(table, policy, *gap)
     };
     // If the size of the journals is unknown, the pass reports the error.
     disk.tables.all.iter().zip(flush_gaps).any(may_shrink)
@@ -266,7 +264,7 @@ pub(super) fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageErr
 
 /// Deletes the tables that a compaction has replaced. The last owner of a table deletes its file, and the engine would
 /// do so under the lock that reads and writes need.
-fn delete_replaced(
+pub(super) fn delete_replaced(
     disk: &Disk,
     table: &Table,
     replaced: Vec<lsm_tree::Table>,

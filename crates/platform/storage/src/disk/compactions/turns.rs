@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::disk::stalls::BEHIND_FROM;
+
 /// The free levels beside a compaction whose levels are unknown. Merging level 0 into level 1 is safe beside any
 /// compaction: each one that writes to level 1 reads level 0, and the engine declines to read a table twice.
 pub(super) const ONLY_FLUSHES: u8 = 2;
 
-/// Flushed tables from which the leveled strategy merges them.
-const LEVELED_FROM: usize = 4;
+/// Leveled steps that one flush allows, unless its keyspace is behind. So compactions end soon after the writes do. That
+/// matters on a nearly full disk, where a compaction can fail, and for a queue, whose rows will soon be deleted.
+const STEPS_PER_FLUSH: u64 = 3;
 
 /// The turns of all keyspaces.
 pub(in crate::disk) struct Turns {
@@ -24,7 +27,6 @@ struct State {
     wakes: u64,
     /// Counts the turns, so that due keyspaces are served in a circle.
     turns: u64,
-    is_short_of_room: bool,
 }
 
 /// The compactions of one keyspace.
@@ -36,6 +38,9 @@ struct Running {
     /// Number of callers of [`Turns::take`] that wait.
     wanted: usize,
     last_turn: u64,
+    /// The most [`Debt::flushes`] that were seen, and the steps that they still allow.
+    flushes: Option<u64>,
+    steps_left: u64,
     /// The versions that the two kinds of task have last looked at. A task that has changed nothing is not repeated.
     leveled_version: Option<u64>,
     beside_version: Option<u64>,
@@ -48,7 +53,8 @@ pub(super) struct Debt {
     pub(super) version: u64,
     /// See [`waiting_flushes`](crate::disk::stalls::waiting_flushes).
     pub(super) waiting: usize,
-    pub(super) flushed_tables: usize,
+    /// Rises by one with each finished flush.
+    pub(super) flushes: u64,
     /// Whether so many flushes wait that they are merged as a whole level.
     pub(super) needs_whole_levels: bool,
 }
@@ -73,14 +79,22 @@ impl Running {
         self.main.is_none() && !self.has_merge_beside
     }
 
-    fn due(&self, debt: Debt, is_short_of_room: bool) -> Option<Task> {
+    fn count_flushes(&mut self, debt: Debt) {
+        let seen = self.flushes.unwrap_or(debt.flushes);
+        self.flushes = Some(seen.max(debt.flushes));
+        self.steps_left += STEPS_PER_FLUSH * debt.flushes.saturating_sub(seen);
+        if self.is_idle() && self.leveled_version == Some(debt.version) {
+            self.steps_left = 0;
+        }
+    }
+
+    fn due(&self, debt: Debt) -> Option<Task> {
         if self.has_merge_beside || self.wanted > 0 {
             return None;
         }
         let Some(free_levels) = self.main else {
-            // A compaction that runs out of space is fatal, so on a nearly full disk only new flushes cause one.
-            let may_wait = is_short_of_room && debt.flushed_tables < LEVELED_FROM;
-            let is_due = !may_wait && self.leveled_version != Some(debt.version);
+            let is_allowed = self.steps_left > 0 || debt.waiting >= BEHIND_FROM;
+            let is_due = is_allowed && self.leveled_version != Some(debt.version);
             return is_due.then_some(Task::Leveled);
         };
         let is_due = debt.needs_whole_levels
@@ -107,13 +121,6 @@ impl Turns {
         self.changed.notify_all();
     }
 
-    /// Says whether the disk is nearly full.
-    pub(in crate::disk) fn set_short_of_room(&self, is_short: bool) {
-        if std::mem::replace(&mut self.state.lock().is_short_of_room, is_short) != is_short {
-            self.wake();
-        }
-    }
-
     pub(super) fn wakes(&self) -> u64 {
         self.state.lock().wakes
     }
@@ -132,13 +139,15 @@ impl Turns {
         let state = &mut *self.state.lock();
         let all = state.keyspaces.iter_mut().zip(debts).enumerate();
         let due = all.filter_map(|(keyspace, (running, debt))| {
-            let task = running.due(*debt, state.is_short_of_room)?;
+            running.count_flushes(*debt);
+            let task = running.due(*debt)?;
             (debt.waiting >= waiting_min).then_some((keyspace, running, debt.version, task))
         });
         let (keyspace, running, version, task) = due.min_by_key(|it| it.1.last_turn)?;
         state.turns += 1;
         running.last_turn = state.turns;
         if task == Task::Leveled {
+            running.steps_left = running.steps_left.saturating_sub(1);
             (running.main, running.leveled_version) = (Some(ONLY_FLUSHES), Some(version));
         } else {
             (running.has_merge_beside, running.beside_version) = (true, Some(version));
@@ -189,7 +198,7 @@ mod tests {
         Debt {
             version,
             waiting,
-            flushed_tables: waiting,
+            flushes: version,
             needs_whole_levels: waiting >= 14,
         }
     }
@@ -198,6 +207,7 @@ mod tests {
     fn a_keyspace_has_one_main_compaction_and_at_most_one_merge_beside_it() {
         let turns = Turns::new(1);
         let due = |version, waiting| turns.take_due(&[debt(version, waiting)], 0);
+        assert!(due(0, 4).is_none(), "a start causes no compaction");
         let main = due(1, 4).unwrap();
         assert!(due(2, 13).is_none());
         let beside = due(3, 14).unwrap();
@@ -217,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn due_keyspaces_take_turns_and_on_a_full_disk_only_for_new_flushes() {
+    fn due_keyspaces_take_turns() {
         let turns = Turns::new(2);
         let next = |version, waiting_min| {
             let turn = turns.take_due(&[debt(version, 12), debt(version, 3)], waiting_min);
@@ -225,7 +235,22 @@ mod tests {
         };
         assert_eq!([1, 2, 3, 4].map(|version| next(version, 0)), [0, 1, 0, 1]);
         assert_eq!([5, 6].map(|version| next(version, 12)), [0, 0]);
-        turns.set_short_of_room(true);
-        assert_eq!([7, 8].map(|version| next(version, 0)), [0, 0]);
+    }
+
+    #[test]
+    fn compactions_end_soon_after_the_last_flush_unless_the_keyspace_is_behind() {
+        let turns = Turns::new(1);
+        let mut versions = 0..;
+        let mut steps = |flushes, waiting| {
+            let debts = (versions.by_ref().take(10)).map(|version| Debt {
+                flushes,
+                ..debt(version, waiting)
+            });
+            debts.filter_map(|it| turns.take_due(&[it], 0)).count()
+        };
+        assert_eq!(
+            [(0, 4), (1, 4), (3, 4), (3, 12)].map(|(flushes, waiting)| steps(flushes, waiting)),
+            [0, 3, 6, 10]
+        );
     }
 }

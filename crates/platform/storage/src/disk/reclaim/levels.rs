@@ -15,7 +15,7 @@ use fjall::AbstractTree as _;
 use lsm_tree::compaction::{MoveDown, PullDown};
 
 use super::{Disk, LARGE_BYTES, Table, delete_replaced, major_compact, overlaps, tree_error};
-use crate::StorageError;
+use crate::{Compactor, StorageError};
 
 const LAST: u8 = 6;
 
@@ -44,7 +44,6 @@ pub(super) fn tombstone_bytes(table: &Table) -> u64 {
 
 /// Merges all tables into the last level, where tombstones are dropped.
 pub(super) fn compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
-    let has_overlap = || overlaps::first_level(&table.rows).is_some();
     for upper in 0..LAST {
         let Some(replaced) = disk.compact_in_turn(table, upper, || step(disk, table, upper))?
         else {
@@ -52,7 +51,7 @@ pub(super) fn compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
         };
         // During a long step under a flood, an engine that compacts by itself may move new tables into a gap that the
         // merged tables span. Its next compaction could then bring deleted rows back, so it must be locked out at once.
-        if has_overlap() {
+        if disk.compactor == Compactor::Engine && overlaps::first_level(&table.rows).is_some() {
             drop(replaced);
             return major_compact(disk, table);
         }

@@ -5,10 +5,15 @@ use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
 use super::*;
-use crate::Direction;
+use crate::{Compactor, Direction};
 
 fn open(folder: &Path) -> Node {
+    open_with(folder, Compactor::Node)
+}
+
+fn open_with(folder: &Path, compactor: Compactor) -> Node {
     let config = FjallConfig {
+        compactor,
         messages: vec![QUEUES],
         sync: SyncMode::NoneForTests,
         ..FjallConfig::default()
@@ -91,7 +96,7 @@ fn flushes_are_compacted_while_the_last_level_is_merged() {
 #[test]
 fn overlapping_tables_are_merged_before_tombstones_come_near_them() {
     let folder = tempfile::tempdir().unwrap();
-    let node = open(folder.path());
+    let node = open_with(folder.path(), Compactor::Engine);
     let table = &node.disk.tables.all[0];
     for rows in [[4, 5], [1, 9]] {
         rows.into_iter()
