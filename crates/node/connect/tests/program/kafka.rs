@@ -1,12 +1,15 @@
-//! Routes to Kafka and from it. One node serves all cases, because its start takes most of the time.
+//! Routes to Kafka and from it. One node of Kafka serves all scenarios, because its start takes most of the time.
+//! Each scenario has its own broker, Kafka topics and result, so that a failure hides no other.
 
 mod client;
 mod failover;
 mod inward;
+mod scenarios;
 mod server;
 
 use std::fs;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
@@ -15,6 +18,7 @@ use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::{Broker, Connect, Property, Publish, localhost};
 
 use self::client::Client;
+use self::scenarios::scenarios;
 pub(crate) use self::server::Kafka;
 use crate::connector::Connector;
 use crate::mistakes::{Mistake, survive};
@@ -23,39 +27,31 @@ use crate::{dead_letters, hostile_messages, manage, source, user_property};
 
 struct System {
     broker: Broker,
-    kafka: Kafka,
+    kafka: Arc<Kafka>,
     /// Kafka's port for TLS and SASL.
     secure: SocketAddr,
     client: Client,
 }
 
-impl System {
-    fn start() -> Self {
-        let secure = localhost::reserve();
-        let kafka = Kafka::start(|folder, plain, controller| {
-            write_certificates(folder);
-            format!(
-                "listeners=PLAINTEXT://{plain},CONTROLLER://{controller},SASL_SSL://{secure}\n\
-                 advertised.listeners=PLAINTEXT://{plain},SASL_SSL://localhost:{}\n\
-                 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL\n\
-                 sasl.enabled.mechanisms=SCRAM-SHA-512,OAUTHBEARER\n\
-                 listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
-                 listener.name.sasl_ssl.oauthbearer.sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule \
-                 required unsecuredLoginStringClaim_sub=\"kafka\";\n\
-                 ssl.keystore.type=PEM\nssl.keystore.location={}\nmessage.max.bytes=100000\n",
-                secure.port(),
-                folder.join("server.both").display()
-            )
-        });
-        let client = Client::new(&[kafka.address]);
-        Self {
-            broker: source(),
-            kafka,
-            secure,
-            client,
-        }
-    }
+fn start_kafka(secure: SocketAddr) -> Kafka {
+    Kafka::start(|folder, plain, controller| {
+        write_certificates(folder);
+        format!(
+            "listeners=PLAINTEXT://{plain},CONTROLLER://{controller},SASL_SSL://{secure}\n\
+             advertised.listeners=PLAINTEXT://{plain},SASL_SSL://localhost:{}\n\
+             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL\n\
+             sasl.enabled.mechanisms=SCRAM-SHA-512,OAUTHBEARER\n\
+             listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
+             listener.name.sasl_ssl.oauthbearer.sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule \
+             required unsecuredLoginStringClaim_sub=\"kafka\";\n\
+             ssl.keystore.type=PEM\nssl.keystore.location={}\nmessage.max.bytes=100000\n",
+            secure.port(),
+            folder.join("server.both").display()
+        )
+    })
+}
 
+impl System {
     /// A route without TLS, with further keys of its table `kafka`.
     fn route(&self, name: &str, topics: &str, topic: &str, keys: &str) -> String {
         format!(
@@ -76,23 +72,33 @@ impl System {
 
 #[test]
 fn messages_pass_to_kafka_and_back() {
-    let system = System::start();
-    records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_a_dead_letter(
-        &system,
-    );
-    batches_are_compressed_and_keep_their_limit(&system);
-    tokens_come_from_a_file_that_is_read_again_or_from_an_endpoint(&system);
-    a_record_has_the_time_of_the_first_origin_if_the_route_asks_for_that(&system);
-    inward::records_become_messages_or_dead_letters(&system);
-    inward::an_offset_is_committed_only_after_puback(&system);
-    inward::a_message_survives_the_way_through_kafka_and_does_not_circle(&system);
-    inward::a_topic_that_is_created_again_is_read_from_its_beginning(&system);
-    inward::a_group_has_no_lag_after_transactions(&system);
-    inward::the_age_counts_from_the_log_append_time(&system);
+    let mut all = scenarios![
+        records_arrive_unchanged_over_tls_and_sasl_and_one_that_is_too_large_becomes_a_dead_letter,
+        batches_are_compressed_and_keep_their_limit,
+        tokens_come_from_a_file_that_is_read_again_or_from_an_endpoint,
+        a_record_has_the_time_of_the_first_origin_if_the_route_asks_for_that,
+        inward::records_become_messages_or_dead_letters,
+        inward::an_offset_is_committed_only_after_puback,
+        inward::a_message_survives_the_way_through_kafka_and_does_not_circle,
+        inward::a_topic_that_is_created_again_is_read_from_its_beginning,
+        inward::a_group_has_no_lag_after_transactions,
+        inward::the_age_counts_from_the_log_append_time,
+        failover::nothing_is_lost_while_connectors_and_leaders_are_killed,
+    ];
     if std::env::var_os("BIFRUST_MISTAKES").is_some() {
-        mistakes_lose_nothing(&system);
+        all.extend(scenarios![mistakes_lose_nothing]);
     }
-    failover::nothing_is_lost_while_connectors_and_leaders_are_killed(system);
+    let secure = localhost::reserve();
+    let kafka = Arc::new(start_kafka(secure));
+    // This waits for the start, so that a Kafka that does not start is one failure instead of eleven.
+    Client::new(&[kafka.address]).create("tokens", 1, 1);
+    let failed = scenarios::run(&all, || System {
+        broker: source(),
+        kafka: kafka.clone(),
+        secure,
+        client: Client::new(&[kafka.address]),
+    });
+    assert!(failed.is_empty(), "these scenarios failed: {failed:#?}");
 }
 
 fn mistakes_lose_nothing(system: &System) {
@@ -292,7 +298,7 @@ fn tokens_come_from_a_file_that_is_read_again_or_from_an_endpoint(system: &Syste
     let start = |oauth: &str| {
         let config = format!(
             "[source]\nurl = \"mqtt://{}\"\n[routes.oauth]\ntopics = [\"o/#\"]\n[routes.oauth.kafka]\n{}\n\
-             topic = \"messages\"\nsasl = \"oauthbearer\"\n[routes.oauth.kafka.oauth]\n{oauth}\n",
+             topic = \"tokens\"\nsasl = \"oauthbearer\"\n[routes.oauth.kafka.oauth]\n{oauth}\n",
             system.broker.tcp(),
             system.secure_keys()
         );

@@ -103,19 +103,24 @@ fn check(place: &str, numbers: &[u64], count: u64) -> usize {
     numbers.len() - seen.len()
 }
 
-pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: System) {
+pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: &System) {
     let rounds =
         std::env::var("BIFRUST_KAFKA_ROUNDS").map_or(0, |it| it.parse().expect("a number"));
-    let (mut nodes, broker) = (vec![system.kafka], system.broker);
-    if rounds > 0 {
-        nodes.clear();
-        nodes = start_nodes();
+    let broker = &system.broker;
+    // Other scenarios need the shared node, so only these nodes are killed.
+    let mut nodes = if rounds > 0 {
+        start_nodes()
+    } else {
+        Vec::new()
+    };
+    let mut servers: Vec<_> = nodes.iter().map(|it| it.address).collect();
+    if servers.is_empty() {
+        servers.push(system.kafka.address);
     }
-    let servers: Vec<_> = nodes.iter().map(|it| it.address).collect();
     let client = Client::new(&servers);
-    client.create("numbers", 3, nodes.len() as i16);
+    client.create("numbers", 3, servers.len() as i16);
     manage(
-        &broker,
+        broker,
         "client create connect-out --subscribe n/# --origin --max-messages 1000000",
     );
     let start = |name: &str, topic: &str, keys: &str| {
@@ -131,8 +136,8 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
         start("a", back, "group = \"back\""),
         start("b", back, "group = \"back\""),
     ];
-    let (received, is_over) = (receive(&broker), Arc::new(AtomicBool::new(false)));
-    let (count, publishing) = publish(&broker, is_over.clone());
+    let (received, is_over) = (receive(broker), Arc::new(AtomicBool::new(false)));
+    let (count, publishing) = publish(broker, is_over.clone());
     let catch_up = || {
         let count = count.load(Relaxed);
         until("all messages so far have come back", || {
@@ -188,7 +193,7 @@ pub(super) fn nothing_is_lost_while_connectors_and_leaders_are_killed(system: Sy
     catch_up();
     connectors[2].wait_ready();
     let count = count.load(Relaxed);
-    let records: Vec<_> = nodes[0]
+    let records: Vec<_> = (nodes.first().unwrap_or(&system.kafka))
         .records("numbers")
         .iter()
         .map(|it| number(&it.value))

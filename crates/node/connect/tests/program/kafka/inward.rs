@@ -80,7 +80,7 @@ pub(super) fn records_become_messages_or_dead_letters(system: &System) {
         expect(&mut device, &mut seen, "second").topic,
         "devices/2/set"
     );
-    // The session may still have the letter of an earlier case.
+    // A letter may be repeated.
     for (payload, why) in [("other key", "matches no filter"), ("no key", "has no key")] {
         let letter = std::iter::repeat_with(|| undertaker.receive())
             .find(|it| it.payload == payload.as_bytes());
