@@ -8,7 +8,8 @@ use serde_json::Value;
 const QUOTED_MAX: usize = 40;
 
 pub(crate) fn of_setting(name: &str, value: Value) -> Result<Value, String> {
-    converted(name, Unit::of_name(name), value)
+    let unit = Unit::of_name(name).filter(|_| value != "none");
+    converted(name, unit, value)
 }
 
 pub(crate) fn of_quota(name: &str, value: Value) -> Result<Value, String> {

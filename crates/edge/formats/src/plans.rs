@@ -1,6 +1,6 @@
 //! Checks of plans, and of the settings that a tenant has with its plan.
 
-use bifrust_model::{DEFAULT_TENANT, SettingTakes, TenantName};
+use bifrust_model::{DEFAULT_TENANT, SettingRow, SettingTakes, TenantName};
 use bifrust_registry::{Adjustable, DEFAULT_PLAN, Item, Overrides, Plan, Registry, TenantState};
 use serde::de::Error as _;
 use serde::{Deserialize as _, Deserializer};
@@ -27,9 +27,11 @@ impl Key<Option<Bounds>> for SettingName {
     }
 
     fn check(&self, bounds: &Option<Bounds>) -> Result<(), String> {
-        let mut known = Overrides::known().iter().filter(|it| it.name == self.0);
-        let is_number =
-            known.any(|it| matches!(it.takes, SettingTakes::Number(_) | SettingTakes::Limit(_)));
+        let takes = SettingRow::named(&self.0).map(|row| &row.known.takes);
+        let is_number = matches!(
+            takes,
+            Some(SettingTakes::Number(_) | SettingTakes::Limit(_))
+        );
         match bounds.map(|it| (it.min, it.max)) {
             None | Some((None, None)) => Ok(()),
             Some(_) if !is_number => Err(format!("{} is no number, so it takes no bounds", self.0)),
@@ -126,7 +128,7 @@ fn check_over_config(
     registry: &Registry,
 ) -> Result<(), String> {
     let settings = settings.over(&registry.settings_below(tenant));
-    (settings.check()).map_err(|error| format!("{error}; change both settings together"))
+    (settings.view.check()).map_err(|error| format!("{error}; change both settings together"))
 }
 
 /// An empty plan for anything else than a plan.

@@ -45,7 +45,7 @@ pub use roles::{
 };
 pub use rules::{AccessRule, AccessRuleError, has_client_id, placeholder_warning};
 pub use scram::{ScramVerifier, VerifierError};
-pub use settings::ConfigSettings;
+pub use settings::{ConfigSettings, SettingLayers};
 pub use user_file::{
     ANONYMOUS, ANY_PASSWORD, NO_PASSWORD, OTHER_USERS, User, UserFile, UserFileContent,
     UserFileError,

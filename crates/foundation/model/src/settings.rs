@@ -1,7 +1,13 @@
-//! Settings of a tenant: names, defaults and ranges.
+//! Settings of a tenant: the rows of their table, and the checks of their values.
+
+mod table;
+mod value;
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
+pub use self::table::{AllSettings, Settings};
+pub use self::value::SettingValue;
 use crate::TopicLimits;
 
 /// `ForbiddenPublishV3`: what happens when a v3 client publishes without permission.
@@ -75,213 +81,43 @@ pub struct KnownSetting {
     pub help: &'static str,
 }
 
-/// A type of a setting's value.
-trait Value {
-    fn takes(range: Option<RangeInclusive<u64>>) -> SettingTakes;
+/// A row of the table of settings.
+#[derive(Clone, Debug)]
+pub struct SettingRow {
+    /// The setting's name, type, bounds and text.
+    pub known: KnownSetting,
+    /// The lowest cluster version whose programs all know the setting.
+    pub version: u16,
+    /// Reads the setting.
+    pub get: fn(&AllSettings) -> SettingValue,
+    /// Changes the setting. The caller must have checked the value against [`KnownSetting::takes`].
+    pub set: fn(&mut AllSettings, &SettingValue),
+}
 
-    /// The number to compare with the range, if there is one.
-    fn number(&self) -> Option<u64> {
-        None
+impl SettingRow {
+    /// The whole table.
+    pub fn all() -> &'static [Self] {
+        &table::ROWS
+    }
+
+    /// The row with exactly this name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        Self::all().iter().find(|row| row.known.name == name)
     }
 }
 
-impl Value for bool {
-    fn takes(_range: Option<RangeInclusive<u64>>) -> SettingTakes {
-        SettingTakes::Switch
+impl Default for AllSettings {
+    fn default() -> Self {
+        Arc::<Settings>::default().into()
     }
 }
 
-impl Value for u32 {
-    fn takes(range: Option<RangeInclusive<u64>>) -> SettingTakes {
-        SettingTakes::Number(range.unwrap_or_else(|| 0..=Self::MAX.into()))
+impl AllSettings {
+    /// These settings, with the values of `view` where that type has a field.
+    #[must_use]
+    pub fn with_view(&self, view: Arc<Settings>) -> Self {
+        Self { view, ..*self }
     }
-
-    fn number(&self) -> Option<u64> {
-        Some((*self).into())
-    }
-}
-
-impl Value for u64 {
-    fn takes(range: Option<RangeInclusive<u64>>) -> SettingTakes {
-        // The highest whole number in TOML.
-        SettingTakes::Number(range.unwrap_or(0..=i64::MAX as Self))
-    }
-
-    fn number(&self) -> Option<u64> {
-        Some(*self)
-    }
-}
-
-impl Value for Option<u32> {
-    fn takes(range: Option<RangeInclusive<u64>>) -> SettingTakes {
-        SettingTakes::Limit(range.unwrap_or_else(|| 0..=u32::MAX.into()))
-    }
-
-    fn number(&self) -> Option<u64> {
-        self.map(u64::from)
-    }
-}
-
-impl Value for ForbiddenPublish {
-    fn takes(_range: Option<RangeInclusive<u64>>) -> SettingTakes {
-        SettingTakes::Word(&["close", "ack"])
-    }
-}
-
-impl Value for Durability {
-    fn takes(_range: Option<RangeInclusive<u64>>) -> SettingTakes {
-        SettingTakes::Word(&["quorum-fsync", "quorum-memory", "leader-memory"])
-    }
-}
-
-macro_rules! settings {
-    ($(
-        $(#[doc = $doc:literal])+
-        $(#[serde($($serde:tt)*)])?
-        $name:literal $field:ident: $kind:ty = $default:expr $(, $range:expr)?;
-    )+) => {
-        /// All settings of one tenant. Use one snapshot for related decisions, since the settings
-        /// may change.
-        #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-        #[serde(deny_unknown_fields, default)]
-        pub struct Settings {
-            $($(#[doc = $doc])+ #[serde(rename = $name)] $(#[serde($($serde)*)])? pub $field: $kind,)+
-        }
-
-        impl Default for Settings {
-            fn default() -> Self {
-                Self { $($field: $default,)+ }
-            }
-        }
-
-        impl Settings {
-            /// All settings, with their names, types and descriptions.
-            pub fn known() -> Vec<KnownSetting> {
-                vec![$(KnownSetting {
-                    name: $name,
-                    takes: <$kind as Value>::takes(ranges!($($range)?)),
-                    help: concat!($($doc),+),
-                },)+]
-            }
-
-            /// All errors: first values out of range, then contradictions between two settings.
-            pub fn errors(&self) -> Vec<SettingError> {
-                let mut errors = Vec::new();
-                $(if let Some(range) = ranges!($($range)?) {
-                    check_range($name, self.$field.number(), range, &mut errors);
-                })+
-                self.check_pairs(&mut errors);
-                errors
-            }
-        }
-    };
-}
-
-macro_rules! ranges {
-    () => {
-        None
-    };
-    ($range:expr) => {
-        Some($range)
-    };
-}
-
-settings! {
-    /// Accept MQTT 3.1.
-    "MQTT3Enabled" mqtt3_enabled: bool = true;
-    /// Accept MQTT 3.1.1.
-    "MQTT4Enabled" mqtt4_enabled: bool = true;
-    /// Accept MQTT 5.0.
-    "MQTT5Enabled" mqtt5_enabled: bool = true;
-    /// Bytes of a topic name or filter.
-    "MaxTopicLength" max_topic_length: u32 = 4096, 1..=16_384;
-    /// Levels of a topic name or filter.
-    "MaxTopicLevels" max_topic_levels: u32 = 256, 1..=1024;
-    /// Bytes of one level.
-    "MaxTopicLevelLength" max_topic_level_length: u32 = 4096, 1..=16_384;
-    /// Bytes of a client id.
-    "MaxClientIdLength" max_client_id_length: u32 = 1024, 23..=8192;
-    /// Bytes of a whole packet, both ways.
-    "MaxUserPayloadBytes" max_user_payload_bytes: u32 = 1 << 20, 1 << 10..=256 << 20;
-    /// Bytes of a will.
-    "MaxLastWillBytes" max_last_will_bytes: u32 = 64 << 10, 1..=256 << 20;
-    /// Filters in one SUBSCRIBE or UNSUBSCRIBE.
-    "MaxTopicFiltersPerSub" max_topic_filters_per_sub: u32 = 1000, 1..=65_535;
-    /// Subscriptions of one session.
-    "MaxTopicFiltersPerInbox" max_topic_filters_per_inbox: u32 = 10_000, 1..=1_000_000;
-    /// Publishes per second and connection above which reading slows; 0 is off.
-    "MsgPubPerSec" msg_pub_per_sec: u32 = 0, 0..=1_000_000;
-    /// Bytes per second read from a connection; 0 is off.
-    "InBoundBandWidth" in_bound_band_width: u64 = 0, 0..=1 << 40;
-    /// Bytes per second written to a connection; 0 is off.
-    "OutBoundBandWidth" out_bound_band_width: u64 = 0, 0..=1 << 40;
-    /// QoS 1 and 2 publishes that a client may have in flight.
-    "ReceivingMaximum" receiving_maximum: u32 = 1000, 1..=65_535;
-    /// Messages in flight to a v3 client; v5 clients set their own limit.
-    "MaxInflight" max_inflight: u32 = 128, 1..=65_535;
-    /// Accepted and ignored: nothing is resent on a live connection.
-    "MaxResendTimes" max_resend_times: u32 = 3;
-    /// Accepted and ignored: nothing is resent on a live connection.
-    "ResendTimeoutSeconds" resend_timeout_seconds: u32 = 10;
-    /// Accepted and ignored: the client's Receive Maximum applies.
-    "MinSendPerSec" min_send_per_sec: u32 = 8;
-    /// Messages queued for one session.
-    "SessionInboxSize" session_inbox_size: u32 = 10_000, 1..=2_000_000_000;
-    /// Bytes queued for one session.
-    "SessionInboxBytes" session_inbox_bytes: u64 = 64 << 20, 64 << 10..=1 << 50;
-    /// Queue QoS 0 messages for an offline persistent session.
-    "QoS0OfflineQueue" qos0_offline_queue: bool = false;
-    /// When the queue is full, drop the oldest QoS 0 message instead of the newest.
-    "QoS0DropOldest" qos0_drop_oldest: bool = true;
-    /// Maximum session expiry.
-    "MaxSessionExpirySeconds" max_session_expiry_seconds: u32 = 604_800;
-    /// Minimum session expiry, unless the client asks for 0.
-    "MinSessionExpirySeconds" min_session_expiry_seconds: u32 = 0;
-    /// Expiry of a v3 session with clean session 0.
-    "V3SessionExpirySeconds" v3_session_expiry_seconds: u32 = 604_800;
-    /// Minimum keep alive, unless the client asks for 0.
-    "MinKeepAliveSeconds" min_keep_alive_seconds: u32 = 0, 0..=65_535;
-    /// Maximum keep alive of an MQTT 5 client; 0 is no limit.
-    "MaxKeepAliveSeconds" max_keep_alive_seconds: u32 = 0, 0..=65_535;
-    /// Retained messages sent for one subscription; none is unlimited.
-    #[serde(with = "optional_limit")]
-    "RetainMessageMatchLimit" retain_message_match_limit: Option<u32> = None, 1..=1 << 31;
-    /// Topic aliases that a client may use. Also limits the aliases of the broker, which uses up to
-    /// 256.
-    "MaxTopicAlias" max_topic_alias: u32 = 32, 0..=65_535;
-    /// Connected members of one shared group. With absent members, it may have ten times as many.
-    "MaxSharedGroupMembers" max_shared_group_members: u32 = 1000, 1..=100_000;
-    /// Maximum number of shared subscriptions that get one message.
-    "MaxGroupFanout" max_group_fanout: u32 = 1000, 1..=100_000;
-    /// Treat an error of the permission check as allowed.
-    "ByPassPermCheckError" by_pass_perm_check_error: bool = false;
-    /// Drop wills when the node stops gracefully.
-    "NoLWTWhenServerShuttingDown" no_lwt_when_server_shutting_down: bool = false;
-    /// Check payloads that say they are UTF-8.
-    "PayloadFormatValidationEnabled" payload_format_validation_enabled: bool = true;
-    /// What happens when a v3 client publishes without permission.
-    "ForbiddenPublishV3" forbidden_publish_v3: ForbiddenPublish = ForbiddenPublish::Close;
-    /// What an acknowledgement of a queued message waits for on a single node. The memory values also sync retained
-    /// QoS 0 messages after 60 s instead of 5 s. A cluster always waits for the sync.
-    "Durability" durability: Durability = Durability::QuorumFsync;
-    /// Accepted and ignored: each sink says which events it wants.
-    "DebugModeEnabled" debug_mode_enabled: bool = false;
-    /// No persistent sessions at all.
-    "ForceTransient" force_transient: bool = false;
-    /// Retained messages allowed.
-    "RetainEnabled" retain_enabled: bool = true;
-    /// Filters with wildcards allowed.
-    "WildcardSubscriptionEnabled" wildcard_subscription_enabled: bool = true;
-    /// Subscription identifiers allowed.
-    "SubscriptionIdentifierEnabled" subscription_identifier_enabled: bool = true;
-    /// Shared subscriptions allowed.
-    "SharedSubscriptionEnabled" shared_subscription_enabled: bool = true;
-    /// Highest QoS to publish with.
-    "MaximumQoS" maximum_qos: u32 = 2, 0..=2;
-    /// Maximum number of persistent sessions that get one message.
-    "MaxPersistentFanout" max_persistent_fanout: u32 = i32::MAX as u32, 1..=i32::MAX as u64;
-    /// Bytes that one published message may take in all persistent sessions together.
-    "MaxPersistentFanoutBytes" max_persistent_fanout_bytes: u64 = i64::MAX as u64, 1..=i64::MAX as u64;
 }
 
 impl Settings {
@@ -292,6 +128,33 @@ impl Settings {
         "MinSendPerSec",
         "DebugModeEnabled",
     ];
+
+    /// The settings of this type, with their names, types and descriptions.
+    pub fn known() -> Vec<KnownSetting> {
+        let rows = SettingRow::all().iter().take(table::VIEW_ROWS);
+        rows.map(|row| row.known.clone()).collect()
+    }
+
+    /// All errors: first values out of range, then contradictions between two settings.
+    pub fn errors(&self) -> Vec<SettingError> {
+        let all = AllSettings::from(Arc::new(self.clone()));
+        let mut errors = Vec::new();
+        for SettingRow { known, get, .. } in SettingRow::all() {
+            if let SettingTakes::Number(range) | SettingTakes::Limit(range) = &known.takes
+                && let SettingValue::Number(value) = get(&all)
+                && !range.contains(&value)
+            {
+                errors.push(SettingError::OutOfRange {
+                    name: known.name,
+                    value,
+                    min: *range.start(),
+                    max: *range.end(),
+                });
+            }
+        }
+        self.check_pairs(&mut errors);
+        errors
+    }
 
     /// The limits for topic names and filters.
     pub fn topic_limits(&self) -> TopicLimits {
@@ -338,22 +201,6 @@ impl Settings {
                 errors.push(SettingError::Contradiction { lower, upper });
             }
         }
-    }
-}
-
-fn check_range(
-    name: &'static str,
-    value: Option<u64>,
-    range: RangeInclusive<u64>,
-    errors: &mut Vec<SettingError>,
-) {
-    if let Some(value) = value.filter(|value| !range.contains(value)) {
-        errors.push(SettingError::OutOfRange {
-            name,
-            value,
-            min: *range.start(),
-            max: *range.end(),
-        });
     }
 }
 

@@ -20,7 +20,7 @@ const SIZES: [(&str, u32); 9] = [
 ];
 
 /// The endings of the names of config keys and settings that are sizes or durations.
-const ENDINGS: [(&str, Unit); 7] = [
+const ENDINGS: [(&str, Unit); 8] = [
     ("_bytes", Unit::Bytes),
     ("Bytes", Unit::Bytes),
     ("Length", Unit::Bytes),
@@ -28,6 +28,7 @@ const ENDINGS: [(&str, Unit); 7] = [
     ("_seconds", Unit::Seconds),
     ("Seconds", Unit::Seconds),
     ("_ms", Unit::Milliseconds),
+    ("Milliseconds", Unit::Milliseconds),
 ];
 
 /// What the number of a size or a duration counts.

@@ -251,7 +251,7 @@ fn serve(
             .and_then(|sources| Ok(sources.load()?));
         match loaded {
             Ok(loaded) => {
-                node.replace_settings(loaded.config.settings, loaded.config.tenants);
+                node.reload_settings(&loaded.config);
                 tracing::info!("settings reloaded; other changes in the config need a restart");
             }
             Err(error) => {

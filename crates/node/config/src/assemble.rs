@@ -8,14 +8,15 @@ mod listeners;
 pub(crate) mod options;
 mod plain_passwords;
 mod self_service;
+mod settings;
 
-use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bifrust_model::{SettingError, Settings, TenantName};
+use bifrust_model::TenantName;
 use bifrust_mqtt::TcpKeepAlive;
+use bifrust_providers::SettingLayers;
 
 use crate::effective::Effective;
 use crate::keys;
@@ -82,9 +83,6 @@ impl Assembly<'_> {
         let values = self.values;
         let is_dev = self.sources.flags.is_dev || self.sources.flags.is_dev_insecure;
         let data = PathBuf::from(values.text_or(keys::DATA, || shown(&self.default_data())));
-        let settings = self.settings("settings.", &Settings::default(), "");
-        self.note_settings(&settings);
-        let tenants = self.tenants(&settings);
         let mut listeners = self.listeners(is_dev);
         if !self.has_role("mqtt") {
             listeners.clear();
@@ -100,6 +98,7 @@ impl Assembly<'_> {
         let limit = self.memory_limit(machine);
         let shards = size(values.number(keys::LIMITS_SHARDS, machine.shards(limit)));
         let memory = self.memory(limit, shards);
+        let SettingLayers { all, named } = chains.options.settings.clone();
         let config = Config {
             listeners,
             advertised,
@@ -152,8 +151,11 @@ impl Assembly<'_> {
             },
             memory,
             data,
-            settings,
-            tenants,
+            settings: (*all.view).clone(),
+            tenants: (named
+                .into_iter()
+                .map(|(name, own)| (name, (*own.view).clone())))
+            .collect(),
             tenants_must_exist: values.switch(keys::TENANTS_MUST_EXIST),
             is_dev,
             is_unsynced_for_tests: self
@@ -248,118 +250,6 @@ impl Assembly<'_> {
             }
         }
         self.check_api_ports(config);
-    }
-
-    fn tenants(&mut self, all: &Settings) -> HashMap<TenantName, Settings> {
-        // A tenant's name may contain dots; it ends where its settings begin.
-        let names: BTreeSet<&str> = self
-            .values
-            .under("tenants.")
-            .filter_map(|(rest, _)| rest.rsplit_once(".settings."))
-            .map(|(name, _)| name)
-            .collect();
-        let mut tenants = HashMap::new();
-        for name in names {
-            let prefix = format!("tenants.{name}.settings.");
-            let settings = self.settings(&prefix, all, "settings.");
-            if let Ok(name) = TenantName::new(name) {
-                tenants.insert(name, settings);
-            }
-        }
-        tenants
-    }
-
-    /// `base` with the values set under `prefix`; `outer` is the prefix where `base` was set.
-    fn settings(&mut self, prefix: &str, base: &Settings, outer: &str) -> Settings {
-        let mut table = toml::Table::try_from(base).unwrap_or_default();
-        for (name, value) in self.values.under(prefix) {
-            let value = match value {
-                Value::Switch(switch) => toml::Value::Boolean(*switch),
-                Value::Number(number) => {
-                    toml::Value::Integer(i64::try_from(*number).unwrap_or(i64::MAX))
-                }
-                Value::Text(text) => toml::Value::String(text.clone()),
-                Value::Address(_) => continue,
-            };
-            table.insert(name.to_owned(), value);
-            if Settings::IGNORED.contains(&name) {
-                self.warn(
-                    &format!("{prefix}{name}"),
-                    "is accepted and has no effect".to_owned(),
-                );
-            }
-        }
-        let settings: Settings = match table.try_into() {
-            Ok(settings) => settings,
-            Err(error) => {
-                self.tell(prefix.trim_end_matches('.'), error.to_string());
-                return base.clone();
-            }
-        };
-        for error in settings.errors() {
-            self.setting_error(prefix, outer, &settings, &error);
-        }
-        settings
-    }
-
-    /// Records the defaults of settings that were not given.
-    fn note_settings(&self, settings: &Settings) {
-        for (name, value) in toml::Table::try_from(settings).unwrap_or_default() {
-            let value = match value {
-                toml::Value::Boolean(switch) => Value::Switch(switch),
-                toml::Value::Integer(number) => Value::Number(number.cast_unsigned()),
-                toml::Value::String(text) => Value::Text(text),
-                _ => continue,
-            };
-            self.values.fall_back(&format!("settings.{name}"), value);
-        }
-    }
-
-    fn setting_error(
-        &mut self,
-        prefix: &str,
-        outer: &str,
-        settings: &Settings,
-        error: &SettingError,
-    ) {
-        let key_of = |name: &str| {
-            let own = format!("{prefix}{name}");
-            match self.values.get(&own) {
-                None if !outer.is_empty() => format!("{outer}{name}"),
-                _ => own,
-            }
-        };
-        match error {
-            SettingError::OutOfRange { name, .. } => {
-                let key = key_of(name);
-                self.tell(&key, error.to_string());
-            }
-            SettingError::Contradiction { lower, upper } => {
-                // Contradictions within the outer settings are reported there.
-                let is_own = [lower, upper]
-                    .iter()
-                    .any(|name| self.values.get(&format!("{prefix}{name}")).is_some());
-                if !is_own {
-                    return;
-                }
-                let table = toml::Table::try_from(settings).unwrap_or_default();
-                let number = |name: &str| table.get(name).map(ToString::to_string);
-                let (low, high) = (number(lower), number(upper));
-                let key = match self.values.get(&format!("{prefix}{lower}")) {
-                    Some(_) => key_of(lower),
-                    None => key_of(upper),
-                };
-                self.tell(
-                    &key,
-                    format!(
-                        "{lower} is {} and must not be above {upper}, which is {}; lower the \
-                         first or raise the second",
-                        low.unwrap_or_default(),
-                        high.unwrap_or_default()
-                    ),
-                );
-            }
-        }
     }
 
     /// Default data folder: the system's place for data if run by root, else below the home folder.

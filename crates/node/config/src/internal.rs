@@ -35,6 +35,12 @@ pub fn backup_overdue_seconds(config: &Config) -> Option<u64> {
     config.chains.options.backup_overdue_seconds
 }
 
+/// All settings of tenants, with the values of the public fields of the config.
+pub fn settings(config: &Config) -> bifrust_providers::SettingLayers {
+    let loaded = &config.chains.options.settings;
+    loaded.with_views(config.settings.clone(), config.tenants.clone())
+}
+
 /// The named authentication methods, by name.
 pub fn named_methods(config: &Config) -> &BTreeMap<String, MethodConfig> {
     &config.chains.methods

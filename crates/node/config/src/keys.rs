@@ -8,7 +8,9 @@ pub(crate) mod method;
 mod node;
 mod row;
 
-use bifrust_model::{SettingTakes, Settings};
+use std::ops::RangeInclusive;
+
+use bifrust_model::{SettingRow, SettingTakes};
 
 pub(crate) use self::node::*;
 use self::row::Row;
@@ -72,12 +74,15 @@ fn below(prefix: &str, tables: &[&[Row]]) -> Vec<Key> {
 
 /// The settings of tenants, which `bifrust-model` defines.
 fn settings(section: &'static str) -> impl Iterator<Item = Key> {
-    Settings::known().into_iter().map(move |setting| Key {
+    let number =
+        |range: &RangeInclusive<u64>, name| ValueKind::Number(range.clone()).with_unit_of(name);
+    let settings = SettingRow::all().iter().map(|row| &row.known);
+    settings.map(move |setting| Key {
         path: join(section, setting.name),
-        value_kind: match setting.takes {
+        value_kind: match &setting.takes {
             SettingTakes::Switch => ValueKind::Switch,
-            SettingTakes::Number(range) => ValueKind::Number(range).with_unit_of(setting.name),
-            SettingTakes::Limit(range) => ValueKind::Limit(range),
+            SettingTakes::Number(range) => number(range, setting.name),
+            SettingTakes::Limit(range) => ValueKind::Limit(Box::new(number(range, setting.name))),
             SettingTakes::Word(words) => ValueKind::Word(words),
         },
         help: setting.help.trim().trim_end_matches('.'),

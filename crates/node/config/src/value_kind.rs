@@ -27,8 +27,8 @@ pub(crate) enum ValueKind {
     Bytes(RangeInclusive<u64>),
     /// A number of seconds or milliseconds, or a duration with its own unit.
     Duration(Unit, RangeInclusive<u64>),
-    /// A number or "none".
-    Limit(RangeInclusive<u64>),
+    /// A number of this kind, or "none".
+    Limit(Box<Self>),
     Word(&'static [&'static str]),
     /// An address or "off".
     AddressOrOff,
@@ -96,19 +96,13 @@ impl fmt::Display for ValueKind {
                 };
                 write!(f, "bytes from {least} to {most}, or a size such as \"{example}\"")
             }
-            Self::Duration(unit, range) => write!(
-                f,
-                "{} from {} to {}, or a duration such as \"5s\"",
-                unit.name(),
-                range.start(),
-                range.end()
-            ),
-            Self::Limit(range) => write!(
-                f,
-                "a whole number from {} to {}, or \"none\"",
-                range.start(),
-                range.end()
-            ),
+            Self::Duration(unit, range) => {
+                let (least, most) = (*range.start(), *range.end());
+                let is_short = *unit == Unit::Milliseconds && most < 5000;
+                let (unit, example) = (unit.name(), if is_short { "50ms" } else { "5s" });
+                write!(f, "{unit} from {least} to {most}, or a duration such as \"{example}\"")
+            }
+            Self::Limit(number) => write!(f, "{number}, or \"none\""),
             Self::Word(words) => {
                 for (index, word) in words.iter().enumerate() {
                     let joint = match index {
@@ -178,13 +172,9 @@ impl ValueKind {
                 Ok(number) => self.number(number),
                 Err(_) => Err(format!("{text:?} is not {self}")),
             },
-            Self::Bytes(_) | Self::Duration(..) => match text.parse() {
+            Self::Bytes(_) | Self::Duration(..) | Self::Limit(_) => match text.parse() {
                 Ok(number) => self.number(number),
                 Err(_) => self.text(text),
-            },
-            Self::Limit(_) if text != "none" => match text.parse() {
-                Ok(number) => self.number(number),
-                Err(_) => Err(format!("{text:?} is not {self}")),
             },
             // An empty variable must not switch the required claims off.
             Self::Claims if text.is_empty() => Err(format!("is empty; expected {self}")),
@@ -213,11 +203,12 @@ impl ValueKind {
         if matches!(self, Self::Secret) {
             return Err(format!("is a number; expected {self}"));
         }
-        let (Self::Number(range)
-        | Self::Bytes(range)
-        | Self::Duration(_, range)
-        | Self::Limit(range)) = self
-        else {
+        let kind = if let Self::Limit(kind) = self {
+            kind
+        } else {
+            self
+        };
+        let (Self::Number(range) | Self::Bytes(range) | Self::Duration(_, range)) = kind else {
             return Err(format!("{number} is a number; expected {self}"));
         };
         u64::try_from(number)
@@ -249,7 +240,9 @@ impl ValueKind {
             Self::Bytes(_) => self.amount(Unit::Bytes, text),
             Self::Duration(unit, _) => self.amount(*unit, text),
             Self::Limit(_) if text == "none" => taken(),
-            Self::Limit(_) => Err(format!("{text:?} is not valid; expected {self}")),
+            Self::Limit(kind) => {
+                (kind.text(text)).map_err(|_| format!("{text:?} is not valid; expected {self}"))
+            }
             Self::Word(words) if words.contains(&text) => taken(),
             Self::Word(words) => {
                 let meant = suggest::nearest(text, words.iter().copied())

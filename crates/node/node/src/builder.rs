@@ -95,7 +95,8 @@ impl Builder {
 
     /// Takes the settings of tenants from `provider` instead of the config. Settings that an operator sets through the
     /// API override them. The node notices a new [`SettingsSource::version`] within a second. A tenant whose settings
-    /// are invalid gets those of the config, and the log says why.
+    /// are invalid gets those of the config, and the log says why. The settings that the provider's type lacks, such as
+    /// `MessageOrigin`, always come from the config.
     pub fn settings(mut self, provider: Arc<dyn SettingsSource>) -> Self {
         self.providers.settings = Some(provider);
         self

@@ -18,7 +18,7 @@ use bifrust_kv::Timekeeper;
 use bifrust_model::{NodeRef, Settings, TenantName};
 use bifrust_mqtt::{ListenerKind, Server, SysTopics};
 use bifrust_plugin_api::{Meter, Meters};
-use bifrust_providers::{ConfigSettings, PasswordAuth};
+use bifrust_providers::{ConfigSettings, PasswordAuth, SettingLayers};
 use bifrust_registry::Registry;
 use bifrust_sinks::Sinks;
 use bifrust_storage::Store;
@@ -265,9 +265,19 @@ impl RunningNode {
         Probe::send(self.server.as_ref(), parts.ranges.get(), parts.store.get())
     }
 
-    /// Applies new settings to all tenants at once.
+    /// Applies the settings of a newly loaded config to all tenants at once. Other keys need a restart.
+    pub fn reload_settings(&self, config: &crate::Config) {
+        self.apply_settings(bifrust_config::internal::settings(config));
+    }
+
+    /// Applies new settings to all tenants at once. The settings that [`Settings`] lacks stay as they are;
+    /// [`Self::reload_settings`] changes those too.
     pub fn replace_settings(&self, all: Settings, tenants: HashMap<TenantName, Settings>) {
-        self.settings.replace(all, tenants);
+        self.apply_settings(self.settings.layers().with_views(all, tenants));
+    }
+
+    fn apply_settings(&self, layers: SettingLayers) {
+        self.settings.replace(layers);
         if let Some(registry) = self.parts.registry.get() {
             registry.refresh_settings();
         }

@@ -44,10 +44,8 @@ pub(crate) fn launch(
     callbacks: Callbacks,
 ) -> Result<RunningNode, StartError> {
     raise_fd_limit();
-    let settings = Arc::new(ConfigSettings::new(
-        config.settings.clone(),
-        config.tenants.clone(),
-    ));
+    let settings = Arc::new(ConfigSettings::default());
+    settings.replace(bifrust_config::internal::settings(&config));
     let mut node = RunningNode::new(settings.clone(), config.limits.stop_seconds);
     node.when_ended(callbacks.when_ended);
     node.when_ended

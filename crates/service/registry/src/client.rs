@@ -23,6 +23,7 @@ pub(crate) mod maintenance;
 pub(crate) mod metering;
 pub(crate) mod rollback;
 mod room;
+mod settings;
 
 #[cfg(test)]
 mod tests;
@@ -183,5 +184,6 @@ impl Registry {
     /// Sets [`Self::cluster_version`].
     pub fn set_cluster_version(&self, version: u16) {
         self.cluster_version.store(version, Ordering::Relaxed);
+        self.tenants.follow_cluster_version(version);
     }
 }

@@ -275,7 +275,7 @@ impl Item {
             Self::Plan(plan) => {
                 let adjustable = plan.adjustable.keys().map(String::as_str);
                 adjustable
-                    .filter_map(crate::overrides::version_of_setting)
+                    .map(crate::overrides::version_of_setting)
                     .chain(plan.settings.versions())
                     .max()
             }

@@ -1,122 +1,31 @@
 //! The settings that the registry has for a tenant: the layer above the config.
 
-use std::sync::LazyLock;
+use std::sync::Arc;
 
-use bifrust_model::{KnownSetting, SettingTakes, Settings};
-use serde_json::Value;
+use bifrust_model::{AllSettings, KnownSetting, SettingRow, SettingTakes, SettingValue};
+use serde_json::{Value, json};
 
-use crate::numbers::NumberSetting;
-
-/// A setting that only the registry has, because [`Settings`] is a released type and cannot get a field. Each is off by
-/// default.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Switch {
-    /// Messages get an origin.
-    MessageOrigin,
-    /// Topic rules for only one direction allow nothing in the other one.
-    DenyUnnamedDirection,
-    /// A login replaces the user's weak password hash.
-    ReplaceWeakHashes,
-    /// `MaxInflight` also limits members of groups that use MQTT 5 without a Receive Maximum.
-    LimitGroupInflight,
-    /// Each client must have a client id that is made of its user name.
-    BindClientIds,
+pub(crate) fn rows() -> impl Iterator<Item = &'static SettingRow> {
+    let rows = SettingRow::all().iter();
+    #[cfg(test)]
+    let rows = rows.chain([&*tests::NEW_SETTING]);
+    rows
 }
 
-impl Switch {
-    const ALL: [Self; 5] = [
-        Self::MessageOrigin,
-        Self::DenyUnnamedDirection,
-        Self::ReplaceWeakHashes,
-        Self::LimitGroupInflight,
-        Self::BindClientIds,
-    ];
+/// The cluster version that a setting needs.
+pub(crate) fn version_of_setting(name: &str) -> u16 {
+    find(name).map_or(0, |row| row.version)
+}
 
-    fn name(self) -> &'static str {
-        match self {
-            Self::MessageOrigin => "MessageOrigin",
-            Self::DenyUnnamedDirection => "DenyUnnamedDirection",
-            Self::ReplaceWeakHashes => "ReplaceWeakHashes",
-            Self::LimitGroupInflight => "LimitGroupInflight",
-            Self::BindClientIds => "BindClientIds",
+/// Gives each setting that needs a higher cluster version its default. Each node reads its own config, so nobody else
+/// could keep the node from a feature that older nodes lack.
+pub(crate) fn hold_back(settings: &mut Arc<AllSettings>, cluster_version: u16) {
+    for row in rows().filter(|row| row.version > cluster_version) {
+        let default = (row.get)(&AllSettings::default());
+        if (row.get)(settings) != default {
+            (row.set)(Arc::make_mut(settings), &default);
         }
     }
-
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == name)
-    }
-
-    /// The lowest cluster version whose programs all know the setting.
-    pub(crate) fn protocol(self) -> u16 {
-        match self {
-            Self::MessageOrigin => bifrust_versions::MESSAGE_ORIGIN,
-            Self::DenyUnnamedDirection => bifrust_versions::TOPIC_ROLES,
-            Self::ReplaceWeakHashes => bifrust_versions::IMPORTED_USERS,
-            Self::LimitGroupInflight => bifrust_versions::GROUP_QUEUES,
-            Self::BindClientIds => bifrust_versions::CLIENT_BINDING,
-        }
-    }
-
-    fn known(self) -> KnownSetting {
-        KnownSetting {
-            name: self.name(),
-            takes: SettingTakes::Switch,
-            help: match self {
-                Self::MessageOrigin => {
-                    "Record the origin of each message, for subscribers that ask for it. Only the registry can set this."
-                }
-                Self::DenyUnnamedDirection => {
-                    "A client with topic rules only for subscribing may not publish, and one with rules only for \
-                     publishing may not subscribe. Only the registry can set this."
-                }
-                Self::ReplaceWeakHashes => {
-                    "After a user's login, replace its imported password hash with argon2id if that hash is quick \
-                     to crack. Only the registry can set this."
-                }
-                Self::BindClientIds => {
-                    "A client's id must be its user name, or its user name with a slash and any further text. Only the \
-                     registry can set this."
-                }
-                Self::LimitGroupInflight => {
-                    "MaxInflight also limits an MQTT 5 client without Receive Maximum once it joins a shared subscription, so \
-                     that one member cannot take all jobs. Only the registry can set this."
-                }
-            },
-        }
-    }
-}
-
-static KNOWN: LazyLock<Vec<KnownSetting>> = LazyLock::new(|| {
-    [
-        Settings::known(),
-        Switch::ALL.map(Switch::known).into(),
-        NumberSetting::ALL.map(NumberSetting::known).into(),
-    ]
-    .concat()
-});
-
-/// The cluster version that a setting needs if only the registry has it; `None` for a field of [`Settings`].
-pub(crate) fn version_of_setting(name: &str) -> Option<u16> {
-    let number = || NumberSetting::named(name).map(|_| bifrust_versions::PERIOD_SETTINGS);
-    Switch::named(name).map(Switch::protocol).or_else(number)
-}
-
-/// The cluster version that a number needs, if earlier programs would refuse it for this setting.
-fn version_of_number(name: &str, number: u64) -> Option<u16> {
-    let earlier_max = match name {
-        "SessionInboxSize" => 10_000_000,
-        "SessionInboxBytes" => 16 << 30,
-        _ => return None,
-    };
-    (number > earlier_max).then_some(bifrust_versions::QUEUE_INDEX)
-}
-
-/// The value of a setting.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SettingValue {
-    Switch(bool),
-    Number(u64),
-    Word(String),
 }
 
 /// Some settings with valid values, in the order of their names.
@@ -142,7 +51,7 @@ pub enum OverrideError {
 impl Overrides {
     /// Sets a setting; `null` removes it. Case, `_` and `-` in the name do not matter.
     pub fn set(&mut self, name: &str, value: &Value) -> Result<(), OverrideError> {
-        let known = find(name)?;
+        let known = &find(name)?.known;
         let value = match value {
             Value::Null => None,
             value => Some(checked(known, value)?),
@@ -156,33 +65,12 @@ impl Overrides {
 
     /// The name of a setting as the config spells it.
     pub fn name(name: &str) -> Result<&'static str, OverrideError> {
-        find(name).map(|known| known.name)
+        find(name).map(|row| row.known.name)
     }
 
-    /// All settings that the registry can have, including those that [`Settings`] lacks.
-    pub fn known() -> &'static [KnownSetting] {
-        &KNOWN
-    }
-
-    /// The default of a setting that [`Settings`] lacks.
-    pub fn default_of(name: &str) -> Value {
-        NumberSetting::named(name).map_or(Value::Bool(false), NumberSetting::default_value)
-    }
-
-    /// Whether the switch is set to true.
-    pub fn is_on(&self, switch: Switch) -> bool {
-        self.values()
-            .any(|(name, value)| name == switch.name() && *value == SettingValue::Switch(true))
-    }
-
-    /// The cluster versions that these settings and their values need.
+    /// The cluster versions that these settings need.
     pub(crate) fn versions(&self) -> impl Iterator<Item = u16> {
-        self.values().filter_map(|(name, value)| {
-            version_of_setting(name).or_else(|| match value {
-                SettingValue::Number(number) => version_of_number(name, *number),
-                _ => None,
-            })
-        })
+        self.values().map(|(name, _)| version_of_setting(name))
     }
 
     /// Whether no setting is set.
@@ -192,7 +80,7 @@ impl Overrides {
 
     /// The settings with their values.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, Value)> + '_ {
-        self.values().map(|(name, value)| (name, value.into()))
+        self.values().map(|(name, value)| (name, json!(value)))
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = (&'static str, &SettingValue)> {
@@ -200,33 +88,21 @@ impl Overrides {
     }
 
     /// These settings, and the others from `below`.
-    pub fn over(&self, below: &Settings) -> Settings {
-        let mut values = serde_json::to_value(below).expect("settings are plain values");
-        for (name, value) in self
-            .iter()
-            .filter(|(name, _)| version_of_setting(name).is_none())
-        {
-            values[name] = value;
+    pub fn over(&self, below: &AllSettings) -> AllSettings {
+        let mut settings = below.clone();
+        for (name, value) in self.values() {
+            let row = find(name).expect("each name was checked when it was set");
+            (row.set)(&mut settings, value);
         }
-        serde_json::from_value(values).expect("each value was checked when it was set")
+        settings
     }
 }
 
-impl From<&SettingValue> for Value {
-    fn from(value: &SettingValue) -> Self {
-        match value {
-            SettingValue::Switch(is_on) => (*is_on).into(),
-            SettingValue::Number(number) => (*number).into(),
-            SettingValue::Word(word) => word.as_str().into(),
-        }
-    }
-}
-
-fn find(name: &str) -> Result<&'static KnownSetting, OverrideError> {
-    let exact = KNOWN.iter().find(|known| known.name == name);
+fn find(name: &str) -> Result<&'static SettingRow, OverrideError> {
+    let exact = rows().find(|row| row.known.name == name);
     let similar = || {
         let plain = name.replace(['_', '-'], "");
-        (KNOWN.iter()).find(|known| known.name.eq_ignore_ascii_case(&plain))
+        rows().find(|row| row.known.name.eq_ignore_ascii_case(&plain))
     };
     (exact.or_else(similar)).ok_or_else(|| OverrideError::Unknown(name.chars().take(80).collect()))
 }
@@ -267,53 +143,47 @@ fn expected(takes: &SettingTakes) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::sync::LazyLock;
 
     use super::*;
 
+    /// A setting that the previous release lacks. It stores its value in a field that has no effect.
+    pub(super) static NEW_SETTING: LazyLock<SettingRow> = LazyLock::new(|| {
+        let mut row = SettingRow::named("MaxResendTimes").unwrap().clone();
+        (row.known.name, row.version) = ("NewSetting", bifrust_versions::CURRENT);
+        row
+    });
+
     #[test]
     fn each_setting_takes_the_ends_of_its_range() {
-        for known in Settings::known() {
-            let values = match known.takes {
+        for row in SettingRow::all() {
+            let values = match &row.known.takes {
                 SettingTakes::Switch => vec![json!(true), json!(false)],
                 SettingTakes::Number(range) => vec![json!(range.start()), json!(range.end())],
                 SettingTakes::Limit(range) => vec![json!(range.end()), json!("none")],
                 SettingTakes::Word(words) => words.iter().map(|word| json!(word)).collect(),
             };
-            for value in values {
-                let mut overrides = Overrides::default();
-                overrides.set(known.name, &value).unwrap();
-                let settings = overrides.over(&Settings::default());
-                assert_eq!(serde_json::to_value(settings).unwrap()[known.name], value);
+            let mut overrides = Overrides::default();
+            let default = json!((row.get)(&AllSettings::default()));
+            for value in values.into_iter().chain([default]) {
+                overrides.set(row.known.name, &value).unwrap();
+                let settings = overrides.over(&AllSettings::default());
+                assert_eq!(json!((row.get)(&settings)), value);
+                let in_view = json!(*settings.view);
+                assert_eq!(*in_view.get(row.known.name).unwrap_or(&value), value);
             }
         }
     }
 
     #[test]
-    fn queue_limits_above_the_earlier_maxima_wait_for_the_cluster_version() {
-        for (name, earlier_max) in [
-            ("SessionInboxSize", 10_000_000),
-            ("SessionInboxBytes", 16 << 30),
-        ] {
-            let versions = [earlier_max, earlier_max + 1].map(|number| {
-                Overrides(vec![(name, SettingValue::Number(number))])
-                    .versions()
-                    .max()
-            });
-            assert_eq!(versions, [None, Some(bifrust_versions::QUEUE_INDEX)]);
+    fn a_new_row_has_the_version_of_the_coming_release() {
+        // Release 0.4.0 has cluster version 6 and 58 settings.
+        let (released, new) = SettingRow::all().split_at(58);
+        assert!(released.iter().all(|row| row.version <= 6));
+        for row in new {
+            let versions = 7..=bifrust_versions::CURRENT;
+            assert!(versions.contains(&row.version), "{}", row.known.name);
         }
-    }
-
-    #[test]
-    fn a_beat_is_short_and_waits_for_the_cluster_version() {
-        let (name, mut overrides) = ("TelemetryBeatMilliseconds", Overrides::default());
-        let error = overrides.set(name, &json!(101)).unwrap_err();
-        assert!(error.to_string().contains("from 1 to 100"), "{error}");
-        overrides.set(name, &json!(100)).unwrap();
-        assert_eq!(
-            overrides.versions().max(),
-            Some(bifrust_versions::PERIOD_SETTINGS)
-        );
     }
 
     #[test]
@@ -325,7 +195,7 @@ mod tests {
             let expected = "MaxInflight must be a whole number from 1 to 65535";
             assert_eq!(error.to_string(), expected);
         }
-        assert_eq!(overrides.over(&Settings::default()).max_inflight, 7);
+        assert_eq!(overrides.over(&AllSettings::default()).view.max_inflight, 7);
         assert!(overrides.set("MaxFlight", &Value::Null).is_err());
         overrides.set("MaxInflight", &Value::Null).unwrap();
         assert!(overrides.is_empty());

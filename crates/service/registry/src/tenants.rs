@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use ahash::RandomState;
 use arc_swap::ArcSwap;
 use bifrust_fair_queue::Weights;
-use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
+use bifrust_model::{AllSettings, Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::overrides::{hold_back, rows};
 use crate::store::Known;
 use crate::{DEFAULT_PLAN, Plan, TenantState};
 
@@ -45,12 +46,17 @@ pub(crate) struct Tenants {
     /// Locked for each change of the maps. Lookups take no lock.
     index: Mutex<Index>,
     source: Arc<dyn SettingsSource>,
+    /// The cluster version, but never below the version of the previous release, also while it is unknown.
+    usable_version: AtomicU16,
     pub(crate) versions: Versions,
     pub(crate) weights: Weights,
 }
 
+#[derive(Clone)]
 struct Entry {
     tenant: Arc<Tenant>,
+    /// The settings in effect. `tenant` has their view.
+    settings: Arc<AllSettings>,
     /// `None` stands for the default, which most tenants have.
     state: Option<Arc<TenantState>>,
     /// The settings and limits of its state over those of its plan; `None` if there are none.
@@ -99,6 +105,7 @@ impl Tenants {
             by_name: Map::with_hasher(RandomState::new()),
             index: Mutex::default(),
             source,
+            usable_version: bifrust_versions::PREVIOUS.into(),
             versions: Versions::default(),
             weights,
         }
@@ -121,16 +128,15 @@ impl Tenants {
         self.by_number.pin().get(&number)?.in_force.clone()
     }
 
-    /// Reads the settings that the registry has for a tenant. Clones nothing, because each stored message asks.
-    pub(crate) fn with_overrides<T>(
+    /// Reads the settings in effect for a tenant. Clones nothing, because each stored message asks.
+    pub(crate) fn setting<T>(
         &self,
         number: TenantNumber,
-        read: impl FnOnce(&crate::Overrides) -> T,
+        read: impl FnOnce(&Arc<AllSettings>) -> T,
     ) -> T {
-        let tenants = self.by_number.pin();
-        match tenants.get(&number).and_then(|it| it.in_force.as_ref()) {
-            Some(plan) => read(&plan.settings),
-            None => read(&crate::Overrides::default()),
+        match self.by_number.pin().get(&number) {
+            Some(entry) => read(&entry.settings),
+            None => read(&Arc::default()),
         }
     }
 
@@ -187,8 +193,18 @@ impl Tenants {
     }
 
     /// The settings of a tenant without those of the registry.
-    pub(crate) fn settings_below(&self, name: &TenantName) -> Arc<Settings> {
-        self.source.settings(name)
+    pub(crate) fn settings_below(&self, name: &TenantName) -> Arc<AllSettings> {
+        let mut settings = self.source.all_settings(name);
+        hold_back(&mut settings, self.usable_version.load(Ordering::Acquire));
+        settings
+    }
+
+    /// Applies the settings of the config that have waited for this cluster version.
+    pub(crate) fn follow_cluster_version(&self, version: u16) {
+        let before = self.usable_version.fetch_max(version, Ordering::AcqRel);
+        if rows().any(|row| before < row.version && row.version <= version) {
+            self.refresh();
+        }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -286,7 +302,12 @@ impl Tenants {
             let _index = self.lock();
             if let Some(entry) = self.by_number.pin().get(number) {
                 let settings = self.settings(&entry.tenant.name, entry.in_force.as_deref());
-                entry.tenant.settings.store(settings);
+                entry.tenant.settings.store(settings.view.clone());
+                let entry = Entry {
+                    settings,
+                    ..entry.clone()
+                };
+                self.by_number.pin().insert(*number, entry);
             }
         }
         // Increase the version last, so that readers of the new version also see the new settings.
@@ -306,17 +327,18 @@ impl Tenants {
         self.weights.set(number, &name, weight.unwrap_or_default());
         let tenant = match self.by_number(number) {
             Some(tenant) => {
-                tenant.settings.store(settings);
+                tenant.settings.store(settings.view.clone());
                 tenant
             }
             None => Arc::new(Tenant {
                 number,
                 name: name.with_number(number),
-                settings: ArcSwap::new(settings),
+                settings: ArcSwap::new(settings.view.clone()),
             }),
         };
         let entry = Entry {
             tenant: tenant.clone(),
+            settings,
             state,
             in_force,
             is_deleted,
@@ -338,8 +360,8 @@ impl Tenants {
     }
 
     /// Tenants without settings in the registry share those of the source.
-    fn settings(&self, name: &TenantName, in_force: Option<&Plan>) -> Arc<Settings> {
-        let below = self.source.settings(name);
+    pub(crate) fn settings(&self, name: &TenantName, in_force: Option<&Plan>) -> Arc<AllSettings> {
+        let below = self.settings_below(name);
         match in_force.filter(|it| !it.settings.is_empty()) {
             Some(own) => Arc::new(own.settings.over(&below)),
             None => below,

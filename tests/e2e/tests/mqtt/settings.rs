@@ -14,10 +14,12 @@ use bifrust_e2e::{
 use bifrust_fault::{Failure, LossyDisk};
 use tempfile::TempDir;
 
+mod layers;
 mod queues;
 mod sizes;
 mod times;
 
+use layers::*;
 use queues::*;
 use sizes::*;
 use times::*;
@@ -62,6 +64,13 @@ const ROWS: &[Row] = &[
     ("MaximumQoS", "1", maximum_qos),
     ("MaxPersistentFanout", "2", persistent_fanout),
     ("MaxPersistentFanoutBytes", "5", persistent_fanout_bytes),
+    ("MessageOrigin", "true", origin),
+    ("BindClientIds", "true", bound_ids),
+    ("MaxUserConnections", "1", user_connections),
+    ("DefaultQueuedExpirySeconds", "\"1h\"", queued_expiry),
+    ("MaxQueuedExpirySeconds", "3600", queued_expiry),
+    ("DefaultRetainedExpirySeconds", "3600", retained_expiry),
+    ("MaxRetainedExpirySeconds", "\"1h\"", retained_expiry),
 ];
 
 /// Settings without a row, with the reason.
@@ -79,6 +88,11 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("MaxSharedGroupMembers", "tests/shared.rs"),
     ("MaxGroupFanout", "tests/shared.rs"),
     ("SharedSubscriptionEnabled", "tests/shared.rs"),
+    ("DenyUnnamedDirection", "needs rules: settings/layers.rs"),
+    ("DormantSubscriptionSeconds", "tests of the edge"),
+    ("LimitGroupInflight", "tests of the edge"),
+    ("ReplaceWeakHashes", "cluster/registry/imports.rs"),
+    ("TelemetryBeatMilliseconds", "cluster/beat.rs"),
 ];
 
 /// One tenant of the broker that all rows share.

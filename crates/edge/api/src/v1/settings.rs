@@ -6,8 +6,8 @@ use bifrust_formats::fields::Time;
 use bifrust_formats::plans::check_settings;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::registry::update;
-use bifrust_model::TenantName;
-use bifrust_registry::{Adjustable, Change, Item, Overrides, Plan, Registry, Target, TenantState};
+use bifrust_model::{AllSettings, SettingRow, TenantName};
+use bifrust_registry::{Adjustable, Change, Item, Plan, Registry, Target, TenantState};
 use serde_json::{Value, json};
 
 use super::tenants::state_of;
@@ -107,28 +107,24 @@ fn in_effect(registry: &Registry, name: &TenantName) -> Result<SettingList, Prob
             .iter()
             .map(|(name, value)| (name, (value, SettingLayer::Registry))),
     );
-    let default = json!(bifrust_model::Settings::default());
-    let config = json!(*registry.settings_below(name));
-    let items = Overrides::known().iter().map(|known| {
-        let value_in = |all: &Value| {
-            all.get(known.name)
-                .cloned()
-                .unwrap_or_else(|| Overrides::default_of(known.name))
-        };
-        let below = value_in(&config);
-        let (value, layer) = match own.remove(known.name) {
-            Some(found) => found,
-            None if below == value_in(&default) => (below, SettingLayer::Default),
-            None => (below, SettingLayer::Config),
-        };
-        Setting {
-            name: known.name.to_owned(),
-            value,
-            layer,
-            adjustable: adjustable(&plan, &state, known.name).map(Into::into),
-            description: known.help.trim().to_owned(),
-        }
-    });
+    let (default, config) = (AllSettings::default(), registry.settings_below(name));
+    let items = SettingRow::all()
+        .iter()
+        .map(|SettingRow { known, get, .. }| {
+            let below = get(&config);
+            let (value, layer) = match own.remove(known.name) {
+                Some(found) => found,
+                None if below == get(&default) => (json!(below), SettingLayer::Default),
+                None => (json!(below), SettingLayer::Config),
+            };
+            Setting {
+                name: known.name.to_owned(),
+                value,
+                layer,
+                adjustable: adjustable(&plan, &state, known.name).map(Into::into),
+                description: known.help.trim().to_owned(),
+            }
+        });
     Ok(SettingList {
         items: items.collect(),
     })

@@ -34,7 +34,7 @@ impl Bindings {
     /// The bindings as the registry has them now.
     pub fn of(registry: &Registry, tenant: &TenantName) -> Self {
         let mut bindings = Self {
-            binds_all: registry.binds_client_ids(tenant),
+            binds_all: registry.settings_by_name(tenant).bind_client_ids,
             roles: Vec::new(),
         };
         for (name, item) in stored_roles(registry, tenant) {

@@ -134,7 +134,7 @@ impl Preview {
                 && let Some(tenant) = registry.known(comparison.tenant())
                 && let Some(why) = why_not_dormant(
                     registry.cluster_version(),
-                    registry.dormancy_seconds(tenant.number),
+                    registry.setting(tenant.number, |it| it.dormant_subscription_seconds),
                 )
             {
                 *self.ending.entry(why).or_default() += hit;

@@ -13,7 +13,10 @@ impl Client<'_, Connected> {
     pub(crate) fn follow_beat(&mut self) {
         let (edge, tenant) = (&self.cx.edge, self.state.tenant.number);
         if edge.services.others.is_some() && !edge.config.is_low_latency {
-            let period_ms = edge.services.registry.telemetry_beat_ms(tenant);
+            let period_ms = edge
+                .services
+                .registry
+                .setting(tenant, |it| it.telemetry_beat_ms);
             let beat = &mut self.state.inbound.beat;
             beat.set(period_ms.unwrap_or(0), self.cx.now_ms);
         }

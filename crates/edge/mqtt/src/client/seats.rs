@@ -55,7 +55,7 @@ impl Client<'_, Connected> {
                 .edge
                 .services
                 .registry
-                .limits_group_inflight(tenant.number)
+                .setting(tenant.number, |it| it.limit_group_inflight)
         {
             let limit = tenant.settings.load().max_inflight;
             self.state

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use bifrust_mqtt::Habits;
+use bifrust_providers::SettingLayers;
 
 use crate::Listener;
 use crate::assemble::Assembly;
@@ -43,6 +44,8 @@ pub struct Options {
     pub(crate) backup_overdue_seconds: Option<u64>,
     /// `[self_service]`, if it is turned on.
     pub(crate) self_service: Option<bifrust_objects::Config>,
+    /// `[settings]` and `[tenants.NAME.settings]`. The public fields of the config override the views in them.
+    pub(crate) settings: SettingLayers,
 }
 
 impl Assembly<'_> {
@@ -54,6 +57,7 @@ impl Assembly<'_> {
         Options {
             is_loaded: true,
             habits: habits.collect(),
+            settings: self.setting_layers(),
             self_service: self.self_service(),
             cluster_threads: self.cluster_threads(),
             is_low_latency: self.values.switch(keys::LIMITS_LOW_LATENCY),

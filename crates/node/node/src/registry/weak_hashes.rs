@@ -27,7 +27,7 @@ pub(crate) fn replace_weak_hashes(
 ) -> impl Future<Output = ()> + use<> {
     let settings = registry.clone();
     let waiting = Arc::new(WeakPasswords::new(move |tenant| {
-        settings.replaces_weak_hashes(tenant)
+        settings.settings_by_name(tenant).replace_weak_hashes
     }));
     passwords.collect_weak_passwords(&waiting);
     async move {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::TrySendError;
 
 use bifrust_kv::{Ack, ExecuteError};
-use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
+use bifrust_model::{Tenant, TenantName, TenantNumber};
 
 use super::OWN_LANE;
 use crate::schema::command::{Bounds, Command};
@@ -13,7 +13,7 @@ use crate::schema::item::{self, CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Refusal, Reply};
 use crate::{
-    ApiKey, Change, ChangeError, Item, Kind, Limits, Plan, Registry, Switch, Target, TenantState,
+    ApiKey, Change, ChangeError, Item, Kind, Limits, Plan, Registry, Target, TenantState,
     TenantStatus, Then, Watcher,
 };
 
@@ -204,46 +204,9 @@ impl Registry {
         Arc::unwrap_or_clone(self.tenants.state(tenant).unwrap_or_default())
     }
 
-    fn is_on(&self, tenant: TenantNumber, switch: Switch) -> bool {
-        (self.tenants.in_force(tenant)).is_some_and(|it| it.settings.is_on(switch))
-    }
-
-    /// Whether the tenant's setting `MessageOrigin` is on. A change increases [`Self::settings_version`].
-    pub fn records_origin(&self, tenant: TenantNumber) -> bool {
-        self.is_on(tenant, Switch::MessageOrigin)
-    }
-
-    /// Whether the tenant's setting `DenyUnnamedDirection` is on. A change increases [`Self::settings_version`]. For a
-    /// tenant that does not exist yet, the default plan decides.
-    pub fn denies_unnamed_direction(&self, tenant: &TenantName) -> bool {
-        self.is_on_by_name(tenant, Switch::DenyUnnamedDirection)
-    }
-
-    fn is_on_by_name(&self, tenant: &TenantName, switch: Switch) -> bool {
-        match self.known(tenant) {
-            Some(tenant) => self.is_on(tenant.number, switch),
-            None => self.plan_of(&TenantState::default()).settings.is_on(switch),
-        }
-    }
-
-    /// Whether the tenant's setting `LimitGroupInflight` is on.
-    pub fn limits_group_inflight(&self, tenant: TenantNumber) -> bool {
-        self.is_on(tenant, Switch::LimitGroupInflight)
-    }
-
-    /// Whether the tenant's setting `BindClientIds` is on. For a tenant that does not exist yet, the default plan decides.
-    pub fn binds_client_ids(&self, tenant: &TenantName) -> bool {
-        self.is_on_by_name(tenant, Switch::BindClientIds)
-    }
-
     /// Whether a user may use no topic in a direction for which neither it nor a role has rules.
     pub fn denies_without_rules(&self) -> bool {
         self.config.denies_without_rules
-    }
-
-    /// Whether the tenant's setting `ReplaceWeakHashes` is on.
-    pub fn replaces_weak_hashes(&self, tenant: &TenantName) -> bool {
-        (self.known(tenant)).is_some_and(|it| self.is_on(it.number, Switch::ReplaceWeakHashes))
     }
 
     /// The plan of a tenant with this state; an empty one if there is not even a default plan.
@@ -259,11 +222,6 @@ impl Registry {
     /// The number of a tenant's users that name this topic role.
     pub fn users_with_role(&self, tenant: &TenantName, role: &str) -> u64 {
         (self.known(tenant)).map_or(0, |it| self.items.users_with_role(it.number, role))
-    }
-
-    /// The settings that a tenant has where the registry sets none.
-    pub fn settings_below(&self, tenant: &TenantName) -> Arc<Settings> {
-        self.tenants.settings_below(tenant)
     }
 
     /// Whether the tenant's clients are served. Takes no lock.

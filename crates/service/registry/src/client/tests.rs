@@ -13,6 +13,7 @@ use super::*;
 mod follow;
 mod http_use;
 mod metering;
+mod settings;
 
 fn node() -> Node {
     let keyspaces: Vec<Keyspace> = [bifrust_kv::keyspaces(), crate::keyspaces()].concat();

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bifrust_model::SettingValue;
 use bifrust_model::record::{self, RecordError};
 use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
 use serde_json::Value;
 
-use crate::overrides::SettingValue;
 use crate::{
     Adjustable, ApiKey, Item, Kind, Limits, Object, OldPassword, Overrides, Placement, Plan, Quota,
     Role, TenantState, User, Weight,

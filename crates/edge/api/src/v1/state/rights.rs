@@ -6,11 +6,9 @@ use bifrust_formats::declared_state::Mistake;
 use bifrust_formats::plans;
 use bifrust_management::nodes::Nodes;
 use bifrust_management::rights::{Preview, Users};
-use bifrust_model::TenantName;
+use bifrust_model::{AllSettings, DEFAULT_TENANT, TenantName};
 use bifrust_objects::{authority_warnings, is_default_role, stored_fields};
-use bifrust_registry::{
-    Change, DEFAULT_PLAN, Item, Kind, Registry, Switch, Target, TenantState, User,
-};
+use bifrust_registry::{Change, DEFAULT_PLAN, Item, Kind, Registry, Target, TenantState, User};
 
 use super::comparison::mistake;
 use crate::problem::Problem;
@@ -67,7 +65,7 @@ impl Namesakes {
         };
         let after = owners_after(changes, registry);
         let changes = changes.iter().filter(|it| !is_new_user(it)).cloned();
-        Preview::new(users, changes, |tenant| denies(tenant, &after))
+        Preview::new(users, changes, |tenant| denies(tenant, registry, &after))
     }
 
     /// The warnings for each change.
@@ -99,7 +97,7 @@ impl Namesakes {
                 .and_then(|(direction, tenant)| {
                     let denied = *denials
                         .entry(tenant)
-                        .or_insert_with_key(|it| denies(it, after));
+                        .or_insert_with_key(|it| denies(it, registry, after));
                     let denied = denied
                         || (change.target.kind == Kind::User && registry.denies_without_rules());
                     UnnamedDirection { direction, denied }.warning()
@@ -129,7 +127,7 @@ impl Namesakes {
                         },
                     ),
                 )
-                .chain(lifted_denial(change, before, after))
+                .chain(lifted_denial(change, registry, before, after))
                 .chain(takeovers.remove(&change.target))
                 .collect()
         };
@@ -161,17 +159,20 @@ fn has_default_after(changes: &[Change], registry: &Registry, tenant: &TenantNam
 /// The warning for a change of a tenant or a plan that turns `DenyUnnamedDirection` off.
 fn lifted_denial(
     change: &Change,
+    registry: &Registry,
     before: impl Fn(Target) -> Option<Item>,
     after: impl Fn(Target) -> Option<Item>,
 ) -> Option<String> {
+    // A plan is compared with the config of the default tenant.
+    let tenant = (change.target.tenant.clone()).or_else(|| TenantName::new(DEFAULT_TENANT).ok())?;
+    let config = || registry.settings_below(&tenant);
     let is_lifted = match (&change.before, &change.after) {
         (Some(Item::Tenant(old)), Some(Item::Tenant(new))) => {
-            state_denies(old, before) && !state_denies(new, after)
+            state_denies(old, &config(), before) && !state_denies(new, &config(), after)
         }
         (old, new) if change.target.kind == Kind::Plan => {
             let denies = |plan: Option<&Item>| {
-                (plans::stored(plan).settings_of(&TenantState::default()))
-                    .is_on(Switch::DenyUnnamedDirection)
+                (plans::stored(plan).settings.over(&config())).deny_unnamed_direction
             };
             denies(old.as_ref()) && !denies(new.as_ref())
         }
@@ -243,19 +244,27 @@ fn unnamed_direction(item: &Item) -> Option<Direction> {
 }
 
 /// Whether the tenant has the setting `DenyUnnamedDirection` once the items are as `after` says.
-fn denies(tenant: &TenantName, after: impl Fn(Target) -> Option<Item>) -> bool {
+fn denies(
+    tenant: &TenantName,
+    registry: &Registry,
+    after: impl Fn(Target) -> Option<Item>,
+) -> bool {
     let state = match after(Target::tenant(tenant)) {
         Some(Item::Tenant(state)) => state,
         _ => TenantState::default(),
     };
-    state_denies(&state, after)
+    state_denies(&state, &registry.settings_below(tenant), after)
 }
 
-fn state_denies(state: &TenantState, after: impl Fn(Target) -> Option<Item>) -> bool {
+fn state_denies(
+    state: &TenantState,
+    config: &AllSettings,
+    after: impl Fn(Target) -> Option<Item>,
+) -> bool {
     let named = state
         .plan
         .as_deref()
         .and_then(|name| after(Target::plan(name)));
     let plan = plans::stored(named.or_else(|| after(Target::plan(DEFAULT_PLAN))).as_ref());
-    plan.settings_of(state).is_on(Switch::DenyUnnamedDirection)
+    plan.settings_of(state).over(config).deny_unnamed_direction
 }

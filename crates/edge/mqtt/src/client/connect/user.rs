@@ -42,7 +42,11 @@ impl Services {
             Some(grant) => grant.permissions.binds_client_id(),
             None => (self.acls.as_ref()).is_some_and(|it| it.binds_client_id(client)),
         };
-        let is_bound = self.registry.binds_client_ids(&client.tenant) || is_bound_by_role();
+        let is_bound = self
+            .registry
+            .settings_by_name(&client.tenant)
+            .bind_client_ids
+            || is_bound_by_role();
         is_bound.then(|| first_level(client))
     }
 
@@ -93,7 +97,7 @@ impl Client<'_, Connecting> {
         };
         let limit = services
             .registry
-            .user_connections_max(accepted.tenant.number);
+            .setting(accepted.tenant.number, |it| it.max_user_connections);
         let Some(user) = accepted.client.user.clone().filter(|_| limit.is_some()) else {
             return self.check_will();
         };
@@ -112,8 +116,8 @@ impl Client<'_, Connecting> {
     /// `others` is the number of the user's other clients.
     pub(crate) fn user_counted(&mut self, others: Result<usize, AuthError>) -> Result<(), Ending> {
         let registry = &self.cx.edge.services.registry;
-        let limit =
-            (self.state.accepted()).and_then(|it| registry.user_connections_max(it.tenant.number));
+        let limit = (self.state.accepted())
+            .and_then(|it| registry.setting(it.tenant.number, |it| it.max_user_connections));
         let Ok(others) = others else {
             return Err(self.refuse_late());
         };
@@ -154,7 +158,7 @@ impl Client<'_, Connected> {
         if let Some(user) = &session.client.user
             && services
                 .registry
-                .user_connections_max(session.tenant.number)
+                .setting(session.tenant.number, |it| it.max_user_connections)
                 .is_some()
             && (session.authenticated.as_ref()).is_none_or(|it| it.counted.is_none())
         {

@@ -21,7 +21,9 @@ impl Client<'_, Connected> {
     /// How long a subscription stays dormant, in milliseconds.
     fn dormancy_ms(&self) -> u64 {
         let registry = &self.cx.edge.services.registry;
-        u64::from(registry.dormancy_seconds(self.state.tenant.number)) * 1000
+        u64::from(registry.setting(self.state.tenant.number, |it| {
+            it.dormant_subscription_seconds
+        })) * 1000
     }
 
     /// Records that a dormant subscription is still forbidden; `None` if it is not dormant.
