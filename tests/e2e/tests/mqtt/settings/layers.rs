@@ -107,7 +107,11 @@ fn a_command_takes_none_for_a_duration() {
 #[test]
 fn a_reload_denies_the_unnamed_direction_to_a_connected_client() {
     const NAME: &str = "DenyUnnamedDirection";
-    let broker = Broker::builder().nodes(1).setting(NAME, false).start();
+    let broker = Broker::builder()
+        .nodes(1)
+        .strict()
+        .setting(NAME, false)
+        .start();
     let api = Api::of(&broker);
     assert_eq!(api.cli(&["tenant", "create", "acme"], "").code, 0);
     let user = json!({"password": "pw", "subscribe": ["down"]});
