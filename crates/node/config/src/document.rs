@@ -210,9 +210,6 @@ impl Walk<'_> {
             let rest = key.path.strip_prefix(parent)?;
             Some(rest.split('.').next().unwrap_or(rest))
         });
-        if let Some(meant) = suggest::nearest(name, siblings) {
-            return format!("is not a known key; did you mean {meant}?");
-        }
         let plain = suggest::plain(name);
         let elsewhere = self.keys.iter().find(|key| {
             key.path
@@ -220,6 +217,12 @@ impl Walk<'_> {
                 .next()
                 .is_some_and(|last| suggest::plain(last) == plain)
         });
+        // A key of the node among the settings, such as `max_connections`, is misplaced even if a setting looks similar.
+        let is_misplaced = parent.ends_with("settings.")
+            && elsewhere.is_some_and(|key| !key.path.starts_with("settings."));
+        if let Some(meant) = suggest::nearest(name, siblings).filter(|_| !is_misplaced) {
+            return format!("is not a known key; did you mean {meant}?");
+        }
         let tenant = full
             .strip_prefix("tenants.")
             .and_then(|rest| rest.split('.').next());

@@ -57,6 +57,22 @@ RetainMessageMatchLimit = "none"
 }
 
 #[test]
+fn a_limit_takes_a_unit_or_none_and_a_tenant_inherits_each_setting() {
+    let text = "[settings]\nMaxQueuedExpirySeconds = \"1h\"\nBindClientIds = true\n\
+                [tenants.acme.settings]\nMaxQueuedExpirySeconds = \"none\"\nTelemetryBeatMilliseconds = \"50ms\"\n";
+    let sources = crate::Sources {
+        file: Some(("b.toml".into(), text.to_owned())),
+        ..crate::Sources::default()
+    };
+    let layers = crate::internal::settings(&sources.load().unwrap().config);
+    assert_eq!(layers.all.max_queued_expiry_seconds, Some(3600));
+    let acme = layers.named.values().next().unwrap();
+    assert_eq!(acme.max_queued_expiry_seconds, None);
+    assert_eq!(acme.telemetry_beat_ms, Some(50));
+    assert!(acme.bind_client_ids);
+}
+
+#[test]
 fn every_mistake_is_told_with_its_line_its_key_and_what_is_right() {
     let told = problems(
         r#"dta = "/d"

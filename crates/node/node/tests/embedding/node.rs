@@ -156,6 +156,28 @@ fn settings_change_while_it_runs() {
 }
 
 #[test]
+fn a_setting_that_the_released_type_lacks_survives_providers_and_replacements() {
+    let folder = tempfile::tempdir().unwrap();
+    let sources = bifrust_node::config::Sources {
+        file: Some(("b.toml".into(), "[settings]\nBindClientIds = true".into())),
+        ..Default::default()
+    };
+    let node = Builder::new(config(folder.path()))
+        .options(sources.load().unwrap().config.options())
+        .settings(std::sync::Arc::new(
+            bifrust_plugin_api::DefaultSettings::default(),
+        ))
+        .start()
+        .unwrap();
+    assert_ne!(connect(&node, "unbound"), 0);
+    node.replace_settings(Settings::default(), HashMap::new());
+    assert_ne!(connect(&node, "unbound"), 0);
+    node.reload_settings(&config(folder.path()));
+    assert_eq!(connect(&node, "unbound"), 0);
+    node.stop(WITHIN);
+}
+
+#[test]
 fn without_users_all_clients_are_refused_until_one_is_added() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = config(folder.path());
