@@ -211,7 +211,7 @@ impl Client<'_, Connected> {
             (None, _) => {}
         }
         self.mark_dirty();
-        Ok(())
+        self.acknowledge_if_withdrawn()
     }
 
     pub(super) fn seat_replied(
@@ -241,7 +241,7 @@ impl Client<'_, Connected> {
             None => {}
         }
         self.mark_dirty();
-        Ok(())
+        self.acknowledge_if_withdrawn()
     }
 
     /// Handles [`Timer::Seats`].

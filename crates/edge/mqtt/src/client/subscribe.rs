@@ -94,6 +94,7 @@ impl Client<'_, Connected> {
             items,
             waiting: later.len(),
             is_delayed: false,
+            awaits_seats: false,
             first_open: 0,
             reserved: Vec::new(),
             has_new_rules: false,

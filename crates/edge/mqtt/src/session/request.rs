@@ -24,6 +24,8 @@ pub(crate) struct FilterRequest {
     pub(crate) waiting: usize,
     /// Whether the request waits until the client's earlier publishes are routed, or for room in its tenant's backlog.
     pub(crate) is_delayed: bool,
+    /// Whether an UNSUBSCRIBE waits until the queues of its groups lend the session no more messages.
+    pub(crate) awaits_seats: bool,
     /// The first item that may still wait for its route. Routes are mostly answered in order, so searches begin here.
     pub(crate) first_open: usize,
     /// Room for the new filters of a persistent session, until they are stored.
@@ -36,6 +38,15 @@ pub(crate) struct FilterRequest {
 }
 
 impl FilterRequest {
+    /// The shared subscriptions that the request has added or removed.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&TopicFilter, SubscriptionOptions)> {
+        self.items.iter().filter_map(|item| {
+            let is_done = item.reason.is_some_and(|it| !it.is_error());
+            let filter = item.filter.as_ref().filter(|it| is_done && it.is_shared());
+            Some((filter?, item.options))
+        })
+    }
+
     pub(crate) fn operator_since_ms(&self) -> Option<u64> {
         match self.asker {
             Asker::Client { .. } => None,

@@ -15,18 +15,19 @@ use crate::mailbox::Completion;
 use crate::operator::BY_OPERATOR;
 use crate::session::acks::AckKind;
 use crate::session::request::{Asker, Item, Operation};
+use crate::session::seats::Seats;
 
 impl Client<'_, Connected> {
     /// Prepares the acknowledgement, now that every filter has its reason code.
     pub(super) fn finish_filters(&mut self) -> Result<(), Ending> {
+        if (self.filter_request()).is_some_and(|it| it.operation == Operation::Unsubscribe) {
+            return self.quit_groups();
+        }
         // Taken before SUBACK is sent: messages published after it get a later stamp.
         let begun = self.cx.edge.services.clock.stamp();
         let request = self.filter_request();
         // The stamp only tells retained messages from live ones, so the other nodes need it only if some may follow.
-        let scans = request.is_some_and(|request| {
-            request.operation == Operation::Subscribe
-                && request.items.iter().any(Item::wants_retained)
-        });
+        let scans = request.is_some_and(|request| request.items.iter().any(Item::wants_retained));
         match self.cx.edge.services.others.clone().filter(|_| scans) {
             Some(others) => {
                 let done = self
@@ -39,24 +40,48 @@ impl Client<'_, Connected> {
         Ok(())
     }
 
+    /// Leaves the groups of an UNSUBSCRIBE. A persistent session gets its UNSUBACK only when their queues know that. If
+    /// its node failed before, they would go on lending to it, and it would get the loans of QoS 2 when it resumes.
+    fn quit_groups(&mut self) -> Result<(), Ending> {
+        let Some(mut request) = self.state.filter_request.take() else {
+            return Ok(());
+        };
+        let is_persistent = self.state.persistent.is_some();
+        for (filter, _) in request.groups() {
+            self.quit_group(filter);
+            if let Some(seats) = self.state.seats_mut().filter(|_| is_persistent) {
+                seats.withdraw(filter);
+            }
+        }
+        request.awaits_seats = true;
+        self.state.filter_request = Some(request);
+        self.acknowledge_if_withdrawn()
+    }
+
+    /// Sends the UNSUBACK that waits for seats, if none of them may get loans any more.
+    pub(crate) fn acknowledge_if_withdrawn(&mut self) -> Result<(), Ending> {
+        let request = self.state.filter_request.as_ref();
+        let Some(request) = request.filter(|it| it.awaits_seats) else {
+            return Ok(());
+        };
+        let is_awaited = |seats: &Seats| request.groups().any(|(it, _)| seats.is_withdrawing(it));
+        if self.state.seats().is_some_and(is_awaited) {
+            return Ok(());
+        }
+        self.acknowledge_filters(self.cx.edge.services.clock.stamp())
+    }
+
     /// Sends the acknowledgement. Every message that is published from now on has a stamp later than `begun`.
     pub(crate) fn acknowledge_filters(&mut self, begun: Hlc) -> Result<(), Ending> {
         let Some(request) = self.state.filter_request.take() else {
             return Ok(());
         };
         self.note_changed_filters(&request.items);
-        for item in request
-            .items
-            .iter()
-            .filter(|item| item.reason.is_some_and(|it| !it.is_error()))
-        {
-            match (
-                item.filter.as_ref().filter(|it| it.is_shared()),
-                request.operation,
-            ) {
-                (Some(filter), Operation::Subscribe) => self.enter_group(filter, item.options),
-                (Some(filter), Operation::Unsubscribe) => self.quit_group(filter),
-                (None, _) => {}
+        for (filter, options) in request.groups() {
+            if request.operation == Operation::Subscribe {
+                self.enter_group(filter, options);
+            } else if let Some(seats) = self.state.seats_mut() {
+                seats.end_withdrawal(filter);
             }
         }
         let reasons = answers(&request.items, self.connection.is_v5());

@@ -29,6 +29,8 @@ pub(super) struct Group {
     /// Set from the end of the subscription until the queue has said whether the session may take what is left.
     pub(super) awaits_backlog: bool,
     pub(super) backlog: Option<Backlog>,
+    /// Set while UNSUBACK waits for the seats to take back their offers. They make none for the backlog until then.
+    pub(super) withdraws: bool,
 }
 
 impl Group {
@@ -61,6 +63,29 @@ impl Seats {
             group.awaits_backlog |= group.options.take().is_some() && group.is_marked;
             // The group may have no seat whose end would remove it.
             self.unknown.insert(filter.clone());
+        }
+    }
+
+    /// Has the seats of a group offer nothing until [`Self::end_withdrawal`].
+    pub(crate) fn withdraw(&mut self, filter: &TopicFilter) {
+        if let Some(group) = self.groups.get_mut(filter) {
+            group.withdraws = true;
+        }
+    }
+
+    /// Whether a partition may still have an offer that was to be withdrawn, also one of an earlier connection.
+    pub(crate) fn is_withdrawing(&self, filter: &TopicFilter) -> bool {
+        let may_offer = |seat: &Seat| {
+            seat.key.filter == *filter
+                && (seat.offer.is_some() || seat.reporting.is_some() || seat.is_in_doubt)
+        };
+        self.groups.get(filter).is_some_and(|group| group.withdraws)
+            && (self.resuming.contains(filter) || self.seats.values().any(may_offer))
+    }
+
+    pub(crate) fn end_withdrawal(&mut self, filter: &TopicFilter) {
+        if let Some(group) = self.groups.get_mut(filter) {
+            group.withdraws = false;
         }
     }
 

@@ -260,7 +260,7 @@ impl Seats {
         let is_next = !group.follows_own_queue || capacity.own_unsent.start >= own_end;
         let options = group
             .delivery()
-            .filter(|_| !(capacity.is_dormant)(&seat.key.filter));
+            .filter(|_| !group.withdraws && !(capacity.is_dormant)(&seat.key.filter));
         let share = self.share_of(seat);
         let is_ready = options.is_some() && !self.is_resuming() && !seat.repeats_loans();
         let has_credit = is_ready && is_next && !seat.is_paused && seat.recall_from.is_none();

@@ -185,3 +185,30 @@ fn a_message_that_is_too_large_for_one_member_waits_for_another() {
     assert_eq!((small.got, large.got), (vec![3], vec![1, 2]));
     assert_eq!(node.count(EventKind::OversizePacketDropped), 0);
 }
+
+/// If the member's node failed with such a loan, the resumed session would get the message: QoS 2 binds it to its member.
+#[test]
+fn a_queue_lends_nothing_to_a_persistent_member_that_has_its_unsuback() {
+    for is_declared in [true, false] {
+        let node = Node::start().upgraded(&[]);
+        if is_declared {
+            declare(&node, GROUP, DECLARATION);
+        }
+        let (mut absent, _) = node.connect(persistent("absent", 0));
+        absent.subscribe(GROUP, Qos::ExactlyOnce);
+        absent.close();
+        let (mut member, _) = node.connect(persistent("member", 0));
+        member.subscribe(GROUP, Qos::ExactlyOnce);
+        let mut publisher = node.client("p");
+        node.pass(500);
+
+        node.delay_sessions(400);
+        member.send(&unsubscribe(GROUP));
+        assert!(matches!(member.read_within(9_000), Packet::Unsuback(_)));
+        // The message overtakes what the member's connection has sent since.
+        node.delay_sessions(0);
+        publisher.publish_acked("t", Qos::ExactlyOnce, 1, "later");
+        let size = call(&node, GROUP, Inbox::group).unwrap().size;
+        assert_eq!((size.messages(), size.waiting), (1, 1));
+    }
+}
