@@ -67,8 +67,10 @@ pub(crate) struct Record {
     /// Number of sessions of a client that have ended, or may have.
     ended_sessions: BTreeMap<u8, u32>,
     changes: Vec<groups::Change>,
-    /// When each client sent CONNECT, for the groups from which it has got no message since.
-    unserved: BTreeMap<(u8, Filter), Duration>,
+    /// The latest connection of each client, in each group.
+    seats: BTreeMap<(u8, Filter), groups::Seat>,
+    /// Number of deliveries from groups.
+    group_deliveries: u64,
     stalls: Vec<groups::Stall>,
     retained: retained::Known,
     /// When processes have ended.

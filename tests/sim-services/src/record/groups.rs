@@ -32,6 +32,15 @@ pub(super) struct Change {
     at: Duration,
 }
 
+/// A connection as the member of a group.
+#[derive(Clone, Copy)]
+pub(super) struct Seat {
+    /// When the client sent CONNECT.
+    connected: Duration,
+    /// The number of the connection's first delivery from the group.
+    first_delivery: Option<u64>,
+}
+
 /// What a group does with a message.
 pub(super) struct Share {
     /// Members since before it was published, unless they have begun to leave before it was acknowledged.
@@ -43,8 +52,10 @@ pub(super) struct Share {
     /// The number of changes before its first delivery. A group's queue picks the member only when it lends the message,
     /// which can be long after the acknowledgement.
     changes_before_delivery: usize,
-    /// When its first receiver sent CONNECT, if that connection had no earlier message of the group.
-    first_since: Option<Duration>,
+    /// The number of its first delivery, among those of all groups.
+    delivery: u64,
+    /// The connection of its first receiver.
+    seat: Option<Seat>,
     /// Whether no client has joined or left from its publish to its acknowledgement.
     is_certain: bool,
     /// Clients that have got it, and from which it cannot move on: those that got it with QoS 2.
@@ -70,7 +81,8 @@ impl Record {
                 barred: self.with(group, Interest::None),
                 got: BTreeSet::new(),
                 changes_before_delivery: 0,
-                first_since: None,
+                delivery: 0,
+                seat: None,
                 keepers: BTreeSet::new(),
                 is_in_doubt: false,
                 is_certain: self.with(group, Interest::Unknown).is_empty(),
@@ -91,8 +103,12 @@ impl Record {
 
     /// A client sends CONNECT. Only a message of a group shows that the group's queue knows of the new connection.
     pub(super) fn await_seats(&mut self, client: u8, now: Duration) {
-        let groups = (0..GROUPS).map(|group| ((client, Filter::Group(group)), now));
-        self.unserved.extend(groups);
+        let seat = Seat {
+            connected: now,
+            first_delivery: None,
+        };
+        let groups = (0..GROUPS).map(|group| ((client, Filter::Group(group)), seat));
+        self.seats.extend(groups);
     }
 
     fn open_shares(&mut self, group: Filter) -> impl Iterator<Item = &mut Share> {
@@ -213,10 +229,14 @@ impl Record {
             let what = format!("client {client} got {message:?}, but is not in {group:?}");
             return Err(("UNSUBACK takes effect", what));
         }
-        let first_since = self.unserved.remove(&(client, group));
+        self.group_deliveries += 1;
+        let seat = self.seats.get_mut(&(client, group)).map(|seat| {
+            seat.first_delivery.get_or_insert(self.group_deliveries);
+            *seat
+        });
         if share.got.is_empty() {
             share.changes_before_delivery = self.changes.len();
-            share.first_since = first_since;
+            (share.delivery, share.seat) = (self.group_deliveries, seat);
         }
         // An ordered group lends a message again only if the member that had it has been away.
         let has_been_away = |member: &u8| {
@@ -324,8 +344,11 @@ impl Record {
                 let Some(member) = share.got.first().filter(|_| share.is_certain) else {
                     continue;
                 };
-                let earlier = before.insert((message.publisher, *group), (sent.since, member));
-                let is_steady = |(from, _): &_| {
+                let earlier = before.insert(
+                    (message.publisher, *group),
+                    (sent.since, member, share.delivery),
+                );
+                let is_steady = |(from, ..): &_| {
                     let known = *from - KNOWN_AFTER;
                     let changes = self.changes.iter().enumerate();
                     changes
@@ -338,13 +361,15 @@ impl Record {
                             is_later || change.group.map_or(!is_involved, |other| other != *group)
                         })
                 };
-                // A request that a fault has lost is repeated only after seconds, so this member may have joined just now.
-                if share.first_since.is_some_and(|connected| connected < since) {
-                    continue;
-                }
-                let Some((from, earlier)) = earlier.filter(is_steady) else {
+                let Some((from, earlier, delivery)) = earlier.filter(is_steady) else {
                     continue;
                 };
+                // A request that a fault has lost is repeated only after seconds, so this member may have joined after
+                // the earlier message.
+                let is_late = |it: Seat| it.connected < since && it.first_delivery > Some(delivery);
+                if share.seat.is_some_and(is_late) {
+                    continue;
+                }
                 pairs += 1;
                 if earlier != member {
                     let what = format!(
