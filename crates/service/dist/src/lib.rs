@@ -56,7 +56,7 @@ mod store;
 mod topic_walk;
 
 pub use bifrust_kv::Then;
-pub use client::listing::{MemberPage, SessionRoute, SessionRoutes};
+pub use client::listing::{DurableRoutes, MemberPage, SessionRoute};
 pub use client::{Dist, QueueObserver};
 pub use config::Config;
 pub use done::share_done;

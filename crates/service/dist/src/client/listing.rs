@@ -1,4 +1,5 @@
-//! Lists routes: the members of a tenant's shared groups for operators, and the routes of all persistent sessions.
+//! Lists routes: the members of a tenant's shared groups for operators, and the routes of all persistent sessions
+//! and queues.
 
 use bifrust_kv::QueryError;
 use bifrust_model::{Hlc, SessionKey, TenantNumber, TopicFilter};
@@ -37,12 +38,41 @@ pub struct SessionRoute {
     pub stamp: Hlc,
 }
 
-/// Routes to persistent sessions, and the key at which the list goes on.
-pub type SessionRoutes = (Vec<SessionRoute>, Option<Bytes>);
+/// A page of the routes that outlive the processes of nodes.
+#[derive(Debug, Default)]
+pub struct DurableRoutes {
+    /// The routes to persistent sessions.
+    pub sessions: Vec<SessionRoute>,
+    /// The groups that have a route to their queue.
+    pub queues: Vec<(TenantNumber, TopicFilter)>,
+    /// The key at which the list goes on.
+    pub next: Option<Bytes>,
+}
+
+impl DurableRoutes {
+    fn add(&mut self, key: &Bytes, value: Bytes) -> Option<()> {
+        let route = route_key::decode(key)?;
+        let (tenant, filter) = (route.tenant, route.filter);
+        match route.receiver {
+            ReceiverKey::Inbox {
+                client,
+                incarnation,
+            } => self.sessions.push(SessionRoute {
+                session: SessionKey { tenant, client },
+                incarnation,
+                filter,
+                stamp: InboxRoute::decode(value).ok()?.stamp,
+            }),
+            ReceiverKey::Queue => self.queues.push((tenant, filter)),
+            ReceiverKey::Live(_) | ReceiverKey::Member(_) => {}
+        }
+        Some(())
+    }
+}
 
 impl Dist {
-    /// Reads a page of the routes to the persistent sessions of all tenants. The first page begins at the empty key.
-    pub fn session_routes(&self, from: Bytes, done: Then<Result<SessionRoutes, MatchError>>) {
+    /// Reads a page of the routes to the persistent sessions and queues of all tenants. The first page begins at the empty key.
+    pub fn durable_routes(&self, from: Bytes, done: Then<Result<DurableRoutes, MatchError>>) {
         let query = Query::Page(PageQuery {
             // A page ends with the routes of this tenant, and no tenant follows it.
             tenant: TenantNumber(u64::MAX),
@@ -53,8 +83,14 @@ impl Dist {
         let answered = move |answer: Result<(_, Option<Bytes>), QueryError>| {
             done(match answer {
                 Ok((Answer::Page(Page { rows, next }), range_end)) => {
-                    let routes = rows.into_iter().filter_map(session_route);
-                    Ok((routes.collect(), next.or(range_end)))
+                    let mut routes = DurableRoutes {
+                        next: next.or(range_end),
+                        ..DurableRoutes::default()
+                    };
+                    for (key, value) in rows {
+                        routes.add(&key, value);
+                    }
+                    Ok(routes)
                 }
                 Ok(_) => Err(MatchError::Failed),
                 Err(error) => Err(error.into()),
@@ -176,22 +212,4 @@ fn members_of(Page { rows, mut next }: Page, limit: usize) -> MemberPage {
     }
     let next = next.map(|key| key.slice(size_of::<TenantNumber>()..));
     MemberPage { members, next }
-}
-
-fn session_route((key, value): (Bytes, Bytes)) -> Option<SessionRoute> {
-    let route = route_key::decode(&key)?;
-    let ReceiverKey::Inbox {
-        client,
-        incarnation,
-    } = route.receiver
-    else {
-        return None;
-    };
-    let tenant = route.tenant;
-    Some(SessionRoute {
-        session: SessionKey { tenant, client },
-        incarnation,
-        filter: route.filter,
-        stamp: InboxRoute::decode(value).ok()?.stamp,
-    })
 }

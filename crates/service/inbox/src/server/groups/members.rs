@@ -67,14 +67,28 @@ impl Hub {
     }
 }
 
+/// Who gives a new queue its route and its further partitions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SettledBy {
+    Enrolment,
+    Caller,
+}
+
 impl Groups {
     /// The result says whether the queue knows the session's state, and publishers know the queue.
     pub(crate) fn enroll(&self, member: RouteEnd, filter: TopicFilter, done: Then<bool>) {
         if !self.hub.cluster_has(bifrust_versions::GROUP_QUEUES) {
             return done(true);
         }
-        self.clone()
-            .enroll_unless(member, filter, |found, _| Some(found), done);
+        let by = SettledBy::Enrolment;
+        (self.clone()).enroll_unless(member, filter, by, |found, _| Some(found), done);
+    }
+
+    /// Like [`Self::enroll`], but the caller has to [settle](Self::settle) the queue. Many members that settle one queue
+    /// at once make each other fail.
+    pub(crate) fn enroll_unsettled(&self, member: RouteEnd, filter: TopicFilter, done: Then<bool>) {
+        let by = SettledBy::Caller;
+        (self.clone()).enroll_unless(member, filter, by, |found, _| Some(found), done);
     }
 
     /// Tells the queue about each persistent session that has a route to the group. A declared queue lacks the rows of
@@ -126,6 +140,7 @@ impl Groups {
         self,
         member: RouteEnd,
         filter: TopicFilter,
+        by: SettledBy,
         revise: impl FnOnce(Membership, Option<MemberSession>) -> Option<Membership> + Send + 'static,
         done: Then<bool>,
     ) {
@@ -150,7 +165,7 @@ impl Groups {
             if !matches!(membership, Membership::Subscribed(_))
                 || session.is_some_and(|it| it.is_marked)
             {
-                return self.store_membership(key, member, membership, done);
+                return self.store_membership(key, member, membership, by, done);
             }
             let (groups, session, filter, incarnation) = (
                 self.clone(),
@@ -159,7 +174,7 @@ impl Groups {
                 member.incarnation,
             );
             let marked = move |is_done| match is_done {
-                true => self.store_membership(key, member, membership, done),
+                true => self.store_membership(key, member, membership, by, done),
                 false => done(false),
             };
             groups.mark(session, incarnation, filter, Box::new(marked));
@@ -184,6 +199,7 @@ impl Groups {
         key: PartitionKey,
         member: RouteEnd,
         membership: Membership,
+        by: SettledBy,
         done: Then<bool>,
     ) {
         let action = Action::Enroll {
@@ -200,7 +216,7 @@ impl Groups {
             Ok(GroupReply::Enrolled {
                 declaration,
                 is_changed,
-            }) => {
+            }) if by == SettledBy::Enrolment => {
                 let is_subscribed = matches!(membership, Membership::Subscribed(_));
                 if is_changed
                     || is_subscribed

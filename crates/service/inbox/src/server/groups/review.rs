@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::Groups;
 use super::expiry::Expiries;
+use super::members::SettledBy;
 use crate::gather::{Start, gather};
 use crate::server::{Outcome, RouteEnd};
 use crate::store::group::{
@@ -172,9 +173,13 @@ impl Review {
                     }
                     correction(row, found, since_ms)
                 };
-                groups
-                    .clone()
-                    .enroll_unless(member, key.filter.clone(), revise, done);
+                groups.clone().enroll_unless(
+                    member,
+                    key.filter.clone(),
+                    SettledBy::Enrolment,
+                    revise,
+                    done,
+                );
             });
         let members = std::mem::take(&mut self.members).into_iter().collect();
         let corrected = move |all: Vec<bool>| {
