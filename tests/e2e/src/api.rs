@@ -122,7 +122,7 @@ impl Api {
     }
 
     /// The same, for a node that may not listen or answer.
-    pub(crate) fn try_send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Answer> {
+    pub fn try_send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Answer> {
         let mut head = format!(
             "{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n",
             body.len()

@@ -94,6 +94,14 @@ impl<'a> Admin<'a> {
         Ok(())
     }
 
+    /// Closes all clients of a node that has lost its lease. No shard acknowledges a packet after this has returned.
+    pub async fn end_without_lease(self) {
+        for shard in 0..self.mailboxes.shards() {
+            // A shard that has stopped has no clients.
+            let _ = self.visit(shard, Shard::end_without_lease).await;
+        }
+    }
+
     /// The client with this key. With `connection`, looks only there; without, searches all shards.
     pub async fn find_client(
         self,

@@ -118,6 +118,15 @@ pub struct Services {
 }
 
 impl Services {
+    /// Why a node without its lease serves no clients.
+    pub(crate) fn why_not_serving(&self) -> &'static str {
+        if self.lease.is_halted() {
+            "this node serves no clients until it has restarted, because its cluster is being recovered"
+        } else {
+            "this node serves no clients, because it was cut off from its cluster or stood still"
+        }
+    }
+
     /// Why a topic or a filter below `$SYS/` gets no message in this tenant; `None` for all other cases. Tenants read the
     /// text, so the text does not say whether another tenant gets these topics.
     pub fn why_sys_is_silent(&self, tenant: &TenantName, topic: &str) -> Option<&'static str> {

@@ -79,6 +79,11 @@ impl Shard {
         }
     }
 
+    /// Closes all clients now, instead of at the first tick after the node has lost its lease.
+    pub(crate) fn end_without_lease(&mut self) {
+        self.sweeper().end_without_lease();
+    }
+
     fn sweeper(&mut self) -> Sweeper<'_> {
         let Self {
             connections,

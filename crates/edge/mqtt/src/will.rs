@@ -292,6 +292,11 @@ fn charge(services: &Services, publication: &Publication, matched: &Matched) {
 }
 
 fn conclude(services: &Services, will: &Will, result: Result<(), PublishError>, done: Then<bool>) {
+    // The will stays stored, and is sent again after the restart.
+    let result = match services.lease.is_halted() {
+        true => Err(PublishError::Unknown),
+        false => result,
+    };
     match &result {
         Ok(()) => report(services, EventKind::WillDisted, will, ""),
         Err(error) => report(services, EventKind::WillDistError, will, &error.to_string()),

@@ -66,7 +66,7 @@ pub(crate) fn run(node: &Client, arguments: &Arguments) -> anyhow::Result<ExitCo
     check_complete(&done)?;
     ensure!(
         recovered > 0,
-        "the ranges have a majority again; nothing was changed"
+        "the ranges have a majority again; nothing was recovered"
     );
     wait_for_restart(node, &cluster)?;
     writeln!(

@@ -62,7 +62,7 @@ pub(crate) use leaders::{Led, watch_leaders};
 use messages::MEMBERS_WANTED;
 pub(crate) use newcomer::{FetchingMark, Newcomer};
 use reach::Reach;
-pub(crate) use recovery::{replace_copies_of, serve_recovery, take_lost_nodes};
+pub(crate) use recovery::{Recovering, replace_copies_of, take_lost_nodes};
 pub(crate) use stamps::clock;
 
 use crate::test_variables::TEST_VARIABLES;

@@ -269,7 +269,8 @@ impl Inbox {
         self.hub().look_for_lost();
     }
 
-    /// Starts the service. Call this before clients are served. First repairs routes that a crash
+    /// Starts the service. Call this after a rollback is reconciled, because wills need
+    /// complete routes, and before clients are served. First repairs routes that a crash
     /// left different from the subscriptions, and waits until this is done. Then treats sessions of
     /// earlier incarnations as disconnected now, and starts expiry and wills without waiting for
     /// them.

@@ -1,5 +1,7 @@
 //! The ways out of a disaster: a backup in a new cluster, the backup of a stopped node, and a lost majority.
 
+mod publishers;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};

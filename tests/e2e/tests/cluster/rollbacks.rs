@@ -5,9 +5,11 @@ use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bifrust_e2e::api::encoded;
 use bifrust_e2e::broker::{START_WITHIN, run_cli};
-use bifrust_e2e::{Api, Broker, Connect, Publish, Version};
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, Will};
 use bifrust_storage::{Config, Direction, Keyspace, Store, WriteBatch};
+use serde_json::json;
 
 /// Takes a backup of the node, and restores it into a folder with this name.
 fn restored(node: &Broker, name: &str) -> PathBuf {
@@ -95,6 +97,54 @@ fn tenants_and_routes_that_are_older_than_the_sessions_are_reconciled() {
         std::thread::sleep(Duration::from_millis(200));
     }
     assert!(node.log().contains("lost_tenants=1"), "{}", node.log());
+}
+
+#[test]
+fn wills_and_messages_wait_for_the_routes_of_sessions_and_of_declared_groups() {
+    const GROUPS: usize = 20;
+    let old = Broker::builder().nodes(1).start();
+    let device = Connect::v5("device").user("red/a");
+    let _device = old.connect(&device.will(Will::new("jobs", "will").qos(1)));
+    let earlier = restored(&old, "earlier");
+    old.connect(&worker("red")).subscribe("jobs", 1);
+    let filter = |group: usize| format!("$share/{group}/jobs");
+    for group in 0..GROUPS {
+        let path = format!("/v1/tenants/red/groups/{}", encoded(&filter(group)));
+        Api::of(&old).put(&path, &json!({})).ok();
+    }
+    let data = restored(&old, "later");
+    put_back(&["dist", "dist_removed"].map(Keyspace), &earlier, &data);
+    let node = Broker::builder().nodes(1).data(data).start();
+
+    let mut client = node.connect(&Connect::v5("client").user("red/a"));
+    client.publish(&Publish::new("jobs", "first").qos(1));
+    let expect_both = |client: &mut Client| {
+        let mut texts = client.receive_texts(2);
+        texts.sort();
+        assert_eq!(texts, ["first", "will"]);
+    };
+    expect_both(&mut node.connect(&worker("red")));
+    for group in 0..GROUPS {
+        client.subscribe(&filter(group), 1);
+        expect_both(&mut client);
+    }
+}
+
+#[test]
+fn a_persistent_member_gets_the_queue_again_that_its_group_has_lost() {
+    let old = Broker::builder().nodes(1).start();
+    let mut member = old.connect(&worker("red"));
+    let earlier = restored(&old, "earlier");
+    member.subscribe("$share/workers/jobs", 1);
+    let data = restored(&old, "later");
+    put_back(&[Keyspace("inbox_group")], &earlier, &data);
+    let node = Broker::builder().nodes(1).data(data).start();
+
+    let mut client = node.connect(&Connect::v5("client").user("red/a"));
+    client.publish(&Publish::new("jobs", "first").qos(2));
+    // Only a queue keeps a message for members that join later.
+    client.subscribe("$share/workers/jobs", 1);
+    assert_eq!(client.receive_texts(1), ["first"]);
 }
 
 #[test]

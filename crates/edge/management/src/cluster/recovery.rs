@@ -3,12 +3,14 @@
 //! ```text
 //! preview: all nodes list their ranges --> lost nodes --> all nodes examine their leaderless replicas
 //! give_up: all nodes examine their replicas without the named nodes --> the registry records a rollback
-//!          --> the best replica of each range becomes its only voter --> all nodes evict the lost ones, and restart
+//!          --> all nodes halt --> the best replica of each range becomes its only voter
+//!          --> all nodes evict the lost ones, and restart
 //! ```
 //!
 //! A recovered range may lack writes that were committed. Nodes have the results of such writes in memory (tenants,
 //! routes, leases, the numbers of commands), so all of them restart and read the rows anew. Other ranges have such results
-//! in their rows, so the nodes serve no clients until the recorded rollback is reconciled.
+//! in their rows, so no node serves clients from before the first range goes back until the recorded rollback is reconciled.
+//! Running nodes halt for that, and nodes that start find the record.
 //!
 //! Both operations work on a node that still waits in its start.
 
@@ -28,7 +30,7 @@ use self::report::{Finding, recovery_of};
 use crate::cluster::survey::AskRanges;
 use crate::error::{Error, ErrorKind};
 use crate::node_names::{resolve, with_names};
-use crate::nodes::{NodeRequest, Nodes};
+use crate::nodes::{Answers, NoAnswer, NodeRequest, Nodes};
 
 /// Asks a node what is left of its leaderless ranges, and perhaps to recover those of which it has the best replica.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +57,19 @@ impl NodeRequest for RecordRollback {
     type Answer = Result<(), String>;
 }
 
-/// Tells a node that ranges were recovered without these nodes.
+/// Asks a node to halt, or only whether it can.
+#[derive(Serialize, Deserialize)]
+struct Halt {
+    is_trial: bool,
+}
+
+impl NodeRequest for Halt {
+    const NAME: &'static str = "recovery.halt";
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    type Answer = ();
+}
+
+/// Tells a node to restart, and that ranges were recovered without these nodes.
 #[derive(Serialize, Deserialize)]
 struct Recovered {
     lost: Vec<u128>,
@@ -66,15 +80,34 @@ impl NodeRequest for Recovered {
     type Answer = ();
 }
 
-/// Makes this node take part in recoveries. `restart` gets the lost nodes. It must not block, and must leave time to
-/// answer the request.
+/// What a recovery does to a node.
+pub trait RecoveringNode: Send + Sync + 'static {
+    /// Stops serving clients until the node restarts, which it has to do by itself if [`Self::restart`] is not called.
+    /// The node acknowledges no message after the future has ended.
+    fn halt(&self) -> impl Future<Output = ()> + Send;
+
+    /// Restarts the node, which has given up the `lost` nodes. Must not block, and must leave time to answer the request.
+    fn restart(&self, lost: Vec<NodeId>);
+}
+
+/// Makes this node take part in recoveries.
 pub fn serve_recovery(
     nodes: &Nodes,
     ranges: bifrust_kv::Node,
     registry: Registry,
     cluster: Cluster,
-    restart: impl Fn(Vec<NodeId>) + Send + Sync + 'static,
+    node: impl RecoveringNode,
 ) {
+    let node = Arc::new(node);
+    let halting = node.clone();
+    nodes.serve(move |Halt { is_trial }| {
+        let node = halting.clone();
+        async move {
+            if !is_trial {
+                node.halt().await;
+            }
+        }
+    });
     let own = nodes.own();
     let recorder = registry.clone();
     nodes.serve(move |RecordRollback| {
@@ -85,6 +118,7 @@ pub fn serve_recovery(
             recorded.map_err(|error| error.to_string())
         }
     });
+    let examined = node.clone();
     nodes.serve(move |Examine { lost, recovers }| {
         let (ranges, lost) = (ranges.clone(), Vec::from_iter(lost.into_iter().map(NodeId)));
         let intent = if recovers {
@@ -92,23 +126,26 @@ pub fn serve_recovery(
         } else {
             Intent::Look
         };
-        let first_command = registry.first_command();
+        let (first_command, node) = (registry.first_command(), examined.clone());
         async move {
+            // This node may have restarted since it halted, and release 0.4.0 asks no node to halt.
+            if recovers {
+                node.halt().await;
+            }
             let reports = ranges.recover(&lost, intent, first_command).await;
             reports.iter().map(|one| Finding::of(own, one)).collect()
         }
     });
-    let restart = Arc::new(restart);
     nodes.serve(move |Recovered { lost }| {
-        let (cluster, restart) = (cluster.clone(), restart.clone());
+        let (cluster, node) = (cluster.clone(), node.clone());
         async move {
             let lost = Vec::from_iter(lost.into_iter().map(NodeId));
-            for node in &lost {
+            for id in &lost {
                 // Otherwise they would count for whether this node is cut off. A node that has
                 // restarted since they were lost does not know them.
-                let _ = cluster.evict(*node).await;
+                let _ = cluster.evict(*id).await;
             }
-            restart(lost);
+            node.restart(lost);
         }
     });
 }
@@ -156,10 +193,13 @@ async fn recover(nodes: Nodes, lost: Vec<NodeId>) -> Result<Recovery, Error> {
         lost: ids.clone(),
         recovers,
     };
-    let plan = recovery_of(&lost, &survey, &nodes.ask_all(&examine(false)).await);
+    let examined = nodes.ask_all(&examine(false)).await;
+    let plan = recovery_of(&lost, &survey, &examined);
     if !report::has_recoverable(&plan) {
         return Ok(plan);
     }
+    let tried = nodes.ask_all(&Halt { is_trial: true }).await;
+    check_halted(&tried, &examined, &lost)?;
     // A registry without a majority records the rollback itself, as the first command after its recovery.
     if report::has_registry(&plan) {
         let recorded = nodes.ask(nodes.own(), &RecordRollback).await;
@@ -168,11 +208,74 @@ async fn recover(nodes: Nodes, lost: Vec<NodeId>) -> Result<Recovery, Error> {
             Error::new(ErrorKind::Unavailable, why)
         })?;
     }
+    // After the record, which holds back the nodes that start too late for this request.
+    let halted = nodes.ask_all(&Halt { is_trial: false }).await;
+    if let Err(error) = check_halted(&halted, &examined, &lost) {
+        nodes.ask_all(&Recovered { lost: Vec::new() }).await;
+        return Err(error);
+    }
     let found = nodes.ask_all(&examine(true)).await;
     let mut recovery = recovery_of(&lost, &survey, &found);
-    if report::has_recoverable(&recovery) {
-        let told = nodes.ask_all(&Recovered { lost: ids }).await;
-        report::add_missing(&mut recovery, &lost, &told.missing);
-    }
+    // The nodes have halted, so they restart even if no range was recovered.
+    let given_up = report::has_recoverable(&recovery).then_some(ids);
+    let restart = Recovered {
+        lost: given_up.unwrap_or_default(),
+    };
+    let told = nodes.ask_all(&restart).await;
+    report::add_missing(&mut recovery, &lost, &told.missing);
     Ok(recovery)
+}
+
+/// Fails if a node that may serve clients has not answered [`Halt`].
+fn check_halted<T>(
+    halted: &Answers<()>,
+    examined: &Answers<T>,
+    lost: &[NodeId],
+) -> Result<(), Error> {
+    for (node, why) in halted.missing.iter().filter(|it| !lost.contains(&it.0)) {
+        let takes_part = examined.answered.iter().any(|(other, _)| other == node);
+        let (kind, why) = match why {
+            // It is early in its start, or stops.
+            NoAnswer::Unsupported if !takes_part => continue,
+            NoAnswer::Unsupported => (
+                ErrorKind::Conflict,
+                format!(
+                    "node {node} runs a program before 0.5.0, which would acknowledge and lose messages during a \
+                     recovery; nothing was recovered, upgrade that node and try again"
+                ),
+            ),
+            why => (
+                ErrorKind::Unavailable,
+                format!(
+                    "node {node} has to stop serving clients first, but {why}; nothing was recovered, try again"
+                ),
+            ),
+        };
+        return Err(Error::new(kind, with_names(&why)));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_range_goes_back_while_a_node_may_serve_clients() {
+        let (running, starting, lost) = (NodeId(1), NodeId(2), NodeId(3));
+        let examined = Answers {
+            answered: vec![(running, ())],
+            missing: Vec::new(),
+        };
+        let goes_on = |node, why| {
+            let halted = Answers {
+                answered: Vec::new(),
+                missing: vec![(node, why)],
+            };
+            check_halted(&halted, &examined, &[lost]).is_ok()
+        };
+        assert!(goes_on(lost, NoAnswer::Down) && goes_on(starting, NoAnswer::Unsupported));
+        assert!(!goes_on(running, NoAnswer::Unsupported), "an older program");
+        assert!(!goes_on(running, NoAnswer::TimedOut) && !goes_on(starting, NoAnswer::Busy));
+    }
 }

@@ -180,6 +180,9 @@ impl Publisher<'_> {
             let matched = matched.ok_or(PublishError::Refused)??;
             let sent = answer(|done| dist.send(&publication, &matched, done)).await;
             sent.ok_or(PublishError::Unknown)??;
+            if self.services.lease.is_halted() {
+                return Err(PublishError::Unknown);
+            }
             Ok(!matched.is_empty())
         };
         routed.await.map_err(|error: PublishError| {
@@ -203,8 +206,8 @@ impl Publisher<'_> {
     async fn accept(&self, draft: Draft, is_sent: bool) -> Result<Message, Unpublished> {
         let topic = draft.check(&self.tenant.settings.load())?;
         if !self.services.lease.is_held() {
-            let why = "this node is cut off from its cluster; use another node";
-            return Err(Unpublished::Refused(why.to_owned()));
+            let why = self.services.why_not_serving();
+            return Err(Unpublished::Refused(format!("{why}; use another node")));
         }
         let mut message = Message {
             topic,
@@ -242,6 +245,7 @@ impl Publisher<'_> {
     async fn keep(&self, message: &mut Message) -> Result<(), Unpublished> {
         let services = self.services;
         let kept = answer(|done| Keeper::of(services).keep(&self.tenant, message, done)).await;
+        let kept = kept.filter(|_| !services.lease.is_halted());
         match kept.unwrap_or(Err(RetainError::Unknown)) {
             Ok(stamp) => {
                 message.stamp = stamp;

@@ -75,7 +75,7 @@ impl Client<'_, Phase> {
             let refused = Refused::new(
                 ReasonCode::SERVER_UNAVAILABLE,
                 EventKind::ServerBusy,
-                "this node refuses clients, because it was cut off from its cluster or stood still",
+                self.cx.edge.services.why_not_serving(),
             );
             return Err(self.refuse_packet(Some(&connect), &refused));
         }

@@ -83,7 +83,7 @@ impl Sweeper<'_> {
     pub(super) fn follow_changes(&mut self) {
         let cx = &self.fanout.cx;
         if !cx.edge.services.lease.is_held() && !cx.is_stopping {
-            self.end_cut_off();
+            self.end_without_lease();
         }
         let registry = &self.services().registry;
         let version = (registry.settings_version()).wrapping_add(registry.statuses_version());
@@ -121,8 +121,9 @@ impl Sweeper<'_> {
         Reader { fanout }.read_last(id);
     }
 
-    fn end_cut_off(&mut self) {
-        const WHY: &str = "this node closes its clients, because it was cut off or stood still";
+    /// Closes all clients of a node without its lease.
+    pub(super) fn end_without_lease(&mut self) {
+        let why = self.services().why_not_serving();
         for id in self.fanout.connections.ids() {
             self.read_last(id);
             // A client that is still in its handshake gets a reason code when its CONNECT arrives.
@@ -131,8 +132,8 @@ impl Sweeper<'_> {
                 continue;
             }
             let waiting = self.fanout.client::<Connecting>(id);
-            let refused = waiting.map(|mut client| client.refuse_waiting(WHY));
-            let busy = || Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, WHY);
+            let refused = waiting.map(|mut client| client.refuse_waiting(why));
+            let busy = || Ending::of(EventKind::ServerBusy, ReasonCode::SERVER_BUSY, why);
             self.fanout.close(id, &refused.unwrap_or_else(busy));
         }
     }

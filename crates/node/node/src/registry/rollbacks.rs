@@ -2,6 +2,7 @@
 //! node that leads the registry's range does this, and nodes that start wait for it. The registry keeps the record of the
 //! rollback until the work is finished, so the work begins again after a crash.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_api::ClusterSlot;
@@ -9,7 +10,7 @@ use bifrust_dist::Dist;
 use bifrust_inbox::{Inbox, Reconciliation};
 use bifrust_kv::Then;
 use bifrust_model::TenantNumber;
-use bifrust_registry::{Registry, Rollback};
+use bifrust_registry::{NodeLease, Registry, Rollback};
 use bifrust_retain::Retain;
 use bifrust_storage::Store;
 
@@ -40,14 +41,20 @@ pub(crate) struct Rollbacks {
     pub(crate) inbox: Inbox,
     pub(crate) dist: Dist,
     pub(crate) retain: Retain,
+    pub(crate) lease: Arc<dyn NodeLease>,
 }
 
 impl Rollbacks {
+    /// A halted node leaves the work to its next start, because the tenants and routes in its memory may be lost ones.
+    fn is_responsible(&self) -> bool {
+        self.registry.is_leader() && !self.lease.is_halted()
+    }
+
     /// Reconciles each rollback while this node leads the registry. A node that shares no data can only have a rollback
     /// from before its start.
     pub(crate) async fn run(self, shares_data: bool) {
         loop {
-            if self.registry.is_leader() {
+            if self.is_responsible() {
                 match ask(|done| self.registry.rollback(done)).await {
                     Ok(Some(rollback)) => self.reconcile(rollback).await,
                     Ok(None) if !shares_data => return,
@@ -58,11 +65,11 @@ impl Rollbacks {
         }
     }
 
-    /// Returns when the rollback is reconciled, or this node no longer leads the registry.
+    /// Returns when the rollback is reconciled, or this node is no longer responsible.
     async fn reconcile(&self, mut rollback: Rollback) {
         let mut progress = self.inbox.reconciliation(rollback.number);
         let (mut progressed, mut said) = (Instant::now(), Instant::now());
-        while self.registry.is_leader() {
+        while self.is_responsible() {
             match self.step(rollback, &mut progress).await {
                 Ok(true) => return,
                 Ok(false) => progressed = Instant::now(),
@@ -101,6 +108,9 @@ impl Rollbacks {
         while let Some(owner) = ask(|done| self.retain.next_owner(first, done)).await? {
             progress.owners.insert(owner);
             first = TenantNumber(owner.0 + 1);
+        }
+        if !self.is_responsible() {
+            return Ok(false);
         }
         // The registry decides which of these it has lost. This node's copy only shortens the list.
         let owners = progress.owners.iter().copied();

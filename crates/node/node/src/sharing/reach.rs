@@ -22,6 +22,8 @@ use crate::timing::Timing;
 /// Whether this node may serve clients. Connection shards close them if not.
 pub(crate) struct Reach {
     may_serve: AtomicBool,
+    is_halted: AtomicBool,
+    has_shards: AtomicBool,
     is_cut_off: AtomicBool,
     /// [`ServingJudge::connected_ms`].
     connected_ms: AtomicU64,
@@ -33,7 +35,11 @@ pub(crate) struct Reach {
 
 impl NodeLease for Reach {
     fn is_held(&self) -> bool {
-        self.may_serve.load(Ordering::Relaxed)
+        self.may_serve.load(Ordering::Relaxed) && !self.is_halted()
+    }
+
+    fn is_halted(&self) -> bool {
+        self.is_halted.load(Ordering::SeqCst)
     }
 }
 
@@ -42,6 +48,8 @@ impl Reach {
         let may_serve = AtomicBool::new(true);
         Arc::new(Self {
             may_serve,
+            is_halted: AtomicBool::new(false),
+            has_shards: AtomicBool::new(false),
             is_cut_off: AtomicBool::new(false),
             connected_ms: AtomicU64::new(u64::MAX),
             known: AtomicUsize::new(usize::MAX),
@@ -49,6 +57,23 @@ impl Reach {
             health,
             timing,
         })
+    }
+
+    /// Gives up the lease until the node restarts. Returns whether this call has done so.
+    pub(super) fn halt(&self) -> bool {
+        let was_halted = self.is_halted.swap(true, Ordering::SeqCst);
+        self.health.change(Readiness::Ready, Readiness::Stopping);
+        !was_halted
+    }
+
+    /// Call this before the shards start.
+    pub(crate) fn expect_shards(&self) {
+        self.has_shards.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether shards may have clients. If not, they will see an earlier [`Self::halt`] from their start.
+    pub(super) fn has_shards(&self) -> bool {
+        self.has_shards.load(Ordering::SeqCst)
     }
 
     /// Number of the nodes that share their data, including this one and those that are down.
@@ -98,7 +123,10 @@ impl Reach {
                 tell(may_serve, is_excluded, &nodes);
             }
             // A node that starts or stops stays as it is.
-            let (before, after) = if may_serve {
+            let (before, after) = if self.is_halted() {
+                // It may have finished its start since it halted.
+                (Readiness::Ready, Readiness::Stopping)
+            } else if may_serve {
                 (Readiness::CutOff, Readiness::Ready)
             } else {
                 (Readiness::Ready, Readiness::CutOff)

@@ -1,4 +1,5 @@
-//! Restarts this node after ranges were recovered: what it has in memory may follow from writes that are lost.
+//! Halts this node before ranges are recovered, and restarts it afterwards: what it has in memory may follow from writes
+//! that are lost.
 //!
 //! All nodes restart at once, so the cluster forgets that the lost nodes were evicted. Each node keeps their ids in a
 //! file for its next start. Otherwise ranges that kept their majority would wait ten minutes for the lost nodes.
@@ -9,47 +10,67 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_api::Nodes;
-use bifrust_cluster::{Cluster, NodeId};
-use bifrust_registry::Registry;
+use bifrust_api::RecoveringNode;
+use bifrust_cluster::NodeId;
+use bifrust_inbox::Inbox;
+use bifrust_mqtt::{Admin, Mailboxes};
 use bifrust_threads::supervised;
 
+use super::Reach;
 use crate::cluster::WhenEnded;
 
 /// Time for the answers to reach the operator before the node stops.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 
+/// How long a halted node waits for the end of the recovery, whose node may fail. The requests that follow the halt have
+/// 55 s together.
+const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
+
 /// One id in hex on each line. Only a hint, so it is not synced.
 const LOST_FILE: &str = "lost-nodes";
 
-/// Lets this node take part in `bifrust cluster recover`.
-pub(crate) fn serve_recovery(
-    nodes: &Nodes,
-    ranges: &bifrust_kv::Node,
-    registry: &Registry,
-    cluster: &Cluster,
-    when_ended: &Arc<WhenEnded>,
-    folder: &Path,
-) {
-    let (when_ended, file) = (when_ended.clone(), folder.join(LOST_FILE));
-    bifrust_api::serve_recovery(
-        nodes,
-        ranges.clone(),
-        registry.clone(),
-        cluster.clone(),
-        move |lost| {
-            tokio::spawn(supervised(
-                "restart",
-                restart(when_ended.clone(), file.clone(), lost),
-            ));
-        },
+/// This node's part in `bifrust cluster recover`.
+pub(crate) struct Recovering {
+    pub(crate) reach: Arc<Reach>,
+    pub(crate) mailboxes: Arc<Mailboxes>,
+    pub(crate) inbox: Inbox,
+    pub(crate) when_ended: Arc<WhenEnded>,
+    /// The data folder.
+    pub(crate) folder: PathBuf,
+}
+
+impl RecoveringNode for Recovering {
+    async fn halt(&self) {
+        if self.reach.halt() {
+            tracing::warn!(
+                "this node serves no clients until it has restarted, because `bifrust cluster recover` is about to recover \
+                 ranges"
+            );
+            tokio::spawn(supervised("halt", restart_at_last(self.when_ended.clone())));
+            // Wills wait for the reconciliation, also those of the clients that are closed now.
+            self.inbox.stop();
+        }
+        if self.reach.has_shards() {
+            Admin::of(&self.mailboxes).end_without_lease().await;
+        }
+    }
+
+    fn restart(&self, lost: Vec<NodeId>) {
+        let (when_ended, file) = (self.when_ended.clone(), self.folder.join(LOST_FILE));
+        tokio::spawn(supervised("restart", restart(when_ended, file, lost)));
+    }
+}
+
+async fn restart_at_last(when_ended: Arc<WhenEnded>) {
+    tokio::time::sleep(RECOVERED_WITHIN).await;
+    tracing::warn!(
+        "this node has to restart, because `bifrust cluster recover` has not finished; run the command again"
     );
+    when_ended.ask_for_restart();
 }
 
 async fn restart(when_ended: Arc<WhenEnded>, file: PathBuf, lost: Vec<NodeId>) {
-    tracing::warn!(
-        "this node has to restart, because `bifrust cluster recover` has recovered ranges"
-    );
+    tracing::warn!("this node has to restart, to finish `bifrust cluster recover`");
     let lines: Vec<_> = lost.iter().map(NodeId::to_string).collect();
     let saved = tokio::task::spawn_blocking(move || fs::write(file, lines.join("\n"))).await;
     if let Ok(Err(error)) = saved {

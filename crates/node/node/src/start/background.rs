@@ -45,11 +45,11 @@ pub(super) fn start(
             cluster,
             &background,
         )?;
-    } else {
-        // Marks the sessions of the previous run as disconnected now, before any client connects.
-        services.inbox.start();
     }
     reconcile_rollbacks(node, storage, services, &background)?;
+    // Only now, because wills need complete routes. Marks the sessions of the previous run as disconnected, before any
+    // client connects.
+    services.inbox.start();
     if let (Some(first), Some(passwords)) = (&config.first_user, node.passwords()) {
         crate::first_user::add(first, &services.registry, &passwords)
             .map_err(StartError::service("a node with BIFRUST_FIRST_USER"))?;
@@ -137,21 +137,13 @@ fn wait_for_shared_data(
         background.spawn("damaged-files", removal);
     }
     let lost = sharing::take_lost_nodes(&config.data);
-    sharing::serve_recovery(
-        nodes,
-        ranges,
-        &services.registry,
-        cluster,
-        &node.when_ended,
-        &config.data,
-    );
+    serve_recovery(node, config, connected, ranges, cluster);
     front.broker.set_sharing_nodes(nodes.clone());
     let led = replication::start_tasks(node, cluster, services, nodes, ranges, store, background);
     let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
     sharing::wait_for_ranges(cluster, expect, storage.is_creator, led, &node.cluster_slot)?;
     // Only now may sessions expire.
     ranges.settle_time();
-    services.inbox.start();
     registry::wait_until_read(&services.registry)?;
     version::wait_until_known(cluster, store, &services.registry);
     if let Some((links, passwords)) = config.cluster.as_ref().zip(node.passwords()) {
@@ -175,6 +167,28 @@ fn wait_for_shared_data(
     Ok(())
 }
 
+/// Lets this node take part in `bifrust cluster recover`.
+fn serve_recovery(
+    node: &RunningNode,
+    config: &Config,
+    connected: &Connected,
+    ranges: &bifrust_kv::Node,
+    cluster: &Cluster,
+) {
+    let Some(others) = &connected.others else {
+        return;
+    };
+    let recovering = sharing::Recovering {
+        reach: others.reach(),
+        mailboxes: connected.mailboxes.clone(),
+        inbox: connected.services.inbox.clone(),
+        when_ended: node.when_ended.clone(),
+        folder: config.data.clone(),
+    };
+    let (nodes, registry) = (&connected.nodes, connected.services.registry.clone());
+    bifrust_api::serve_recovery(nodes, ranges.clone(), registry, cluster.clone(), recovering);
+}
+
 fn reconcile_rollbacks(
     node: &RunningNode,
     storage: &Storage,
@@ -186,6 +200,7 @@ fn reconcile_rollbacks(
         inbox: services.inbox.clone(),
         dist: services.dist.clone(),
         retain: services.retain.clone(),
+        lease: services.lease.clone(),
     };
     if storage.store.has_accepted_loss() {
         rollbacks.record_loss(&storage.store)?;

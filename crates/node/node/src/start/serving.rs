@@ -26,6 +26,9 @@ pub(super) fn start(
     let (services, mailboxes, nodes) = (connected.services, connected.mailboxes, connected.nodes);
     let (listeners, ranges) = (front.listeners, storage.ranges);
     node.sys = start_sys_topics(&config, &services)?;
+    if let Some(others) = &connected.others {
+        others.reach().expect_shards();
+    }
     let server = bifrust_mqtt::start(
         mqtt_config(&config, listeners.clone()),
         services.clone(),

@@ -208,6 +208,8 @@ pub(crate) struct Schedule {
     /// first, and as many again as `running_max` may run for them, so that a flood of wills or ended sessions does not
     /// hold them up.
     urgent: Waiting,
+    /// Each [`Task::CallRoutes`]. Changes of routes wait for them, also before any other task may run.
+    route_calls: Waiting,
     running: HashSet<Task, RandomState>,
     failures: HashMap<Task, u32, RandomState>,
     is_scan_due_soon: bool,
@@ -221,6 +223,7 @@ impl Schedule {
             scan_every_ms: scan_every_ms.max(1_000),
             ordinary: Waiting::default(),
             urgent: Waiting::default(),
+            route_calls: Waiting::default(),
             running: HashSet::default(),
             failures: HashMap::default(),
             is_scan_due_soon: false,
@@ -234,6 +237,9 @@ impl Schedule {
 
     /// Schedules a task.
     pub(crate) fn add(&mut self, at_ms: u64, task: Task, now_ms: u64) {
+        if matches!(task, Task::CallRoutes { .. }) {
+            return self.route_calls.add(at_ms, task);
+        }
         if task.is_found_again() {
             if self.is_sent(&task) {
                 return;
@@ -254,7 +260,17 @@ impl Schedule {
         self.urgent.add(at_ms, task);
     }
 
-    /// Starts the next due task, unless the maximum number is running.
+    /// Removes the next [`Task::CallRoutes`] that is due. It ends at once, so it needs no room.
+    pub(crate) fn next_route_call(&mut self, now_ms: u64) -> Option<Task> {
+        self.route_calls.pop(now_ms)
+    }
+
+    /// When the next [`Task::CallRoutes`] is due.
+    pub(crate) fn next_route_call_at(&self) -> Option<u64> {
+        self.route_calls.next_at()
+    }
+
+    /// Starts the next other task that is due, unless the maximum number is running.
     pub(crate) fn next(&mut self, now_ms: u64) -> Option<Task> {
         loop {
             let urgent = self.has_urgent_room().then(|| self.urgent.pop(now_ms));

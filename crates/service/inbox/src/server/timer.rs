@@ -14,7 +14,8 @@ use crate::Config;
 /// a wait on a condition variable may not.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The schedule with its thread. Tasks only start between [`Timer::start`] and [`Timer::stop`].
+/// The schedule with its thread. Tasks only start between [`Timer::start`] and [`Timer::stop`], except for
+/// [`Task::CallRoutes`]: a reconciliation changes routes before the start.
 pub(crate) struct Timer {
     inner: Arc<Inner>,
     thread: OnceLock<Thread>,
@@ -34,11 +35,16 @@ struct State {
 impl State {
     /// Starts the next task that is due.
     fn next(&mut self, now_ms: u64) -> Option<Task> {
-        if self.is_started {
-            self.schedule.next(now_ms)
-        } else {
-            None
+        match self.schedule.next_route_call(now_ms) {
+            None if self.is_started => self.schedule.next(now_ms),
+            route_call => route_call,
         }
+    }
+
+    /// When the next task is due.
+    fn next_at(&self) -> Option<u64> {
+        let other = self.schedule.next_at().filter(|_| self.is_started);
+        (other.into_iter().chain(self.schedule.next_route_call_at())).min()
     }
 }
 
@@ -140,7 +146,7 @@ impl Inner {
 
     /// Waits until a task may be due.
     fn wait(&self, state: &mut MutexGuard<'_, State>, now_ms: u64) {
-        let Some(at_ms) = state.schedule.next_at().filter(|_| state.is_started) else {
+        let Some(at_ms) = state.next_at() else {
             return self.wake.wait(state);
         };
         let wait = Duration::from_millis(at_ms.saturating_sub(now_ms).max(1)).min(LOOK_EVERY);
@@ -149,5 +155,28 @@ impl Inner {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_model::TenantNumber;
+
+    use super::*;
+
+    #[test]
+    fn only_refused_changes_of_routes_go_on_before_the_start() {
+        let mut state = State {
+            schedule: Schedule::new(&Config::default()),
+            is_started: false,
+        };
+        let tenant = TenantNumber(1);
+        state.schedule.add(1, Task::SCAN, 0);
+        state.schedule.add(5, Task::CallRoutes { tenant }, 0);
+        assert_eq!(state.next_at(), Some(5));
+        assert_eq!(state.next(5), Some(Task::CallRoutes { tenant }));
+        assert_eq!((state.next(5), state.next_at()), (None, None));
+        state.is_started = true;
+        assert_eq!(state.next(5), Some(Task::SCAN));
     }
 }
