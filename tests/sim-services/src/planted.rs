@@ -1,6 +1,7 @@
-//! Searches for the seeds that find planted faults.
+//! The rule and the seed that find each planted fault.
 
 use bifrust_planted::{plant, ranges::Fault};
+use bifrust_sim::planted::is_by_rule;
 
 use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standstills};
 use crate::client::stored::has_stored_changes;
@@ -9,31 +10,43 @@ use crate::life::{FIRST_CONSUMER_SEED, has_consumers};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
-/// A seed that finds the fault. Any change of the bytes or the times in a seed can outdate it, which only makes the
-/// search longer. `planted --from 0` prints new ones.
-fn known_seed(fault: Fault) -> u64 {
+/// The rule that has to find one of [`Fault::OF_SERVICES`], and a seed in which it does. Any change of the bytes or the
+/// times in a seed can outdate it, which only makes the search longer. The command `planted` prints new ones.
+fn finder(fault: Fault) -> (&'static str, u64) {
     match fault {
-        Fault::OrderedGroupsMixed => 2,
-        Fault::ReleasedUnstored => 5,
-        Fault::RetainedOfOneRange => 7,
-        Fault::GapsUnbounded | Fault::RefusedAttachesRepeated | Fault::SubackUnannounced => 11,
-        Fault::PicksForgotten => 30,
-        Fault::KeysForgotten => 35,
-        Fault::ChainsUnbroken => 36,
-        Fault::InsertsUnconfirmed => 39,
-        Fault::InsertsUndivided => 43,
-        Fault::RostersUnstored => 49,
-        Fault::LeasesForgotten => 51,
-        Fault::LeasesNeverEnd => 56,
-        Fault::NoticesIgnored => 80,
-        Fault::OwnersUnfenced => 123,
-        Fault::RetainedOvertaken => 139,
-        Fault::LateAttachesAccepted => 844,
-        Fault::LanesShared
-        | Fault::LoanIdsChanged
-        | Fault::SentLoansReturned
-        | Fault::GroupNewsLost => FIRST_CONSUMER_SEED,
-        _ => 0, // The first fitting seed.
+        Fault::LanesShared => ("one member for each publisher", FIRST_CONSUMER_SEED + 4),
+        Fault::LoanIdsChanged => ("QoS 2 arrives once", FIRST_CONSUMER_SEED + 2),
+        Fault::SentLoansReturned => ("QoS 2 reaches one member", FIRST_CONSUMER_SEED + 4),
+        Fault::GroupNewsLost => ("no member is idle", FIRST_CONSUMER_SEED),
+        Fault::SubackUnannounced => ("UNSUBACK takes effect", 11),
+        Fault::LeasesForgotten => ("acknowledged messages arrive", 51),
+        Fault::LeasesNeverEnd => ("acknowledged messages arrive", 56),
+        Fault::OwnersUnfenced => ("acknowledged messages arrive", 123),
+        Fault::LateAttachesAccepted => ("the newest connection keeps the session", 844),
+        Fault::RefusedAttachesRepeated => ("healing", 19),
+        Fault::KeysForgotten => ("exactly once", 35),
+        Fault::WillsUnclaimed => ("a will is sent by one node", 3),
+        Fault::InsertsUndivided => ("acknowledged messages arrive", 43),
+        Fault::PartsTogether => ("order is kept", 0),
+        Fault::ChainsUnbroken => ("order is kept", 116),
+        Fault::InsertsUnconfirmed => ("acknowledged messages arrive", 47),
+        Fault::GapsUnbounded => ("acknowledged messages arrive", 11),
+        Fault::PushesForgotten => ("acknowledged messages arrive", 11),
+        Fault::RetainedOfOneRange => ("retained messages arrive", 27),
+        Fault::RetainedOvertaken => ("retained messages keep their place", 155),
+        Fault::LiveOfOneNode => ("acknowledged messages arrive", 3),
+        Fault::PicksForgotten => ("one member gets it", 30),
+        Fault::OrderedGroupsMixed => ("order is kept", 2),
+        Fault::SecondCopiesRefused => ("one member gets it", 0),
+        Fault::ReleasedUnstored => ("exactly once", 5),
+        Fault::RostersUnstored => ("acknowledged messages arrive", 49),
+        Fault::AcknowledgedBeforeStored => ("acknowledged messages arrive", 0),
+        Fault::EarlierWillIgnored => ("wills precede later publishes", 3),
+        Fault::StoredChangesUnfenced => ("operators change only sessions without a connection", 31),
+        Fault::ExcludedNodesServe => ("excluded nodes close their clients", 0),
+        Fault::OwnTimeKept => ("nodes have one time", 0),
+        Fault::NoticesIgnored => ("acknowledged messages arrive", 80),
+        _ => panic!("the simulation of services has no rule for {fault:?}"),
     }
 }
 
@@ -58,19 +71,21 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         | Fault::GroupNewsLost => has_consumers,
         _ => is_narrow,
     };
-    let base = if has_consumers(known_seed(fault)) {
+    let (_, known) = finder(fault);
+    let base = if has_consumers(known) {
         FIRST_CONSUMER_SEED
     } else {
         0
     };
-    (first.map_or_else(|| known_seed(fault), |first| base + first)..)
-        .filter(move |seed| is_fitting(*seed))
+    (first.map_or(known, |first| base + first)..).filter(move |seed| is_fitting(*seed))
 }
 
-/// Runs seeds with a fault planted, until one of them fails.
-pub fn find(fault: Fault, mut seeds: impl Iterator<Item = u64>) -> Option<Violation> {
+/// Runs seeds with a fault planted, until one of them breaks the fault's rule.
+pub fn find(fault: Fault, seeds: impl Iterator<Item = u64>) -> Option<Violation> {
     plant(fault);
-    let found = seeds.find_map(|seed| run(seed).err());
+    let (rule, _) = finder(fault);
+    let mut violations = seeds.filter_map(|seed| run(seed).err());
+    let found = violations.find(|Violation(it)| is_by_rule(fault, rule, it.seed, it.name));
     bifrust_planted::remove();
     found
 }

@@ -1,13 +1,13 @@
 //! Properties that must hold at every moment, and after the last fault.
 //!
-//! 1. A node shows the rows of an owner as they were at one moment, and never at an earlier moment
-//!    than before: no removed row returns, and no live row is lost.
-//! 2. After a restart of a node, or after its departure, its earlier incarnation is not shown
-//!    again.
-//! 3. A host is declared failed only if it ended, or if a fault recently cut a host off; a host
-//!    that was itself cut off does so only after a long time. No host returns that had no reason to
-//!    go.
-//! 4. In the end, all running nodes are in one cluster and show exactly each other, with all rows.
+//! | name | what |
+//! |---|---|
+//! | rows are of one moment | a node shows the rows of an owner as they were at one moment, and never at an earlier moment than before: no removed row returns, and no live row is lost |
+//! | ended starts stay away | after a restart of a node, or after its departure, its earlier incarnation is not shown again |
+//! | failures have a reason | a host is declared failed only if it ended, or if a fault recently cut a host off; a host that was itself cut off does so only after a long time. No host returns that had no reason to go |
+//! | one cluster | in the end, all running nodes are in one cluster |
+//! | nodes see each other | in the end, they show exactly each other |
+//! | rows arrive | in the end, they show all rows of each other |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +31,9 @@ const PATIENCE: Duration = Duration::from_secs(7);
 /// With fewer visible nodes than this, a node that hears no other one may declare the others down.
 const NODES_TO_DOUBT: usize = 4;
 
+/// The name of a broken property, and what is wrong.
+pub(crate) type Broken = (&'static str, String);
+
 /// A broken property.
 #[derive(Clone, Debug)]
 pub struct Violation {
@@ -38,16 +41,23 @@ pub struct Violation {
     pub seed: u64,
     /// The virtual time.
     pub at: Duration,
+    /// The name of the property.
+    pub name: &'static str,
     /// What is wrong.
     pub what: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, at, what } = self;
+        let Self {
+            seed,
+            at,
+            name,
+            what,
+        } = self;
         write!(
             f,
-            "seed {seed} at {at:?}: {what}\nagain: cargo run --profile quick --bin bifrust-sim -- replay {seed}"
+            "seed {seed} at {at:?}: {name}: {what}\nagain: cargo run --profile quick --bin bifrust-sim -- replay {seed}"
         )
     }
 }
@@ -166,7 +176,7 @@ impl Checks {
         now: Duration,
         index: usize,
         snapshot: &Arc<Snapshot>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Broken> {
         let shown = &mut self.shown[index];
         if shown.few() {
             shown.few_until = now + PATIENCE;
@@ -179,21 +189,24 @@ impl Checks {
             let start = host.host.node;
             let latest = shown.incarnations.entry(*id).or_default();
             if start.incarnation.0 < *latest {
-                return Err(format!("node {index} shows an ended start of {id} again"));
+                let what = format!("node {index} shows an ended start of {id} again");
+                return Err(("ended starts stay away", what));
             }
             *latest = start.incarnation.0;
             let Some(history) = self.histories.get(&start) else {
-                return Err(format!("node {index} shows {id}, which never started so"));
+                let what = format!("node {index} shows {id}, which never started so");
+                return Err(("rows are of one moment", what));
             };
             let hash = view_hash(host);
             let from = shown.moments.get(&start).copied().unwrap_or(0);
             let moments = history.moments.iter().skip(from);
             let Some(moment) = moments.into_iter().position(|moment| *moment == hash) else {
-                return Err(format!(
+                let what = format!(
                     "node {index} shows rows of {id} that it had at no moment since the one shown \
                      before: {:?}",
                     rows_of(host)
-                ));
+                );
+                return Err(("rows are of one moment", what));
             };
             shown.moments.insert(start, from + moment);
         }
@@ -207,26 +220,28 @@ impl Checks {
         index: usize,
         nodes: &[Node],
         event: Event,
-    ) -> Result<(), String> {
+    ) -> Result<(), Broken> {
         if let Event::HostDown { host, how } = &event {
             if how.is_some() {
                 let latest = self.shown[index].incarnations.entry(host.node.id);
                 let latest = latest.or_default();
                 *latest = (*latest).max(host.node.incarnation.0 + 1);
             } else if !self.may_be_down(now, index, host.node, nodes) {
-                return Err(format!(
+                let what = format!(
                     "node {index} declares {} failed, which runs and is not cut off",
                     host.node.id
-                ));
+                );
+                return Err(("failures have a reason", what));
             }
         }
         if event == Event::Rejoined {
             let own = nodes[index].start();
             let mut others = (0..nodes.len()).filter(|other| *other != index);
             if !others.any(|other| self.may_be_down(now, other, own, nodes)) {
-                return Err(format!(
+                let what = format!(
                     "node {index} comes back, although no node had a reason to declare it failed"
-                ));
+                );
+                return Err(("failures have a reason", what));
             }
         }
         self.told.push((now, index, event));
@@ -262,7 +277,7 @@ impl Checks {
         &self,
         nodes: &[Node],
         counts: fn(RowKind) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Broken> {
         let running: Vec<(usize, &Node)> = nodes
             .iter()
             .enumerate()
@@ -273,10 +288,12 @@ impl Checks {
         for (index, node) in running {
             let Some(core) = node.core() else { continue };
             let Some(own) = core.cluster() else {
-                return Err(format!("node {index} has no cluster: {:?}", core.status()));
+                let what = format!("node {index} has no cluster: {:?}", core.status());
+                return Err(("one cluster", what));
             };
             if *cluster.get_or_insert(own) != own {
-                return Err(format!("node {index} is in another cluster"));
+                let what = format!("node {index} is in another cluster");
+                return Err(("one cluster", what));
             }
             let topology = core.topology();
             let seen: BTreeSet<NodeRef> =
@@ -284,9 +301,8 @@ impl Checks {
             if seen != starts {
                 let missing: Vec<_> = starts.difference(&seen).collect();
                 let wrong: Vec<_> = seen.difference(&starts).collect();
-                return Err(format!(
-                    "node {index} does not see {missing:?}, and sees {wrong:?}"
-                ));
+                let what = format!("node {index} does not see {missing:?}, and sees {wrong:?}");
+                return Err(("nodes see each other", what));
             }
             for host in topology.hosts.values() {
                 let load = core.load().hosts.get(&host.host.node.id);
@@ -302,7 +318,7 @@ impl Checks {
         host: &Arc<HostView>,
         load: Option<&Arc<HostView>>,
         counts: fn(RowKind) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Broken> {
         let Some(history) = self.histories.get(&host.host.node) else {
             return Ok(());
         };
@@ -311,10 +327,11 @@ impl Checks {
         rows.retain(|key, _| counts(key.kind));
         let wrote = history.rows.iter().filter(|(key, _)| counts(key.kind));
         if !rows.iter().eq(wrote) {
-            return Err(format!(
+            let what = format!(
                 "node {index} shows of {}: {rows:?}, which wrote {:?}",
                 host.host.node.id, history.rows
-            ));
+            );
+            return Err(("rows arrive", what));
         }
         Ok(())
     }

@@ -44,11 +44,12 @@ fn planted(seconds: u64) -> ExitCode {
     use std::{panic, time::Instant};
 
     use bifrust_planted::membership::Fault;
-    panic::set_hook(Box::new(|_| {})); // a panic of a node detects a fault too
+    panic::set_hook(Box::new(|_| {})); // planted faults can make nodes panic
     let mut missed = 0;
     for fault in Fault::ALL {
         let start = Instant::now();
-        let seeds = (0..).take_while(|_| start.elapsed().as_secs() < seconds);
+        let seeds = bifrust_sim::planted::seeds_for(fault)
+            .take_while(|_| start.elapsed().as_secs() < seconds);
         let found = bifrust_sim::planted::find(fault, seeds);
         let told = found.map_or_else(|| "not found".to_owned(), |seed| format!("seed {seed}"));
         println!("{fault:?}: {:.1?}, {told}", start.elapsed());

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::{
-    check::{Checks, Violation},
+    check::{Broken, Checks, Violation},
     network::Network,
     plan::{Fault, Plan, Planned},
 };
@@ -253,14 +253,8 @@ impl World {
 
     /// Like `check_agreement`, for rows of some kinds.
     fn check_rows(&self, counts: fn(RowKind) -> bool) -> Result<(), Violation> {
-        let violation = |what: String| Violation {
-            seed: self.seed,
-            at: self.now,
-            what,
-        };
-        self.checks
-            .agreement(&self.nodes, counts)
-            .map_err(violation)
+        let checked = self.checks.agreement(&self.nodes, counts);
+        checked.map_err(|broken| self.violation(broken))
     }
 
     fn plan_at(&mut self, at: Duration, happening: Happening) {
@@ -440,13 +434,13 @@ impl World {
                 let others = others.filter(|host| host.node.id != node.id);
                 node.known.extend(others.map(|host| host.udp));
                 let checked = self.checks.shown(self.now, index, &snapshot);
-                return checked.map_err(|what| self.violation(what));
+                return checked.map_err(|broken| self.violation(broken));
             }
             Effect::Load(_) => {}
             Effect::Event(event) => {
                 self.trace.update(format!("{event:?}").as_bytes());
                 let checked = self.checks.told(self.now, index, &self.nodes, event);
-                return checked.map_err(|what| self.violation(what));
+                return checked.map_err(|broken| self.violation(broken));
             }
             Effect::Stopped(_) => {
                 self.nodes[index].core = None;
@@ -457,8 +451,9 @@ impl World {
         Ok(())
     }
 
-    fn violation(&self, what: String) -> Violation {
+    fn violation(&self, (name, what): Broken) -> Violation {
         Violation {
+            name,
             seed: self.seed,
             at: self.now,
             what,

@@ -45,19 +45,23 @@ bifrust_planted::with_faults! {
         use bifrust_planted::channel::Fault;
         for fault in Fault::ALL {
             bifrust_planted::plant(fault);
-            // The search begins at a seed that is known to show the fault, to save time.
-            let first = match fault {
-                Fault::DriftIgnored => 33,
-                Fault::OldSessionHandled => 6,
-                Fault::NothingWaits => 61,
-                _ => 0,
+            // Words in the error of the check that has to find the fault, and a seed in which it does.
+            let (check, first) = match fault {
+                Fault::DuplicateHandled => ("twice", 0),
+                Fault::LateHandled | Fault::DroppedTooSoon => ("after the sender got its result", 0),
+                Fault::DriftIgnored => ("after the sender got its result", 33),
+                Fault::RefusedAcknowledged | Fault::AcknowledgedFirst => ("but the receiver did not handle it", 0),
+                Fault::OldSessionHandled => ("after the sender got its result", 6),
+                Fault::GapIgnored => ("but the receiver did not handle it", 0),
+                Fault::NothingWaits => ("although the other node was back in time", 61),
+                Fault::ControlBehindPublishes => ("a control message was delayed", 0),
             };
             let found = (first..WORLDS).chain(0..first).find_map(|seed| {
                 let error = World::new(seed, ChannelTerms::default()).run().err()?;
-                Some((seed, error))
+                println!("{fault:?}: seed {seed}: {error}");
+                error.contains(check).then_some(seed)
             });
-            let (seed, error) = found.unwrap_or_else(|| panic!("{fault:?} was not found"));
-            println!("{fault:?}: seed {seed}: {error}");
+            assert!(found.is_some(), "{fault:?} was not found");
         }
     }
 }

@@ -348,7 +348,7 @@ impl Record {
                     (message.publisher, *group),
                     (sent.since, member, share.delivery),
                 );
-                let is_steady = |(from, ..): &_| {
+                let is_steady = |(from, _, _): &_| {
                     let known = *from - KNOWN_AFTER;
                     let changes = self.changes.iter().enumerate();
                     changes

@@ -92,7 +92,12 @@ bifrust_planted::with_faults! {
                 Fault::ClockReadBeforeSocket => 71,
                 _ => 0,
             };
-            let is_found = |seed: &u64| run(*seed, terms()).is_err_and(|error| error.contains(" uses "));
+            // Words in the error of the check that has to find the fault.
+            let check = match fault {
+                Fault::RemovedWithLease => "has removed the node from the roster",
+                _ => "has already acknowledged version",
+            };
+            let is_found = |seed: &u64| run(*seed, terms()).is_err_and(|error| error.contains(check));
             let found = (first..3_000).chain(0..first).find(is_found);
             println!("{fault:?}: seed {found:?}");
             assert!(found.is_some(), "{fault:?} was not found");
