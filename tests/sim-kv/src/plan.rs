@@ -287,11 +287,11 @@ impl Plan {
         config
     }
 
-    /// The conditions of a node in one of its starts. A node with mixed logs begins without the cluster version for held logs.
+    /// The conditions of a node in one of its starts. A node with mixed logs begins without disk space for held logs.
     pub(crate) fn conditions(&self, start: u64) -> Conditions {
         let mut conditions = Conditions::default();
         if self.logs == Logs::Mixed && start == 1 {
-            conditions.cluster_version = 0;
+            conditions.spare_disk_bytes = 0;
         }
         if self.logs == Logs::Short {
             conditions.spare_disk_bytes = 4_000 * self.scale as u64;

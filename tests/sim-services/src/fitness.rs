@@ -106,7 +106,6 @@ impl Brokers {
             busy_for: world.sync_runs_for(running.node),
             is_full: false,
             peers: &peers,
-            is_upgrading: false,
             has_majority: 2 * (1 + peers.len()) > world.plan().founders,
         };
         let Some(program) = self.program(running) else {

@@ -79,8 +79,6 @@ pub(crate) struct Record {
     reported: BTreeMap<(u32, u8), u32>,
     /// Number of events about dropped messages, by group.
     group_drops: BTreeMap<Filter, usize>,
-    /// Whether a node has raised the cluster version, which gives groups their queues.
-    pub(crate) has_upgraded: bool,
 }
 
 struct Sent {
@@ -383,14 +381,7 @@ impl Record {
                 let connection = |at: usize| self.messages[pair[at]].connection;
                 pair[0] > pair[1] && (*qos != Qos::AtMostOnce || connection(0) == connection(1))
             };
-            // When a group gets its queue, a message there can overtake one that is still on its way to a session.
-            let is_excused = |pair: &[&Published]| {
-                let [later, earlier] = [0, 1].map(|at| &self.messages[pair[at]]);
-                let is_group = matches!(filter, Filter::Group(_));
-                self.has_upgraded && is_group && earlier.until > Some(later.since)
-            };
-            let mut swapped = plain.windows(2).filter(is_swapped);
-            if let Some(pair) = swapped.find(|pair| !is_excused(pair)) {
+            if let Some(pair) = plain.windows(2).find(is_swapped) {
                 let what = format!("client {client} got {:?} before {:?}", pair[0], pair[1]);
                 return Err(("order is kept", what));
             }

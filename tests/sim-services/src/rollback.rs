@@ -132,8 +132,7 @@ impl Brokers {
             return Ok(());
         }
         self.after(world, LOOK_EVERY, By::Client, Self::recover);
-        let program = self.programs.iter().flatten().next();
-        world.recover(program.and_then(|it| it.registry.first_command()))
+        world.recover(Some(bifrust_registry::Registry::first_command()))
     }
 
     /// Restarts all nodes as soon as the range is recovered.

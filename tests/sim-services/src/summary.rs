@@ -158,7 +158,7 @@ impl Histogram {
 }
 
 impl Histogram {
-    /// Whether each kind of event has occurred. Moves are left out, because they need an upgrade and a long absence.
+    /// Whether each kind of event has occurred.
     fn has_all(&self) -> bool {
         self.all.ordered_wills > 0
             && self.all.unconfirmed > 0

@@ -38,7 +38,6 @@ impl Brokers {
             && program.registry.cluster_version() < CURRENT
         {
             program.registry.set_cluster_version(CURRENT);
-            self.record.has_upgraded = true;
             self.count(|summary| {
                 summary
                     .deliveries_before_upgrade

@@ -33,7 +33,7 @@ pub(crate) fn is_https(request: &HeaderMap, has_tls: bool) -> bool {
     has_tls || page.is_some_and(|it| it.starts_with("https://"))
 }
 
-/// The name of the cookie with plain HTTP, and the only one that version 0.2.0 knows. It has the port, because browsers
+/// The name of the cookie with plain HTTP. It has the port, because browsers
 /// send the cookies of a host to all its ports, where other clusters may be.
 fn plain_name(headers: &HeaderMap) -> String {
     let host = text(headers, "host").and_then(|host| Authority::try_from(host).ok());
@@ -67,12 +67,7 @@ pub(crate) fn value(headers: &HeaderMap) -> Option<(&str, bool)> {
 
 /// The headers `Set-Cookie` in the response to a request. The empty value deletes the cookie. With HTTPS, the cookie with
 /// the other name is deleted, so that a browser never has two logins.
-pub(crate) fn setting(
-    request: &HeaderMap,
-    has_tls: bool,
-    value: &str,
-    may_prefix: bool,
-) -> HeaderMap {
+pub(crate) fn setting(request: &HeaderMap, has_tls: bool, value: &str) -> HeaderMap {
     let line = |name: String, value: &str, attributes: &str| {
         let seconds = if value.is_empty() {
             0
@@ -89,10 +84,10 @@ pub(crate) fn setting(
     // Without Path, the cookie is for the folder of /v1/login, also if a proxy puts a prefix before that.
     let plain = |value, attributes| line(plain_name(request), value, attributes);
     let prefixed = |value| line(host_name(request), value, "; Secure; Path=/");
-    let lines = match (is_https(request, has_tls), may_prefix) {
-        (false, _) => vec![plain(value, "")],
-        (true, false) => vec![plain(value, "; Secure"), prefixed("")],
-        (true, true) => vec![prefixed(value), plain("", "; Secure")],
+    let lines = if is_https(request, has_tls) {
+        vec![prefixed(value), plain("", "; Secure")]
+    } else {
+        vec![plain(value, "")]
     };
     lines.into_iter().collect()
 }
@@ -149,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn the_cookie_has_the_prefix_behind_https_once_all_nodes_know_it() {
-        let lines = |request: &HeaderMap, has_tls, may_prefix| -> Vec<String> {
-            let set = setting(request, has_tls, "v", may_prefix);
+    fn the_cookie_has_the_prefix_behind_https() {
+        let lines = |request: &HeaderMap, has_tls| -> Vec<String> {
+            let set = setting(request, has_tls, "v");
             set.values()
                 .map(|it| it.to_str().unwrap().to_owned())
                 .collect()
@@ -159,18 +154,13 @@ mod tests {
         let (direct, proxied) = (headers(&[]), headers(&[("origin", "https://proxy")]));
         let plain = "bifrust_login_8091=v; Max-Age=3600; HttpOnly; SameSite=Strict";
         let deleted = "bifrust_login_8091=; Max-Age=0; HttpOnly; SameSite=Strict; Secure";
-        assert_eq!(lines(&direct, false, true), [plain]);
+        assert_eq!(lines(&direct, false), [plain]);
         let prefixed = [
             format!("__Host-{plain}; Secure; Path=/"),
             deleted.to_owned(),
         ];
-        assert_eq!(lines(&direct, true, true), prefixed);
-        assert_eq!(lines(&proxied, false, true), prefixed);
-        let as_before = [
-            format!("{plain}; Secure"),
-            format!("__Host-{deleted}; Path=/"),
-        ];
-        assert_eq!(lines(&proxied, false, false), as_before);
+        assert_eq!(lines(&direct, true), prefixed);
+        assert_eq!(lines(&proxied, false), prefixed);
         let below = |base| host_name(&headers(&[(CONSOLE_HEADER, base)]));
         assert_eq!(below("/"), below("1"));
         assert_ne!(below("/eu/"), below("/us/"));

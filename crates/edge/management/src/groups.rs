@@ -31,9 +31,6 @@ pub async fn call<T: Send + 'static>(
                 )),
                 GroupError::Invalid => Error::invalid(format!("{filter:?}: {error}")),
                 GroupError::Conflict => Error::conflict(format!("{filter:?}: {error}")),
-                GroupError::Unsupported => {
-                    Error::conflict(format!("{error}; finish the upgrade first"))
-                }
                 GroupError::Unavailable => Error::unavailable(format!("{filter:?}: {error}")),
             }
         })

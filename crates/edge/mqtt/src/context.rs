@@ -261,7 +261,7 @@ impl Context {
     pub(crate) fn would_recognise(&self, node: NodeRef, stamp: Hlc) -> bool {
         let services = &self.edge.services;
         let others = services.others.as_ref();
-        others.is_some_and(|others| others.recognise_repeats() && others.may_return(node))
+        others.is_some_and(|others| others.may_return(node))
             && is_recent(stamp, services.clock.now_ms())
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bifrust_dist::Dist;
 use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Message, Tenant};
-use bifrust_registry::Registry;
 use bifrust_retain::{Retain, RetainError, Then};
 
 use crate::services::Services;
@@ -19,8 +18,6 @@ pub(crate) struct Keeper {
     retain: Retain,
     /// The clock of this node.
     clock: Clock,
-    /// Has the cluster version.
-    registry: Registry,
 }
 
 impl Keeper {
@@ -29,7 +26,6 @@ impl Keeper {
             dist: services.dist.clone(),
             retain: services.retain.clone(),
             clock: services.clock.clone(),
-            registry: services.registry.clone(),
         }
     }
 
@@ -78,13 +74,10 @@ impl Keeper {
                 let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
                 again.retain.store(&of, &late, Box::new(stored));
             }
-            Ok(Some(wrong))
-                if again.registry.cluster_version() >= bifrust_versions::RETAINED_REPLACE =>
-            {
+            Ok(Some(wrong)) => {
                 let stored = move |result: Result<_, _>| done(result.map(|_| stamp));
                 again.retain.replace(&of, &late, wrong, Box::new(stored));
             }
-            Ok(Some(_)) => done(Err(RetainError::ClockBehind)),
             Err(error) => done(Err(error)),
         };
         self.retain.store(tenant, message, Box::new(stored));

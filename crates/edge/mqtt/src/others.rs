@@ -35,10 +35,6 @@ pub trait OtherNodes: Send + Sync {
     /// Sends messages for members of groups to a node.
     fn hand_over(&self, to: NodeRef, parcel: Parcel, done: Then<Handed>);
 
-    /// Whether all nodes recognise a repeated message by its routing key, and take several messages for a member in one
-    /// parcel. Those of release a8edb4e do neither.
-    fn recognise_repeats(&self) -> bool;
-
     /// Whether this incarnation of a node runs.
     fn is_live(&self, node: NodeRef) -> bool;
 

@@ -1,6 +1,9 @@
 //! The formats of data folders and backups. Each new cluster version gets new formats, which older programs refuse.
 
-use crate::{CURRENT, VERSIONED_DATA};
+use crate::CURRENT;
+
+/// The first cluster version that gives backups a format of its own.
+const VERSIONED_BACKUPS: u16 = 6;
 
 /// What the `format_version` in the manifest of a data folder stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,9 +77,13 @@ impl FolderFormat {
     }
 }
 
-/// The format of a backup that may contain data of `version`. All versions before [`VERSIONED_DATA`] have format 1.
+/// The format of a backup that may contain data of `version`. All versions before 6 have format 1.
+///
+/// No checksum covers the format. So formats are the numbers with an odd count of one bits, 1, 2, 4, 7 and so on: a
+/// flipped bit turns none of them into another.
 pub const fn backup_format(version: u16) -> u16 {
-    1 + version.saturating_sub(VERSIONED_DATA - 1)
+    let index = version.saturating_sub(VERSIONED_BACKUPS - 1);
+    2 * index + index.count_ones().is_multiple_of(2) as u16
 }
 
 /// The highest cluster version whose data a backup of this format may contain, if this program knows the format.
@@ -93,10 +100,11 @@ mod tests {
 
     #[test]
     fn formats_keep_their_released_meaning() {
-        let numbers = |format: FolderFormat| [3, 4, 5, 6].map(|it| format.with_version(it).number);
-        assert_eq!(numbers(SINGLE), [1, 1, 1, 6]);
-        assert_eq!(numbers(SINGLE.with_replication()), [2, 3, 4, 5]);
-        assert_eq!([0, 5, 6].map(backup_format), [1, 1, 2]);
+        let numbers =
+            |format: FolderFormat| [3, 4, 5, 6, 7].map(|it| format.with_version(it).number);
+        assert_eq!(numbers(SINGLE), [1, 1, 1, 6, 8]);
+        assert_eq!(numbers(SINGLE.with_replication()), [2, 3, 4, 5, 7]);
+        assert_eq!([0, 5, 6, 7].map(backup_format), [1, 1, 2, 4]);
         assert_eq!([0, 1, 2].map(of_backup_format), [None, Some(5), Some(6)]);
     }
 

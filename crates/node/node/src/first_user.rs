@@ -58,12 +58,11 @@ pub(crate) fn add(
                 break;
             }
             // A node that has just joined does not know the cluster version yet, so that error may pass, too.
-            Err(
-                ChangeError::Conflict(_)
-                | ChangeError::Refused(_)
-                | ChangeError::Unknown
-                | ChangeError::OlderNode,
-            ) if Instant::now() < deadline => crate::waiting::sleep(PAUSE)?,
+            Err(ChangeError::Conflict(_) | ChangeError::Refused(_) | ChangeError::Unknown)
+                if Instant::now() < deadline =>
+            {
+                crate::waiting::sleep(PAUSE)?
+            }
             Err(error) => return Err(error.into()),
         }
     }

@@ -56,7 +56,9 @@ use crate::cluster::{Ended, WhenEnded};
 
 pub(crate) use checks::Checks;
 pub(crate) use choice::keep_own_data;
-pub(crate) use data::{Data, SERVICES, wait_for_cluster, wait_for_ranges};
+pub(crate) use data::{
+    Data, SERVICES, StartWait, reason_without_data, wait_for_cluster, wait_for_ranges,
+};
 pub(crate) use drain::{Drainer, Offer};
 pub(crate) use leaders::{Led, watch_leaders};
 use messages::MEMBERS_WANTED;

@@ -9,7 +9,7 @@
 //!
 //! Integers are little-endian. Bits 0 and 1 of the flags are the QoS and bit 2 is RETAIN. Bits 3 to 5 say that
 //! properties, an expiry interval and a publisher follow. A message without publisher has that of the message
-//! before it. Bit 6 says that a key follows; release a8edb4e cannot read that. Bit 7 is 0.
+//! before it. Bit 6 says that a key follows. Bit 7 is 0.
 
 mod read;
 #[cfg(test)]

@@ -100,6 +100,8 @@ pub struct Core {
     /// moved.
     failed: VecDeque<Host>,
     refused: BTreeMap<SocketAddr, Duration>,
+    /// The last host that has answered with a program too old to share data with, and when.
+    unsupported: Option<(Host, Duration)>,
     stale_topology: BTreeSet<NodeId>,
     stale_load: BTreeSet<NodeId>,
     topology_shown: Arc<Snapshot>,
@@ -135,6 +137,7 @@ impl Core {
             own_seeds: BTreeSet::new(),
             failed: VecDeque::new(),
             refused: BTreeMap::new(),
+            unsupported: None,
             stale_topology: BTreeSet::from([own.node.id]),
             stale_load: BTreeSet::from([own.node.id]),
             topology_shown: Arc::default(),

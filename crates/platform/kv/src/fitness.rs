@@ -176,7 +176,7 @@ impl FitnessRecord {
 }
 
 impl Fitness {
-    /// What a node has published; `None` while it starts, and from release a8edb4e. The row of a node with broken links
+    /// What a node has published; `None` while it starts. The row of a node with broken links
     /// may never arrive, so it also counts that this node has excluded it.
     pub fn of(seen: &Snapshot, node: NodeId) -> Option<Self> {
         let host = seen.host(node)?;

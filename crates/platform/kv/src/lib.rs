@@ -113,7 +113,7 @@ pub use initial_scan::Subtotals;
 pub use progress::Progress;
 pub use queue::admission::{ROW_BYTES, window as admission_window};
 pub use replica::{CopyProgress, Disk, Handle, Status};
-pub use replicated::{OtherNodes, adopt, found, has_ranges, has_restored_rows};
+pub use replicated::{OtherNodes, adopt, found, has_ranges, has_restored_rows, stored_replicas};
 pub use rows::bits::Bits;
 pub use rows::bounds::Bounds;
 pub use rows::key_filter::KeyFilter;

@@ -405,8 +405,7 @@ impl<C: Coprocessor> Driven for Replica<C> {
         if self.is_obsolete {
             return self.delete(read, out);
         }
-        out.messages
-            .extend(self.copy_notice.take().filter(|_| out.share.holds_on_disk));
+        out.messages.extend(self.copy_notice.take());
         if self.is_installing {
             return self.install(number, read, out);
         }

@@ -35,7 +35,7 @@ use crate::{
 pub(crate) use client::Client;
 #[cfg(feature = "testing")]
 pub(crate) use client::Leaders;
-pub use first::{adopt, found, has_ranges, has_restored_rows};
+pub use first::{adopt, found, has_ranges, has_restored_rows, stored_replicas};
 use routed::Routed;
 
 /// What shared ranges need of the cluster.

@@ -49,11 +49,6 @@ pub trait OtherNodes: Send + Sync {
     /// next [`Dist::renew_leases`](crate::Dist::renew_leases).
     fn wake_after(&self, _pause: std::time::Duration, _range: bifrust_kv::RangeId) {}
 
-    /// Whether all nodes announce the routes of a command that adds several: cluster version 4.
-    fn announce_several(&self) -> bool {
-        false
-    }
-
     /// Whether most nodes find the links of this one broken.
     fn is_excluded(&self, _node: &NodeRef) -> bool {
         false

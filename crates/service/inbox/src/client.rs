@@ -336,7 +336,7 @@ impl Inbox {
     }
 
     /// Replaces the limits of the session with this incarnation; [`InboxError::Fenced`] if it has ended. Messages in its
-    /// queue stay. The cluster must have version [`bifrust_versions::SESSION_LIMITS`].
+    /// queue stay.
     pub fn set_limits(
         &self,
         session: &SessionKey,
@@ -361,7 +361,7 @@ impl Inbox {
     }
 
     /// Raises the session expiry of the session with this incarnation, unless it has a connection;
-    /// [`InboxError::Fenced`] if it has ended. The cluster must have version [`bifrust_versions::SESSION_EXTENSIONS`].
+    /// [`InboxError::Fenced`] if it has ended.
     pub fn extend(
         &self,
         session: &SessionKey,

@@ -238,9 +238,6 @@ pub enum GroupError {
     /// See [`Declaration::allows`].
     #[error("the order or the partitions of the group's queue cannot change in this way")]
     Conflict,
-    /// The cluster version is below [`bifrust_versions::GROUP_QUEUES`].
-    #[error("not all nodes of the cluster support declared groups")]
-    Unsupported,
     /// A range has not answered. A change may have taken effect, and can be repeated.
     #[error("the group's queue has not answered; try again")]
     Unavailable,

@@ -92,11 +92,6 @@ impl Registry {
                 }
             },
         )?;
-        let cluster_version = if node.is_replicated() {
-            0
-        } else {
-            bifrust_versions::REGISTRY_ITEMS
-        };
         Ok(Self {
             tenants,
             items: Arc::default(),
@@ -105,7 +100,7 @@ impl Registry {
             store: (!node.is_replicated()).then(|| node.store().clone()),
             follower: None,
             is_leader,
-            cluster_version: Arc::new(cluster_version.into()),
+            cluster_version: Arc::new(bifrust_versions::OLDEST.into()),
             config: config.clone(),
         })
     }
@@ -174,8 +169,7 @@ impl Registry {
         self.is_leader.load(Ordering::Relaxed)
     }
 
-    /// The cluster version, which never decreases; 0 until it is set. Commands that older
-    /// programs cannot read need [`bifrust_versions::REGISTRY_ITEMS`].
+    /// The cluster version, which never decreases, and is at least [`bifrust_versions::OLDEST`].
     pub fn cluster_version(&self) -> u16 {
         self.cluster_version.load(Ordering::Relaxed)
     }

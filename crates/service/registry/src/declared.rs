@@ -281,56 +281,8 @@ impl Item {
             }
             _ => None,
         };
-        self.protocol_of_fields().max(of_settings.unwrap_or(0))
+        of_settings.unwrap_or(bifrust_versions::OLDEST)
     }
-
-    /// The cluster version that the item needs apart from its settings.
-    fn protocol_of_fields(&self) -> u16 {
-        let is_extended = |state: &TenantState| {
-            let has_new_quota = state
-                .quotas
-                .iter()
-                .any(|(quota, _)| quota >= Quota::TotalInboundMessagesPerSecond);
-            has_new_quota
-                || state.plan.is_some()
-                || !state.chosen.is_empty()
-                || !state.labels.is_empty()
-        };
-        match self {
-            Self::Tenant(TenantState { quotas, .. }) | Self::Plan(Plan { quotas, .. })
-                if quotas.needs_0_3() =>
-            {
-                bifrust_versions::HTTP_USAGE
-            }
-            Self::User(user)
-                if user.old_password.is_some() || user.password_hash.starts_with("$secret$") =>
-            {
-                bifrust_versions::USER_SECRETS
-            }
-            // An older node would deny everything to the clients of a role with a field that it does not know.
-            Self::Object(object)
-                if object.kind == Kind::Role && object.json.contains("\"bind_client_id\":") =>
-            {
-                bifrust_versions::CLIENT_BINDING
-            }
-            Self::Object(object) if object.kind == Kind::Role => bifrust_versions::TOPIC_ROLES,
-            Self::User(user) if user.roles.is_some() => bifrust_versions::TOPIC_ROLES,
-            Self::User(user) if is_imported_hash(&user.password_hash) => {
-                bifrust_versions::IMPORTED_USERS
-            }
-            Self::Object(_) | Self::Plan(_) => bifrust_versions::OBJECTS,
-            Self::Tenant(state) if is_extended(state) => bifrust_versions::OBJECTS,
-            Self::User(user) if user.acl.is_some() => bifrust_versions::IMPORTED_USERS,
-            Self::Tenant(_) | Self::User(_) | Self::Key(_) | Self::Placement(_) => {
-                bifrust_versions::REGISTRY_ITEMS
-            }
-        }
-    }
-}
-
-/// Whether a hash is of another kind than argon2id, the only one that programs before 0.3.0 store in the registry.
-fn is_imported_hash(hash: &str) -> bool {
-    hash.starts_with('$') && !hash.starts_with("$argon2id$")
 }
 
 /// Says which item is meant.

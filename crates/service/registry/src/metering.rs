@@ -117,16 +117,6 @@ impl Report {
                 metered,
             }));
     }
-
-    /// Removes the use that programs of version 0.2.0 do not know. Their replicas would leave it out of their rows, and
-    /// so differ from the others.
-    pub(crate) fn remove_http_bytes(&mut self) {
-        self.tenants.retain_mut(|TenantUse { metered, .. }| {
-            (metered.api_bytes_out, metered.webhook_bytes_out) = (0, 0);
-            metered.auth_bytes_out = 0;
-            !metered.is_zero()
-        });
-    }
 }
 
 /// Which records to read. They are ordered by hour, then by the tenant's number.

@@ -203,11 +203,6 @@ impl Limits {
         self.0.is_empty()
     }
 
-    /// Whether it limits a quota that programs of version 0.2.0 cannot read.
-    pub(crate) fn needs_0_3(&self) -> bool {
-        self.iter().any(|(quota, _)| quota >= Quota::TotalKeys)
-    }
-
     /// The quotas that have a limit, in the order of [`Quota::ALL`].
     pub fn iter(&self) -> impl Iterator<Item = (Quota, u64)> + '_ {
         self.0.iter().copied()

@@ -91,9 +91,9 @@ pub(crate) enum Query {
     Records(RecordsWanted),
     /// Reads the nodes in maintenance.
     Maintenance,
-    /// Reads the rollback that is not reconciled yet. Needs the cluster version [`bifrust_versions::ROLLBACKS`].
+    /// Reads the rollback that is not reconciled yet.
     Rollback,
-    /// Reads the newest records of each section of an audit log. Needs the cluster version [`bifrust_versions::AUDIT_LOG`].
+    /// Reads the newest records of each section of an audit log.
     Audit { owner: TenantNumber, limit: u32 },
     /// Reads tenants in the order of their names.
     Page {

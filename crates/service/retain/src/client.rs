@@ -206,7 +206,6 @@ impl Retain {
     }
 
     /// Repeats a [`Self::store`] that had no effect because of the stamp `wrong`, which now counts as older.
-    /// Needs [`bifrust_versions::RETAINED_REPLACE`].
     pub fn replace(
         &self,
         tenant: &Arc<Tenant>,
@@ -258,9 +257,7 @@ impl Retain {
             }
             let body = body::encode(message);
             // Only the queries of a cluster read inline messages (`reads_inline`).
-            let is_inline = body.len() <= INLINE_BYTES_MAX
-                && self.is_replicated()
-                && self.0.registry.cluster_version() >= bifrust_versions::INLINE_RETAINED;
+            let is_inline = body.len() <= INLINE_BYTES_MAX && self.is_replicated();
             Command::Keep {
                 topic,
                 body,

@@ -14,9 +14,6 @@ pub enum RetainError {
     /// The topic exceeds the maximum length of a key. The message was not stored.
     #[error("the topic is too long to be retained")]
     TooLong,
-    /// A message with a later time is stored, and this node's clock cannot follow it. The message was not stored.
-    #[error("the clocks of two nodes differ too much: synchronise them")]
-    ClockBehind,
     /// The message may or may not have been stored, or the node that stores it cannot be reached. Do not answer: the
     /// client sends the message again.
     #[error("it is unknown whether the message was retained")]

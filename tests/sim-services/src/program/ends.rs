@@ -105,10 +105,6 @@ impl bifrust_mqtt::OtherNodes for Ends {
             .push(move |brokers, world| brokers.send_to_member(world, running, to, parcel, done));
     }
 
-    fn recognise_repeats(&self) -> bool {
-        true
-    }
-
     fn is_live(&self, node: NodeRef) -> bool {
         self.neighbours().is_up(node)
     }
@@ -163,10 +159,6 @@ impl NodeLease for Ends {
 }
 
 impl bifrust_dist::OtherNodes for Ends {
-    fn announce_several(&self) -> bool {
-        true
-    }
-
     fn send(&self, to: NodeRef, message: Bytes) {
         self.tell(to, Message::Routes(message));
     }
@@ -197,10 +189,6 @@ impl bifrust_inbox::OtherNodes for Ends {
 
     fn storing(&self) -> usize {
         self.neighbours().storing_sessions()
-    }
-
-    fn settle_wills(&self) -> bool {
-        true
     }
 
     fn resign(&self, sessions: SessionRanges) {

@@ -30,11 +30,6 @@ async fn gather(broker: &Broker) -> Result<(Vec<CheckedRange>, Vec<(NodeId, NoAn
             "this node shares its data with no other, so there are no replicas to compare",
         ));
     }
-    if broker.services.registry.cluster_version() < bifrust_versions::REPLICA_CHECKS {
-        return Err(Problem::conflict(
-            "replicas can be compared once all nodes run version 0.2.0 or later; upgrade or evict the others",
-        ));
-    }
     let answers = broker.nodes.ask_all(&AskChecks).await;
     let mut best: BTreeMap<_, (_, CheckedRange)> = BTreeMap::new();
     for (rank, mut range) in answers.answered.into_iter().flat_map(|(_, ranges)| ranges) {
@@ -57,7 +52,7 @@ async fn gather(broker: &Broker) -> Result<(Vec<CheckedRange>, Vec<(NodeId, NoAn
 
 /// Show the last comparison of each range's replicas
 ///
-/// Answers 409 on a node that shares no data, and while a node runs a version before 0.2.0.
+/// Answers 409 on a node that shares no data.
 #[utoipa::path(get, path = "/v1/cluster/check", tag = "cluster", security(("key" = ["viewer"])),
     responses((status = 200, description = "The ranges", body = CheckReport)))]
 async fn get_check(

@@ -288,8 +288,7 @@ async fn disconnect_client(
     security(("key" = ["operator"])), params(Named),
     responses(
         (status = 204, description = "The session has ended durably"),
-        (status = 404, description = "The client has neither a connection nor a persistent session"),
-        (status = 409, description = "The session has no connection, and a node has an older program")))]
+        (status = 404, description = "The client has neither a connection nor a persistent session")))]
 async fn end_session(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,
@@ -321,8 +320,7 @@ struct EndedSessions {
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/clients", tag = "clients", security(("key" = ["operator"])),
     params(Idle),
     responses(
-        (status = 200, description = "The sessions have ended durably", body = EndedSessions),
-        (status = 409, description = "A node has an older program")))]
+        (status = 200, description = "The sessions have ended durably", body = EndedSessions)))]
 async fn end_idle_sessions(
     Running(broker): Running,
     OfTenant(tenant): OfTenant,

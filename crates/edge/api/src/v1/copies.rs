@@ -46,11 +46,6 @@ async fn set_copies(
             "this node shares its data with no other, so it has the only replica",
         ));
     };
-    if broker.services.registry.cluster_version() < bifrust_versions::ZONES {
-        return Err(Problem::conflict(
-            "the number of replicas can change once all nodes run version 0.2.0 or later; upgrade or evict the others",
-        ));
-    }
     let (cluster, rules) = (slot.cluster()?, book.rules());
     if voters > rules.voters {
         check_stores(&cluster.landscape().load(), copies)?;

@@ -166,7 +166,7 @@ fn expiring_certificates(
 /// Show the traffic of all tenants in each hour of the last seven days
 ///
 /// Metering keeps these sums beside the records of the tenants, so the cost does not depend on their number. The sums
-/// begin when all nodes run version 0.3.0.
+/// lack the traffic from before release 0.3.0.
 #[utoipa::path(get, path = "/v1/usage/traffic", tag = "usage", security(("key" = ["viewer"])),
     responses((status = 200, description = "The traffic", body = MeteredTraffic)))]
 async fn get_metered_traffic(Running(broker): Running) -> Result<Json<MeteredTraffic>, Problem> {

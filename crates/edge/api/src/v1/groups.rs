@@ -143,7 +143,7 @@ async fn get_group(
         (status = 201, description = "The group was not declared before", body = Group),
         (status = 200, description = "The group existed, and has the new declaration", body = Group),
         (status = 404, description = "The tenant does not exist"),
-        (status = 409, description = "The order or the partitions cannot change in this way, or a node has an older program")))]
+        (status = 409, description = "The order or the partitions cannot change in this way")))]
 async fn declare_group(
     Running(broker): Running,
     caller: Caller,

@@ -72,11 +72,9 @@ async fn log_in(
         None if caller.key.is_none() => return Ok(StatusCode::NO_CONTENT.into_response()),
         None => login_of(&broker, caller, now).await?,
     };
-    // Nodes of version 0.2.0 can neither read nor delete the cookie with the prefix.
-    login.needs_prefix =
-        broker.services.registry.cluster_version() >= bifrust_versions::HOST_COOKIE;
+    login.needs_prefix = true;
     let value = broker.logins.cookie_of(&login.renewed(now))?;
-    let cookie = cookie::setting(&headers, api.tls.is_some(), &value, login.needs_prefix);
+    let cookie = cookie::setting(&headers, api.tls.is_some(), &value);
     Ok((StatusCode::NO_CONTENT, cookie).into_response())
 }
 
@@ -84,7 +82,7 @@ async fn log_in(
 #[utoipa::path(delete, path = "/v1/login", tag = "console", security(("key" = ["viewer", "filtered"])),
     responses((status = 204, description = "The response deletes the cookie")))]
 async fn log_out(State(api): State<ApiState>, headers: HeaderMap) -> impl IntoResponse {
-    let cookie = cookie::setting(&headers, api.tls.is_some(), "", false);
+    let cookie = cookie::setting(&headers, api.tls.is_some(), "");
     (StatusCode::NO_CONTENT, cookie)
 }
 

@@ -33,8 +33,7 @@ struct RebalanceOptions {
 /// Even out the clients of the nodes
 ///
 /// Crowded nodes disconnect some clients, no faster than the nodes admit them, until the nodes are even or that does not
-/// help. The rebalance goes on after the answer. If one runs already, the answer shows that one. Answers 409 while a node
-/// runs a version before 0.4.0.
+/// help. The rebalance goes on after the answer. If one runs already, the answer shows that one.
 #[utoipa::path(post, path = "/v1/cluster/rebalance", tag = "cluster", security(("key" = ["operator"])),
     params(RebalanceOptions), responses((status = 200, description = "The rebalance or its plan", body = Rebalance)))]
 async fn begin_rebalance(

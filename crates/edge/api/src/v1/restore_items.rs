@@ -6,7 +6,6 @@ use bifrust_formats::fields::Time;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::registry;
 use bifrust_model::TenantName;
-use bifrust_objects::field_of_0_3;
 use bifrust_registry::{
     Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState, item_of_row, steps,
 };
@@ -101,12 +100,6 @@ fn objection(broker: &Broker, caller: &Caller, change: &Change) -> Option<String
         (Some(_), _) => Some("it exists here with other contents".to_owned()),
         (None, Some(Item::Key(key))) if registry.key(&key.hash).is_some() => {
             Some("another key has the same secret".to_owned())
-        }
-        (None, Some(Item::Object(object)))
-            if registry.cluster_version() < bifrust_versions::STRICT_AUTHORITIES
-                && field_of_0_3(object).is_some() =>
-        {
-            Some("a node of 0.2.0 cannot read it; upgrade all nodes first".to_owned())
         }
         (None, _) => caller
             .check_grant(change, Time::now())

@@ -168,7 +168,7 @@ async fn fill(
     responses(
         (status = 204, description = "The limits are stored"),
         (status = 404, description = "The client has neither a connection nor a persistent session"),
-        (status = 409, description = "The session is not persistent, or a node has an older program")))]
+        (status = 409, description = "The session is not persistent")))]
 async fn set_session_limits(
     Running(broker): Running,
     caller: Caller,

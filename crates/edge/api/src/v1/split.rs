@@ -88,7 +88,7 @@ impl Place {
 /// Split the ranges of a service ahead of a load
 ///
 /// The nodes then spread the new ranges among themselves. A split cannot be undone. A repeated request changes nothing,
-/// and answers with 0 new ranges. Answers 409 on a node without a cluster, while a node runs a version before 0.3.0,
+/// and answers with 0 new ranges. Answers 409 on a node without a cluster,
 /// and if the nodes of the service would lead more than 32 ranges each.
 #[utoipa::path(post, path = "/v1/cluster/split", tag = "cluster", security(("key" = ["admin"])), params(Place),
     responses((status = 200, description = "The ranges are split", body = SplitReport)))]
@@ -102,11 +102,6 @@ async fn split_range(
     if broker.rule_book.is_none() {
         return Err(Problem::conflict(
             "this node shares its data with no other, so it has one range per service; only a cluster splits ranges",
-        ));
-    }
-    if broker.services.registry.cluster_version() < bifrust_versions::LOAD_SPREADING {
-        return Err(Problem::conflict(
-            "ranges can be split once all nodes run version 0.3.0 or later; upgrade or evict the others",
         ));
     }
     let tenant = broker.find_tenant(&name).await?.ok_or_else(|| {

@@ -60,7 +60,7 @@ pub struct Login {
     pub expires_at: u64,
     /// The end in any case.
     pub ends_at: u64,
-    /// Whether HTTPS requires the prefix `__Host-` of its cookie. False while nodes of version 0.2.0 have to read it.
+    /// Whether HTTPS requires the prefix `__Host-` of its cookie. False in a link.
     #[serde(default)]
     pub needs_prefix: bool,
 }

@@ -1,6 +1,6 @@
 //! Takes this node's audit records to the registry, which stores the logs of the cluster and of each tenant.
 //!
-//! Records wait in memory until they are stored, which takes long while the cluster has no majority or an older node.
+//! Records wait in memory until they are stored, which takes long while the cluster has no majority.
 //! So a reader asks both the nodes and the registry.
 
 mod waiting;
@@ -123,7 +123,7 @@ impl AuditRecords {
 
     /// Returns whether the batch is stored; `None` if it would be empty.
     async fn store_batch(&self, registry: Option<Registry>, takes_all: bool) -> Option<bool> {
-        let Some(registry) = registry.filter(Registry::stores_audit_logs) else {
+        let Some(registry) = registry else {
             return Some(false);
         };
         let (appends, taken) = self.waiting().batch(takes_all)?;

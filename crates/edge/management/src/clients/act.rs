@@ -75,7 +75,6 @@ impl Target<'_> {
             let was_kicked = match (&found.connection, &session) {
                 (Some(connection), _) => self.kick(connection, kick.clone()).await?,
                 (None, Some(stored)) if stored.owner.is_none() => {
-                    check_version(self.broker)?;
                     let inbox = &self.broker.services.inbox;
                     match call(INBOX_WITHIN, |done| inbox.end_stored(stored, done)).await {
                         Err(InboxError::Fenced) => false,
@@ -145,7 +144,6 @@ impl Target<'_> {
         stored: &StoredSession,
         change: &Change,
     ) -> Result<Outcome, Error> {
-        check_version(self.broker)?;
         let Some(change) = change.decode() else {
             return Ok(Outcome::Unknown);
         };
@@ -181,7 +179,6 @@ pub async fn end_idle_sessions(
     let Some(tenant) = broker.find_tenant(tenant).await?.map(|it| it.number) else {
         return Ok(0);
     };
-    check_version(broker)?;
     let (inbox, idle) = (&broker.services.inbox, Duration::from_secs(idle_seconds));
     let end = |done| inbox.end_idle_sessions(tenant, idle, PendingWills::Send, done);
     let counts = call(END_IDLE_WITHIN, end).await;
@@ -214,16 +211,6 @@ pub async fn end_refused_sessions(
         "the object is stored and at least {ended} sessions have ended, but others may remain because a node does not \
          answer; repeat the request"
     )))
-}
-
-fn check_version(broker: &Broker) -> Result<(), Error> {
-    if broker.services.registry.cluster_version() >= bifrust_versions::OFFLINE_SESSION_CHANGES {
-        return Ok(());
-    }
-    Err(Error::conflict(
-        "sessions without a connection cannot be changed while a node of the cluster has an older program; upgrade \
-         all nodes, and evict those that will not come back",
-    ))
 }
 
 /// Waits before the next attempt. Fails if the time for attempts is over.

@@ -166,7 +166,7 @@ impl<'a> Target<'a> {
             Some(stored) => Some(read(|done| inbox.queue_size(stored, done)).await?),
             None => None,
         };
-        let limits = if stored.is_some() && self.may_have_limits() {
+        let limits = if stored.is_some() {
             read(|done| inbox.limits(&self.key, done)).await?
         } else {
             SessionLimits::default()
@@ -247,9 +247,6 @@ impl Connection {
         topic: &str,
         qos: Qos,
     ) -> [Option<RoleVerdict>; 2] {
-        if broker.services.registry.cluster_version() < bifrust_versions::TOPIC_ROLES {
-            return [None, None];
-        }
         let request = AskRoles {
             place: self.place,
             topic: topic.to_owned(),

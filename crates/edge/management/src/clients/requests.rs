@@ -149,7 +149,6 @@ pub fn scheme(kind: ListenerKind) -> &'static str {
 }
 
 /// A [`ListedSubscription`]: the filter, the options as in SUBSCRIBE, the identifier, and the time of its [`DormantMark`].
-/// Nodes of version 0.3.0 cannot read the last field, but no subscription is dormant while they run.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Encoded(
     String,

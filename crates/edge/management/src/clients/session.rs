@@ -47,10 +47,7 @@ impl Target<'_> {
     pub async fn extend(&self, expiry_seconds: u32) -> Result<(), Error> {
         let services = &self.broker.services;
         let stored = self.stored().await?;
-        // Earlier releases have accepted the request and ignored the expiry, so it must not fail during an upgrade.
-        let is_known = services.registry.cluster_version() >= bifrust_versions::SESSION_EXTENSIONS;
-        let Some(stored) = stored.filter(|it| is_known && it.expiry_seconds < expiry_seconds)
-        else {
+        let Some(stored) = stored.filter(|it| it.expiry_seconds < expiry_seconds) else {
             return Ok(());
         };
         let extended = call(INBOX_WITHIN, |done| {
@@ -59,19 +56,8 @@ impl Target<'_> {
         extended.await.map_err(change_error)
     }
 
-    /// Whether all nodes know limits of sessions.
-    pub(super) fn may_have_limits(&self) -> bool {
-        self.broker.services.registry.cluster_version() >= bifrust_versions::SESSION_LIMITS
-    }
-
     /// Replaces the limits of the client's persistent session.
     pub async fn set_limits(&self, limits: SessionLimits) -> Result<(), Error> {
-        if !self.may_have_limits() {
-            return Err(Error::conflict(
-                "sessions cannot have limits while a node of the cluster has an older program; upgrade all nodes, and \
-                 evict those that will not come back",
-            ));
-        }
         let Some(stored) = self.session_of(&self.find().await?).await? else {
             return Err(Error::conflict(
                 "only a persistent session can have limits, and this client has none",

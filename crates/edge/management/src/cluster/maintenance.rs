@@ -126,12 +126,12 @@ impl Gatekeeper {
         self.update(&mut own).await;
     }
 
-    /// False for a node that is down or has no replica, for the last node of a cluster, and while the record is off.
+    /// False for a node that is down or has no replica, and for the last node of a cluster.
     async fn can_cost_majority(&self, node: NodeId) -> Result<bool, Error> {
         let status = self.status().await?;
         let is_alone =
             (status.members.iter()).all(|member| matches!(member.state, MemberState::Departed(_)));
-        if is_alone || status.version() < Some(bifrust_versions::MAINTENANCE) {
+        if is_alone {
             return Ok(false);
         }
         let ranges = self.nodes.ask(node, &AskRanges).await;

@@ -102,8 +102,7 @@ fn cluster_of(
     let mut nodes: Vec<_> = members.chain([node(&status.own, "alive")]).collect();
     nodes.sort_by(|a, b| a.id.cmp(&b.id));
     // The figures of `hosted` lack the ranges of a sub-cluster that is down as a whole.
-    let is_whole = status.version() < Some(bifrust_versions::SUB_CLUSTERS)
-        || SERVICES.iter().all(|name| hosted.services.contains(*name));
+    let is_whole = SERVICES.iter().all(|name| hosted.services.contains(*name));
     Cluster {
         cluster: status.cluster.map(|cluster| cluster.to_string()),
         waiting: (status.waiting.as_ref().map(ToString::to_string)).or(waiting),
@@ -207,18 +206,18 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_version_is_that_of_the_oldest_node_that_may_come_back() {
+    fn a_node_with_separate_data_shows_the_version_of_the_oldest_node_that_may_come_back() {
         let with = |id, protocol| Host {
             protocol,
             ..host(id)
         };
         let members = [
-            (with(1, PROTOCOL_VERSION), MemberState::Alive),
+            (with(1, 4), MemberState::Alive),
             (with(2, 2), MemberState::Departed(Departure::Evicted)),
             (with(3, 3), MemberState::Down),
         ];
         let status = Status {
-            own: with(4, 4),
+            own: with(4, PROTOCOL_VERSION),
             cluster: ClusterId::new(7),
             stored_version: None,
             waiting: None,

@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 
 use bifrust_formats::types::Rebalance;
 use bifrust_mqtt::{Drain, Mailboxes};
-use bifrust_registry::Registry;
 use bifrust_threads::supervised;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -80,7 +79,6 @@ impl NodeRequest for StopRebalance {
 /// Sets the rate of this node's drain, and runs rebalances.
 pub struct Mover {
     nodes: Nodes,
-    registry: Registry,
     mailboxes: Arc<Mailboxes>,
     clients: Drain,
     health: Health,
@@ -107,7 +105,6 @@ impl Draining {
 pub fn serve_moves(broker: &Broker, health: Health) -> Weak<Mover> {
     let mover = Arc::new(Mover {
         nodes: broker.nodes.clone(),
-        registry: broker.services.registry.clone(),
         mailboxes: broker.mailboxes.clone(),
         clients: broker.services.drain.clone(),
         health,
@@ -142,9 +139,6 @@ impl Mover {
         within: Option<Duration>,
         begin: impl FnOnce(NonZeroU32) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        if !self.do_all_nodes_answer() {
-            return begin(most);
-        }
         let (now, mut guard) = (Instant::now(), self.draining());
         if guard.is_none() {
             tokio::spawn(supervised("drain", pace_drain(Arc::downgrade(self))));
@@ -158,11 +152,6 @@ impl Mover {
         // The last quarter is for the sessions to close, and for the caller to see that.
         draining.due = within.and_then(|within| now.checked_add(within / 4 * 3));
         begin(draining.rate(self.mailboxes.admissions().connected(), now))
-    }
-
-    /// Whether all nodes know the requests of this module.
-    fn do_all_nodes_answer(&self) -> bool {
-        self.registry.cluster_version() >= bifrust_versions::REBALANCE
     }
 
     fn draining(&self) -> MutexGuard<'_, Option<Draining>> {

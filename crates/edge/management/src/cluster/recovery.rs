@@ -76,10 +76,9 @@ pub fn serve_recovery(
     restart: impl Fn(Vec<NodeId>) + Send + Sync + 'static,
 ) {
     let own = nodes.own();
-    let recorder = registry.clone();
     nodes.serve(move |RecordRollback| {
         let (tell, told) = tokio::sync::oneshot::channel();
-        recorder.record_rollback(Box::new(move |result| drop(tell.send(result))));
+        registry.record_rollback(Box::new(move |result| drop(tell.send(result))));
         async move {
             let recorded = told.await.map_err(|_| "the node is stopping".to_owned())?;
             recorded.map_err(|error| error.to_string())
@@ -92,7 +91,7 @@ pub fn serve_recovery(
         } else {
             Intent::Look
         };
-        let first_command = registry.first_command();
+        let first_command = Some(Registry::first_command());
         async move {
             let reports = ranges.recover(&lost, intent, first_command).await;
             reports.iter().map(|one| Finding::of(own, one)).collect()

@@ -244,10 +244,7 @@ impl ClusterSlot {
         });
         match self.gatekeeper()? {
             Some(gatekeeper) => gatekeeper.let_stop(node, is_forced, stop).await?,
-            None if may_vote
-                && !is_forced
-                && status.version() >= Some(bifrust_versions::MAINTENANCE) =>
-            {
+            None if may_vote && !is_forced => {
                 return Err(Error::conflict(with_names(&format!(
                     "this node is starting or has data of its own, so it cannot tell whether the cluster needs node \
                      {node}; ask another node, {OR_FORCE}"

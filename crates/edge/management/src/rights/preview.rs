@@ -53,8 +53,8 @@ pub struct Preview {
     gaps: BTreeSet<String>,
     /// The tenants in which subscriptions may be hit.
     losing: Vec<Comparison>,
-    /// The number of hit subscriptions that cannot become dormant, by the reason.
-    ending: BTreeMap<&'static str, u64>,
+    /// The number of hit subscriptions that cannot become dormant.
+    ending: u64,
 }
 
 impl Preview {
@@ -132,12 +132,9 @@ impl Preview {
             );
             if hit > 0
                 && let Some(tenant) = registry.known(comparison.tenant())
-                && let Some(why) = why_not_dormant(
-                    registry.cluster_version(),
-                    registry.dormancy_seconds(tenant.number),
-                )
+                && registry.dormancy_seconds(tenant.number) == 0
             {
-                *self.ending.entry(why).or_default() += hit;
+                self.ending += hit;
             }
             let why = match result {
                 Ok(Ok(())) => continue,
@@ -170,17 +167,9 @@ impl Preview {
                 || effect.topics.iter().any(is_all)
                 || !self.gaps.is_empty();
         effect.warnings.extend(self.gaps);
-        effect.summary = summary(&effect, &self.ending, has_more);
+        effect.summary = summary(&effect, self.ending, has_more);
         effect
     }
-}
-
-/// Why a forbidden subscription ends at once; `None` if it becomes dormant.
-fn why_not_dormant(cluster_version: u16, dormancy_seconds: u32) -> Option<&'static str> {
-    if cluster_version < bifrust_versions::QUEUE_INDEX {
-        return Some("no subscription can be dormant until all nodes run 0.4.0");
-    }
-    (dormancy_seconds == 0).then_some("DormantSubscriptionSeconds is 0")
 }
 
 /// No authority can name a role that is new.
@@ -238,7 +227,7 @@ fn conditional(rules: &[(&str, Source<'_>)]) -> Vec<String> {
     texts.collect()
 }
 
-fn summary(effect: &RightsEffect, ending: &BTreeMap<&str, u64>, has_more: bool) -> Vec<String> {
+fn summary(effect: &RightsEffect, ending: u64, has_more: bool) -> Vec<String> {
     let sentence = |it: &TopicEffect| {
         let topics = match (it.partly, is_all(it)) {
             (true, _) => format!("a part of {}", it.filter),
@@ -260,11 +249,13 @@ fn summary(effect: &RightsEffect, ending: &BTreeMap<&str, u64>, has_more: bool) 
         let (losing, gaining) = (counted(effect.losing_users, "user"), effect.gaining_users);
         lines.push(format!("further topics change; in all, {losing} would lose topics and {gaining} would gain some"));
     }
-    for (why, count) in ending {
-        let subscriptions = counted(*count, "subscription");
-        lines.push(format!("{subscriptions} would end for good, because {why}"));
+    if ending > 0 {
+        let subscriptions = counted(ending, "subscription");
+        lines.push(format!(
+            "{subscriptions} would end for good, because DormantSubscriptionSeconds is 0"
+        ));
     }
-    let dormant = effect.subscriptions - ending.values().sum::<u64>();
+    let dormant = effect.subscriptions - ending;
     if dormant > 0 {
         lines.push(format!(
             "{} would stop delivering",
@@ -277,7 +268,7 @@ fn summary(effect: &RightsEffect, ending: &BTreeMap<&str, u64>, has_more: bool) 
             counted(effect.queued_messages, "queued message")
         ));
     }
-    if !ending.is_empty() {
+    if ending > 0 {
         lines.push(ENDING.to_owned());
     }
     if effect.ended_sessions > 0 {
@@ -300,15 +291,14 @@ mod tests {
 
     #[test]
     fn the_summary_tells_subscriptions_that_end_from_dormant_ones() {
-        for (version, seconds, words) in [
-            (5, 60, "would end for good, because no subscription can"),
-            (6, 0, "would end for good, because DormantSubscription"),
-            (6, 60, "would stop delivering"),
+        for (ending, words) in [
+            (2, "would end for good, because DormantSubscription"),
+            (0, "would stop delivering"),
         ] {
-            let mut preview = Preview::default();
-            preview
-                .ending
-                .extend(why_not_dormant(version, seconds).map(|why| (why, 2)));
+            let mut preview = Preview {
+                ending,
+                ..Preview::default()
+            };
             preview.effect.subscriptions = 2;
             let text = preview.finish().summary.join("; ");
             assert!(text.contains(words), "{text}");

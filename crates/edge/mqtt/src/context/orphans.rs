@@ -55,9 +55,9 @@ impl Orphans {
 }
 
 impl Context {
-    /// Whether the nodes of the cluster recognise a repeated message for their transient sessions.
+    /// Whether transient sessions recognise a repeated message, as they do in a cluster.
     pub(crate) fn recognises_repeats(&self) -> bool {
-        (self.edge.services.others.as_ref()).is_some_and(|others| others.recognise_repeats())
+        self.edge.services.others.is_some()
     }
 
     /// Removes the members from an orphan whose choice could not be stored.

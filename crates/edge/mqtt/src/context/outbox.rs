@@ -113,7 +113,7 @@ impl Context {
             return Backlog::Short;
         };
         let tenant = publication.tenant.number;
-        let key = key_of(publication, &**others);
+        let key = key_of(publication);
         let parts = receivers.live.len() + receivers.members.len();
         let (mut only, mut dones) = match done {
             Some(done) if parts > 1 => (None, share_done(done, parts)),

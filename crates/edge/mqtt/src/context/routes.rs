@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Publication, Receiver, RouteError, Steps};
+use bifrust_dist::{Dist, Publication, Receiver, RouteError, Steps};
 use bifrust_model::{TenantNumber, Topic};
 use bifrust_planted::{charges::Fault, planted};
 use smallvec::{SmallVec, smallvec};
@@ -74,12 +74,11 @@ impl Context {
     pub(crate) fn call_routes(&mut self) {
         let mut additions = Vec::new();
         while let Some((tenant, (at, step))) = self.route_calls.begin() {
-            let dist = &self.edge.services.dist;
             let filter = self
                 .subscriptions
                 .filter(at)
                 .filter(|_| step == RouteStep::Add);
-            if filter.is_some_and(|(_, filter)| dist.can_add_together(filter)) {
+            if filter.is_some_and(|(_, filter)| Dist::can_add_together(filter)) {
                 additions.push((tenant, at));
             } else {
                 self.call_route(tenant, at, step);

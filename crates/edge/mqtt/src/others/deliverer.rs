@@ -36,7 +36,7 @@ impl Deliverer for LiveSessions {
         let elsewhere = elsewhere.with_members(self.node, publication, matched, picks);
         let parts = 1 + elsewhere.live.len() + elsewhere.members.len();
         let mut dones = share_done(done, parts);
-        let key = key_of(publication, &*self.others);
+        let key = key_of(publication);
         for live in elsewhere.live {
             let mut batch = Batch::default();
             batch.add(

@@ -59,7 +59,7 @@ impl Handover {
             return all.into_iter().for_each(|one| one.return_unsent(mailboxes));
         }
         all.iter_mut().for_each(|one| one.give_key(mailboxes));
-        for (parcel, carried) in pack_members(all, others) {
+        for (parcel, carried) in pack_members(all) {
             let mailboxes = mailboxes.clone();
             let answered = move |handed| {
                 for mut one in carried {

@@ -4,8 +4,6 @@
 //! ```text
 //! MEMBER u8 | found_full u8 | length u32 | the member, then those that could not take them | publishes
 //! ```
-//!
-//! Release a8edb4e reads only the first publish.
 
 use std::sync::Arc;
 
@@ -15,7 +13,6 @@ use bifrust_dist::{LiveMember, MemberId, Publication, RoutingKey, StoredPick};
 use bifrust_model::{NodeRef, Tenant};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use super::OtherNodes;
 use super::handover::Handover;
 use crate::mailbox::{Handoff, Mail, Mailboxes};
 use crate::session::share::Shared;
@@ -30,8 +27,8 @@ const MEMBER_BYTES: usize = 16 << 10;
 const PARCELS_SEARCHED: usize = 16;
 
 /// The routing key that travels with a publication.
-pub(crate) fn key_of(publication: &Publication, others: &dyn OtherNodes) -> Option<Key> {
-    (publication.key.filter(|_| others.recognise_repeats())).map(wire_key)
+pub(crate) fn key_of(publication: &Publication) -> Option<Key> {
+    publication.key.map(wire_key)
 }
 
 fn publication_of(tenant: &Arc<Tenant>, publish: Publish) -> Arc<Publication> {
@@ -52,20 +49,14 @@ fn publication_of(tenant: &Arc<Tenant>, publish: Publish) -> Arc<Publication> {
 
 /// Packs messages for members of groups on one node. Returns each parcel with its messages; those of a member keep their
 /// order.
-pub(super) fn pack_members(
-    all: Vec<Handover>,
-    others: &dyn OtherNodes,
-) -> impl Iterator<Item = (Parcel, Vec<Handover>)> {
-    let is_current = others.recognise_repeats();
+pub(super) fn pack_members(all: Vec<Handover>) -> impl Iterator<Item = (Parcel, Vec<Handover>)> {
     let mut parcels: Vec<(usize, Vec<Handover>)> = Vec::new();
     for one in all {
         let weight = one.shared.publication.message.weight() + HEAD_MAX;
         let mut latest = parcels.iter_mut().rev().take(PARCELS_SEARCHED);
         let of_member = latest.find(|(_, carried)| carried[0].to == one.to);
         match of_member.filter(|(bytes, carried)| {
-            is_current
-                && bytes + weight <= MEMBER_BYTES
-                && has_same_head(&carried[0].shared, &one.shared)
+            bytes + weight <= MEMBER_BYTES && has_same_head(&carried[0].shared, &one.shared)
         }) {
             Some((bytes, carried)) => {
                 *bytes += weight;
@@ -74,8 +65,7 @@ pub(super) fn pack_members(
             None => parcels.push((weight, vec![one])),
         }
     }
-    (parcels.into_iter())
-        .map(move |(bytes, carried)| (member_parcel(&carried, bytes, is_current), carried))
+    (parcels.into_iter()).map(|(bytes, carried)| (member_parcel(&carried, bytes), carried))
 }
 
 /// Whether two messages for a member can share a parcel.
@@ -85,7 +75,7 @@ fn has_same_head(one: &Shared, other: &Shared) -> bool {
 }
 
 /// Messages with [the same head](has_same_head) for one member, which have about this many bytes.
-fn member_parcel(carried: &[Handover], bytes: usize, has_keys: bool) -> Parcel {
+fn member_parcel(carried: &[Handover], bytes: usize) -> Parcel {
     let Handover { to, shared, .. } = &carried[0];
     // The other node may have to wait for a member that this one has not reached.
     let avoid = shared
@@ -108,7 +98,7 @@ fn member_parcel(carried: &[Handover], bytes: usize, has_keys: bool) -> Parcel {
     head.put_slice(&members);
     let mut writer = Writer::behind(shared.publication.tenant.number, head);
     for Handover { shared, .. } in carried {
-        let key = shared.publication.key.filter(|_| has_keys).map(wire_key);
+        let key = key_of(&shared.publication);
         writer.add(0, &shared.publication.message, key);
     }
     Parcel {

@@ -79,19 +79,22 @@ fn each_kind_of_subscriber_causes_the_events_of_each_qos() {
         };
         subscriber.subscribe(filter, Qos::ExactlyOnce);
         let mut publisher = node.client("p");
-        for qos in [Qos::AtMostOnce, QOS_1, Qos::ExactlyOnce] {
+        let [_, one, two] = [Qos::AtMostOnce, QOS_1, Qos::ExactlyOnce].map(|qos| {
             publisher.publish_acked("t", qos, 1, "x");
-            subscriber.expect("t", "x");
-        }
+            subscriber
+                .expect("t", "x")
+                .packet_id
+                .map_or(0, |id| id.get())
+        });
         node.pass(TICK_MS);
         subscriber.expect_nothing();
         let expected = [
-            "s QOS0_PUSHED t",
-            "s QOS1_PUSHED 1 t",
-            "s QOS1_CONFIRMED 1 t",
-            "s QOS2_PUSHED 2 t",
-            "s QOS2_RECEIVED 2 t",
-            "s QOS2_CONFIRMED 2 t",
+            "s QOS0_PUSHED t".to_owned(),
+            format!("s QOS1_PUSHED {one} t"),
+            format!("s QOS1_CONFIRMED {one} t"),
+            format!("s QOS2_PUSHED {two} t"),
+            format!("s QOS2_RECEIVED {two} t"),
+            format!("s QOS2_CONFIRMED {two} t"),
         ];
         assert_eq!(lines.take(), expected, "{is_persistent} {filter}");
     }

@@ -54,13 +54,10 @@ impl Member {
 }
 
 fn with_queues_of(messages: u32) -> Node {
-    let node = Node::with_one_shard(Settings {
+    Node::with_one_shard(Settings {
         session_inbox_size: messages,
         ..Settings::default()
-    });
-    let registry = &node.services.registry;
-    registry.set_cluster_version(bifrust_versions::CURRENT);
-    node
+    })
 }
 
 fn publish(publisher: &mut Client, numbers: RangeInclusive<u16>) {

@@ -393,18 +393,22 @@ impl Node {
         self.tenant.settings.store(Arc::new(settings));
     }
 
-    /// Gives the node the current cluster version, and the tenant these settings of the registry.
+    /// Gives the tenant these settings of the registry.
     pub(crate) fn upgraded(self, settings: &[(&str, u32)]) -> Self {
         let (registry, mut state) = (
             &self.services.registry,
             bifrust_registry::TenantState::default(),
         );
-        registry.set_cluster_version(bifrust_versions::CURRENT);
         for (name, value) in settings {
             state.settings.set(name, &(*value).into()).unwrap();
         }
         bifrust_registry::sim::set_state(registry, &self.tenant, state);
         self
+    }
+
+    /// A node on which a forbidden subscription ends at once.
+    pub(crate) fn without_dormancy() -> Self {
+        Self::start().upgraded(&[("DormantSubscriptionSeconds", 0)])
     }
 
     /// While the disk stalls, no write becomes durable.

@@ -30,7 +30,7 @@ fn expect_unmatched(publisher: &mut Client, topic: &str) {
 
 #[test]
 fn a_forbidden_subscription_is_removed_from_connected_clients() {
-    let node = Node::start();
+    let node = Node::without_dormancy();
     let mut publisher = node.client("p");
     for (connect, filter) in [
         (staying(Version::V5, "stays"), "a"),
@@ -53,7 +53,7 @@ fn a_forbidden_subscription_is_removed_from_connected_clients() {
 
 #[test]
 fn subscriptions_are_judged_again_when_a_session_is_resumed() {
-    let node = Node::start();
+    let node = Node::without_dormancy();
     let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.subscribe("a", Qos::AtLeastOnce);
     client.subscribe("b", Qos::AtLeastOnce);

@@ -1,5 +1,5 @@
-//! Messages that were queued under earlier rules are checked before they are delivered. These nodes have an earlier
-//! cluster version, so a forbidden subscription ends at once; `dormant.rs` tests the current one.
+//! Messages that were queued under earlier rules are checked before they are delivered. On these nodes, a forbidden
+//! subscription ends at once; `dormant.rs` tests the default.
 
 use std::num::NonZeroU16;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,7 @@ fn publish_all(node: &Node, topics: &[&str]) {
 #[test]
 fn a_resumed_session_gets_only_what_the_present_rules_allow() {
     for is_provider_late in [false, true] {
-        let node = Node::start();
+        let node = Node::without_dormancy();
         let mut client = subscriber(&node, staying(Version::V5, "c"));
         publish_all(&node, &["open/1", "secret", "gone", "secret", "open/1"]);
         client.read_publish();
@@ -60,7 +60,7 @@ fn a_resumed_session_gets_only_what_the_present_rules_allow() {
 #[test]
 fn a_slow_client_gets_only_what_the_present_rules_allow() {
     for connect in [staying(Version::V5, "c"), Connect::new(Version::V5, "c")] {
-        let node = Node::start();
+        let node = Node::without_dormancy();
         let mut client = subscriber(&node, connect);
         publish_all(&node, &["open/1", "secret", "open/2", "secret"]);
         let first = client.read_publish().packet_id.unwrap().get();
@@ -75,7 +75,7 @@ fn a_slow_client_gets_only_what_the_present_rules_allow() {
 
 #[test]
 fn a_check_that_fails_leaves_the_message_for_the_next_connection() {
-    let node = Node::start();
+    let node = Node::without_dormancy();
     let mut client = subscriber(&node, staying(Version::V5, "c"));
     publish_all(&node, &["gone"]);
     client.send(&unsubscribe("gone"));
@@ -92,7 +92,7 @@ fn a_check_that_fails_leaves_the_message_for_the_next_connection() {
 
 #[test]
 fn a_forbidden_message_of_qos_2_that_may_have_been_sent_is_released() {
-    let node = Node::start();
+    let node = Node::without_dormancy();
     let (mut client, _) = node.connect(staying(Version::V5, "c"));
     client.subscribe("secret", Qos::ExactlyOnce);
     node.client("publisher")
@@ -106,7 +106,7 @@ fn a_forbidden_message_of_qos_2_that_may_have_been_sent_is_released() {
 
 #[test]
 fn a_stalled_persistent_session_keeps_the_qos_0_messages_of_its_other_subscriptions() {
-    let node = Node::start();
+    let node = Node::without_dormancy();
     let mut client = node.open(Version::V5, 1 << 10);
     client.send(&Packet::Connect(Box::new(staying(Version::V5, "c"))));
     client.read_connack();
@@ -124,7 +124,7 @@ fn a_stalled_persistent_session_keeps_the_qos_0_messages_of_its_other_subscripti
 
 #[test]
 fn the_name_of_a_group_is_no_longer_than_a_topic() {
-    let node = Node::start();
+    let node = Node::without_dormancy();
     let mut client = node.client("c");
     let codes = [4_096, 4_097]
         .map(|len| client.subscribe(&format!("$share/{}/t", "g".repeat(len)), Qos::AtMostOnce));

@@ -1,5 +1,6 @@
 //! A message that its client never acknowledges.
 
+use bifrust_model::Settings;
 use bifrust_mqtt_codec::{Packet, Qos, ReasonCode};
 
 use crate::client::{ack, numbered};
@@ -18,8 +19,9 @@ fn use_all_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
         .publish_acked("t", Qos::AtLeastOnce, 1, "next");
 }
 
-fn use_other_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
-    let (mut publisher, inbox) = (node.client("p"), &node.services.inbox);
+/// Returns the sizes of the batches of messages that use the remaining identifiers.
+fn roll_back(node: &Node, rollbacks: u16) -> Vec<u16> {
+    let inbox = &node.services.inbox;
     for rollback in 1..=rollbacks {
         inbox.reconcile(
             &node.services.dist,
@@ -28,15 +30,42 @@ fn use_other_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
         );
         node.pass(100);
     }
-    let mut left = 65_534 - rollbacks * 20_000;
-    while left > 0 {
-        let count = left.min(500);
-        publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=count));
-        publisher.expect_pubacks(1..=count);
-        let ids = (0..count).map(|_| client.read_publish().packet_id.unwrap().get());
-        let acks: Vec<_> = ids.map(|id| Packet::Puback(ack(id))).collect();
-        client.send_all(&acks);
-        left -= count;
+    let left = 65_534 - rollbacks * 20_000;
+    Vec::from_iter((0..left).step_by(500).map(|done| (left - done).min(500)))
+}
+
+fn publish_batch(publisher: &mut Client, count: u16) {
+    publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=count));
+    publisher.expect_pubacks(1..=count);
+}
+
+fn acknowledge_batch(client: &mut Client, count: u16) {
+    let ids = (0..count).map(|_| client.read_publish().packet_id.unwrap().get());
+    let acks: Vec<_> = ids.map(|id| Packet::Puback(ack(id))).collect();
+    client.send_all(&acks);
+}
+
+fn use_other_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
+    let mut publisher = node.client("p");
+    for count in roll_back(node, rollbacks) {
+        publish_batch(&mut publisher, count);
+        acknowledge_batch(client, count);
+    }
+}
+
+/// A long queue leaves out no identifiers, so its last message gets the identifier of the first one.
+fn use_identifiers_in_long_queue(node: &Node, client: &mut Client, qos: Qos, last: &str) {
+    node.set(Settings {
+        session_inbox_size: 100_000,
+        ..Settings::default()
+    });
+    let (mut publisher, batches) = (node.client("p"), roll_back(node, 1));
+    for count in &batches {
+        publish_batch(&mut publisher, *count);
+    }
+    publisher.publish_acked("t", qos, 1, last);
+    for count in batches {
+        acknowledge_batch(client, count);
     }
 }
 
@@ -56,12 +85,15 @@ fn a_transient_session_leaves_out_its_packet_identifier() {
     assert_eq!(client.expect("t", "next").packet_id.unwrap().get(), 2);
 }
 
-/// Under an earlier cluster version, a queue leaves out no identifiers, just like a long queue.
 #[test]
 fn a_queued_message_that_needs_its_packet_identifier_ends_the_connection() {
     let node = Node::start();
     let mut client = resume(&node, 1_000);
-    use_all_identifiers(&node, &mut client, 3);
+    client.subscribe("t", Qos::AtLeastOnce);
+    node.client("p")
+        .publish_acked("t", Qos::AtLeastOnce, 1, "ignored");
+    client.read_publish();
+    use_identifiers_in_long_queue(&node, &mut client, Qos::AtLeastOnce, "next");
     node.pass(61_000);
     assert_eq!(client.read_end(), Some(ReasonCode::QUOTA_EXCEEDED));
     let mut client = resume(&node, 1);
@@ -79,11 +111,8 @@ fn a_message_waits_for_the_packet_identifier_of_a_dormant_one() {
     node.client("p")
         .publish_acked("a", Qos::ExactlyOnce, 1, "first");
     let id = client.read_publish().packet_id;
-    use_other_identifiers(&node, &mut client, 3);
-    node.client("p")
-        .publish_acked("t", Qos::ExactlyOnce, 1, "second");
+    use_identifiers_in_long_queue(&node, &mut client, Qos::ExactlyOnce, "second");
     client.reset();
-    let node = node.upgraded(&[]);
     forbid(&node);
     let mut client = resume(&node, 9);
     client.expect_nothing();

@@ -18,21 +18,11 @@ const LISTS: &str = "revocation_list";
 const KEPT: &str = "kept_revocations";
 const STRICT: &str = "strict_certificates";
 
-/// The fields that a node of 0.2.0 cannot read.
-const FIELDS_OF_0_3: [&str; 5] = [KEPT, STRICT, "identity", "bind_client_id", "roles"];
-
 /// Whether a request says that revocations may be dropped: it removes the lists or the kept revocations.
 pub fn drops_revocations(given: &Fields) -> bool {
     [LISTS, KEPT]
         .iter()
         .any(|field| given.get(*field).is_some_and(Value::is_null))
-}
-
-/// A field of an authority that needs cluster version 5.
-pub fn field_of_0_3(object: &Object) -> Option<&'static str> {
-    let fields = (object.kind == Kind::Authority).then(|| stored_fields(object))?;
-    let mut all = FIELDS_OF_0_3.into_iter();
-    all.find(|field| fields.contains_key(*field))
 }
 
 /// The number of certificates that an authority revokes. They end if it is deleted as the last one of its tenant.
@@ -50,22 +40,19 @@ pub fn lost_revocation_count(before: &Object, after: &Object) -> usize {
 pub struct StoredAuthorities {
     tenant: TenantName,
     objects: BTreeMap<String, Object>,
-    has_strict_fields: bool,
     /// Whether a new authority is strict if the request does not say.
     is_strict_by_default: bool,
 }
 
 impl StoredAuthorities {
     /// `items` are all authorities of the tenant by name.
-    pub fn new(tenant: &TenantName, items: Vec<(String, Item)>, cluster_version: u16) -> Self {
+    pub fn new(tenant: &TenantName, items: Vec<(String, Item)>) -> Self {
         let objects = items.into_iter();
         let objects = objects.filter_map(|(name, item)| Some((name, item.object()?.clone())));
-        let has_strict_fields = cluster_version >= bifrust_versions::STRICT_AUTHORITIES;
         Self {
             tenant: tenant.clone(),
             objects: objects.collect(),
-            has_strict_fields,
-            is_strict_by_default: has_strict_fields,
+            is_strict_by_default: true,
         }
     }
 
@@ -149,14 +136,6 @@ impl StoredAuthorities {
         let unlisted = all.without(&Revoked::of(&lists, &[]));
         fields.remove(KEPT);
         if !unlisted.is_empty() {
-            if !self.has_strict_fields {
-                return Err(format!(
-                    "{} revoked certificates would be accepted again, and the broker can keep them revoked only after \
-                     all nodes are upgraded to 0.3.0; give all current lists together, and remove {KEPT} in the same \
-                     request. To delete an authority with its revocations, remove its {LISTS} first",
-                    unlisted.count()
-                ));
-            }
             fields.insert(KEPT.to_owned(), unlisted.to_string().into());
         }
         self.checked(fields)
@@ -165,11 +144,6 @@ impl StoredAuthorities {
     fn checked(&self, fields: Fields) -> Result<Object, String> {
         DeviceAuthority::open(&parse(&fields)?)?;
         let (object, max) = (object(Kind::Authority, fields), Kind::Authority.bytes_max());
-        if let Some(field) = field_of_0_3(&object).filter(|_| !self.has_strict_fields) {
-            return Err(format!(
-                "{field}: this field can be set only after all nodes of the cluster are upgraded to 0.3.0"
-            ));
-        }
         if object.json.len() > max {
             return Err(format!(
                 "with the revocations that it has to keep, the authority would exceed {max} bytes; give all current \

@@ -97,12 +97,10 @@ impl Drain<'_> {
         }
     }
 
-    /// What is left of `--timeout`, for a node that adapts the rate of its drain. Older nodes refuse the parameter.
+    /// What is left of `--timeout`, to which the node adapts the rate of its drain.
     fn seconds_left(&self) -> Option<String> {
         let left = self.timeout?.saturating_sub(self.started.elapsed());
-        let seconds = u32::try_from(left.as_secs()).ok()?;
-        let adapts = self.status().ok()?.version >= Some(bifrust_versions::REBALANCE);
-        adapts.then(|| seconds.to_string())
+        Some(u32::try_from(left.as_secs()).ok()?.to_string())
     }
 
     /// Not for a node that has not started, or has no other node to drain to.
@@ -126,7 +124,7 @@ impl Drain<'_> {
     }
 
     fn wait_for_end(&self) -> anyhow::Result<()> {
-        let (mut has_begun, mut told, mut done_since) = (false, None, None);
+        let (mut has_begun, mut told) = (false, None);
         loop {
             if let Some(timeout) = self.passed_timeout() {
                 bail!(
@@ -147,25 +145,11 @@ impl Drain<'_> {
             }
             has_begun = true;
             if (cluster.clients, own.leads) == (Some(0), 0) {
-                // `may_fail` is 0 also if only this node is behind. The last request is more exact, where it checks.
-                let is_spare =
-                    cluster.may_fail != 0 || cluster.version >= Some(bifrust_versions::MAINTENANCE);
-                if self.is_forced || is_spare || own.ranges == 0 {
-                    return Ok(());
-                }
-                let waited = done_since.get_or_insert_with(Instant::now).elapsed();
-                if self.timeout.is_none() && waited > OTHERS_WITHIN {
-                    bail!(
-                        "this node has no clients any more, but the others need it to store data: a cluster needs more \
-                         than half of the nodes with its data; start or add others, or run `bifrust cluster resume`"
-                    );
-                }
-            } else {
-                done_since = None;
-                let left = (cluster.clients.unwrap_or_default(), own.leads);
-                if told.replace(left) != Some(left) {
-                    eprintln!("{}", progress(left.0, left.1));
-                }
+                return Ok(());
+            }
+            let left = (cluster.clients.unwrap_or_default(), own.leads);
+            if told.replace(left) != Some(left) {
+                eprintln!("{}", progress(left.0, left.1));
             }
             sleep(LOOK_EVERY);
         }

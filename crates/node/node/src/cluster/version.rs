@@ -5,17 +5,21 @@
 //! it shares a range with. A node with replicas raises the version to the lowest one that the visible nodes agree to.
 //! The others then read the version in that node's row, and store it too.
 
+mod oldest;
+
 use std::io;
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{
-    Cluster, Gone, Host, MemberState, NodeId, RowKey, RowKind, RowName, Snapshot, Status,
+    Cluster, Gone, Host, HostView, MemberState, NodeId, RowKey, RowKind, RowName, Snapshot, Status,
 };
-use bifrust_kv::{RangeSummary, Role};
+use bifrust_kv::{RangeSummary, Replica, Role};
 use bifrust_registry::Registry;
 use bifrust_storage::Store;
-use bifrust_versions::{CURRENT, STORED_VERSION, VERSIONED_DATA};
+use bifrust_versions::{CURRENT, OLDEST};
 use tokio::sync::oneshot;
+
+pub(crate) use self::oldest::wait_for_oldest;
 
 /// Under this name, a node publishes its stored version and the one that it agrees to: 2 bytes each, 0 for none.
 const ROW: &str = "version";
@@ -38,14 +42,7 @@ const SAY_EVERY: Duration = Duration::from_secs(60);
 const STORED_WITHIN: Duration = Duration::from_secs(10);
 const STORED_LOOK: Duration = Duration::from_millis(20);
 
-/// The version that a node may use at its start, without changing the format of its folder.
-pub(crate) fn at_start(store: &Store, shares_data: bool) -> u16 {
-    // Single nodes of earlier releases stored no version, and used all features of their program.
-    let unstored = if shares_data { 0 } else { VERSIONED_DATA - 1 };
-    store.format().version.unwrap_or(unstored)
-}
-
-/// Raises the version of a node that shares no data. This must be the last step of a start that can fail, so that the
+/// Raises the version of a node that shares no data from [`OLDEST`]. This must be the last step of a start that can fail, so that the
 /// previous release still opens the folder after a failed start.
 pub(crate) fn raise_alone(store: &Store, registry: &Registry) -> io::Result<()> {
     let is_upgrade = store.format().version < Some(CURRENT) && store.manifest().incarnation > 1;
@@ -80,7 +77,7 @@ pub(crate) fn wait_until_known(cluster: &Cluster, store: &Store, registry: &Regi
         let programs = hosts.filter(Host::shares_data).map(|host| host.protocol);
         let oldest = programs.fold(CURRENT, u16::min);
         let is_new = !store.manifest().is_replicated();
-        let of_new_cluster = (is_new && oldest >= STORED_VERSION).then_some(oldest);
+        let of_new_cluster = is_new.then_some(oldest);
         let raised = version_to_store(&Published::of_all(&seen), false);
         raised.or(of_new_cluster)
     };
@@ -107,28 +104,34 @@ fn check_ranges(
     ranges: &[RangeSummary],
     running: Duration,
 ) -> Result<(), Objection> {
-    let state = |node| {
-        if node == status.own.node.id {
-            return Some(MemberState::Alive);
-        }
-        let member = status.members.iter().find(|it| it.host.node.id == node);
-        member.map(|member| member.state)
-    };
     // A replica that still waits for its rows names no replicas.
     for range in ranges.iter().filter(|range| !range.replicas.is_empty()) {
         let mut nodes = range.replicas.iter().map(|replica| replica.node);
-        if let Some(node) = nodes.find(|node| state(*node).is_none())
+        if let Some(node) = nodes.find(|node| state_of(status, *node).is_none())
             && running < UNKNOWN_FOR
         {
             return Err(Objection::Unknown(node));
         }
-        let voters = range.replicas.iter().filter(|it| it.role == Role::Voter);
-        let alive = (voters.clone()).filter(|it| state(it.node) == Some(MemberState::Alive));
-        if alive.count() <= voters.count() / 2 {
+        if !has_majority(status, &range.replicas) {
             return Err(Objection::CutOff);
         }
     }
     Ok(())
+}
+
+fn state_of(status: &Status, node: NodeId) -> Option<MemberState> {
+    if node == status.own.node.id {
+        return Some(MemberState::Alive);
+    }
+    let member = status.members.iter().find(|it| it.host.node.id == node);
+    member.map(|member| member.state)
+}
+
+/// Whether most voters of a range are alive.
+fn has_majority(status: &Status, replicas: &[Replica]) -> bool {
+    let voters = replicas.iter().filter(|it| it.role == Role::Voter);
+    let alive = (voters.clone()).filter(|it| state_of(status, it.node) == Some(MemberState::Alive));
+    alive.count() > voters.count() / 2
 }
 
 /// What a node publishes.
@@ -156,12 +159,16 @@ impl Published {
         Some(Self { stored, agreed })
     }
 
+    fn of(view: &HostView) -> Option<Self> {
+        Self::decode(&view.rows.get(&Self::key())?.value)
+    }
+
     /// What each visible node that shares data has published, including this one.
     fn of_all(seen: &Snapshot) -> Vec<Self> {
-        let key = Self::key();
         let sharing = seen.hosts.values().filter(|view| view.host.shares_data());
-        let rows = sharing.map(|view| Self::decode(&view.rows.get(&key)?.value));
-        rows.map(Option::unwrap_or_default).collect()
+        sharing
+            .map(|view| Self::of(view).unwrap_or_default())
+            .collect()
     }
 }
 
@@ -171,7 +178,14 @@ fn version_to_store(all: &[Published], may_raise: bool) -> Option<u16> {
     let raised = all.iter().map(|it| it.stored).max();
     let agreed = all.iter().map(|it| it.agreed).min().filter(|_| may_raise);
     let highest = raised.max(agreed)?;
-    (highest >= STORED_VERSION).then_some(highest.min(CURRENT))
+    (highest >= OLDEST).then_some(highest.min(CURRENT))
+}
+
+fn log_raised(version: u16) {
+    tracing::info!(
+        "the cluster version is {version} from now on: older programs can neither join the cluster nor open this data \
+         folder"
+    );
 }
 
 /// Raises and stores the cluster version of a node that shares its data, and passes it to the registry.
@@ -209,8 +223,8 @@ impl Version {
         let mut topology = self.cluster.landscape().watch_topology();
         loop {
             let (status, _) = self.cluster.status().await?;
-            (self.registry).set_cluster_version(status.version().unwrap_or_default());
-            let stored = status.stored_version.unwrap_or_default();
+            let stored = status.stored_version.unwrap_or(OLDEST);
+            self.registry.set_cluster_version(stored);
             if stored >= CURRENT {
                 let agreed = stored;
                 return self.publish(Published { stored, agreed }).await;
@@ -263,10 +277,7 @@ impl Version {
         let stored = tokio::task::spawn_blocking(move || store.raise_version(version)).await;
         let stored = stored.unwrap_or_else(|error| Err(error.into()));
         match &stored {
-            Ok(()) => tracing::info!(
-                "the cluster version is {version} from now on: older programs can neither join the cluster nor \
-                 open this data folder"
-            ),
+            Ok(()) => log_raised(version),
             Err(error) if self.is_time_to_say() => {
                 tracing::warn!(%error, "could not store the cluster version in the data folder");
             }
@@ -287,11 +298,11 @@ impl Version {
 #[cfg(test)]
 mod tests {
     use bifrust_cluster::{ClusterId, Departure, Incarnation, MemberStatus, NodeRef};
-    use bifrust_kv::{Bounds, RangeId, Replica};
+    use bifrust_kv::{Bounds, RangeId};
 
     use super::*;
 
-    fn host(id: u128) -> Host {
+    pub(super) fn host(id: u128) -> Host {
         Host {
             node: NodeRef {
                 id: NodeId(id),
@@ -300,7 +311,7 @@ mod tests {
             revision: 0,
             udp: ([127, 0, 0, 1], 1).into(),
             rpc: ([127, 0, 0, 1], 1).into(),
-            protocol: STORED_VERSION,
+            protocol: CURRENT,
         }
     }
 
@@ -367,18 +378,18 @@ mod tests {
     #[test]
     fn a_backup_takes_the_version_that_another_node_may_have_raised_already() {
         let published = |stored, agreed| Published { stored, agreed };
-        assert_eq!(highest_published(&[published(5, 5); 3]), 5);
-        assert_eq!(highest_published(&[published(5, 5), published(5, 6)]), 6);
+        assert_eq!(highest_published(&[published(6, 6); 3]), 6);
+        assert_eq!(highest_published(&[published(6, 6), published(6, 7)]), 7);
     }
 
     #[test]
-    fn a_node_of_release_0_2_keeps_the_version_at_4() {
+    fn a_node_of_release_0_4_keeps_the_version_at_6() {
         let published = |stored, agreed| Published { stored, agreed };
-        let (older, joining) = (published(4, 4), published(0, 0));
-        assert_eq!(version_to_store(&[older, joining], false), Some(4));
-        assert_eq!(version_to_store(&[older, published(4, 5)], true), Some(4));
-        let new_cluster = [published(0, 4), published(0, 5)];
-        assert_eq!(version_to_store(&new_cluster, true), Some(4));
-        assert_eq!(version_to_store(&[published(4, 5); 3], true), Some(5));
+        let (older, joining) = (published(6, 6), published(0, 0));
+        assert_eq!(version_to_store(&[older, joining], false), Some(6));
+        assert_eq!(version_to_store(&[older, published(6, 7)], true), Some(6));
+        let new_cluster = [published(0, 6), published(0, 7)];
+        assert_eq!(version_to_store(&new_cluster, true), Some(6));
+        assert_eq!(version_to_store(&[published(6, 7); 3], true), Some(7));
     }
 }

@@ -41,9 +41,7 @@ impl Deletions {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let before = std::mem::take(&mut steps);
-            if !self.registry.is_leader()
-                || self.registry.cluster_version() < bifrust_versions::REGISTRY_ITEMS
-            {
+            if !self.registry.is_leader() {
                 continue;
             }
             for tenant in self.registry.unfinished_deletions() {

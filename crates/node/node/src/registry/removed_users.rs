@@ -71,7 +71,6 @@ impl RemovedUsers {
                 };
                 let begun = Instant::now();
                 if registry.is_leader()
-                    && registry.cluster_version() >= bifrust_versions::REGISTRY_ITEMS
                     && end_sessions(&inbox, &passwords, tenant, removals.clone()).await
                 {
                     removals.retain(|_, removal| begun < removal.since + SETTLED_AFTER);

@@ -11,7 +11,6 @@ use bifrust_kv::fitness::gives_way;
 use bifrust_kv::{Clock, Conditions, Driver, Hosted, Round};
 use bifrust_model::NodeId;
 use bifrust_plugin_api::{Meter, Meters};
-use bifrust_registry::Registry;
 use bifrust_storage::Store;
 use tokio::sync::oneshot;
 
@@ -38,7 +37,6 @@ pub(crate) struct Checks {
     pub(crate) this: NodeId,
     pub(crate) driver: Driver,
     pub(crate) cluster: Cluster,
-    pub(crate) registry: Registry,
     pub(crate) clock: Clock,
     pub(crate) store: Store,
     pub(crate) api: ClusterSlot,
@@ -57,14 +55,10 @@ impl Checks {
         async move {
             let (mut last_check, mut published) = (Instant::now(), 0);
             loop {
-                let may_begin = last_check.elapsed() >= PAUSE.min(period)
-                    && self.registry.cluster_version() >= bifrust_versions::REPLICA_CHECKS;
+                let may_begin = last_check.elapsed() >= PAUSE.min(period);
                 let round = self.round(may_begin.then_some(period));
-                let conditions = Conditions::new(
-                    self.registry.cluster_version(),
-                    self.store.spare_bytes(),
-                    &self.cluster.landscape().load(),
-                );
+                let conditions =
+                    Conditions::new(self.store.spare_bytes(), &self.cluster.landscape().load());
                 let (tell, told) = oneshot::channel();
                 self.driver.call(move |core| {
                     core.handle_conditions(conditions);

@@ -87,25 +87,17 @@ pub(crate) fn wait_for_ranges(
     led: watch::Receiver<Led>,
     operators: &ClusterSlot,
 ) -> Result<(), StartError> {
-    let mut said = Instant::now();
+    let mut wait = StartWait::new(operators);
     let why_wait = |may_lack_optional: bool| {
-        let seen = cluster.landscape().load();
-        let hosted = Hosted::of(&seen);
-        let has_own_data = seen.hosts.values().any(|view| !view.host.shares_data());
-        if hosted.holder().is_none() && !has_own_data {
-            return Some(
-                "no node that has the cluster's data can be reached; start those nodes, or see docs/operating/damaged-data.md \
-                 if their data is damaged"
-                    .to_owned(),
-            );
+        let hosted = Hosted::of(&cluster.landscape().load());
+        if hosted.holder().is_none() {
+            return Some(reason_without_data(cluster));
         }
         let services = SERVICES.into_iter().zip(*led.borrow());
         let needed = services.filter(|(name, _)| !(may_lack_optional && *name == OPTIONAL));
         let needed: Vec<_> = needed.map(|(_, is_led)| is_led).collect();
         let reason = reason_to_wait(hosted, &needed, expect, is_creator)?;
-        Some(chosen(cluster).map_or(reason, |node| {
-            format!("node {node} is chosen to share its data; start it again")
-        }))
+        Some(chosen_reason(cluster).unwrap_or(reason))
     };
     let mut usable_since: Option<Instant> = None;
     while let Some(reason) = why_wait(false) {
@@ -114,15 +106,56 @@ pub(crate) fn wait_for_ranges(
         if usable_since.is_some_and(|since| since.elapsed() >= OPTIONAL_WITHIN) {
             break;
         }
-        if said.elapsed() >= SAY_EVERY {
-            said = Instant::now();
-            tracing::warn!("this node serves no clients yet: {reason}");
-        }
-        operators.set_waiting(Some(reason));
+        wait.report(reason);
         waiting::sleep(LOOK_EVERY)?;
     }
-    operators.set_waiting(None);
     Ok(())
+}
+
+/// Why a node waits if it sees no node with shared data.
+pub(crate) fn reason_without_data(cluster: &Cluster) -> String {
+    let seen = cluster.landscape().topology();
+    if let Some(reason) = chosen_reason(cluster) {
+        reason
+    } else if seen.hosts.values().any(|view| !view.host.shares_data()) {
+        "no node of the cluster shares its data; run `bifrust cluster share` on the node whose data all of them shall have"
+            .to_owned()
+    } else {
+        "no node that has the cluster's data can be reached; start those nodes, or see docs/operating/damaged-data.md if \
+         their data is damaged"
+            .to_owned()
+    }
+}
+
+fn chosen_reason(cluster: &Cluster) -> Option<String> {
+    chosen(cluster).map(|node| format!("node {node} is chosen to share its data; start it again"))
+}
+
+/// Tells operators what a start waits for, until it is dropped.
+pub(crate) struct StartWait<'a> {
+    operators: &'a ClusterSlot,
+    said: Instant,
+}
+
+impl<'a> StartWait<'a> {
+    pub(crate) fn new(operators: &'a ClusterSlot) -> Self {
+        let said = Instant::now();
+        Self { operators, said }
+    }
+
+    pub(crate) fn report(&mut self, reason: String) {
+        if self.said.elapsed() >= SAY_EVERY {
+            self.said = Instant::now();
+            tracing::warn!("this node serves no clients yet: {reason}");
+        }
+        self.operators.set_waiting(Some(reason));
+    }
+}
+
+impl Drop for StartWait<'_> {
+    fn drop(&mut self) {
+        self.operators.set_waiting(None);
+    }
 }
 
 /// `led` tells for each service that the node needs whether it has a leader.
@@ -140,13 +173,6 @@ fn reason_to_wait(
     }
     if planted(Fault::OneVoterSuffices) {
         voters = 1;
-    }
-    if hosted.holder().is_none() {
-        return Some(
-            "no node of the cluster shares its data; run `bifrust cluster share` on the node whose data all of \
-             them shall have"
-                .to_owned(),
-        );
     }
     // `hosted.voters` covers only the ranges whose leaders have published their load, so these have to be enough too.
     if led.contains(&false) || hosted.led < led.len() {

@@ -160,18 +160,8 @@ impl Sharing {
             debts.handle_told(telling, outcome == Outcome::Handled)
         });
         match self.address(telling.to) {
-            // Release a8edb4e would log each message that it does not know.
-            Some(_) if !self.cluster_has(bifrust_versions::MISSED_MESSAGES) => {
-                told(Outcome::Handled)
-            }
             Some(address) => self.control((telling.to, address), DEBTS, message, told),
             None => told(Outcome::Down),
         }
-    }
-
-    /// Whether all nodes have a feature in [`bifrust_versions`].
-    pub(super) fn cluster_has(&self, feature: u16) -> bool {
-        let version = self.services.get().map(|it| it.registry.cluster_version());
-        version >= Some(feature)
     }
 }

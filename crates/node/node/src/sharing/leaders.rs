@@ -96,15 +96,6 @@ fn led_here(replicas: &[RangeSummary]) -> Led {
 /// Adds what the other nodes know. Those that are suspected may be dead, so what they have published does not count.
 fn led_anywhere(own: Led, this: NodeId, seen: &Snapshot) -> Led {
     let is_alive = |node| (seen.host(node)).is_some_and(|view| view.state == HostState::Alive);
-    let mut hosts = seen.hosts.values().map(|view| view.host);
-    if hosts.any(|host| {
-        host.shares_data()
-            && host.protocol < bifrust_versions::PUBLISHED_LEADERS
-            && is_alive(host.node.id)
-    }) {
-        // Older programs do not publish the row, and may lead everything.
-        return own.map(|_| true);
-    }
     let mut others = published::of_others::<{ SERVICES.len() }>(seen, ROW, this);
     others.retain(|(node, _)| is_alive(*node));
     std::array::from_fn(|service| own[service] || others.iter().any(|(_, led)| led[service] != 0))
@@ -175,29 +166,13 @@ mod tests {
     }
 
     #[test]
-    fn leaders_count_that_live_nodes_know_and_older_programs_may_know_all() {
-        let led = |protocol, state| {
+    fn only_the_leaders_that_live_nodes_know_count() {
+        let led = |state| {
             let mut seen = published::tests::seen(ROW, &[(2, [0, 1, 0, 0])]);
-            let other = Arc::make_mut(seen.hosts.get_mut(&NodeId(2)).unwrap());
-            (other.host.protocol, other.state) = (protocol, state);
+            Arc::make_mut(seen.hosts.get_mut(&NodeId(2)).unwrap()).state = state;
             led_anywhere([true, false, false, false], NodeId(1), &seen)
         };
-        let (alive, suspect) = (HostState::Alive, HostState::Suspect);
-        assert_eq!(
-            led(bifrust_versions::PUBLISHED_LEADERS, alive),
-            [true, true, false, false]
-        );
-        assert_eq!(
-            led(bifrust_versions::PUBLISHED_LEADERS, suspect),
-            [true, false, false, false]
-        );
-        assert_eq!(
-            led(bifrust_versions::PUBLISHED_LEADERS - 1, alive),
-            [true; 4]
-        );
-        assert_eq!(
-            led(bifrust_versions::PUBLISHED_LEADERS - 1, suspect),
-            [true, false, false, false]
-        );
+        assert_eq!(led(HostState::Alive), [true, true, false, false]);
+        assert_eq!(led(HostState::Suspect), [true, false, false, false]);
     }
 }

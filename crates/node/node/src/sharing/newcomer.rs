@@ -80,15 +80,7 @@ impl Newcomer {
         let mut undecided = Some(undecided);
         let mut replaced = BTreeSet::new();
         let mut said: Option<Instant> = None;
-        while let Ok((status, _)) = self.cluster.status().await {
-            // Older leaders wait ten minutes for a node that is down, and this node would be unready for as long.
-            // The cluster version alone would not tell: an empty node stores it only some time after it has joined.
-            if status.version() < Some(bifrust_versions::NODE_REPLACEMENT)
-                && matches!(self.cluster.older_host().await, Ok(Some(host)) if host.protocol < bifrust_versions::NODE_REPLACEMENT)
-            {
-                replaced.clear();
-                break;
-            }
+        while self.cluster.status().await.is_ok() {
             if let Some((replicas, lacking)) = self.look().await {
                 if lacking.ranges == 0 {
                     replaced.retain(|node| !replicas.are_on(*node));

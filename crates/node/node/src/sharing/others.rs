@@ -28,10 +28,6 @@ impl bifrust_mqtt::OtherNodes for Sharing {
         self.send_to_member(to, parcel, done);
     }
 
-    fn recognise_repeats(&self) -> bool {
-        self.cluster_has(bifrust_versions::REPEATED_MESSAGES)
-    }
-
     fn is_live(&self, node: NodeRef) -> bool {
         self.live_address(node).is_some()
     }
@@ -104,10 +100,6 @@ impl bifrust_dist::OtherNodes for Sharing {
             let dist = services.dist.clone();
             self.after(pause, Box::new(move || dist.send_notices(range)));
         }
-    }
-
-    fn announce_several(&self) -> bool {
-        self.cluster_has(bifrust_versions::ROUTE_BATCHES)
     }
 
     fn is_excluded(&self, node: &NodeRef) -> bool {
@@ -220,10 +212,6 @@ impl bifrust_inbox::OtherNodes for Sharing {
 
     fn storing(&self) -> usize {
         self.reach.storing_sessions()
-    }
-
-    fn settle_wills(&self) -> bool {
-        self.cluster_has(bifrust_versions::WILL_ORDER)
     }
 }
 

@@ -131,12 +131,7 @@ fn tell(may_serve: bool, is_excluded: bool, nodes: &[(StoredServices, bool)]) {
 /// What the nodes that share their data store, and whether this node reaches them. The list includes this node, but none
 /// that has left, was evicted or was replaced.
 fn nodes(status: &Status, stores: &KnownStores) -> Vec<(StoredServices, bool)> {
-    // All nodes have to count alike, and older programs ignore what a node stores.
-    let counts_votes = status.version() >= Some(bifrust_versions::SUB_CLUSTERS);
-    let stored = |host: Host| {
-        let known = counts_votes.then(|| stores.of(host.node.id));
-        known.unwrap_or(StoredServices::ALL)
-    };
+    let stored = |host: Host| stores.of(host.node.id);
     let members = status.members.iter().filter(|member| {
         member.host.shares_data() && !matches!(member.state, MemberState::Departed(_))
     });

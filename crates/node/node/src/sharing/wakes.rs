@@ -42,9 +42,6 @@ impl Sharing {
     }
 
     fn send_wakes(&self, body: &[u8]) {
-        if !self.cluster_has(bifrust_versions::CHANNEL_WAKES) {
-            return;
-        }
         let mut last = self.last_wake.lock();
         if !last.renew(Instant::now()) {
             return;

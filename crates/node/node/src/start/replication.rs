@@ -85,7 +85,6 @@ pub(super) fn start_checks(
             this: services.node.id,
             driver,
             cluster: part.cluster().clone(),
-            registry: services.registry.clone(),
             clock: services.clock.clone(),
             store: store.clone(),
             api: node.cluster_slot.clone(),

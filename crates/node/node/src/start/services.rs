@@ -19,7 +19,6 @@ use super::front::Front;
 use super::storage::Storage;
 use crate::bridge::Bridge;
 use crate::builder::Providers;
-use crate::cluster::version;
 use crate::management::Management;
 use crate::metering::Metering;
 use crate::registry::{self, RemovedUsers};
@@ -47,7 +46,7 @@ pub(super) fn open_registry(
     let Storage { store, ranges, .. } = storage;
     let registry = Registry::open_with(ranges, settings, &registry_config(config))
         .map_err(StartError::service("registry"))?;
-    registry.set_cluster_version(version::at_start(store, storage.shares));
+    registry.set_cluster_version(store.format().version.unwrap_or(bifrust_versions::OLDEST));
     node.set_registry(registry.clone());
     let removed_users = registry::watch(
         &registry,

@@ -8,6 +8,7 @@ use bifrust_storage::{SetAside, Store};
 use super::configs::kv_config;
 use super::front::Front;
 use super::replication;
+use crate::cluster::version;
 use crate::sharing::{Data, FetchingMark};
 use crate::{Config, RunningNode, StartError, damage};
 
@@ -56,6 +57,12 @@ pub(super) fn open(
     let fetching = FetchingMark::of(&config.data, data);
     let fetching = fetching.map_err(StartError::service("kv"))?;
     node.join(config, this, (shares, accepts_loss), &store, &front.meters)?;
+    // Before any command. The previous release still opens a folder of this version.
+    match node.part().filter(|_| shares) {
+        Some(part) => version::wait_for_oldest(part.cluster(), &store, &node.cluster_slot)?,
+        None => (store.raise_version(bifrust_versions::OLDEST))
+            .map_err(StartError::service("storage"))?,
+    }
     let clock = Clock::new();
     if shares {
         // Before the timekeeper or a link reads it.

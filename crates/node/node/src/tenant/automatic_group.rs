@@ -11,7 +11,7 @@ use bifrust_inbox::{Declaration, GroupError, GroupState, PartitionKey};
 use bifrust_model::TenantNumber;
 
 use super::Services;
-use super::group::{AGAIN_AFTER, AT_ONCE, TRY_FOR, group_error};
+use super::group::{AGAIN_AFTER, AT_ONCE, TRY_FOR};
 use super::session::wait;
 
 /// The messages of one command have at most this many bytes, unless it has only one.
@@ -85,7 +85,7 @@ impl RestoringQueue {
     fn mark(&self, from: u64) -> Result<GroupState, IntakeError> {
         let inbox = &self.services.inbox;
         wait(|done| inbox.restore_automatic_queue(&self.first, self.saved.declaration, from, done))?
-            .map_err(group_error)
+            .map_err(IntakeError::unavailable)
     }
 }
 

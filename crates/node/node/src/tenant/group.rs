@@ -168,16 +168,6 @@ impl RestoringGroup {
         }
         let (inbox, filter) = (&self.services.inbox, self.first.key.filter.clone());
         wait(|done| inbox.declare_group(self.tenant, filter, declaration, done))?
-            .map_err(group_error)
-    }
-}
-
-pub(super) fn group_error(error: GroupError) -> IntakeError {
-    match error {
-        GroupError::Unsupported => {
-            let why = "the backup has queues of groups, which need the new program on all nodes; finish the upgrade first";
-            IntakeError::Invalid(why.to_owned())
-        }
-        error => IntakeError::unavailable(error),
+            .map_err(IntakeError::unavailable)
     }
 }

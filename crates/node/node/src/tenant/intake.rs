@@ -13,7 +13,6 @@ use bifrust_inbox::saved::{
 use bifrust_kv::{COMMAND_BYTES_MAX, Clock};
 use bifrust_model::record::RecordError;
 use bifrust_model::{ClientId, Message, NodeRef, Tenant, TenantName};
-use bifrust_mqtt::origin::is_asked;
 use bifrust_registry::Registry;
 use bifrust_retain::{Retain, RetainError};
 use bifrust_session_dict::Dict;
@@ -102,7 +101,6 @@ impl Intake {
         let mut messages: Vec<Message> = Vec::with_capacity(rows.len());
         for row in rows {
             let message = bifrust_retain::message_of_row(row.value).map_err(unreadable)?;
-            self.check_origin(has_origin(&message.properties))?;
             if self.is_too_large(message.weight()) {
                 self.restored.too_large += 1;
             } else if message.expires_ms().is_none_or(|at_ms| at_ms > now_ms) {
@@ -138,16 +136,6 @@ impl Intake {
             if !messages.is_empty() {
                 thread::sleep(AGAIN_AFTER);
             }
-        }
-        Ok(())
-    }
-
-    /// An older program would send the record of an origin, or the request for it, to clients as it is stored.
-    fn check_origin(&self, has_origin: bool) -> Result<(), IntakeError> {
-        if has_origin && self.services.registry.cluster_version() < bifrust_versions::MESSAGE_ORIGIN
-        {
-            let why = "the backup has origins of messages, which need the new program on all nodes; finish the upgrade first";
-            return Err(IntakeError::Invalid(why.to_owned()));
         }
         Ok(())
     }
@@ -262,8 +250,6 @@ impl Intake {
         for row in part.rows {
             if row.kind() == Kind::Subscription {
                 let saved = SavedSubscription::decode(&row.name, row.value).map_err(unreadable)?;
-                let asks = |it: &SavedSubscription| is_asked(&it.subscription.options);
-                self.check_origin(saved.as_ref().is_some_and(asks))?;
                 subscriptions.extend(saved);
                 continue;
             }
@@ -273,7 +259,6 @@ impl Intake {
                 &mut messages
             };
             let message = SavedMessage::decode(row.value).map_err(unreadable)?;
-            self.check_origin(has_origin(message.properties()))?;
             if self.is_too_large(message.weight()) {
                 restored.too_large += 1;
             } else if !message.has_expired(now_ms) {
@@ -285,10 +270,6 @@ impl Intake {
         session.queue_qos0(late, restored)?;
         Ok(begun)
     }
-}
-
-fn has_origin(properties: &[u8]) -> bool {
-    bifrust_mqtt_codec::origin::split(properties).0.is_some()
 }
 
 impl TenantIntake for Intake {

@@ -130,12 +130,6 @@ impl Begun {
             restored.expired += 1;
             return Ok(Self::LeftOut);
         }
-        if saved.limits != SessionLimits::default()
-            && services.registry.cluster_version() < bifrust_versions::SESSION_LIMITS
-        {
-            let why = "a session has limits of its own, which need the new program on all nodes; finish the upgrade first";
-            return Err(IntakeError::Invalid(why.to_owned()));
-        }
         let key = SessionKey {
             tenant: tenant.number,
             client: saved.client.clone(),
@@ -212,8 +206,6 @@ impl Restoring {
         expiry_seconds: u32,
         claimed: Claimed,
     ) -> Result<Self, IntakeError> {
-        let keeps_certificates =
-            services.registry.cluster_version() >= bifrust_versions::SESSION_CERTIFICATES;
         let mut open = Open {
             tenant: tenant.clone(),
             client: Arc::new(ClientInfo {
@@ -228,11 +220,7 @@ impl Restoring {
             expiry_seconds: 1,
             window: saved.window,
             will: None,
-            certificates: if keeps_certificates {
-                saved.certificates
-            } else {
-                Vec::new()
-            },
+            certificates: saved.certificates,
         };
         let attach =
             |open: &Open| insist(TRY_FOR, |done| services.inbox.attach(open.clone(), done));

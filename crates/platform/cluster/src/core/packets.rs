@@ -106,6 +106,10 @@ impl Core {
         };
         let host = challenge.from;
         if let Some(reason) = self.refusal(&host, challenge.cluster) {
+            // Unlike a hello, a challenge cannot be a recording, so it proves that the host runs.
+            if matches!(reason, Refusal::Version { .. }) {
+                self.unsupported = Some((host, now));
+            }
             self.tell_refused_host(now, from, &host, reason, effects);
             return;
         }
@@ -387,7 +391,10 @@ impl Core {
             return self.tell_refused(now, address, reason, None, effects);
         };
         self.counters.other_version += 1;
-        if self.is_news(now, address) {
+        if !self.has_supported_version() {
+            // The cluster may still be that of the older program, which must not be told to upgrade.
+            self.tell_refused(now, address, reason, Some(host.protocol), effects);
+        } else if self.is_news(now, address) {
             let host = *host;
             effects.push(Effect::Event(Event::TooOld(TooOld { host, version })));
         }

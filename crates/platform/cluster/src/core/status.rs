@@ -40,25 +40,17 @@ pub struct Status {
 }
 
 impl Status {
-    /// The cluster version: all nodes that share data read it, and it never decreases. `None` if no node shares data.
+    /// The cluster version: all nodes that share data read it, and it never decreases. `None` until this node has stored it.
     ///
-    /// A version from [`bifrust_versions::STORED_VERSION`] on counts only once it is stored.
-    /// Earlier ones were never stored: they are the lowest that a node announces, unless it was evicted.
+    /// A node with separate data stores none. It shows the lowest version that a node with shared data announces.
     pub fn version(&self) -> Option<u16> {
-        if self.stored_version.is_some() {
+        if self.own.shares_data() {
             return self.stored_version;
         }
         let evicted = MemberState::Departed(Departure::Evicted);
         let members = (self.members.iter()).filter(|member| member.state != evicted);
-        let hosts = members.map(|member| &member.host).chain([&self.own]);
-        let sharing = hosts.filter(|host| host.shares_data());
-        let lowest = sharing.map(|host| host.protocol).min()?;
-        // A node with data of its own stores no version, and only shows what the others announce.
-        Some(if self.own.shares_data() {
-            lowest.min(bifrust_versions::STORED_VERSION - 1)
-        } else {
-            lowest
-        })
+        let sharing = members.map(|member| member.host).filter(Host::shares_data);
+        sharing.map(|host| host.protocol).min()
     }
 }
 

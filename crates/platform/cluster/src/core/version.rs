@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bifrust_versions::OLDEST;
+
 use crate::{Core, Effect, Event, Host, Refusal};
 
 /// How long a node that has completed a handshake counts as one that is about to join.
@@ -15,18 +17,27 @@ impl Core {
     }
 
     /// The node with the oldest program among those that share data, if that program is older than this one. Members
-    /// count unless they were evicted, and so do nodes that are about to join.
+    /// count unless they were evicted, and so do nodes that are about to join. Until this node has stored [`OLDEST`],
+    /// the running nodes that it has refused count too.
     pub fn older_host(&self, now: Duration) -> Option<Host> {
         let peers = self.peers.iter();
         let joining = peers.filter(|peer| now.saturating_sub(peer.heard) < JOINS_WITHIN);
         let members = self.swim.known().map(|member| member.host);
-        let hosts = members.chain(joining.map(|peer| peer.host));
+        let refused = (self.unsupported.iter()).filter(|(_, at)| {
+            !self.has_supported_version() && now.saturating_sub(*at) < JOINS_WITHIN
+        });
+        let hosts = (members.chain(joining.map(|peer| peer.host))).chain(refused.map(|it| it.0));
         let own = self.swim.own().protocol;
         let older = hosts.filter(|host| {
             let is_evicted = self.departures.ended(host.node) == Some(crate::Departure::Evicted);
             host.shares_data() && host.protocol < own && !is_evicted
         });
         older.min_by_key(|host| host.protocol)
+    }
+
+    /// Whether the stored version rules out all programs that this one cannot share data with.
+    pub(super) fn has_supported_version(&self) -> bool {
+        self.config.version >= Some(OLDEST)
     }
 
     /// The cluster version, if the program of this host is too old for it. Nodes with data of their own read nothing
@@ -38,9 +49,11 @@ impl Core {
 
     /// The refusal of a host whose program is too old, in the form that all programs can read.
     pub(super) fn refusal_as_too_old(&self, host: &Host) -> Option<Refusal> {
-        let min = self.version_above(host)?;
-        let max = self.swim.own().protocol.max(min);
-        Some(Refusal::Version { min, max })
+        let own = self.swim.own();
+        let min = self.config.version.unwrap_or_default().max(OLDEST);
+        let max = own.protocol.max(min);
+        let is_too_old = own.shares_data() && host.shares_data() && host.protocol < min;
+        is_too_old.then_some(Refusal::Version { min, max })
     }
 
     /// Evicts members whose program is too old. They joined through a node that did not know the version yet, or

@@ -317,9 +317,7 @@ impl Hosted {
         // A node that is declared down is no suspect any more, but the figures may be from before that.
         let suspects = suspects + counted_but_gone(&loads, seen.hosts.keys().copied());
         let fitness = (seen.hosts.keys()).filter_map(|id| Some((*id, Fitness::of(seen, *id)?)));
-        let counts_votes =
-            (seen.hosts.values()).all(|view| view.host.protocol >= bifrust_versions::SUB_CLUSTERS);
-        let sum = Self::sum(&loads, counts_votes);
+        let sum = Self::sum(&loads);
         let spare = (sum.voters.saturating_sub(1) / 2).saturating_sub(suspects);
         Self {
             perhaps_by,
@@ -332,8 +330,7 @@ impl Hosted {
         }
     }
 
-    /// Unless `counts_votes`, nodes decide whether they are cut off as if all of them stored everything.
-    fn sum(loads: &[(NodeId, Load)], counts_votes: bool) -> Self {
+    fn sum(loads: &[(NodeId, Load)]) -> Self {
         let shares = |load: &Load| Shares {
             replicas: load.replicas,
             leads: load.leads,
@@ -354,9 +351,8 @@ impl Hosted {
         // Nodes that are cut off close their clients, even if all ranges have a majority.
         let leaves_votes = |zone: &String| {
             let node = |(_, load): &(NodeId, Load)| {
-                let stored = counts_votes.then(|| StoredServices::of(load));
                 let remains = load.zone.as_ref().is_some_and(|other| other != zone);
-                (stored.unwrap_or(StoredServices::ALL), remains)
+                (StoredServices::of(load), remains)
             };
             has_votes(&Vec::from_iter(loads.iter().map(node)))
         };
@@ -410,7 +406,7 @@ mod tests {
             ..Load::default()
         };
         let loads = [load(4, 1, 0), Load::default(), draining];
-        let hosted = Hosted::sum(&(1..).map(NodeId).zip(loads).collect::<Vec<_>>(), true);
+        let hosted = Hosted::sum(&(1..).map(NodeId).zip(loads).collect::<Vec<_>>());
         let listed = (hosted.by.iter()).map(|(node, shares)| (node.0, shares.is_draining));
         assert_eq!(listed.collect::<Vec<_>>(), [(1, false), (3, true)]);
         assert_eq!((hosted.may_fail, hosted.holder()), (1, Some(NodeId(1))));
@@ -419,7 +415,7 @@ mod tests {
     #[test]
     fn a_zone_with_most_of_the_nodes_that_store_data_may_not_fail() {
         // Capitals stand for nodes that only serve clients.
-        let may_fail = |zones: &str, counts_votes| {
+        let may_fail = |zones: &str| {
             let in_zone = |zone: char| Load {
                 zone: Some(zone.to_ascii_lowercase().into()),
                 has_no_store: zone.is_uppercase(),
@@ -427,20 +423,19 @@ mod tests {
                 ..load(1, 1, 0)
             };
             let loads: Vec<_> = (1..).map(NodeId).zip(zones.chars().map(in_zone)).collect();
-            Hosted::sum(&loads, counts_votes).zone_may_fail
+            Hosted::sum(&loads).zone_may_fail
         };
         assert_eq!(
-            ["aabc", "aaabc", "aAAbc", ""].map(|zones| may_fail(zones, true)),
+            ["aabc", "aaabc", "aAAbc", ""].map(may_fail),
             [Some(true), Some(false), Some(true), None]
         );
-        assert_eq!(may_fail("aAAbc", false), Some(false));
     }
 
     #[test]
     fn as_many_nodes_may_fail_as_the_weakest_range_has_voters_to_spare() {
         let may_fail = |loads: &[Load]| {
             let loads: Vec<_> = (1..).map(NodeId).zip(loads.iter().cloned()).collect();
-            Hosted::sum(&loads, true).may_fail
+            Hosted::sum(&loads).may_fail
         };
         assert_eq!(may_fail(&[load(3, 1, 0), load(1, 1, 0)]), 1);
         assert_eq!(may_fail(&[load(3, 1, 0), load(1, 0, 0)]), 0);

@@ -18,8 +18,6 @@ const SPEEDUP_MAX: usize = 8;
 /// What the budgets of a node depend on.
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
-    /// The cluster version that the node has stored.
-    pub cluster_version: u16,
     /// Free bytes of the disk above the floor at which writes stop.
     pub spare_disk_bytes: u64,
     /// Whether any node is unfit, or has just had a slow sync.
@@ -28,13 +26,12 @@ pub struct Conditions {
 
 impl Conditions {
     /// The conditions of a node that sees this landscape.
-    pub fn new(cluster_version: u16, spare_disk_bytes: u64, seen: &Snapshot) -> Self {
+    pub fn new(spare_disk_bytes: u64, seen: &Snapshot) -> Self {
         let mut fitness = seen
             .hosts
             .keys()
             .filter_map(|node| Fitness::of(seen, *node));
         Self {
-            cluster_version,
             spare_disk_bytes,
             is_strained: fitness.any(|one| !one.is_sound()),
         }
@@ -42,10 +39,9 @@ impl Conditions {
 }
 
 impl Default for Conditions {
-    /// A node of an upgraded cluster, with an empty and fast disk.
+    /// A node with an empty and fast disk.
     fn default() -> Self {
         Self {
-            cluster_version: bifrust_versions::CURRENT,
             spare_disk_bytes: u64::MAX,
             is_strained: false,
         }
@@ -59,12 +55,7 @@ pub(crate) struct Share {
     pub(crate) log_bytes: usize,
     /// Memory for deferred rows and their entries.
     pub(crate) deferred_bytes: usize,
-    /// Whether the cluster has the version [`bifrust_versions::HELD_LOGS`].
-    pub(crate) holds_on_disk: bool,
     pub(crate) held_disk_bytes: u64,
-    /// Memory in which a leader holds entries before that version. With less than release 0.3.0 has, the restarts
-    /// of an upgrade would need more snapshots.
-    pub(crate) held_memory_bytes: usize,
 }
 
 pub(super) struct Budgets {
@@ -83,10 +74,7 @@ pub(super) struct Budgets {
 impl Budgets {
     pub(super) fn new(config: &Replication) -> Self {
         Self {
-            conditions: Conditions {
-                cluster_version: 0,
-                ..Conditions::default()
-            },
+            conditions: Conditions::default(),
             awake: 1,
             held_disk_bytes: u64::MAX,
             copy_bytes_left: Arc::new(config.copy_bytes_per_tick.into()),
@@ -123,10 +111,7 @@ impl Budgets {
         Share {
             log_bytes: quarter,
             deferred_bytes: 3 * quarter,
-            holds_on_disk: self.conditions.cluster_version >= bifrust_versions::HELD_LOGS,
             held_disk_bytes: self.held_disk_bytes,
-            held_memory_bytes: usize::try_from(config.log_bytes_held / 4).unwrap_or(usize::MAX)
-                / self.awake,
         }
     }
 }

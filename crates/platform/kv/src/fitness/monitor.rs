@@ -196,9 +196,6 @@ impl Monitor {
             is_full: !self.store.admits_writes(),
             has_store: stores.has_replicas(self.node),
             peers: &peers,
-            is_upgrading: hosts
-                .clone()
-                .any(|view| view.host.protocol < bifrust_versions::FITNESS),
             has_majority: self.has_majority.load(Ordering::Relaxed),
         };
         let mut state = self.inner.lock();

@@ -53,8 +53,6 @@ pub struct Sample<'a> {
     pub has_store: bool,
     /// The other nodes.
     pub peers: &'a [Peer],
-    /// Whether one of them runs release a8edb4e. That knows neither fitness nor the cluster's time.
-    pub is_upgrading: bool,
     /// Whether the ranges have leaders, so that a majority of the nodes with data is among the peers.
     pub has_majority: bool,
 }
@@ -62,7 +60,7 @@ pub struct Sample<'a> {
 /// What has become of a probe.
 #[derive(Clone, Debug)]
 pub enum Answer {
-    /// The node has answered; without a report while it starts, and from release a8edb4e.
+    /// The node has answered; without a report while it starts.
     Given(Option<Report>, Option<Segments>),
     /// Its system has refused the connection.
     PortClosed,
@@ -181,7 +179,6 @@ impl Observer {
             node_ms: self.clock.now_ms(),
             wall_ms: self.clock.wall_ms(),
             source: self.source,
-            unlinked: self.unlinked_for_0_2(&links),
             links,
             suspects: self.suspects.clone(),
             mark: 0,
@@ -268,8 +265,7 @@ impl Observer {
         }
         let of_links = self.judge_links(sample);
         let of_time = self.keep_time(sample);
-        // A leader that knows no fitness would hand its ranges back.
-        let stores = (sample.peers.iter()).filter(|peer| peer.has_store && !sample.is_upgrading);
+        let stores = (sample.peers.iter()).filter(|peer| peer.has_store);
         let stores: Vec<_> = stores
             .map(|peer| peer.fitness.filter(|_| peer.is_alive))
             .collect();
@@ -360,10 +356,7 @@ impl Observer {
             .times()
             .into_iter()
             .filter(|time| time.0 == TimeSource::Cluster);
-        let running: Vec<_> = running
-            .map(|time| time.1)
-            .filter(|_| !sample.is_upgrading)
-            .collect();
+        let running: Vec<_> = running.map(|time| time.1).collect();
         let correction = time::correction(&running, 1 + sample.peers.len());
         if let Correction::Add(ms) = correction {
             self.clock.adjust(ms);
@@ -384,7 +377,7 @@ impl Observer {
         let has_most = 2 * (1 + times.len()) > 1 + self.peers.len();
         let may_decide =
             sample.has_majority && has_most && (is_first || self.undecided_for > DECIDES_AFTER);
-        let step = if sample.is_upgrading || planted(Fault::OwnTimeKept) {
+        let step = if planted(Fault::OwnTimeKept) {
             Some(0)
         } else {
             // The first node that answers may be the one whose time is wrong.

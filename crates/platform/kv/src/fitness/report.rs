@@ -28,8 +28,6 @@ pub struct Report {
     pub(super) wall_ms: u64,
     pub(super) source: TimeSource,
     pub(super) links: LinkReport,
-    /// What release 0.2.0 reads instead of `links`: the nodes to which its links do not work at present.
-    pub(super) unlinked: BTreeSet<NodeId>,
     /// The nodes that it has found for seconds to be outside the majority whose links work.
     pub(super) suspects: BTreeSet<NodeId>,
     /// The last [mark](super::identity) that its disk has synced.
@@ -69,8 +67,7 @@ struct Record {
     wall_ms: u64,
     #[prost(uint32, tag = "3")]
     source: u32,
-    #[prost(bytes = "vec", repeated, tag = "4")]
-    unlinked: Vec<Vec<u8>>,
+    // Tag 4 is taken: release 0.4.0 sends a list that only 0.2.0 reads.
     #[prost(bytes = "vec", repeated, tag = "5")]
     suspects: Vec<Vec<u8>>,
     #[prost(uint64, tag = "6")]
@@ -85,7 +82,6 @@ impl Report {
             node_ms: self.node_ms,
             wall_ms: self.wall_ms,
             source: self.source as u32,
-            unlinked: encoded_ids(&self.unlinked),
             suspects: encoded_ids(&self.suspects),
             mark: self.mark,
             links: Some(LinksRecord {
@@ -100,12 +96,7 @@ impl Report {
 
     pub(super) fn decode(bytes: Bytes) -> Result<Self, RecordError> {
         let record: Record = record::decode(bytes, VERSION)?;
-        // Release 0.2.0 does not say whom it has excluded, so each of its suspects may be.
-        let links = record.links.unwrap_or_else(|| LinksRecord {
-            broken: record.unlinked.clone(),
-            excluded: record.suspects.clone(),
-            ..LinksRecord::default()
-        });
+        let links = record.links.unwrap_or_default();
         Ok(Self {
             links: LinkReport {
                 broken: ids(&links.broken),
@@ -120,7 +111,6 @@ impl Report {
                 2 => TimeSource::Cluster,
                 _ => TimeSource::WallClock,
             },
-            unlinked: ids(&record.unlinked),
             suspects: ids(&record.suspects),
             mark: record.mark,
         })
@@ -148,27 +138,15 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_report_of_0_2_names_broken_links_and_nodes_that_may_be_excluded() {
-        let [broken, excluded] = [1, 2].map(|id| BTreeSet::from([NodeId(id)]));
-        let old = Record {
-            unlinked: encoded_ids(&broken),
-            suspects: encoded_ids(&excluded),
-            ..Record::default()
-        };
-        let links = Report::decode(record::encode(VERSION, &old)).unwrap().links;
-        assert_eq!((links.broken, links.excluded), (broken, excluded));
-    }
-
     proptest! {
         #[test]
-        fn reports_read_back(numbers in any::<[u64; 3]>(), nodes in any::<[Vec<u128>; 6]>(), source in 0..3_usize) {
-            let [unlinked, suspects, broken, lossy, lossy_inbound, excluded] =
+        fn reports_read_back(numbers in any::<[u64; 3]>(), nodes in any::<[Vec<u128>; 5]>(), source in 0..3_usize) {
+            let [suspects, broken, lossy, lossy_inbound, excluded] =
                 nodes.map(|ids| ids.into_iter().map(NodeId).collect());
             let links = LinkReport { broken, lossy, lossy_inbound, excluded };
             let [node_ms, wall_ms, mark] = numbers;
             let source = [TimeSource::WallClock, TimeSource::Stored, TimeSource::Cluster][source];
-            let report = Report { node_ms, wall_ms, source, links, unlinked, suspects, mark };
+            let report = Report { node_ms, wall_ms, source, links, suspects, mark };
             prop_assert_eq!(Report::decode(report.encode()).unwrap(), report);
         }
     }

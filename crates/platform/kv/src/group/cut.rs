@@ -25,8 +25,7 @@ pub(crate) struct LogLimits {
     pub(crate) memory_bytes: usize,
     /// Index of the last entry that all replicas have.
     pub(crate) all_have: u64,
-    /// Bytes of memory, and of disk, up to which later entries are held.
-    pub(crate) held_memory_bytes: usize,
+    /// Bytes of disk up to which later entries are held.
     pub(crate) held_disk_bytes: u64,
 }
 
@@ -62,9 +61,6 @@ impl Group {
         {
             let before = log.before();
             let is_lacked = before.index >= limits.all_have;
-            if is_lacked && log.memory() <= limits.held_memory_bytes {
-                break;
-            }
             let bytes = log.cut_first();
             // The held log must have no gap, even while it is being cut.
             if log.held.first().is_some() || is_lacked && limits.held_disk_bytes > 0 {

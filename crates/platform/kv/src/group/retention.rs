@@ -1,6 +1,6 @@
 //! What replicas tell each other so that all hold the entries that one of them lacks. Any of them may lead next.
 
-/// Part of a leader's heartbeat. Release 0.3.0 neither sends nor reads it.
+/// Part of a leader's heartbeat.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Retention {
     /// Index of the last entry that all replicas have.

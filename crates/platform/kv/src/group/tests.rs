@@ -294,42 +294,6 @@ fn only_applied_entries_are_cut() {
 }
 
 #[test]
-fn a_leader_holds_what_a_follower_lacks_as_far_as_its_memory_allows() {
-    let mut group = fresh(1, 3);
-    group.raw.raft.become_candidate();
-    group.raw.raft.become_leader();
-    for _ in 0..20 {
-        group.propose(Bytes::from_static(b"x")).unwrap();
-    }
-    settle(&mut group);
-    let last = group.last().index;
-    let confirm = |group: &mut Group, follower, index| {
-        let raft = &mut group.raw.raft;
-        raft.mut_prs().get_mut(follower).unwrap().matched = index;
-        raft.maybe_commit();
-        settle(group);
-    };
-    let cut = |group: &mut Group, held_memory_bytes| {
-        let limits = LogLimits {
-            entries: 2,
-            memory_bytes: usize::MAX,
-            all_have: group.all_have().unwrap(),
-            held_memory_bytes,
-            held_disk_bytes: 0,
-        };
-        group.cut(limits).dropped
-    };
-    confirm(&mut group, 2, last);
-    assert_eq!(cut(&mut group, usize::MAX), 2..2);
-    confirm(&mut group, 3, 5);
-    assert_eq!(cut(&mut group, usize::MAX), 2..6);
-    let memory = group.raw.store().memory();
-    assert_eq!(cut(&mut group, memory - 1), 6..7);
-    confirm(&mut group, 3, last);
-    assert_eq!(cut(&mut group, usize::MAX), 7..last - 1);
-}
-
-#[test]
 fn a_long_held_log_knows_its_terms_and_is_cut_in_steps() {
     let terms = [vec![2; 3], vec![5; 6_000]].concat();
     let state = State {

@@ -72,28 +72,19 @@ impl<C: Coprocessor> Replica<C> {
     pub(super) fn log_limits(&self, out: &Output) -> LogLimits {
         let (config, share) = (&self.config.replication, out.share);
         let retention = self.retention();
-        let mut limits = LogLimits {
+        // Beyond the size of the range, a snapshot costs less than the log.
+        let useful = (config.log_bytes_held).max(retention.range_bytes.unwrap_or(0));
+        let wanted = if retention.is_in_use {
+            u64::MAX
+        } else {
+            useful
+        };
+        LogLimits {
             entries: config.log_entries_kept,
             memory_bytes: config.log_bytes_kept.min(share.log_bytes),
             all_have: retention.all_have,
-            ..LogLimits::default()
-        };
-        // A held log proves the cluster version, which a node that has just started may not know yet.
-        if share.holds_on_disk || self.group.held_bytes() > 0 {
-            // Beyond the size of the range, a snapshot costs less than the log.
-            let useful = config
-                .log_bytes_held
-                .max(retention.range_bytes.unwrap_or(0));
-            let wanted = if retention.is_in_use {
-                u64::MAX
-            } else {
-                useful
-            };
-            limits.held_disk_bytes = wanted.min(share.held_disk_bytes);
-        } else if self.group.leads() {
-            limits.held_memory_bytes = share.held_memory_bytes;
+            held_disk_bytes: wanted.min(share.held_disk_bytes),
         }
-        limits
     }
 
     /// Deletes a part of the held log that is no longer needed, and sends a page of the rest to a follower.

@@ -233,11 +233,7 @@ impl<C: Coprocessor> Replica<C> {
             return Ok(false);
         };
         piece.count(&mut self.copy, self.holding.range_bytes);
-        let bytes = if out.share.holds_on_disk {
-            install::stage_piece(&mut out.batch, range, incoming.next.number, piece.rows)
-        } else {
-            install::stage_rows(&mut out.batch, range, incoming.next.number, &piece.rows)
-        };
+        let bytes = install::stage_piece(&mut out.batch, range, incoming.next.number, piece.rows);
         self.has_staged_rows = true;
         out.copied(bytes);
         incoming.applied = Some(piece.applied);

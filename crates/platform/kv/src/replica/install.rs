@@ -7,7 +7,7 @@ use std::ops::Bound;
 use bifrust_model::record;
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::{Direction, Keyspace, Read, StorageError, WriteBatch};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::open::open_group;
 use super::outgoing::{RowRecord, RowsRecord, SnapshotNumbers};
@@ -146,7 +146,7 @@ pub(super) fn stage_piece(
     batch.bytes() - before
 }
 
-/// The rows of a staged piece, or a single staged row.
+/// The rows of a staged piece, or a single row, as releases before 0.4.0 stage them.
 fn unstage(key: &[u8], value: Bytes) -> Result<Vec<RowRecord>, record::RecordError> {
     if key.len() == PIECE_KEY_BYTES {
         Ok(record::decode::<RowsRecord>(value, VERSION)?.rows)
@@ -170,24 +170,6 @@ pub(super) fn has_staged_rows(read: &dyn Read, range: RangeId) -> Result<bool, S
     let (_, end) = bounds.walk();
     Ok(bounds.waypoint(read, KV_STAGING, None).is_some()
         || read.seek(KV_STAGING, &bounds.start, end)?.is_some())
-}
-
-/// Stages the rows of a piece one by one, as release 0.3.0 expects them. Returns the number of bytes.
-pub(super) fn stage_rows(
-    batch: &mut WriteBatch,
-    range: RangeId,
-    piece: u64,
-    rows: &[RowRecord],
-) -> usize {
-    let before = batch.bytes();
-    for (place, row) in (0u32..).zip(rows) {
-        let mut key = BytesMut::with_capacity(20);
-        key.put_u64(range.0);
-        key.put_u64(piece);
-        key.put_u32(place);
-        batch.put(KV_STAGING, key.freeze(), record::encode(VERSION, row));
-    }
-    batch.bytes() - before
 }
 
 /// Removes staged rows, up to the limits of the step.

@@ -8,7 +8,7 @@ use bifrust_storage::{Direction, Keyspace, StorageError, Store, WriteBatch};
 
 use crate::rows::log;
 use crate::rows::meta::{self, Progress};
-use crate::{Core, OpenError, RangeId};
+use crate::{Core, OpenError, RangeId, Replica};
 
 /// Whether the store has ranges of one of these services.
 pub fn has_ranges(store: &Store, services: &[&str]) -> Result<bool, OpenError> {
@@ -18,6 +18,17 @@ pub fn has_ranges(store: &Store, services: &[&str]) -> Result<bool, OpenError> {
         }
     }
     Ok(false)
+}
+
+/// The replicas of each range of these services, as the store has them. Opens no range, and writes nothing.
+pub fn stored_replicas(store: &Store, services: &[&str]) -> Result<Vec<Vec<Replica>>, OpenError> {
+    let mut all = Vec::new();
+    for service in services {
+        for range in meta::ranges(store.read(), service)? {
+            all.push(meta::descriptor(store.read(), range)?.replicas);
+        }
+    }
+    Ok(all)
 }
 
 /// Whether a store without ranges has rows in these keyspaces that no replica has left behind. Only a restore writes

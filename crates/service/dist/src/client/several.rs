@@ -15,12 +15,9 @@ use crate::{RouteError, Then};
 const FILTER_BYTES_MAX: usize = 1024;
 
 impl Dist {
-    /// Whether [`Self::add_live_routes`] takes this filter. It takes none while a node of release a8edb4e may share the routes.
-    pub fn can_add_together(&self, filter: &TopicFilter) -> bool {
-        filter.as_str().len() <= FILTER_BYTES_MAX
-            && !filter.is_shared()
-            && (!self.0.range.is_replicated()
-                || (self.0.others.get()).is_some_and(|others| others.announce_several()))
+    /// Whether [`Self::add_live_routes`] takes this filter.
+    pub fn can_add_together(filter: &TopicFilter) -> bool {
+        filter.as_str().len() <= FILTER_BYTES_MAX && !filter.is_shared()
     }
 
     /// Like [`Self::add_route`] for a shard of this node and several filters, which [`Self::can_add_together`] must

@@ -128,7 +128,7 @@ fn routes_that_are_added_together_outdate_matches_and_are_removed_one_by_one() {
     let topics = ["a/b", "c//d"];
     let before = topics.map(|topic| [bed.matched(topic), bed.matched(topic)]);
     let filters = vec![filter("a/+"), filter("c//#")];
-    assert!(filters.iter().all(|it| bed.dist.can_add_together(it)));
+    assert!(filters.iter().all(Dist::can_add_together));
     wait(|done| bed.dist.add_live_routes(TENANT, filters, 3, done)).unwrap();
     assert!(before.iter().flatten().all(|matched| matched.is_stale()));
     assert_eq!(topics.map(|it| bed.matched(it).live[0].shards), [10, 8]);
@@ -137,7 +137,7 @@ fn routes_that_are_added_together_outdate_matches_and_are_removed_one_by_one() {
     assert_eq!(bed.matched("a/b").live[0].shards, 2);
     assert!(bed.matched("c//d").is_empty());
     for alone in ["$share/g/a", &"a".repeat(1025)] {
-        assert!(!bed.dist.can_add_together(&filter(alone)));
+        assert!(!Dist::can_add_together(&filter(alone)));
     }
     bed.node.stop();
 }

@@ -121,7 +121,8 @@ impl Inbox {
         let again = planted(Fault::RefusedAttachesRepeated).then(|| request.clone());
         let kind = if !self.hub().settles_wills(&session) {
             Command::Attach
-        } else if !request.clean_start && self.resumes_with_subscriptions() {
+        } else if !request.clean_start && self.inner.client.is_replicated() {
+            // Without a cluster, the query of the subscriptions costs no round trip, and holds up no commands.
             Command::Resume
         } else {
             Command::TakeOver
@@ -136,10 +137,7 @@ impl Inbox {
             window: request.window,
             will: request.will,
             certificates: store::AtEnd(request.certificates),
-            address: request
-                .client
-                .peer
-                .filter(|_| self.hub().cluster_has(bifrust_versions::LAST_CONNECTION)),
+            address: request.client.peer,
         }));
         let inbox = self.clone();
         let lane = session.clone();
@@ -167,12 +165,6 @@ impl Inbox {
             Err(error) => done(Err(error.into())),
         };
         self.execute(&lane, command, Box::new(replied));
-    }
-
-    /// Without a cluster, the query of the subscriptions costs no round trip, and holds up no commands.
-    fn resumes_with_subscriptions(&self) -> bool {
-        self.inner.client.is_replicated()
-            && (self.hub()).cluster_has(bifrust_versions::RESUME_WITH_SUBSCRIPTIONS)
     }
 
     /// Records the connection that a command has given the session to, and completes its request. `page` has the
@@ -336,7 +328,7 @@ impl Inbox {
             expiry_seconds: None,
             sent_before: Some(attached.sent_before),
             routed: Vec::new(),
-            report: self.hub().end_report(EndReason::Closed.into()),
+            report: store::AtEnd(Some(EndReason::Closed.into())),
         }));
         let inbox = self.clone();
         let lane = session.clone();
@@ -384,7 +376,7 @@ impl Inbox {
             expiry_seconds: how.expiry_seconds,
             sent_before: Some(how.sent_before),
             routed: how.routed,
-            report: self.hub().end_report(report),
+            report: store::AtEnd(Some(report)),
         }));
         let inbox = self.clone();
         let (lane, epoch) = (key.clone(), session.epoch);

@@ -219,8 +219,7 @@ impl Inbox {
         let (payload, payload_min) = (message.payload.len(), self.inner.config.shared_payload_min);
         let is_stored_once = payload >= payload_min
             && targets.len() > 1
-            && payload.saturating_mul(targets.len()) >= payload_min * SHARED_COPIES_MIN
-            && self.hub().cluster_has(bifrust_versions::SHARED_PAYLOADS);
+            && payload.saturating_mul(targets.len()) >= payload_min * SHARED_COPIES_MIN;
         if is_stored_once {
             // Each part then lies in few ranges, and a split has to copy few payloads.
             sort_by_key(&mut targets);
@@ -361,14 +360,8 @@ impl<'a> Sorting<'a> {
             };
             self.inbox.hub().enroll_soon(&member, &group.filter);
         }
-        let has_reserve = header.qos > Qos::AtMostOnce
-            && group.is_some_and(|group| {
-                group.has_reserve()
-                    && self
-                        .inbox
-                        .hub()
-                        .cluster_has(bifrust_versions::GROUP_BACKLOGS)
-            });
+        let has_reserve =
+            header.qos > Qos::AtMostOnce && group.is_some_and(|group| group.has_reserve());
         let header = EntryHeader {
             group: group.map(|group| group.filter.clone()),
             has_reserve,

@@ -1,5 +1,4 @@
-//! How a connection stores which subscriptions are dormant, and which entries are held for them. These calls need
-//! [`bifrust_versions::QUEUE_INDEX`].
+//! How a connection stores which subscriptions are dormant, and which entries are held for them.
 
 use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::TopicFilter;

@@ -144,9 +144,6 @@ impl Inbox {
         done: Then<Result<GroupState, GroupError>>,
     ) {
         let hub = self.hub();
-        if !hub.cluster_has(bifrust_versions::GROUP_QUEUES) {
-            return done(Err(GroupError::Unsupported));
-        }
         let action = Action::Restore {
             declaration: Declaration {
                 partitions: hub.automatic_partitions(),

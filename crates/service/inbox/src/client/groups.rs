@@ -41,9 +41,6 @@ impl Inbox {
         if !fits(&filter, &declaration) {
             return done(Err(GroupError::Invalid));
         }
-        if !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES) {
-            return done(Err(GroupError::Unsupported));
-        }
         let (groups, key) = (self.groups(), PartitionKey::first(tenant, filter));
         let (first, stamp) = (key.clone(), self.hub().clock.stamp().0);
         let declared = move |reply| match reply {
@@ -105,9 +102,6 @@ impl Inbox {
 
     /// Reads the groups with a queue of a tenant, or of all tenants.
     pub fn group_queues(&self, tenant: Option<TenantNumber>, done: Then<Listed>) {
-        if !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES) {
-            return done(Ok(Vec::new()));
-        }
         let from = tenant.map_or_else(Bytes::new, GroupPrefix::of_tenant);
         self.clone().list_groups(
             (from, tenant.map(GroupPrefix::after_tenant)),
@@ -164,9 +158,7 @@ impl Inbox {
         done: Then<Result<T, GroupError>>,
         then: impl FnOnce(PartitionKey, Declared, Then<Result<T, GroupError>>) + Send + 'static,
     ) {
-        if !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES)
-            || filter.as_str().len() > FILTER_BYTES_MAX
-        {
+        if filter.as_str().len() > FILTER_BYTES_MAX {
             return done(Err(GroupError::NoQueue));
         }
         let key = PartitionKey::first(tenant, filter);

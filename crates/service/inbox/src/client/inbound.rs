@@ -27,16 +27,12 @@ impl Inbox {
             stamp: self.hub().clock.stamp(),
             packet_id,
         };
-        let command = if self.hub().cluster_has(bifrust_versions::QOS2_FINGERPRINTS) {
-            let topic_hash = xxh3_64(message.topic.as_str().as_bytes());
-            Command::BeginPublish(BeginPublish {
-                inbound,
-                is_repeated,
-                content_hash: xxh3_64_with_seed(&message.payload, topic_hash),
-            })
-        } else {
-            Command::BeginInbound(inbound)
-        };
+        let topic_hash = xxh3_64(message.topic.as_str().as_bytes());
+        let command = Command::BeginPublish(BeginPublish {
+            inbound,
+            is_repeated,
+            content_hash: xxh3_64_with_seed(&message.payload, topic_hash),
+        });
         let (inbox, lane, epoch) = (self.clone(), key.clone(), session.epoch);
         let replied = move |result: Result<Reply, ExecuteError>| {
             done(match result {

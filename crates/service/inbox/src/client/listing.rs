@@ -1,5 +1,4 @@
-//! What operators read about sessions. While a node with an older program leads the sessions' range, lists and queue
-//! sizes fail with [`InboxError::Refused`].
+//! What operators read about sessions.
 
 use bifrust_kv::Then;
 use bifrust_model::{SessionKey, TopicFilter};
@@ -82,9 +81,7 @@ impl Inbox {
         limit: usize,
         done: Then<Result<SessionPage, InboxError>>,
     ) {
-        let is_compared_here =
-            search.is_empty() || !self.hub().cluster_has(bifrust_versions::SESSION_SEARCH);
-        let query = if is_compared_here {
+        let query = if search.is_empty() {
             Query::Sessions {
                 prefix: prefix.clone(),
                 from: from.clone(),
@@ -105,9 +102,6 @@ impl Inbox {
             };
             let now_ms = inbox.hub().clock.now_ms();
             (page.sessions).retain(|session| session.expires_ms.is_none_or(|at| at > now_ms));
-            if is_compared_here {
-                (page.sessions).retain(|session| search.matches(session.key.client.as_str()));
-            }
             let range_end: Option<Bytes> = range_end;
             let goes_on = |end: &Bytes| page.last.is_none() && end.starts_with(&prefix);
             let Some(next) = range_end.filter(goes_on) else {
@@ -174,7 +168,7 @@ impl Inbox {
         });
     }
 
-    /// Reads the limits of a session. The cluster must have version [`bifrust_versions::SESSION_LIMITS`].
+    /// Reads the limits of a session.
     pub fn limits(&self, session: &SessionKey, done: Then<Result<SessionLimits, InboxError>>) {
         self.read(
             session,

@@ -93,9 +93,6 @@ impl Inbox {
         mut found: Vec<(TopicFilter, bool)>,
         done: Then<Filters>,
     ) {
-        if !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES) {
-            return done(Ok(found));
-        }
         let (session, client) = (member.session(), self.inner.client.clone());
         let prefix = Prefix::new(&session);
         let query = Query::Subscriptions {

@@ -46,7 +46,7 @@ impl Inbox {
         limit: PageLimit,
         done: Then<Result<Fetched, InboxError>>,
     ) {
-        self.read_page(session, from, limit, self.hub().has_queue_index(), done);
+        self.read_page(session, from, limit, true, done);
     }
 
     fn read_page(
@@ -193,15 +193,8 @@ impl Inbox {
         if expired.is_empty() {
             return self.expect_done_within(wait, &key, Command::Settle(settle), done);
         }
-        if self.hub().has_queue_index() {
-            let settle = Box::new(settle);
-            return self.expect_done(&key, Command::SettleExpired { settle, expired }, done);
-        }
-        let (inbox, of) = (self.clone(), key.clone());
-        let count = move |result: Result<(), InboxError>| {
-            done(result.inspect(|()| inbox.hub().expired(&of, expired.len() as u64)));
-        };
-        self.expect_done(&key, Command::Settle(settle), Box::new(count));
+        let settle = Box::new(settle);
+        self.expect_done(&key, Command::SettleExpired { settle, expired }, done);
     }
 
     /// Adds retained messages for new subscriptions to the queue, in order, each with the options

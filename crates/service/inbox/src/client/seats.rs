@@ -26,10 +26,6 @@ impl Inbox {
         is_marked: bool,
         done: Then<Result<Option<FoundQueue>, InboxError>>,
     ) {
-        if !is_marked && !self.hub().cluster_has(bifrust_versions::GROUP_QUEUES) {
-            self.hub().await_group_queues();
-            return done(Ok(None));
-        }
         let stored = self
             .hub()
             .online

@@ -224,10 +224,6 @@ impl Tenants for OneTenant {
         (number == self.0.number).then(|| self.0.clone())
     }
 
-    fn cluster_version(&self) -> u16 {
-        bifrust_versions::CURRENT
-    }
-
     fn queued_expiry(&self, _: TenantNumber, asked: Option<u32>) -> Option<u32> {
         asked
     }

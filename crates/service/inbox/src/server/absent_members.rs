@@ -122,9 +122,6 @@ impl Tasks {
         if !hub.led.contains(Prefix::new(&member.session()).as_bytes()) {
             return done(Outcome::Done);
         }
-        if !hub.cluster_has(bifrust_versions::GROUP_QUEUES) {
-            return done(Outcome::Failed);
-        }
         if hub.clock.now_ms() < progress.not_before_ms {
             return hub.end_move(member, progress, Outcome::Done, done);
         }

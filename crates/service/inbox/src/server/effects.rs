@@ -21,8 +21,8 @@ use super::moves::PassingOn;
 use super::others::{Away, OtherNodes};
 use super::{Awaited, Leads, Online, Presence, RouteEnd, Routes, Task, Tenants, Timer};
 use crate::metrics::Metrics;
-use crate::store::{AtEnd, Effect};
-use crate::{Config, Delivery, EndReport, LossObserver, Owner, Push, SessionRanges};
+use crate::store::Effect;
+use crate::{Config, Delivery, LossObserver, Owner, Push, SessionRanges};
 
 /// Where events and metrics are reported.
 pub(crate) struct Reporting {
@@ -101,19 +101,6 @@ impl Hub {
             others: OnceLock::new(),
             leads: AtomicBool::new(false),
         }
-    }
-
-    /// Whether all nodes know the commands and rows of a feature in [`bifrust_versions`].
-    pub(crate) fn cluster_has(&self, feature: u16) -> bool {
-        self.tenants.cluster_version() >= feature
-    }
-
-    /// The report for a detach command, if all nodes can read it.
-    pub(crate) fn end_report(&self, report: EndReport) -> AtEnd<Option<EndReport>> {
-        AtEnd(
-            self.cluster_has(bifrust_versions::LAST_CONNECTION)
-                .then_some(report),
-        )
     }
 
     fn lead(&self, range: RangeId, keys: Bounds) {

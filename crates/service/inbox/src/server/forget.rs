@@ -19,16 +19,11 @@ const DELAY_MS: u64 = 300_000;
 
 impl Hub {
     pub(super) fn plan_tidying(&self, session: SessionKey, incarnation: u64) {
-        if self.cluster_has(bifrust_versions::FORGOTTEN_PUBLISHERS) {
-            let (session, at_ms) = (session.clone(), self.clock.now_ms() + DELAY_MS);
-            self.timer.add(
-                at_ms,
-                Task::Forget {
-                    session,
-                    incarnation,
-                },
-            );
-        }
+        let forget = Task::Forget {
+            session: session.clone(),
+            incarnation,
+        };
+        self.timer.add(self.clock.now_ms() + DELAY_MS, forget);
         self.timer.add_now(Task::Tidy {
             session,
             incarnation,

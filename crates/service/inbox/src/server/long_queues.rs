@@ -17,9 +17,6 @@ use crate::{QueueSize, SessionLimits};
 /// Milliseconds between two measurements.
 const MEASURE_EVERY_MS: u64 = 15_000;
 
-/// Milliseconds between checks whether the cluster version allows indexing.
-const VERSION_EVERY_MS: u64 = 2_000;
-
 /// Maximum number of queues that are measured.
 const MEASURED_MAX: usize = 65_536;
 
@@ -146,12 +143,6 @@ impl Tasks {
     /// Surveys some sessions, and schedules the next ones. Queues are indexed one at a time, so that clients hardly notice.
     pub(super) fn survey(&self, from: Bytes, until: Option<Bytes>, done: Then<Outcome>) {
         let hub = &self.hub;
-        if !hub.has_queue_index() {
-            done(Outcome::Done);
-            return hub
-                .timer
-                .add(hub.clock.now_ms() + VERSION_EVERY_MS, Task::SURVEY);
-        }
         let key = hub.led.first_from(from);
         let Some(key) = key.filter(|key| until.as_ref().is_none_or(|until| key < until)) else {
             return done(Outcome::Done);

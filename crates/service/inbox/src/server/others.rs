@@ -33,9 +33,6 @@ pub trait OtherNodes: Send + Sync {
 
     /// The nodes that do not answer but may come back with their connections, and for how many milliseconds.
     fn away(&self) -> Vec<(NodeRef, u64)>;
-
-    /// Whether all nodes know the commands and the query that settle earlier wills and keep their claims: cluster version 4.
-    fn settle_wills(&self) -> bool;
 }
 
 /// Messages for other nodes, in order.
@@ -92,12 +89,9 @@ impl Hub {
         self.is_lost(owner) || away.any(|(node, _)| node == *owner)
     }
 
-    /// Whether a connect of this client has to look for the wills of its earlier connections, and can do so.
+    /// Whether a connect of this client has to look for the wills of its earlier connections.
     pub(crate) fn settles_wills(&self, session: &SessionKey) -> bool {
-        match self.others.get() {
-            Some(others) => others.settle_wills(),
-            None => self.presence.may_have_will(session),
-        }
+        self.others.get().is_some() || self.presence.may_have_will(session)
     }
 
     pub(crate) fn look_for_lost(&self) {

@@ -10,17 +10,12 @@ use crate::store::{Bounds, Command, Purge, Reply};
 const DELAY_MS: u64 = 30_000;
 
 impl Hub {
-    pub(crate) fn has_queue_index(&self) -> bool {
-        self.cluster_has(bifrust_versions::QUEUE_INDEX)
-    }
-
-    /// Lets a command with these bounds use the index of its queues, if all nodes can do that.
+    /// Lets a command with these bounds use the index of its queues.
     pub(crate) fn timed(&self, bounds: Bounds) -> Bounds {
-        let now_ms = self.has_queue_index().then(|| self.expiry_time_ms());
         Bounds {
-            now_ms,
-            drops_held: now_ms.is_some(),
-            long_from: now_ms.map(|_| self.long_queue_min),
+            now_ms: Some(self.expiry_time_ms()),
+            drops_held: true,
+            long_from: Some(self.long_queue_min),
             ..bounds
         }
     }

@@ -106,11 +106,9 @@ pub(crate) trait Routes: Send + Sync {
     fn observe_queues(&self, observer: QueueObserver);
 }
 
-/// Finds tenants by number, and knows which commands all nodes can read.
+/// Finds tenants by number.
 pub(crate) trait Tenants: Send + Sync {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>>;
-
-    fn cluster_version(&self) -> u16;
 
     /// See [`Registry::queued_expiry`].
     fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32>;
@@ -119,10 +117,6 @@ pub(crate) trait Tenants: Send + Sync {
 impl Tenants for Registry {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
         self.by_number(number)
-    }
-
-    fn cluster_version(&self) -> u16 {
-        Self::cluster_version(self)
     }
 
     fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {

@@ -82,8 +82,6 @@ pub(crate) enum Task {
     },
     /// Find the partitions of groups between two keys.
     FindGroups { from: Bytes, until: Option<Bytes> },
-    /// Check whether the cluster version allows groups to have queues.
-    AwaitGroupQueues,
     /// Read and measure a partition.
     WatchGroup(PartitionKey),
     /// Let a partition do what is due.
@@ -139,7 +137,6 @@ impl Task {
                 | Self::ReviewGroup(_)
                 | Self::Move { .. }
                 | Self::FindGroups { .. }
-                | Self::AwaitGroupQueues
                 | Self::WatchGroup(_)
                 | Self::TendGroup(_)
                 | Self::SettleGroup(_)

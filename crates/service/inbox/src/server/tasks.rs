@@ -12,7 +12,7 @@ use super::{AsOf, Groups, Hub, Outcome, RouteEnd, RouteRepair, Task};
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
 use crate::store::{
-    Answer, Command, Detach, Due, Expire, Query, Reply, Store, Sweep, Tidy, WillFate,
+    Answer, AtEnd, Command, Detach, Due, Expire, Query, Reply, Store, Sweep, Tidy, WillFate,
 };
 use crate::{EndReason, WillSender};
 
@@ -97,7 +97,6 @@ impl Tasks {
             Task::FindGroups { from, until } => {
                 self.groups().find(from, until, self.reporting(task))
             }
-            Task::AwaitGroupQueues => self.hub.check_group_queues(self.reporting(task)),
             Task::WatchGroup(key) => self.groups().watch(key, self.reporting(task)),
             Task::TendGroup(key) => self.groups().tend(key, self.reporting(task)),
             Task::SettleGroup(key) => self.groups().settle(&key, self.reporting_success(task)),
@@ -252,7 +251,7 @@ impl Tasks {
             expiry_seconds: None,
             sent_before: None,
             routed: Vec::new(),
-            report: self.hub.end_report(EndReason::NodeFailed.into()),
+            report: AtEnd(Some(EndReason::NodeFailed.into())),
         }));
         self.settle(&session, command, done);
     }
@@ -330,12 +329,7 @@ impl Tasks {
         filters: Vec<TopicFilter>,
         done: Then<Outcome>,
     ) {
-        let kind = if self.hub.has_queue_index() {
-            Command::ResumeSweep
-        } else {
-            Command::Sweep
-        };
-        let command = kind(Sweep {
+        let command = Command::ResumeSweep(Sweep {
             session: session.clone(),
             incarnation,
             filters,

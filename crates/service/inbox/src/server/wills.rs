@@ -75,7 +75,7 @@ impl Hub {
             node,
             ended: from,
         };
-        if self.others.get().is_some_and(|it| it.settle_wills()) {
+        if self.others.get().is_some() {
             Command::ClaimWillLasting(claim)
         } else {
             Command::ClaimWill(claim)

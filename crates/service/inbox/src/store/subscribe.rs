@@ -101,7 +101,6 @@ fn left_groups(head: &mut Head, rows: &Rows<'_>) -> u32 {
 }
 
 /// The reply to a change that is older than the last one. Without a rollback, only a newer connection causes that.
-/// Nodes of version 0.2.0 cannot read [`Reply::Late`], but their clusters have no reconciliation.
 fn late(head: &Head) -> Reply {
     if head.rollback() > 0 {
         Reply::Late

@@ -1,4 +1,4 @@
-//! Writes and reads the audit logs. Both need the cluster version [`bifrust_versions::AUDIT_LOG`].
+//! Writes and reads the audit logs.
 
 use bifrust_kv::Ack;
 use bifrust_model::TenantNumber;
@@ -12,16 +12,8 @@ use crate::store::{Answer, Query, Reply};
 use crate::{AuditAppend, Registry, Then};
 
 impl Registry {
-    /// Whether all nodes of the cluster can store audit logs.
-    pub fn stores_audit_logs(&self) -> bool {
-        self.cluster_version() >= bifrust_versions::AUDIT_LOG
-    }
-
     /// Stores records durably, and tells `done` whether that is certain. A repetition may store them a second time.
     pub fn append_audit_records(&self, appends: Vec<AuditAppend>, done: Then<bool>) {
-        if !self.stores_audit_logs() {
-            return done(false);
-        }
         let replied = Box::new(move |reply| done(matches!(reply, Ok(Reply::Done))));
         let command = Command::Audit(appends);
         (self.range).execute(OWN_LANE, &tenant::PREFIX, command, Ack::Durable, replied);
@@ -35,9 +27,6 @@ impl Registry {
         limit: u32,
         done: Then<Option<Vec<Bytes>>>,
     ) {
-        if !self.stores_audit_logs() {
-            return done(Some(Vec::new()));
-        }
         let answered = Box::new(move |answer| {
             done(match answer {
                 Ok(Answer::Audit(records)) => Some(records),

@@ -130,9 +130,6 @@ impl Registry {
 
     /// Executes a command, and brings this node's copy up to date before it passes on the reply.
     fn execute(&self, command: Command, done: Then<Result<Reply, ChangeError>>) {
-        if self.cluster_version() < bifrust_versions::REGISTRY_ITEMS {
-            return done(Err(ChangeError::OlderNode));
-        }
         let registry = self.clone();
         let replied = move |reply: Result<Reply, ExecuteError>| match reply {
             Err(error) if error.is_known_not_applied() => done(Err(ChangeError::Refused(error))),

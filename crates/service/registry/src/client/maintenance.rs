@@ -11,9 +11,6 @@ use crate::{Maintenance, Registry, Then};
 /// Why the record of the nodes in maintenance was not read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum MaintenanceError {
-    /// The cluster version is too low, or not known yet.
-    #[error("this node is still starting, or a node runs an older program")]
-    OlderNode,
     /// Read the record again.
     #[error("other nodes changed it meanwhile")]
     Conflict,
@@ -31,9 +28,6 @@ pub enum MaintenanceError {
 impl Registry {
     /// Reads the nodes in maintenance from the leader of the range.
     pub fn maintenance(&self, done: Then<Result<Maintenance, MaintenanceError>>) {
-        if self.cluster_version() < bifrust_versions::MAINTENANCE {
-            return done(Err(MaintenanceError::OlderNode));
-        }
         let answered = Box::new(move |answer| {
             done(match answer {
                 Ok(Answer::Maintenance(record)) => Ok(record),
@@ -46,9 +40,6 @@ impl Registry {
 
     /// Stores the entries of `record` durably, unless the record was changed since its revision was read.
     pub fn set_maintenance(&self, record: Maintenance, done: Then<Result<(), MaintenanceError>>) {
-        if self.cluster_version() < bifrust_versions::MAINTENANCE {
-            return done(Err(MaintenanceError::OlderNode));
-        }
         let replied = Box::new(move |reply| {
             done(match reply {
                 Ok(Reply::Done) => Ok(()),

@@ -18,9 +18,6 @@ pub const MEMORY_SYNC_DELAY: Duration = Duration::from_secs(60);
 /// Why metering records were not written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum MeteringError {
-    /// The cluster version is too low.
-    #[error("metering starts when no node of the cluster runs an older program")]
-    OlderNode,
     /// The report may or may not have been added.
     #[error("cannot write metering records now: {0}")]
     Write(#[from] ExecuteError),
@@ -36,9 +33,6 @@ impl Registry {
     /// Adds a report durably, unless the `Durability` of all its tenants lets a single node sync it later. After an error,
     /// repeat it unchanged.
     pub fn report(&self, mut report: Report, done: Then<Result<(), MeteringError>>) {
-        if self.cluster_version() < bifrust_versions::METERING {
-            return done(Err(MeteringError::OlderNode));
-        }
         let accepts_loss = |it: &TenantUse| {
             (self.by_number(it.number))
                 .is_some_and(|it| it.settings.load().durability != Durability::QuorumFsync)
@@ -50,12 +44,7 @@ impl Registry {
         } else {
             Ack::Durable
         };
-        if self.cluster_version() < bifrust_versions::HTTP_USAGE {
-            report.remove_http_bytes();
-        } else {
-            // Older programs would list the sum as the record of a tenant.
-            report.add_sum();
-        }
+        report.add_sum();
         let replied = Box::new(move |reply| {
             if let Some(store) = unsynced {
                 store.sync_within(MEMORY_SYNC_DELAY);
@@ -72,9 +61,6 @@ impl Registry {
 
     /// Reads a page of at most [`RECORDS_MAX`](crate::RECORDS_MAX) records.
     pub fn records(&self, wanted: RecordsWanted, done: Then<Result<Vec<Record>, MeteringError>>) {
-        if self.cluster_version() < bifrust_versions::METERING {
-            return done(Err(MeteringError::OlderNode));
-        }
         let answered = Box::new(move |answer| {
             done(match answer {
                 Ok(Answer::Records(records)) => Ok(records),

@@ -1,5 +1,5 @@
 //! Reads and changes the record of a rollback: ranges have lost acknowledged writes, and the services have to be
-//! reconciled with each other. Nothing is recorded while a node of the cluster runs a program before 0.3.0.
+//! reconciled with each other.
 
 use bifrust_kv::{Ack, Coprocessor as _, ExecuteError, FirstCommand, QueryError, Wire as _};
 use bifrust_model::TenantNumber;
@@ -27,9 +27,6 @@ pub enum RollbackError {
 impl Registry {
     /// Reads the rollback that is not reconciled yet from the leader of the range.
     pub fn rollback(&self, done: Then<Result<Option<Rollback>, RollbackError>>) {
-        if self.cluster_version() < bifrust_versions::ROLLBACKS {
-            return done(Ok(None));
-        }
         let answered = Box::new(move |answer| {
             done(match answer {
                 Ok(Answer::Rollback(rollback)) => Ok(rollback),
@@ -46,11 +43,11 @@ impl Registry {
     }
 
     /// The command that records a rollback if the registry's own range is recovered.
-    pub fn first_command(&self) -> Option<FirstCommand> {
-        (self.cluster_version() >= bifrust_versions::ROLLBACKS).then(|| FirstCommand {
+    pub fn first_command() -> FirstCommand {
+        FirstCommand {
             service: Names::NAME,
             command: Command::RecordRollback.encode(),
-        })
+        }
     }
 
     /// Sets [`Rollback::is_overdue`].
@@ -71,9 +68,6 @@ impl Registry {
     }
 
     fn change_rollback(&self, command: Command, done: Then<Result<(), RollbackError>>) {
-        if self.cluster_version() < bifrust_versions::ROLLBACKS {
-            return done(Ok(()));
-        }
         let replied = Box::new(move |reply| {
             done(match reply {
                 Ok(Reply::Done) => Ok(()),

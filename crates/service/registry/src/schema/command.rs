@@ -13,7 +13,7 @@ use crate::{AuditAppend, Change, Maintenance, Report, Target};
 
 const VERSION: u8 = 1;
 
-/// A change of the registry. All but `NumberTenant` need the cluster version [`bifrust_versions::REGISTRY_ITEMS`].
+/// A change of the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// Gives the tenant a number, unless it has one or there are already `tenants_max` tenants.
@@ -27,11 +27,9 @@ pub(crate) enum Command {
     FinishDeletion(TenantNumber),
     /// Adds a report to the records of metering, unless it was added before.
     Meter(Report),
-    /// Replaces the nodes in maintenance, if their record still has this revision. Needs the cluster version
-    /// [`bifrust_versions::MAINTENANCE`].
+    /// Replaces the nodes in maintenance, if their record still has this revision.
     Maintain(Maintenance),
     /// Skips the tenant numbers that lost writes may have used, and records that the services have to be reconciled.
-    /// This command and the next two need the cluster version [`bifrust_versions::ROLLBACKS`].
     RecordRollback,
     /// Lets nodes serve clients although the rollback with this number is not reconciled yet.
     MarkRollbackOverdue(u64),
@@ -41,7 +39,7 @@ pub(crate) enum Command {
         number: u64,
         owners: Vec<TenantNumber>,
     },
-    /// Adds records to audit logs. Needs the cluster version [`bifrust_versions::AUDIT_LOG`].
+    /// Adds records to audit logs.
     Audit(Vec<AuditAppend>),
 }
 

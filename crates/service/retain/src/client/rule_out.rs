@@ -9,7 +9,7 @@ use crate::store::{Found, Query, prefix};
 
 impl Retain {
     /// Passes the numbers of those filters to `done` for which a [scan](Self::scan) would find no message. It may leave
-    /// some out, for example if a range does not answer. Needs [`bifrust_versions::RETAINED_RULE_OUT`].
+    /// some out, for example if a range does not answer.
     pub fn rule_out<'a>(
         &self,
         tenant: TenantNumber,

@@ -100,9 +100,7 @@ async fn explain_client(
     }
     all.last_disconnect = last;
     add_history(&mut all, history, cause);
-    if let Some(former) = former {
-        groups::add_losses(&broker, &tenant, former, &subscriptions, &mut all).await;
-    }
+    groups::add_losses(&broker, &tenant, former, &subscriptions, &mut all).await;
     add_subscriptions(&mut all, &broker.services, &tenant, &subscriptions);
     if let Some(queue) = queue {
         add_queue(&mut all, queue);
@@ -286,9 +284,7 @@ fn add_unrecorded(all: &mut Findings, clock: &Clock, stored: &StoredSession) {
 fn add_unknown(all: &mut Findings, recalled: &Recalled) {
     let forgotten = match recalled.horizon() {
         Some((at, why)) => format!("ended before {at}, where the history begins because {why}"),
-        None => {
-            "ended normally, which is not remembered until all nodes run version 0.3.0".to_owned()
-        }
+        None => "is not remembered".to_owned(),
     };
     let elsewhere = match &all.missing_nodes[..] {
         [] => "a node that has been stopped".to_owned(),

@@ -18,21 +18,14 @@ const IF_FULL: &str = "Start consumers, or raise the limit with `bifrust group d
 const IF_ENDED: &str = "A queue that is not declared ends with the last session of its members, and a sent QoS 2 message \
     ends with its member's session. Use a longer session expiry, or run `bifrust group declare`.";
 
-/// The groups of the client's ended sessions; `None` while a node may not know the requests about groups.
-pub(super) async fn former(
-    broker: &Broker,
-    tenant: &TenantName,
-    client: &str,
-) -> Option<Vec<String>> {
-    if broker.services.registry.cluster_version() < bifrust_versions::GROUP_QUEUES {
-        return None;
-    }
+/// The groups of the client's ended sessions.
+pub(super) async fn former(broker: &Broker, tenant: &TenantName, client: &str) -> Vec<String> {
     let request = FormerGroups {
         tenant: tenant.to_string(),
         client: client.to_owned(),
     };
     let answers = broker.nodes.ask_all(&request).await;
-    Some(answers.answered.into_iter().flat_map(|it| it.1).collect())
+    answers.answered.into_iter().flat_map(|it| it.1).collect()
 }
 
 /// Reports what the client's former `groups` and those among its subscriptions have lost.

@@ -212,9 +212,6 @@ pub(super) struct Recalled {
 impl Recalled {
     pub(super) async fn by_all(broker: &Broker, tenant: &TenantName, client: &str) -> Self {
         let mut all = Self::default();
-        if broker.services.registry.cluster_version() < bifrust_versions::LAST_CONNECTION {
-            return all;
-        }
         let (tenant, client) = (tenant.to_string(), client.to_owned());
         // The request for the history of trouble names the nodes that do not answer.
         for (_, one) in broker

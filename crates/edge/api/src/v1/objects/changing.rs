@@ -39,7 +39,7 @@ pub(super) async fn put(
     check_author(caller, &target)?;
     check_host(broker, &target)?;
     if ends_sessions {
-        revoking::check_ending(registry, &target, &fields)?;
+        revoking::check_ending(&target, &fields)?;
     }
     if needs_self_service(target.kind) {
         broker.objects.opener().map_err(Problem::conflict)?;

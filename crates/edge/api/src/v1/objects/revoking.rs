@@ -23,7 +23,7 @@ pub(crate) fn stored_authorities(
 ) -> StoredAuthorities {
     let all = Target::new(Some(tenant), Kind::Authority, "");
     let items = registry.list(&all, usize::MAX);
-    StoredAuthorities::new(tenant, items, registry.cluster_version())
+    StoredAuthorities::new(tenant, items)
 }
 
 /// The changes that make this one without dropping a revocation, unless the request `drops` them.
@@ -120,21 +120,11 @@ pub(super) async fn delete_authority(
 }
 
 /// Fails if no session can be found for the object. Runs before the object is stored.
-pub(super) fn check_ending(
-    registry: &Registry,
-    target: &Target,
-    fields: &Fields,
-) -> Result<(), Problem> {
+pub(super) fn check_ending(target: &Target, fields: &Fields) -> Result<(), Problem> {
     match target.kind {
         Kind::Ban if fields.get("network").is_some_and(|it| !it.is_null()) => {
             Err(Problem::invalid(
                 "end_sessions: a persistent session has no address; ban the user or the client id",
-            ))
-        }
-        Kind::Authority if registry.cluster_version() < bifrust_versions::SESSION_CERTIFICATES => {
-            Err(Problem::conflict(
-                "end_sessions: sessions record their certificate only after all nodes are upgraded to 0.3.0; ban the \
-             device's user with end_sessions instead",
             ))
         }
         Kind::Ban | Kind::Authority => Ok(()),

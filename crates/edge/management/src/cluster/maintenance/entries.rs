@@ -50,12 +50,12 @@ mod tests {
             revision: 0,
             udp: ([127, 0, 0, 1], 5).into(),
             rpc: ([127, 0, 0, 1], 5).into(),
-            protocol: bifrust_versions::MAINTENANCE,
+            protocol: bifrust_cluster::PROTOCOL_VERSION,
         };
         let status = Status {
             own: host(node(1, 1)),
             cluster: None,
-            stored_version: Some(bifrust_versions::MAINTENANCE),
+            stored_version: None,
             waiting: None,
             members: vec![MemberStatus {
                 host: host(node(2, 5)),

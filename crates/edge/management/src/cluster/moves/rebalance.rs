@@ -91,11 +91,6 @@ impl Mover {
         clients_per_second: NonZeroU32,
         is_dry_run: bool,
     ) -> Result<Rebalance, Error> {
-        if !self.do_all_nodes_answer() {
-            return Err(Error::conflict(
-                "clients can be rebalanced once all nodes run version 0.4.0 or later; upgrade or evict the others",
-            ));
-        }
         let look = self.look().await;
         if let Some((_, running)) = look.running() {
             return Ok(running.clone());

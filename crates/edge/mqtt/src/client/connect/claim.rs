@@ -82,8 +82,6 @@ impl Client<'_, Connecting> {
             let refused = Refused::new(ReasonCode::SERVER_BUSY, EventKind::ServerBusy, detail);
             return Err(self.refuse(&refused));
         }
-        let records_certificates = self.cx.edge.services.registry.cluster_version()
-            >= bifrust_versions::SESSION_CERTIFICATES;
         let inbox = self.cx.edge.services.inbox.clone();
         let stamp = self.cx.edge.services.clock.stamp();
         let owner = self.cx.reference(self.id);
@@ -110,7 +108,7 @@ impl Client<'_, Connecting> {
                 is_permitted: accepted.grant.is_some(),
             })
         });
-        let grant = accepted.grant.as_ref().filter(|_| records_certificates);
+        let grant = accepted.grant.as_ref();
         let request = Open {
             tenant: accepted.tenant.clone(),
             client: accepted.client.clone(),

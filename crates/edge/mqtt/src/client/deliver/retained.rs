@@ -190,8 +190,7 @@ impl Client<'_, Connected> {
     /// Asks which of the next scans would find nothing, instead of reading a page. Returns false if that saves no query.
     fn rule_out_scans(&mut self, tenant: TenantNumber) -> bool {
         let services = &self.cx.edge.services;
-        let is_possible = services.retain.is_replicated()
-            && services.registry.cluster_version() >= bifrust_versions::RETAINED_RULE_OUT;
+        let is_possible = services.retain.is_replicated();
         let scans = self.scans().filter(|_| is_possible);
         let Some(scans) = scans.and_then(Scans::begin_ruling_out) else {
             return false;

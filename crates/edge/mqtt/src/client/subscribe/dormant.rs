@@ -35,8 +35,7 @@ impl Client<'_, Connected> {
 
     /// Makes a forbidden subscription dormant at this time of the node, unless it has to end at once.
     fn begin_dormancy(&mut self, subscription: &Subscription, counted_ms: u64) -> Outcome {
-        let version = self.cx.edge.services.registry.cluster_version();
-        if self.dormancy_ms() == 0 || version < bifrust_versions::QUEUE_INDEX {
+        if self.dormancy_ms() == 0 {
             return Outcome::Overdue;
         }
         let mark = DormantMark {

@@ -250,9 +250,6 @@ impl Client<'_, Connected> {
         // From now on, each message is checked.
         self.state.dormancy_slot().get_or_insert_default().is_idle = false;
         self.await_for_recheck(|it| it.forbid(refused.iter().map(|it| it.filter.clone())));
-        if self.cx.edge.services.registry.cluster_version() < bifrust_versions::SESSION_LIMITS {
-            return self.suspend_persistent(refused);
-        }
         let read = move |limits| Completion::LimitsRead(refused, limits);
         let done = self.cx.reply(self.id, read);
         self.cx.edge.services.inbox.limits(&self.state.key(), done);

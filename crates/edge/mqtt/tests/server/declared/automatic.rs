@@ -14,11 +14,7 @@ pub(super) fn node_with(queue: u32, window: u16) -> Node {
         max_inflight: window.into(),
         ..Settings::default()
     };
-    let node = Node::with_one_shard(settings);
-    node.services
-        .registry
-        .set_cluster_version(bifrust_versions::CURRENT);
-    node
+    Node::with_one_shard(settings)
 }
 
 pub(super) fn member(

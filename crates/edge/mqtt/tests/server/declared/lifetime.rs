@@ -221,16 +221,33 @@ fn an_idle_member_finds_the_queue_that_replaces_a_deleted_automatic_one() {
     assert_each_once([&member], 10);
 }
 
+/// Leaves a member as releases before 0.4.0 did: it has a route, and its group has no queue until `meanwhile` has run.
+fn before_the_queue(node: &Node, id: &str, filter: &str, meanwhile: impl FnOnce()) {
+    let mut member = Member::connect(node, persistent(id, 5));
+    node.delay_sessions(1_000);
+    member.client.send(&crate::client::subscribe(
+        filter,
+        bifrust_mqtt_codec::SubscriptionOptions::with_qos(Qos::AtLeastOnce),
+        None,
+    ));
+    node.pass(1_200);
+    member.client.reset();
+    meanwhile();
+    node.delay_sessions(0);
+    node.pass(3_000);
+}
+
 #[test]
 fn after_an_upgrade_the_messages_in_sessions_come_first_or_move_into_the_queue() {
     for (filter, is_moved) in [(GROUP, true), (ORDERED, false)] {
         let node = Node::start();
-        absent(&node, (Version::V5, "old"), filter);
-        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=300);
-        let node = node.upgraded(&[]);
-        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 301..=301);
-        node.pass(100);
-        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 302..=320);
+        let mut publisher = node.client("p");
+        before_the_queue(&node, "old", filter, || {
+            publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=301));
+            node.pass(10);
+        });
+        publisher.expect_pubacks(1..=301);
+        publish(&mut publisher, "t", Qos::AtLeastOnce, 302..=320);
         assert_eq!(size(&node, filter).waiting, 19);
         let mut member = match is_moved {
             true => Member::join(&node, persistent("new", 5), filter),
@@ -246,18 +263,17 @@ fn after_an_upgrade_the_messages_in_sessions_come_first_or_move_into_the_queue()
 #[test]
 fn an_ordered_message_that_reaches_the_session_after_the_queue_has_begun_still_comes_first() {
     let node = Node::start();
-    let mut member = Member::join(&node, persistent("m", 1), ORDERED);
     let mut publisher = node.client("p");
-    publish(&mut publisher, "t", Qos::AtLeastOnce, 1..=3);
-    node.hold_command_of(|| publisher.send_all(&numbered("t", Qos::AtLeastOnce, 4..=4)));
-    let node = node.upgraded(&[]);
-    // This subscription creates the queue, and the connected member joins it.
-    absent(&node, (Version::V5, "other"), ORDERED);
+    before_the_queue(&node, "m", ORDERED, || {
+        node.delay_sessions(0);
+        node.hold_command_of(|| publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=1)));
+    });
+    let mut member = Member::connect(&node, persistent("m", 1));
     node.pass(100);
     node.release_command();
-    publisher.expect_pubacks(4..=4);
-    publish(&mut publisher, "t", Qos::AtLeastOnce, 5..=8);
-    assert_eq!(size(&node, ORDERED).messages(), 4);
+    publisher.expect_pubacks(1..=1);
+    publish(&mut publisher, "t", Qos::AtLeastOnce, 2..=8);
+    assert_eq!(size(&node, ORDERED).messages(), 7);
     (0..3).for_each(|_| work(&node, &mut [&mut member]));
     assert_eq!(member.got, Vec::from_iter(1..=8));
 }

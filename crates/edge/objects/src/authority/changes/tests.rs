@@ -25,25 +25,20 @@ fn list(name: &str) -> Value {
 /// The authorities of a tenant.
 struct Bed {
     stored: BTreeMap<String, Item>,
-    version: u16,
     has_documents: bool,
 }
 
 impl Bed {
     /// With the authority `ca` as 0.2.0 has stored it.
-    fn new(version: u16, first: &str) -> Self {
-        Self::with(
-            version,
-            &json!({"certificate": file("ca"), LISTS: list(first)[LISTS]}),
-        )
+    fn new(first: &str) -> Self {
+        Self::with(&json!({"certificate": file("ca"), LISTS: list(first)[LISTS]}))
     }
 
-    fn with(version: u16, fields: &Value) -> Self {
+    fn with(fields: &Value) -> Self {
         let object = object(Kind::Authority, fields.as_object().unwrap().clone());
         let stored = [("ca".to_owned(), Item::Object(object))].into();
         Self {
             stored,
-            version,
             has_documents: false,
         }
     }
@@ -68,7 +63,7 @@ impl Bed {
         });
         let drops = |_: &str| all[0].1.as_object().is_some_and(drops_revocations);
         let items = self.stored.clone().into_iter().collect();
-        let mut stored = StoredAuthorities::new(&tenant, items, self.version);
+        let mut stored = StoredAuthorities::new(&tenant, items);
         if self.has_documents {
             stored = stored.for_document();
         }
@@ -132,7 +127,7 @@ fn a_new_list_drops_no_revocation_unless_the_request_says_so() {
         ("empty", &["one"], &[]),
     ];
     for (name, kept, listed) in cases {
-        let mut bed = Bed::new(5, "base");
+        let mut bed = Bed::new("base");
         bed.register("next");
         bed.put("ca", list(name)).unwrap();
         assert_eq!(bed.revoked(), kept, "{name}");
@@ -145,7 +140,7 @@ fn a_new_list_drops_no_revocation_unless_the_request_says_so() {
 
 #[test]
 fn a_superseded_certificate_is_revoked_but_not_withdrawn() {
-    let mut bed = Bed::new(5, "base");
+    let mut bed = Bed::new("base");
     bed.put("ca", list("delta")).unwrap();
     assert_eq!(bed.revoked(), ["one", "two"]);
     let withdrawn = bed.devices(|revoked, it| revoked.is_withdrawn(&it.serial));
@@ -155,7 +150,7 @@ fn a_superseded_certificate_is_revoked_but_not_withdrawn() {
 #[test]
 fn only_a_later_list_of_its_series_lifts_a_hold() {
     for lifting in ["release", "empty"] {
-        let mut bed = Bed::new(5, "hold");
+        let mut bed = Bed::new("hold");
         bed.register("next");
         for other in ["next", "base"] {
             bed.put("ca", list(other)).unwrap();
@@ -180,23 +175,23 @@ fn a_new_list_is_checked_and_a_stored_one_is_not() {
         ("next", "no registered authority of that name has signed it"),
         ("critical", "critical extension 1.3.6.1.4.1.32473.1"),
     ] {
-        let error = Bed::new(5, "base").put("ca", list(name)).unwrap_err();
+        let error = Bed::new("base").put("ca", list(name)).unwrap_err();
         assert!(error.contains(words), "{error}");
-        Bed::new(5, name).put("ca", json!({"publish": []})).unwrap();
+        Bed::new(name).put("ca", json!({"publish": []})).unwrap();
     }
 }
 
 #[test]
 fn complete_lists_and_delta_lists_share_their_numbers() {
     for (stored, given) in [("release", "hold"), ("delta", "old"), ("empty", "hold")] {
-        let error = Bed::new(5, stored).put("ca", list(given)).unwrap_err();
+        let error = Bed::new(stored).put("ca", list(given)).unwrap_err();
         assert!(error.contains("is older than the stored"), "{error}");
     }
 }
 
 #[test]
 fn an_intermediate_authority_with_wider_rules_gets_a_warning() {
-    let mut bed = Bed::new(5, "base");
+    let mut bed = Bed::new("base");
     let root = json!({"certificate": file("root"), "publish": ["a/%u"]});
     bed.put("root", root).unwrap();
     let warned = |bed: &Bed| Vec::from_iter(bed.warnings().into_keys());
@@ -213,40 +208,19 @@ fn the_revocations_of_a_deleted_or_replaced_authority_stay() {
         vec![("ca", Value::Null), ("root", root.clone())],
     ];
     for request in requests {
-        let mut bed = Bed::new(5, "base");
+        let mut bed = Bed::new("base");
         bed.change(&request).unwrap();
         assert_eq!((bed.revoked(), bed.stored.len()), (vec!["one"], 1));
     }
-    let mut bed = Bed::new(5, "base");
+    let mut bed = Bed::new("base");
     bed.register("root");
     bed.put("ca", Value::Null).unwrap();
     assert_eq!((bed.revoked(), bed.stored.len()), (vec!["one"], 1));
 }
 
 #[test]
-fn a_cluster_with_an_older_node_refuses_what_that_node_cannot_read() {
-    let mut bed = Bed::new(4, "base");
-    bed.register("root");
-    for given in [list("delta"), Value::Null, json!({"bind_client_id": true})] {
-        let error = bed.put("ca", given).unwrap_err();
-        assert!(error.contains("upgraded to 0.3.0"), "{error}");
-    }
-    bed.put("ca", list("hold")).unwrap();
-    // A complete list lacks the certificates that have expired. The advice must work without a moment of no list.
-    let error = bed.put("ca", list("empty")).unwrap_err();
-    assert!(
-        error.contains("remove kept_revocations in the same request"),
-        "{error}"
-    );
-    let given = json!({LISTS: list("empty")[LISTS], KEPT: null});
-    bed.put("ca", given).unwrap();
-    let mut objects = bed.stored.values().filter_map(Item::object);
-    assert_eq!(objects.find_map(field_of_0_3), None);
-}
-
-#[test]
 fn only_a_new_authority_is_strict() {
-    let mut bed = Bed::new(5, "base");
+    let mut bed = Bed::new("base");
     bed.register("root");
     bed.put("ca", list("hold")).unwrap();
     bed.put("renamed", json!({"certificate": file("ca")}))
@@ -259,7 +233,7 @@ fn only_a_new_authority_is_strict() {
 
 #[test]
 fn a_document_makes_no_authority_strict_that_was_not() {
-    let mut bed = Bed::new(5, "base");
+    let mut bed = Bed::new("base");
     bed.register("root");
     bed.has_documents = true;
     bed.register("unfit");
@@ -277,7 +251,7 @@ fn a_list_of_cfssl_revokes_whether_it_is_new_stored_or_kept() {
         .into_iter()
         .flat_map(|it| [(it, it), (issuers[0], it)])
     {
-        let mut bed = Bed::with(5, &json!({"certificate": file(owner)}));
+        let mut bed = Bed::with(&json!({"certificate": file(owner)}));
         let stored = json!({"certificate": file(owner), LISTS: list(issuer)[LISTS]});
         let check = |bed: &Bed| {
             let expected = issuers.map(|it| [it == issuer, false]);
@@ -288,10 +262,10 @@ fn a_list_of_cfssl_revokes_whether_it_is_new_stored_or_kept() {
             );
             assert_eq!(bed.stored["ca"].object().map(revocation_count), Some(1));
         };
-        check(&Bed::with(5, &stored));
+        check(&Bed::with(&stored));
         bed.put("ca", list(issuer)).unwrap();
         check(&bed);
-        let mut bed = Bed::with(5, &json!({"certificate": file(issuers[0])}));
+        let mut bed = Bed::with(&json!({"certificate": file(issuers[0])}));
         bed.put("deleted", stored).unwrap();
         bed.put("deleted", Value::Null).unwrap();
         check(&bed);
@@ -301,22 +275,20 @@ fn a_list_of_cfssl_revokes_whether_it_is_new_stored_or_kept() {
 #[test]
 fn a_list_that_fits_no_registered_authority_gets_a_warning() {
     for issuer in ["cfssl/keyed", "cfssl/named"] {
-        let mut bed = Bed::new(5, issuer);
+        let mut bed = Bed::new(issuer);
         assert!(bed.warnings()["ca"].contains("fits no registered authority"));
         bed.put("issuer", json!({"certificate": file(issuer)}))
             .unwrap();
         assert!(bed.warnings().is_empty());
     }
-    assert!(Bed::new(5, "root").warnings().is_empty());
+    assert!(Bed::new("root").warnings().is_empty());
 }
 
 #[test]
 fn revocations_that_were_kept_without_their_signer_get_a_warning() {
     let lists = &list("cfssl/root")[LISTS];
-    let mut bed = Bed::with(
-        5,
-        &json!({"certificate": file("cfssl/root"), LISTS: lists, KEPT: "0".repeat(32)}),
-    );
+    let mut bed =
+        Bed::with(&json!({"certificate": file("cfssl/root"), LISTS: lists, KEPT: "0".repeat(32)}));
     assert!(bed.warnings()["ca"].contains("1 kept revocations have no effect if"));
     bed.put("ca", json!({KEPT: null})).unwrap();
     assert!(bed.warnings().is_empty());

@@ -55,8 +55,6 @@ pub(super) struct History {
     /// The limits of the services that this node leads, if they have more nodes than copies. Otherwise a split would give
     /// no node less to store.
     limits: BTreeMap<&'static str, WorkLimits>,
-    /// Whether all nodes spread busy ranges. A leader that does not would move the replicas back.
-    pub(super) spreads_work: bool,
     /// The zones of the last round. A node that is down or starts publishes none.
     zones: BTreeMap<NodeId, u64>,
     rounds: u64,
@@ -92,7 +90,7 @@ impl History {
             !load.is_starting && !load.is_draining && !avoids.contains(node)
         });
         let stores = u32::try_from(stores.count()).ok()?;
-        if !self.spreads_work || stores <= rules.voters.get().into() {
+        if stores <= rules.voters.get().into() {
             return None;
         }
         let led = self.loads.values().flat_map(|load| &load.work);
@@ -138,11 +136,6 @@ impl History {
             .hosts
             .iter()
             .filter(|(_, view)| view.host.shares_data());
-        // A leader that knows no zones would move the replicas back.
-        let are_zones_known =
-            (sharing.clone()).all(|(_, view)| view.host.protocol >= bifrust_versions::ZONES);
-        self.spreads_work = (sharing.clone())
-            .all(|(_, view)| view.host.protocol >= bifrust_versions::LOAD_SPREADING);
         for (id, host) in sharing {
             let has = if *id == own {
                 load.clone()
@@ -163,7 +156,7 @@ impl History {
                 is_strained: Fitness::of(seen, *id).is_some_and(|fitness| !fitness.is_sound()),
                 has_slow_disk: Fitness::of(seen, *id)
                     .is_some_and(|it| it.symptom == Some(Symptom::SlowDisk)),
-                zone: zone.filter(|_| are_zones_known),
+                zone,
             };
             nodes.insert(*id, view);
             self.loads.insert(*id, has);

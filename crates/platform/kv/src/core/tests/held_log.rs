@@ -110,28 +110,6 @@ fn a_held_log_stays_within_its_limit_and_half_of_the_spare_disk() {
 }
 
 #[test]
-fn no_log_is_held_on_disk_before_the_cluster_version() {
-    let (mut cluster, leader) = Cluster::with_short_logs();
-    let cluster_version = bifrust_versions::HELD_LOGS - 1;
-    for (core, ..) in &mut cluster.nodes {
-        core.handle_conditions(Conditions {
-            cluster_version,
-            ..Conditions::default()
-        });
-    }
-    cluster.put_rows(leader, 0..30);
-    assert!(
-        cluster
-            .nodes
-            .iter()
-            .all(|node| node.0.held_log_bytes() == 0)
-    );
-    cluster.dead.clear();
-    cluster.ticks(80);
-    assert_eq!(cluster.late(), (30, 1));
-}
-
-#[test]
 fn one_copy_suffices_beside_many_writes_and_a_restart_during_its_installation() {
     let (mut cluster, leader) = Cluster::with_copy();
     cluster.put_rows(leader, 120..300);

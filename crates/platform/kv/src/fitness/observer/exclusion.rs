@@ -34,24 +34,13 @@ impl Observer {
         }
     }
 
-    /// What a node of release 0.2.0 takes for the broken links of this one. It blames the node with the most of them, so
-    /// naming all links of the outsiders makes it blame the same nodes as this one does.
-    pub(super) fn unlinked_for_0_2(&self, links: &LinkReport) -> BTreeSet<NodeId> {
-        if self.is_outside {
-            self.peers_that(|_| true)
-        } else {
-            &links.broken | &self.observed.outsiders
-        }
-    }
-
     /// The finding about broken links. Updates the suspects and the excluded nodes.
     pub(super) fn judge_links(&mut self, sample: &Sample<'_>) -> Option<Finding> {
         let nodes = self.nodes();
         let own = self.link_report();
         let others =
             (self.peers.iter()).filter_map(|(node, it)| Some((node.id, &it.report()?.links)));
-        let reports = others.chain([(self.own, &own)]);
-        let reports: Vec<_> = reports.filter(|_| !sample.is_upgrading).collect();
+        let reports: Vec<_> = others.chain([(self.own, &own)]).collect();
         self.mesh.handle_reports(&nodes, &reports);
 
         // A node that is cut off altogether suspects all others, and so knows of no fitter majority.

@@ -23,7 +23,6 @@ struct Nodes {
     network: networks::Network,
     /// A node that has failed or stands still, and that the membership does not list as down yet.
     suspect: Option<usize>,
-    is_upgrading: bool,
     /// The nodes with lower numbers have replicas.
     stores: usize,
 }
@@ -38,7 +37,6 @@ impl Nodes {
             broken: Vec::new(),
             network: networks::Network::new(),
             suspect: None,
-            is_upgrading: false,
             stores: usize::MAX,
         }
     }
@@ -75,7 +73,6 @@ impl Nodes {
             is_full: false,
             has_store: at < self.stores,
             peers: &peers,
-            is_upgrading: self.is_upgrading,
             has_majority: true,
         });
         self.exchange(at);
@@ -178,30 +175,14 @@ fn a_silent_majority_without_data_excludes_no_node_with_data() {
 }
 
 #[test]
-fn nothing_changes_while_a_node_runs_an_older_program() {
-    let mut nodes = Nodes::start(&[BEGIN_MS, BEGIN_MS, BEGIN_MS + HOUR_MS]);
-    (nodes.is_upgrading, nodes.broken) = (true, vec![(0, 1)]);
-    nodes.run(20);
-    assert_eq!((nodes.unfit(), nodes.spread_ms()), (vec![], HOUR_MS));
-    assert!(
-        nodes
-            .observers
-            .iter()
-            .all(|observer| observer.clock.is_settled())
-    );
-
-    (nodes.is_upgrading, nodes.broken) = (false, Vec::new());
-    nodes.run(3);
-    assert_eq!(nodes.that(|it| it.must_restart), [2]);
-}
-
-#[test]
-fn the_last_node_of_an_upgrade_does_not_take_the_wrong_time_that_it_hears_first() {
+fn a_node_that_starts_does_not_take_the_wrong_time_that_it_hears_first() {
     let mut nodes = Nodes::start(&[BEGIN_MS + HOUR_MS, BEGIN_MS, BEGIN_MS]);
-    nodes.is_upgrading = true;
-    nodes.run(1);
+    nodes
+        .observers
+        .iter_mut()
+        .for_each(|it| it.take_step(Some(0)));
     nodes.observers[2] = Observer::new(node(2).id, Clock::over(nodes.clocks[2].clone()), true);
-    (nodes.is_upgrading, nodes.broken) = (false, vec![(2, 1)]);
+    nodes.broken = vec![(2, 1)];
     nodes.run(1);
     nodes.broken.clear();
     nodes.run(4);

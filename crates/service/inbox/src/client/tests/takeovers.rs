@@ -34,10 +34,6 @@ impl OtherNodes for OnePaused {
     fn storing(&self) -> usize {
         3
     }
-
-    fn settle_wills(&self) -> bool {
-        true
-    }
 }
 
 fn transient(bed: &Bed) -> Open {

@@ -31,9 +31,7 @@ const MEMBER_BYTES_MAX: u64 = 1 << 44;
 impl Hub {
     /// Tells the queue of a group about a change of a session, without waiting.
     pub(crate) fn enroll_soon(&self, member: &RouteEnd, filter: &TopicFilter) {
-        if self.cluster_has(bifrust_versions::GROUP_QUEUES) {
-            self.timer.add_now(Task::enroll(member, filter.clone()));
-        }
+        self.timer.add_now(Task::enroll(member, filter.clone()));
     }
 
     /// Number of partitions of a new automatic queue.
@@ -70,9 +68,6 @@ impl Hub {
 impl Groups {
     /// The result says whether the queue knows the session's state, and publishers know the queue.
     pub(crate) fn enroll(&self, member: RouteEnd, filter: TopicFilter, done: Then<bool>) {
-        if !self.hub.cluster_has(bifrust_versions::GROUP_QUEUES) {
-            return done(true);
-        }
         self.clone()
             .enroll_unless(member, filter, |found, _| Some(found), done);
     }

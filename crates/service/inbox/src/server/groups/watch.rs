@@ -16,7 +16,7 @@ use crate::schema::{GroupPrefix, Prefix};
 use crate::server::{Hub, Outcome, Task};
 use crate::store::group::{Action, GroupAnswer, GroupQuery, PartitionState};
 use crate::store::{Answer, Command, Query};
-use crate::{GroupNews, MeasuredPartition, PartitionKey, SeatKey};
+use crate::{MeasuredPartition, PartitionKey, SeatKey};
 
 /// Milliseconds between two reads of a partition, and between two reads of an empty one that gets no commands.
 const WATCH_EVERY_MS: u64 = 5_000;
@@ -29,9 +29,6 @@ const CHECK_MS_PER_MEMBER: u64 = 100;
 
 /// Milliseconds until a failed [`Action::Tend`] is repeated.
 const RETRY_MS: u64 = 1_000;
-
-/// Milliseconds between checks whether the cluster version allows groups to have queues.
-const VERSION_EVERY_MS: u64 = 2_000;
 
 /// The partitions that this node leads. Each has one [`Task::WatchGroup`], which removes it.
 #[derive(Default)]
@@ -83,24 +80,6 @@ impl Hub {
         }
         self.timer
             .add(self.clock.now_ms() + WATCH_EVERY_MS, Task::WatchGroup(key));
-    }
-
-    /// Has the members and the leader look for groups once this node knows that the cluster may have some.
-    pub(crate) fn await_group_queues(&self) {
-        self.timer.add(
-            self.clock.now_ms() + VERSION_EVERY_MS,
-            Task::AwaitGroupQueues,
-        );
-    }
-
-    /// Handles [`Task::AwaitGroupQueues`].
-    pub(crate) fn check_group_queues(&self, done: Then<Outcome>) {
-        done(Outcome::Done);
-        if !self.cluster_has(bifrust_versions::GROUP_QUEUES) {
-            return self.await_group_queues();
-        }
-        self.timer.add_now(Task::FIND_GROUPS);
-        self.tell_members(GroupNews::AnyChanged);
     }
 
     /// Reads all partitions now, because a node has ended.
@@ -182,10 +161,6 @@ impl Groups {
     /// Finds a page of the partitions between two keys, as far as this node leads their ranges.
     pub(crate) fn find(&self, from: Bytes, until: Option<Bytes>, done: Then<Outcome>) {
         let hub = self.hub.clone();
-        if !hub.cluster_has(bifrust_versions::GROUP_QUEUES) {
-            done(Outcome::Done);
-            return hub.await_group_queues();
-        }
         let key = hub.led.first_from(from);
         let Some(key) = key.filter(|key| until.as_ref().is_none_or(|until| key < until)) else {
             return done(Outcome::Done);

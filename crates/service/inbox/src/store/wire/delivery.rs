@@ -17,7 +17,6 @@ const GROUP: u8 = 1 << 3;
 const WAS_RETAINED: u8 = 1 << 4;
 /// An earlier connection may have sent the message.
 const SENT: u8 = 1 << 5;
-/// Release a8edb4e refuses this flag, but no session has limits while such a node runs.
 const OWN_LIMITS: u8 = 1 << 6;
 /// No entry is held before cluster version 6.
 const HELD: u8 = 1 << 7;

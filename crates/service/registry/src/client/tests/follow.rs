@@ -125,18 +125,6 @@ fn the_name_of_a_deleted_tenant_does_not_stand_for_a_later_one() {
 }
 
 #[test]
-fn changes_wait_for_the_cluster_version() {
-    let node = node();
-    let registry = open(&node);
-    registry.set_cluster_version(bifrust_versions::REGISTRY_ITEMS - 1);
-    let state = Some(Item::Tenant(TenantState::default()));
-    let refused = set(&registry, Target::tenant(&name("a")), state);
-    assert_eq!(refused, Err(ChangeError::OlderNode));
-    find(&registry, "a").unwrap();
-    node.stop();
-}
-
-#[test]
 fn origins_wait_until_all_nodes_can_read_them() {
     let node = node();
     let registry = open(&node);
@@ -158,7 +146,7 @@ fn origins_wait_until_all_nodes_can_read_them() {
 }
 
 #[test]
-fn denying_the_unnamed_direction_and_acls_wait_until_all_nodes_can_read_them() {
+fn denying_the_unnamed_direction_waits_until_all_nodes_can_read_them() {
     let node = node();
     let registry = open(&node);
     let tenant = find(&registry, "a").unwrap().name.clone();
@@ -168,12 +156,7 @@ fn denying_the_unnamed_direction_and_acls_wait_until_all_nodes_can_read_them() {
     let (mut plan, mut adjustable) = (crate::Plan::default(), crate::Plan::default());
     (given.settings, chosen.chosen, plan.settings) = (on.clone(), on.clone(), on);
     adjustable.adjustable = [("DenyUnnamedDirection".into(), crate::Adjustable::Freely)].into();
-    let mut with_acl = user(1);
-    if let Item::User(user) = &mut with_acl {
-        user.acl = Some(Vec::new());
-    }
     for (target, item, denies) in [
-        (Target::user(&tenant, "u"), with_acl, false),
         (Target::tenant(&tenant), Item::Tenant(given), true),
         (Target::tenant(&tenant), Item::Tenant(chosen), false),
         (Target::plan("default"), Item::Plan(adjustable), true),
@@ -295,40 +278,9 @@ proptest! {
 }
 
 #[test]
-fn objects_plans_labels_and_new_quotas_wait_until_all_nodes_can_read_them() {
-    let node = node();
-    let (registry, tenant) = (open(&node), Target::tenant(&name("a")));
-    let [mut limited, mut labelled] = <[TenantState; 2]>::default();
-    limited
-        .quotas
-        .set(Quota::TotalInboundMessagesPerSecond, Some(1));
-    labelled.labels.insert("a".to_owned(), String::new());
-    let (kind, json) = (crate::Kind::Ban, "{}".into());
-    for (target, item) in [
-        (tenant.clone(), Item::Tenant(limited)),
-        (tenant, Item::Tenant(labelled)),
-        (Target::plan("p"), Item::Plan(crate::Plan::default())),
-        (
-            Target::new(None, kind, "b"),
-            Item::Object(crate::Object { kind, json }),
-        ),
-    ] {
-        registry.set_cluster_version(bifrust_versions::OBJECTS - 1);
-        assert_eq!(
-            set(&registry, target.clone(), Some(item.clone())),
-            Err(ChangeError::OlderNode)
-        );
-        registry.set_cluster_version(bifrust_versions::OBJECTS);
-        set(&registry, target, Some(item)).unwrap();
-    }
-    node.stop();
-}
-
-#[test]
-fn topic_roles_wait_for_version_5_and_their_users_are_counted() {
+fn the_users_of_a_topic_role_are_counted() {
     let node = node();
     let (registry, tenant) = (open(&node), name("a"));
-    registry.set_cluster_version(bifrust_versions::OBJECTS);
     let state = Item::Tenant(TenantState::default());
     set(&registry, Target::tenant(&tenant), Some(state)).unwrap();
     let (kind, json) = (crate::Kind::Role, "{}".into());
@@ -349,12 +301,6 @@ fn topic_roles_wait_for_version_5_and_their_users_are_counted() {
         (Target::user(&tenant, "one"), holder.clone()),
         (Target::user(&tenant, "two"), holder),
     ] {
-        registry.set_cluster_version(bifrust_versions::OBJECTS);
-        assert_eq!(
-            set(&registry, target.clone(), Some(item.clone())),
-            Err(ChangeError::OlderNode)
-        );
-        registry.set_cluster_version(bifrust_versions::TOPIC_ROLES);
         set(&registry, target, Some(item)).unwrap();
     }
     assert_eq!(registry.users_with_role(&tenant, "r"), 2);
@@ -373,7 +319,6 @@ fn the_quota_of_users_raises_the_room_of_its_tenant_alone_and_the_room_is_exact(
     };
     let registry =
         Registry::open_with(&node, Arc::new(DefaultSettings::default()), &config).unwrap();
-    registry.set_cluster_version(bifrust_versions::CURRENT);
     let raised = TenantState {
         quotas: [(Quota::TotalUsers, 30)].into_iter().collect(),
         ..TenantState::default()

@@ -37,11 +37,7 @@ fn a_tenant_above_a_new_quota_of_keys_keeps_them_and_gets_no_more() {
         quotas: [(Quota::TotalKeys, 2)].into_iter().collect(),
         ..Plan::default()
     });
-    let limit = || set(&registry, Target::plan("default"), Some(plan.clone()));
-    registry.set_cluster_version(bifrust_versions::OBJECTS);
-    assert_eq!(limit(), Err(ChangeError::OlderNode));
-    registry.set_cluster_version(bifrust_versions::HTTP_USAGE);
-    limit().unwrap();
+    set(&registry, Target::plan("default"), Some(plan)).unwrap();
     for number in 0..2 {
         assert_eq!(add(9), Err(ChangeError::Quota(target(9), Quota::TotalKeys)));
         set(&registry, target(number), None).unwrap();
@@ -51,7 +47,7 @@ fn a_tenant_above_a_new_quota_of_keys_keeps_them_and_gets_no_more() {
 }
 
 #[test]
-fn http_traffic_and_sums_are_recorded_once_all_nodes_can_read_them() {
+fn http_traffic_and_sums_are_recorded() {
     let node = node();
     let registry = Registry::open(&node, Arc::new(DefaultSettings::default())).unwrap();
     let acme = find(&registry, "acme").unwrap();
@@ -62,24 +58,21 @@ fn http_traffic_and_sums_are_recorded_once_all_nodes_can_read_them() {
         auth_bytes_out: 4,
         ..Metered::default()
     };
-    for version in [bifrust_versions::OBJECTS, bifrust_versions::HTTP_USAGE] {
-        registry.set_cluster_version(version);
-        let report = Report {
-            node: NodeRef {
-                id: NodeId(1),
-                incarnation: Incarnation(1),
-            },
-            number: version.into(),
-            hour: 7,
-            keep_from: 0,
-            tenants: vec![TenantUse {
-                number: acme.number,
-                name: acme.name.clone(),
-                metered,
-            }],
-        };
-        wait(|done| registry.report(report, done)).unwrap();
-    }
+    let report = Report {
+        node: NodeRef {
+            id: NodeId(1),
+            incarnation: Incarnation(1),
+        },
+        number: 1,
+        hour: 7,
+        keep_from: 0,
+        tenants: vec![TenantUse {
+            number: acme.number,
+            name: acme.name.clone(),
+            metered,
+        }],
+    };
+    wait(|done| registry.report(report, done)).unwrap();
     let wanted = RecordsWanted {
         first: (0, TenantNumber(0)),
         until: 8,
@@ -87,11 +80,7 @@ fn http_traffic_and_sums_are_recorded_once_all_nodes_can_read_them() {
         limit: 9,
     };
     let records = wait(|done| registry.records(wanted, done)).unwrap();
-    let expected = Metered {
-        bytes_out: 2,
-        ..metered
-    };
-    assert_eq!(records[0].1.metered, expected);
+    assert_eq!(records[0].1.metered, metered);
     assert_eq!(
         records.len(),
         1,
@@ -99,6 +88,6 @@ fn http_traffic_and_sums_are_recorded_once_all_nodes_can_read_them() {
     );
     let tenant = Some(crate::ALL_TENANTS);
     let sums = wait(|done| registry.records(RecordsWanted { tenant, ..wanted }, done)).unwrap();
-    assert_eq!(sums[0].1.metered, metered, "only the second report counts");
+    assert_eq!(sums[0].1.metered, metered);
     node.stop();
 }

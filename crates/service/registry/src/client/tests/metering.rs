@@ -22,7 +22,6 @@ fn a_report_waits_for_its_sync_unless_its_tenants_accept_losses() {
         };
         let registry =
             Registry::open(&node, Arc::new(DefaultSettings(Arc::new(settings)))).unwrap();
-        registry.set_cluster_version(bifrust_versions::HTTP_USAGE);
         let acme = find(&registry, "acme").unwrap();
         // No sync starts while the writer thread is in this callback.
         let ((open, gate), (reach, reached)) = (mpsc::channel::<()>(), mpsc::channel());

@@ -25,9 +25,6 @@ const KEPT: &str = "these users exist, and stay as they are; to change them, imp
 const PLACEHOLDERS: &str = "in the rules of these users, ${clientid} and ${username} are plain text; write %c for the \
      client id and %u for the user name";
 
-const OLDER_NODE: &str = "generated secrets and old passwords can be stored only when all nodes run version 0.4.0, and \
-     roles, an acl and imported hashes need 0.3.0; finish the upgrade first";
-
 const THIRD_PASSWORD: &str = "these users have two valid passwords already: the old one stays, and the newer one stops \
      working at once";
 
@@ -266,9 +263,6 @@ impl Plan {
             return Ok(());
         };
         change.check().map_err(|error| error.to_string())?;
-        if item.protocol() > self.registry.cluster_version() {
-            return Err(OLDER_NODE.to_owned());
-        }
         roles::check(&self.registry, std::slice::from_ref(change))
             .map_err(|it| hide_cell(row, it.1))?;
         let mut warn = |message: &str| remarks.warn(Some(row.line), message);
@@ -432,8 +426,6 @@ fn user_after(
 #[cfg(test)]
 mod tests {
     use bifrust_formats::user_table::{self, HashOptions};
-    use bifrust_management::registry;
-    use bifrust_registry::ChangeError;
 
     use super::*;
     use crate::testing::Fixture;
@@ -463,36 +455,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_kinds_of_hashes_wait_for_the_cluster_version() {
-        let fixture = Fixture::new().await;
-        let (plan, file) = (
-            plan(&fixture, false),
-            format!("user_id,password_hash\na,{BCRYPT}"),
-        );
-        fixture
-            .registry
-            .set_cluster_version(bifrust_versions::IMPORTED_USERS - 1);
-        assert!(errors(&plan, &file).contains("finish the upgrade first"));
-        assert_eq!(errors(&plan, "user_id,password\na,plain"), "");
-        let Ok(Outcome::Added(change)) = plan.outcome(&table(&file).rows[0], None) else {
-            panic!("the user is new");
-        };
-        let author = bifrust_registry::Author::Operator;
-        let stored = registry::commit(author, &fixture.registry, vec![change]).await;
-        assert_eq!(stored, Err(ChangeError::OlderNode));
-        fixture
-            .registry
-            .set_cluster_version(bifrust_versions::IMPORTED_USERS);
-        assert_eq!(errors(&plan, &file), "");
-        fixture.stop();
-    }
-
-    #[tokio::test]
     async fn a_missing_role_is_an_error_and_an_existing_user_gets_no_secret() {
         let fixture = Fixture::new().await;
-        fixture
-            .registry
-            .set_cluster_version(bifrust_versions::IMPORTED_USERS);
         let file = "user_id,password,roles\na,x,pumps";
         let told = errors(&plan(&fixture, false), file);
         assert!(told.contains("no topic role") && !told.contains("pumps"));
@@ -507,9 +471,6 @@ mod tests {
     #[tokio::test]
     async fn a_file_above_the_quota_is_refused_as_a_whole() {
         let fixture = Fixture::new().await;
-        fixture
-            .registry
-            .set_cluster_version(bifrust_versions::IMPORTED_USERS);
         let state = TenantState {
             quotas: [(Quota::TotalUsers, 2)].into_iter().collect(),
             ..TenantState::default()

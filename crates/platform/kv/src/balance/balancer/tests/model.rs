@@ -138,7 +138,6 @@ impl Model {
             if own.leads > 0 {
                 history.loads.clone_from(&self.published[late]);
                 history.loads.insert(node, own);
-                history.spreads_work = true;
                 let views = views(&history.loads);
                 let is_known = views.len() == self.published[0].len();
                 steps.extend(

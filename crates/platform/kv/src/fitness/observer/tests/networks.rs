@@ -1,8 +1,6 @@
 //! Observers on a network that loses packets, with the pauses that TCP makes before it sends a segment again.
 
 use super::*;
-use crate::fitness::mesh::Mesh;
-use crate::fitness::report::LinkReport;
 
 /// Milliseconds before the first retransmission. Each further pause is twice as long.
 const FIRST_PAUSE_MS: u32 = 200;
@@ -228,31 +226,6 @@ fn two_idle_nodes_report_the_loss_of_large_packets_and_keep_their_clients() {
     assert_eq!(nodes.watch(70), [[0; 0]; 2]);
     assert_eq!(nodes.unfit(), [0, 1]);
     assert_eq!(nodes.that(|it| !it.losing_large_packets.is_empty()), [0, 1]);
-}
-
-/// Release 0.2.0 reports a lossy link as broken, and would blame its end with the higher id.
-#[test]
-fn a_node_of_0_2_blames_the_lossy_node_if_another_one_runs_this_release() {
-    for upgraded in [0, 1] {
-        let mut nodes = Nodes::running(3);
-        nodes.lose(&nodes.directions_of(0).concat(), 10);
-        nodes.run(15);
-        nodes.broken = vec![(2, 0)];
-        nodes.run(3);
-        let [of_old, of_upgraded] = [
-            [NodeId(0)].into(),
-            nodes.observers[upgraded].report().unlinked,
-        ]
-        .map(|broken| LinkReport {
-            broken,
-            ..LinkReport::default()
-        });
-        // With only broken links and no history, this is the rule of 0.2.0.
-        let mut mesh = Mesh::default();
-        let reports = [(NodeId(2), &of_old), (node(upgraded).id, &of_upgraded)];
-        mesh.handle_reports(&(0..3).map(NodeId).collect(), &reports);
-        assert_eq!(mesh.outsiders(), [NodeId(0)].into());
-    }
 }
 
 #[test]
