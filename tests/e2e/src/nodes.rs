@@ -145,11 +145,8 @@ pub fn assert_stores(broker: &Broker, name: &str) {
     assert_eq!(subscriber.receive().text(), "stored");
 }
 
-/// Runs `bifrust cluster check` once the cluster version allows it.
+/// Runs `bifrust cluster check`.
 pub fn check_replicas(node: &Broker) -> Output {
-    wait_for(node, START_WITHIN, "cluster version 4", |status| {
-        status["version"].as_u64() >= Some(4)
-    });
     node.run_cli(&["cluster", "check", "--api", &node.api().to_string()])
 }
 

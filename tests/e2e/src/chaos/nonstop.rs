@@ -206,11 +206,7 @@ pub fn under_traffic(
     report.violations.extend(group.finish(broker, &expected));
     for transient in transients {
         (report.ended_sessions).extend(transient.ends.iter().map(|at| (transient.node, *at)));
-        // Release a8edb4e does not recognise repeated messages.
-        let may_double = std::env::var_os("BIFRUST_FIRST_BIN").is_some();
-        report
-            .violations
-            .extend(transient.check(&expected, may_double));
+        report.violations.extend(transient.check(&expected));
     }
     (report.group_lost, report.group_doubled) = count_group(members, &expected);
     report

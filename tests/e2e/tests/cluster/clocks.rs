@@ -176,9 +176,6 @@ fn groups_lose_and_double_nothing_while_the_clock_of_a_running_node_jumps() {
 #[test]
 fn data_with_stamps_that_are_far_ahead_heals() {
     let (mut broker, clock) = start();
-    wait_for(&broker, START_WITHIN, "version 4", |seen| {
-        seen["version"].as_u64() >= Some(4)
-    });
     broker.kill_nodes(&[0, 1, 2]);
     for (name, value) in clock.environment() {
         broker.set_env(2, name, &value);

@@ -18,14 +18,6 @@ fn cluster() -> Broker {
     let config = "[listen]\nadvertise = \"127.0.0.1\"\n";
     let broker = Broker::builder().nodes(3).config(config).start();
     wait_for_voters(&broker);
-    for node in 0..3 {
-        let began = Instant::now();
-        let api = Api::at(broker.api_of(node));
-        while api.get("/v1/cluster").ok()["version"].as_u64() < Some(4) {
-            assert!(began.elapsed() < WITHIN, "the record of maintenance is off");
-            thread::sleep(Duration::from_millis(50));
-        }
-    }
     broker
 }
 

@@ -27,14 +27,9 @@ fn sicken(fault: fn(&Network, usize, [usize; 2])) {
     let network = plan.network.clone().expect("a network");
     let mut sickened = None;
     let report = run_with(&plan, |broker, clients| {
-        wait_for(
-            broker,
-            limit(30),
-            "a lead on each node and version 4",
-            |seen| {
-                nodes(seen).all(|node| node["leads"] != 0) && seen["version"].as_u64() >= Some(4)
-            },
-        );
+        wait_for(broker, limit(30), "a lead on each node", |seen| {
+            nodes(seen).all(|node| node["leads"] != 0)
+        });
         let ids = [0, 1, 2].map(|number| status(broker.node(number))["node"].take());
         let sick = (0..3)
             .max_by_key(|number| ids[*number].as_str())
@@ -176,8 +171,8 @@ fn a_node_that_loses_large_packets_closes_its_clients_and_the_others_suspect_the
 #[test]
 fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_stood_still() {
     let mut broker = Broker::builder().real_waits().nodes(3).start();
-    wait_for(&broker, limit(30), "three copies and version 4", |seen| {
-        seen["may_fail"] == 1 && seen["version"].as_u64() >= Some(4)
+    wait_for(&broker, limit(30), "three copies", |seen| {
+        seen["may_fail"] == 1
     });
     let subscriber = |name, qos| {
         let mut client = Client::connect(broker.tcp_of(1), &Connect::v5(name));
@@ -215,8 +210,8 @@ fn a_transient_session_ends_if_an_acknowledged_message_was_lost_while_its_node_s
 #[test]
 fn messages_of_a_group_wait_for_its_only_member_while_its_node_stands_still() {
     let mut broker = Broker::builder().real_waits().nodes(3).start();
-    wait_for(&broker, limit(30), "three copies and version 4", |seen| {
-        seen["may_fail"] == 1 && seen["version"].as_u64() >= Some(4)
+    wait_for(&broker, limit(30), "three copies", |seen| {
+        seen["may_fail"] == 1
     });
     let mut member = Client::connect(broker.tcp_of(1), &Connect::v5("member"));
     member.subscribe("$share/g/t", 2);

@@ -38,9 +38,8 @@ fn an_operator_splits_ranges_sees_their_work_and_names_nodes_that_are_down() {
     }
     broker.restart();
     nodes::wait_for_voters(&broker);
-    nodes::wait_for(broker.node(0), WITHIN, "names and the version", |seen| {
-        seen["version"].as_u64() >= Some(5)
-            && members(seen).all(|node| node["roles"] == json!(["mqtt", "store"]))
+    nodes::wait_for(broker.node(0), WITHIN, "the roles", |seen| {
+        members(seen).all(|node| node["roles"] == json!(["mqtt", "store"]))
     });
     splits_keep_the_data(&broker);
     shares_add_up(&broker);

@@ -3,13 +3,14 @@
 //! file with every setting that has a default; and a users file. The modules test the later releases.
 
 mod a8edb4e;
-mod contents;
+pub(crate) mod contents;
 mod load;
 mod long_queue;
 mod previous_release;
 mod release;
 mod v0_2_0;
 mod v0_3_0;
+mod v0_4_0;
 
 use std::fs;
 use std::thread;
@@ -57,7 +58,7 @@ pub(crate) fn unpacked(name: &str, strip: usize) -> TempDir {
 }
 
 /// Sessions of that time must not have expired.
-fn builder(folder: &TempDir) -> Builder {
+pub(crate) fn builder(folder: &TempDir) -> Builder {
     Broker::builder()
         .data(folder.path())
         .setting("MaxSessionExpirySeconds", u32::MAX)

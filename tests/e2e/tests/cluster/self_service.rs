@@ -25,11 +25,10 @@ use std::sync::mpsc::{Receiver, channel};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifrust_e2e::authority::{Authority, Issued, Subject};
-use bifrust_e2e::broker::START_WITHIN;
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::secure::{Options, Secure};
 use bifrust_e2e::web::{Reply, Request, WebServer};
-use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Version, nodes};
+use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Version};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -83,11 +82,6 @@ impl Service {
             .nodes(count)
             .config(config)
             .start();
-        for node in (0..count).filter(|_| count > 1) {
-            nodes::wait_for(broker.node(node), START_WITHIN, "cluster version 4", |it| {
-                it["version"].as_u64() >= Some(4)
-            });
-        }
         Self {
             operator: Api::of(&broker),
             broker,

@@ -39,7 +39,7 @@ fn wait_placed(node: &Broker, replicas: &[u64]) {
         let count = |node: &Value| node["ranges"].as_u64().unwrap_or_default();
         let mut found: Vec<_> = nodes.map(count).collect();
         found.sort_unstable();
-        found == replicas && seen["may_fail"] == 1 && seen["version"].as_u64() >= Some(5)
+        found == replicas && seen["may_fail"] == 1
     });
 }
 

@@ -2,19 +2,26 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{
-    ClusterKey, Core, CoreConfig, Effect, Event, Host, Incarnation, NodeId, NodeRef, Refusal,
+    ClusterId, ClusterKey, Core, CoreConfig, Effect, Event, Host, Incarnation, NodeId, NodeRef,
+    Refusal,
 };
 use bifrust_e2e::broker::{Builder, START_WITHIN, bifrust, run_cli};
 use bifrust_e2e::nodes::{
     KEY, begin, config, free_address, in_state, restart_all, status, wait_for, wait_for_all,
 };
-use bifrust_e2e::{Api, Broker, Connect, Publish};
-use bifrust_versions::CURRENT;
+use bifrust_e2e::{Api, Broker};
+use bifrust_versions::{CURRENT, PREVIOUS};
 use serde_json::Value;
+
+use crate::released::contents::{check_queues, cluster_builders};
+
+/// The advice of a node that refuses to share data with an older cluster.
+pub(crate) const OLDER_CLUSTER: &str = "Start this node with its old program again";
 
 /// Makes a whole backup and a backup of one tenant, in the node's home. Returns their paths.
 pub(crate) fn back_up(node: &Broker, tenant: &str) -> [String; 2] {
@@ -34,7 +41,7 @@ fn backup_formats(node: &Broker, tenant: &str) -> [u8; 2] {
     back_up(node, tenant).map(|path| backup_format(&path))
 }
 
-fn manifest(node: &Broker) -> Value {
+pub(crate) fn manifest(node: &Broker) -> Value {
     let text = fs::read(node.data().join("manifest.json")).expect("a manifest");
     serde_json::from_slice(&text).expect("JSON")
 }
@@ -45,84 +52,114 @@ pub(crate) fn wait_for_current_version(nodes: &[Broker]) {
         it["version"] == CURRENT
     });
     for node in nodes {
-        assert_eq!(manifest(node)["format_version"], 5);
+        assert_eq!(manifest(node)["format_version"], 7);
     }
 }
 
-/// A node stores neither origins nor limits at cluster version 3, not even from a backup.
-fn check_origins_and_limits_wait(upgraded: &Broker) {
-    let run = |node: &Broker, command: &str| {
-        Api::of(node).cli(&command.split(' ').collect::<Vec<_>>(), "")
-    };
-    let source = &Broker::builder().nodes(1).start();
-    let prepare = |command: &str| assert_eq!(run(source, command).code, 0, "{command}");
-    let refuse = |command: &str| {
-        let output = run(upgraded, command);
-        assert!(
-            output.code == 1 && output.stderr.contains("upgrade"),
-            "{command}: {output:?}"
-        );
-    };
-    assert_eq!(run(upgraded, "tenant create red").code, 0);
-    prepare("tenant create red --setting MessageOrigin=true");
-    for (id, flags, publish) in [
-        ("asks", " --origin", None),
-        ("limited", " --max-messages 5", None),
-        ("queued", "", Some(Publish::new("t", "x"))),
-        ("retained", "", Some(Publish::new("u", "x").retain())),
-    ] {
-        prepare(&format!(
-            "client create {id} --tenant red --subscribe t{flags}"
-        ));
-        if let Some(publish) = publish {
-            let mut writer = source.connect(&Connect::v5("writer").user("red/a"));
-            assert!(writer.publish(&publish.qos(1)) < 0x80);
-        }
-        let backup = source.home().join(id).display().to_string();
-        prepare(&format!("backup --to {backup}"));
-        refuse(&format!("restore --from {backup} --tenant red"));
-        prepare(&format!("client kick {id} --tenant red --end-session"));
-    }
-    refuse("tenant set red --setting MessageOrigin=true");
-    refuse("client create new --tenant red --max-messages 5");
+/// The membership of a node whose program reads this protocol version.
+struct OlderNode {
+    socket: UdpSocket,
+    core: Core,
+    began: Instant,
 }
 
-/// Tries to join as release a8edb4e does with an empty folder, and returns why that is refused.
-fn refusal_of_protocol_3(seed: SocketAddr) -> Refusal {
-    let address = free_address();
-    let socket = UdpSocket::bind(address).expect("the address is free");
-    (socket.set_read_timeout(Some(Duration::from_millis(100)))).expect("a timeout");
-    let own = Host {
-        node: NodeRef {
-            id: NodeId(0xa8edb4e),
-            incarnation: Incarnation(1),
-        },
-        revision: 0,
-        udp: address,
-        rpc: address,
-        protocol: 3,
-    };
-    let config = CoreConfig {
-        seeds: vec![seed],
-        ..CoreConfig::new(own, ClusterKey::new(KEY).expect("a long key"), [1; 32])
-    };
-    let (mut core, began) = (Core::new(config, Duration::ZERO, 1), Instant::now());
-    let (mut effects, mut packet) = (Vec::new(), [0; 1_500]);
-    while began.elapsed() < START_WITHIN {
-        core.handle_timeout(began.elapsed(), &mut effects);
-        if let Ok((len, from)) = socket.recv_from(&mut packet) {
-            core.handle_packet(began.elapsed(), from, &packet[..len], &mut effects);
+impl OlderNode {
+    fn new(
+        protocol: u16,
+        address: SocketAddr,
+        key: &str,
+        cluster: Option<ClusterId>,
+        seeds: Vec<SocketAddr>,
+    ) -> Self {
+        let socket = UdpSocket::bind(address).expect("the address is free");
+        (socket.set_read_timeout(Some(Duration::from_millis(100)))).expect("a timeout");
+        let own = Host {
+            node: NodeRef {
+                id: NodeId(0xa8edb4e),
+                incarnation: Incarnation(1),
+            },
+            revision: 0,
+            udp: address,
+            rpc: address,
+            protocol,
+        };
+        let config = CoreConfig {
+            cluster,
+            seeds,
+            ..CoreConfig::new(own, ClusterKey::new(key).expect("a long key"), [1; 32])
+        };
+        let (core, began) = (Core::new(config, Duration::ZERO, 1), Instant::now());
+        Self {
+            socket,
+            core,
+            began,
         }
-        for effect in effects.drain(..) {
+    }
+
+    /// Runs for a moment, and returns why another node has refused this one meanwhile.
+    fn step(&mut self) -> Option<Refusal> {
+        assert!(self.began.elapsed() < 2 * START_WITHIN, "no end");
+        let (mut effects, mut packet, mut refusal) = (Vec::new(), [0; 1_500], None);
+        self.core.handle_timeout(self.began.elapsed(), &mut effects);
+        if let Ok((len, from)) = self.socket.recv_from(&mut packet) {
+            (self.core).handle_packet(self.began.elapsed(), from, &packet[..len], &mut effects);
+        }
+        for effect in effects {
             match effect {
-                Effect::SendUdp { to, packet } => drop(socket.send_to(&packet, to)),
-                Effect::Event(Event::RefusedBy { reason, .. }) => return reason,
-                Effect::Persist { .. } => panic!("the old program was admitted"),
+                Effect::SendUdp { to, packet } => drop(self.socket.send_to(&packet, to)),
+                Effect::Event(Event::RefusedBy { reason, .. }) => refusal = Some(reason),
+                Effect::Persist { .. } | Effect::Event(Event::HostUp(_)) => {
+                    panic!("the old program was admitted")
+                }
+                Effect::Stopped(how) => panic!("the old program was stopped: {how:?}"),
                 _ => {}
             }
         }
+        refusal
     }
-    panic!("no answer from {seed}");
+}
+
+/// Two of three nodes would be a majority, but the third one still runs release 0.3.0.
+#[test]
+fn nodes_refuse_a_running_cluster_before_version_6_and_leave_their_folders_as_they_are() {
+    let release = crate::released::unpacked("released-0.3.0.tar.xz", 1);
+    let key = fs::read_to_string(release.path().join("cluster.key")).expect("the key");
+    let (builders, addresses) =
+        cluster_builders(release.path(), || crate::released::builder(&release));
+    let [first, second, _] = builders.map(Builder::prepare);
+    let before = manifest(&first);
+    let cluster = before["cluster_id"].as_str().expect("an id").parse().ok();
+    let mut old = OlderNode::new(5, addresses[2], key.trim(), cluster, Vec::new());
+    let empty = config(free_address(), &addresses[2..], None, key.trim());
+    let mut nodes = [first, second, Broker::builder().config(empty).prepare()];
+
+    let have_ended = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !have_ended.load(Ordering::Relaxed) {
+                old.step();
+            }
+        });
+        nodes.iter_mut().for_each(Broker::begin_restart);
+        let ends = nodes.each_mut().map(|node| node.wait_end(START_WITHIN));
+        have_ended.store(true, Ordering::Relaxed);
+        assert_eq!(ends.map(|it| it.code()), [Some(1); 3]);
+    });
+    for (node, format) in nodes.iter().zip([4, 4, 1]) {
+        let log = node.log();
+        assert!(log.contains(OLDER_CLUSTER), "{log}");
+        assert!(
+            log.contains(&format!("a8edb4e at {}", addresses[2])),
+            "{log}"
+        );
+        assert_eq!(manifest(node)["format_version"], format);
+    }
+
+    // All nodes are stopped now.
+    drop(old);
+    restart_all(&mut nodes[..2]);
+    assert_eq!(status(&nodes[0])["version"], 6);
+    check_queues(&nodes[0]);
 }
 
 #[test]
@@ -135,27 +172,29 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
     }
     wait_for_current_version(&nodes);
 
-    // The folders are now as a8edb4e leaves them. Two nodes start, and cannot know which program the third one has.
+    // The folders are now as the previous release leaves them. Two nodes start, and cannot know which program the third one has.
     for node in &mut nodes {
         node.kill();
         let mut older = manifest(node);
-        older["format_version"] = 2.into();
+        older["format_version"] = 5.into();
         fs::write(node.data().join("manifest.json"), older.to_string()).expect("it is writable");
     }
     restart_all(&mut nodes[..2]);
     thread::sleep(Duration::from_secs(7)); // Longer than nodes wait for answers after their start.
     for node in &nodes[..2] {
-        assert_eq!(status(node)["version"], 3);
-        assert_eq!(manifest(node)["format_version"], 2);
+        assert_eq!(status(node)["version"], PREVIOUS);
+        assert_eq!(manifest(node)["format_version"], 5);
     }
-    // An old replica could not apply the log entry of a check.
-    let refused = Api::of(&nodes[0]).send("POST", "/v1/cluster/check", b"");
-    assert_eq!(refused.status, 409, "{}", refused.text());
-    check_origins_and_limits_wait(&nodes[0]);
-    assert_eq!(backup_formats(&nodes[0], "red"), [1, 1]);
+    assert_eq!(
+        Api::of(&nodes[0])
+            .cli(&["tenant", "create", "red"], "")
+            .code,
+        0
+    );
+    assert_eq!(backup_formats(&nodes[0], "red"), [2, 2]);
     restart_all(&mut nodes[2..]);
     wait_for_current_version(&nodes);
-    assert_eq!(backup_formats(&nodes[0], "red"), [2, 2]);
+    assert_eq!(backup_formats(&nodes[0], "red"), [4, 4]);
 
     // A node knows the version from its folder alone.
     nodes.iter_mut().for_each(Broker::kill);
@@ -168,15 +207,16 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
     ));
     nodes[0].begin_restart();
     assert_eq!(status(&nodes[0])["version"], CURRENT);
-    let refusal = refusal_of_protocol_3(addresses[0]);
+    let mut old = OlderNode::new(PREVIOUS, free_address(), KEY, None, vec![addresses[0]]);
+    let refusal = std::iter::repeat_with(|| old.step()).flatten().next();
     assert_eq!(
         refusal,
-        Refusal::Version {
+        Some(Refusal::Version {
             min: CURRENT,
             max: CURRENT
-        }
+        })
     );
-    let why = "a8edb4e is too old for this cluster: it reads protocol version 3";
+    let why = "a8edb4e is too old for this cluster: it reads protocol version 6";
     let shown = wait_for(&nodes[0], START_WITHIN, "the refusal", |status| {
         status["refused"].to_string().contains(why)
     });
@@ -217,13 +257,15 @@ fn a_single_node_and_its_backups_take_the_new_format_once_it_has_started() {
         succeed(&["restore", "--from", &file, "--data", &target]);
         assert_eq!(manifest(&copy)["format_version"], folder);
     };
-    fail_to_start(builder);
     assert_formats(&node, 1, 1);
+    // A start sends commands of version 6, which the previous release reads too.
+    fail_to_start(builder);
+    assert_formats(&node, 6, 2);
 
     node.restart();
-    assert_eq!(backup_formats(&node, "red"), [2, 2]);
+    assert_eq!(backup_formats(&node, "red"), [4, 4]);
     node.kill();
-    assert_formats(&node, 6, 2);
+    assert_formats(&node, 8, 4);
 
     // The cluster of such a node has its version from the start.
     let address = free_address();
@@ -234,5 +276,5 @@ fn a_single_node_and_its_backups_take_the_new_format_once_it_has_started() {
         .nodes(1)
         .start();
     assert_eq!(status(&first)["version"], CURRENT);
-    assert_eq!(manifest(&first)["format_version"], 5);
+    assert_eq!(manifest(&first)["format_version"], 7);
 }

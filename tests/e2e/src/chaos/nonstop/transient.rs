@@ -127,9 +127,9 @@ impl Transient {
     }
 
     /// Checks the sessions of a subscriber that is no member of a group.
-    pub(super) fn check(mut self, expected: &[Expected], may_double: bool) -> Vec<String> {
+    pub(super) fn check(mut self, expected: &[Expected]) -> Vec<String> {
         let (is_running, node) = (self.end_session(), self.node);
-        for session in self.sessions.iter().filter(|_| !may_double) {
+        for session in &self.sessions {
             let mut seen = HashSet::new();
             let twice = session
                 .iter()

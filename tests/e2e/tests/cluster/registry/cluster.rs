@@ -35,9 +35,6 @@ fn within_a_second(what: &str, effect: impl FnOnce()) {
 #[test]
 fn a_node_that_was_away_has_all_changes_before_it_serves() {
     let (mut cluster, apis) = three();
-    until("version 4", || {
-        nodes::status(&cluster)["version"].as_u64() >= Some(4)
-    });
     for user in ["deleted/u", "suspended/u"] {
         run(&apis[0], &format!("user add --user {user}"), "secret");
     }

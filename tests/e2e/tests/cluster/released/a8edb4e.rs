@@ -7,7 +7,10 @@ use bifrust_e2e::nodes::{check_replicas, restart_all, wait_for_voters, wait_form
 use bifrust_e2e::{Api, Broker, Connect};
 use tempfile::TempDir;
 
-use super::contents::{self, check_messages, check_queues, start_cluster};
+use super::contents::{
+    self, check_messages, check_queues, start_cluster, start_cluster_with_late_node,
+};
+use super::release::assert_replicas_equal;
 use crate::released::{builder, unpacked};
 
 /// The CONNACK code for the clients of a suspended tenant.
@@ -54,6 +57,14 @@ fn the_folders_of_a_cluster_open_whole_and_restart_one_by_one() {
     check_all(&nodes, &release.path().join("cluster-registry.toml"));
     let checked = check_replicas(&nodes[0]);
     assert_eq!(checked.code, 0, "{checked:?}");
+}
+
+#[test]
+fn a_node_that_returns_late_follows_the_others() {
+    let release = release();
+    let nodes = start_cluster_with_late_node(release.path(), || builder(&release));
+    check_all(&nodes, &release.path().join("cluster-registry.toml"));
+    assert_replicas_equal(&nodes[0]);
 }
 
 #[test]

@@ -2,41 +2,84 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Builder, START_WITHIN};
-use bifrust_e2e::nodes::{config, free_address, wait_formed};
+use bifrust_e2e::nodes::{config, free_address, restart_all, status, wait_for, wait_formed};
 use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish, Received, Version};
+use bifrust_versions::OLDEST;
+use serde_json::Value;
 
 use crate::released::{MESSAGES, RETAINED, SESSIONS, TENANTS};
+use crate::version::{manifest, wait_for_current_version};
 
-/// Topics `jobs/0` and so on of each tenant, which wait in the queues of the sessions as members of one shared group.
+/// Topics `jobs/0` and so on of each tenant, for the shared group of all sessions. Before release 0.4.0, they wait in
+/// the queues of the members.
 const JOBS: usize = 30;
 
 /// The packet id of the QoS 2 message for `keep-0` that the client `pub` of each tenant has not released.
 const UNRELEASED: u16 = 60_000;
 
-/// Starts the folders `node1` to `node3` of a release, at new addresses.
-pub(super) fn start_cluster(release: &Path, builder: impl Fn() -> Builder) -> [Broker; 3] {
+/// The nodes for the folders `node1` to `node3` of a release, and their new addresses.
+pub(crate) fn cluster_builders(
+    release: &Path,
+    builder: impl Fn() -> Builder,
+) -> ([Builder; 3], [SocketAddr; 3]) {
     let key = fs::read_to_string(release.join("cluster.key")).expect("the key");
     let addresses = [free_address(), free_address(), free_address()];
-    let mut nodes = [0, 1, 2].map(|number| {
+    let builders = [0, 1, 2].map(|number| {
         let data = release.join(format!("node{}", number + 1));
         // The addresses that the node remembers may belong to others now.
         let known = addresses.iter().filter(|it| **it != addresses[number]);
         let known: String = known.map(|address| format!("{address}\n")).collect();
         fs::write(data.join("known-nodes"), known).expect("the folder is ours");
         let config = config(addresses[number], &addresses, Some(3), key.trim());
-        builder()
-            .data(data)
-            .api(free_address())
-            .config(config)
-            .begin()
+        builder().data(data).api(free_address()).config(config)
     });
+    (builders, addresses)
+}
+
+pub(super) fn start_cluster(release: &Path, builder: impl Fn() -> Builder) -> [Broker; 3] {
+    let mut nodes = cluster_builders(release, builder).0.map(Builder::begin);
     nodes.iter_mut().for_each(Broker::wait_ready);
     wait_formed(&nodes.each_ref());
+    nodes
+}
+
+/// Starts the nodes one by one. The last one returns after the others have written data of version 6.
+pub(super) fn start_cluster_with_late_node(
+    release: &Path,
+    builder: impl Fn() -> Builder,
+) -> [Broker; 3] {
+    let mut nodes = cluster_builders(release, builder).0.map(Builder::prepare);
+    let format = manifest(&nodes[0])["format_version"].clone();
+    nodes[0].begin_restart();
+    wait_for(&nodes[0], START_WITHIN, "the wait for a majority", |it| {
+        it["waiting"].is_string()
+    });
+    assert_eq!(manifest(&nodes[0])["format_version"], format, "a minority");
+    restart_all(&mut nodes[1..2]);
+    nodes[0].wait_ready();
+    for node in &nodes[..2] {
+        assert_eq!(status(node)["version"], OLDEST);
+        assert_eq!(manifest(node)["format_version"], 5);
+    }
+
+    let (filter, user) = ("$share/late/news", format!("{}/a", super::load::TENANTS[0]));
+    let member = Connect::persistent(Version::V5, "member").user(&user);
+    let mut client = nodes[0].connect(&member);
+    client.subscribe(filter, 1);
+    client.disconnect();
+    let mut publisher = nodes[1].connect(&Connect::v5("publisher").user(&user));
+    assert_eq!(publisher.publish(&Publish::new("news", "missed").qos(1)), 0);
+
+    restart_all(&mut nodes[2..]);
+    wait_formed(&nodes.each_ref());
+    wait_for_current_version(&nodes);
+    assert_eq!(nodes[2].connect(&member).receive().text(), "missed");
     nodes
 }
 
@@ -79,14 +122,18 @@ fn check_registry(node: &Broker, printed: &Path) {
 }
 
 /// Checks the length of all queues, without taking a message.
-pub(super) fn check_queues(node: &Broker) {
+pub(crate) fn check_queues(node: &Broker) {
     for tenant in TENANTS {
         let clients = Api::of(node).list(&format!("/v1/tenants/{tenant}/clients"));
-        let queued = clients
-            .iter()
-            .filter_map(|it| it["queued_messages"].as_u64());
+        let groups = Api::of(node).list(&format!("/v1/tenants/{tenant}/groups"));
+        let sum = |all: &[Value], field: &str| {
+            all.iter().filter_map(|it| it[field].as_u64()).sum::<u64>() as usize
+        };
+        let of_group = sum(&groups, "waiting");
+        // Each member shows its share of the group's queue, rounded up.
+        let shares = of_group.next_multiple_of(SESSIONS);
         assert_eq!(
-            queued.sum::<u64>() as usize,
+            sum(&clients, "queued_messages") - shares + of_group,
             SESSIONS * MESSAGES + JOBS + 1,
             "{tenant}"
         );

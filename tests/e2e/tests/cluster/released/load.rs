@@ -28,7 +28,7 @@ const LIMIT: usize = 5;
 const FIRMWARE: &str = "upgrade/firmware";
 const JOBS: &str = "upgrade/jobs";
 
-/// Small retained messages. They get another row in cluster version 5, which older nodes cannot store.
+/// Small retained messages. A cluster stores each in one row.
 const STATE: &str = "upgrade/state";
 const KINDS: [&str; 3] = [FIRMWARE, JOBS, STATE];
 const PAUSE: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! A long queue that the previous release fills, and that this program has to index.
+//! A long queue that the previous release fills. This program continues it, and first indexes one of cluster version 5.
 
 use std::ops::Range;
 use std::thread;
@@ -42,13 +42,13 @@ pub(super) fn fill(node: &Broker) {
     publish(node, 0..OLD);
 }
 
-/// Waits until the upgraded cluster has paged the queue, adds messages, and takes all in order.
+/// Waits until the upgraded cluster has measured the queue, adds messages, and takes all in order.
 pub(super) fn check(nodes: &[Broker]) {
     let deadline = Instant::now() + MEASURED_WITHIN + START_WITHIN;
-    // The default limit is 10,000 messages.
-    let is_measured = |node: &Broker| node.metric("bifrust_inbox_long_queue_fill_percent") >= 90.0;
+    // The default limit is 10,000 messages. The measurement leaves out the queue's last, incomplete page.
+    let is_measured = |node: &Broker| node.metric("bifrust_inbox_long_queue_fill_percent") >= 89.0;
     while !nodes.iter().any(is_measured) {
-        assert!(Instant::now() < deadline, "the queue was not indexed");
+        assert!(Instant::now() < deadline, "the queue was not measured");
         thread::sleep(Duration::from_millis(200));
     }
     publish(&nodes[1], OLD..ALL);

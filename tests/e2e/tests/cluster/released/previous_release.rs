@@ -8,16 +8,16 @@ use std::thread;
 use std::time::Duration;
 
 use bifrust_e2e::Broker;
-use bifrust_e2e::broker::{Output, bifrust, previous_release, run_command};
-use bifrust_e2e::nodes::{status, wait_formed};
+use bifrust_e2e::broker::{Builder, Output, START_WITHIN, bifrust, previous_release, run_command};
+use bifrust_e2e::nodes::{KEY, config, free_address, restart_all, status, wait_formed};
 use bifrust_versions::PREVIOUS;
 
-use super::contents::{check_queues, start_cluster};
+use super::contents::{check_queues, cluster_builders, start_cluster};
 use super::load::{self, Load};
 use super::long_queue;
 use super::release::{Release, assert_replicas_equal};
-use super::v0_3_0::release;
-use crate::version::{back_up, fail_to_start};
+use super::v0_4_0::release;
+use crate::version::{OLDER_CLUSTER, back_up, fail_to_start, manifest};
 
 /// Longer than a node waits after its start before it agrees to a version.
 const AGREES_WITHIN: Duration = Duration::from_secs(7);
@@ -130,4 +130,70 @@ fn a_single_node_can_go_back_until_it_has_started() {
     node.restart();
     assert_refused(&release, &mut node);
     release.check_all(&[node], "single");
+}
+
+/// Release 0.4.0 keeps the version of the folders of 0.3.0 while it misses one of their nodes.
+#[test]
+fn a_node_refuses_a_running_cluster_of_version_5_and_can_go_back() {
+    let (release, old) = (super::v0_3_0::release(), previous_release());
+    let builder = || release.builder().executable(&old);
+    let mut nodes = cluster_builders(release.folder.path(), builder)
+        .0
+        .map(Builder::prepare);
+    restart_all(&mut nodes[..2]);
+    nodes[1].terminate();
+    nodes[1].set_executable(bifrust());
+    nodes[1].begin_restart();
+    assert_eq!(nodes[1].wait_end(START_WITHIN).code(), Some(1));
+    assert!(nodes[1].log().contains(OLDER_CLUSTER), "{}", nodes[1].log());
+
+    nodes[1].set_executable(&old);
+    nodes[1].restart();
+    for node in &nodes[..2] {
+        assert_eq!(status(node)["version"], 5);
+        assert_eq!(manifest(node)["format_version"], 4);
+    }
+    check_queues(&nodes[1]);
+
+    // With the last node, the cluster takes version 6, and may have this program.
+    nodes[2].set_executable(bifrust());
+    nodes[2].restart();
+    assert_eq!(status(&nodes[2])["version"], PREVIOUS);
+    release.check_all(&nodes, "cluster");
+}
+
+#[test]
+fn a_long_queue_of_version_5_is_indexed_after_all_nodes_were_stopped() {
+    let (release, old) = (super::v0_3_0::release(), previous_release());
+    let builder = || release.builder().executable(&old);
+    let mut nodes = cluster_builders(release.folder.path(), builder)
+        .0
+        .map(Builder::prepare);
+    restart_all(&mut nodes[..2]);
+    long_queue::fill(&nodes[0]);
+    assert_eq!(status(&nodes[0])["version"], 5);
+    nodes[..2].iter_mut().for_each(Broker::kill);
+    nodes.iter_mut().for_each(|it| it.set_executable(bifrust()));
+    restart_all(&mut nodes);
+    long_queue::check(&nodes);
+}
+
+#[test]
+fn empty_nodes_of_both_releases_form_a_cluster() {
+    let addresses = [free_address(), free_address(), free_address()];
+    let programs = [
+        previous_release(),
+        bifrust().to_owned(),
+        bifrust().to_owned(),
+    ];
+    let mut nodes = [0, 1, 2].map(|number| {
+        let builder = Broker::builder().executable(&programs[number]);
+        builder
+            .config(config(addresses[number], &addresses, Some(3), KEY))
+            .begin()
+    });
+    for node in &mut nodes {
+        node.wait_ready();
+        assert_eq!(status(node)["version"], PREVIOUS);
+    }
 }

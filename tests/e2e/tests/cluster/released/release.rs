@@ -6,7 +6,7 @@ use bifrust_e2e::nodes::{check_replicas, wait_for_voters};
 use bifrust_e2e::{Api, Broker, Connect};
 use tempfile::TempDir;
 
-use super::contents::{self, resume, start_cluster};
+use super::contents::{self, resume, start_cluster, start_cluster_with_late_node};
 use super::load::{self, Load};
 use super::unpacked;
 use crate::version::wait_for_current_version;
@@ -64,6 +64,12 @@ impl Release {
     pub(super) fn check_cluster(&self) {
         let nodes = start_cluster(self.folder.path(), || self.builder());
         self.check_upgraded(&nodes, vec![Load::start(&nodes, load::TENANTS[0])]);
+    }
+
+    pub(super) fn check_cluster_with_late_node(&self) {
+        let nodes = start_cluster_with_late_node(self.folder.path(), || self.builder());
+        self.check_all(&nodes, "cluster");
+        assert_replicas_equal(&nodes[0]);
     }
 
     /// Checks that a cluster raises its version under load, and then has all old and new messages.

@@ -17,6 +17,11 @@ fn the_folders_of_a_cluster_open_whole_and_reach_the_current_version() {
 }
 
 #[test]
+fn a_node_that_returns_late_follows_the_others() {
+    release().check_cluster_with_late_node();
+}
+
+#[test]
 fn both_backups_are_restored_whole() {
     release().check_backups();
 }

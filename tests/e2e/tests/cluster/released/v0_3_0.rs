@@ -14,7 +14,7 @@ pub(super) fn release() -> Release {
     Release::unpack("0.3.0", check_additions)
 }
 
-fn check_additions(release: &Release, node: &Broker) {
+pub(super) fn check_additions(release: &Release, node: &Broker) {
     let api = Api::of(node);
     let user = api.get("/v1/tenants/acme/users/pump").ok();
     assert_eq!(user["roles"], json!(["sensors"]));
@@ -39,6 +39,11 @@ fn the_folder_of_a_single_node_opens_whole() {
 #[test]
 fn the_folders_of_a_cluster_open_whole_and_reach_the_current_version() {
     release().check_cluster();
+}
+
+#[test]
+fn a_node_that_returns_late_follows_the_others() {
+    release().check_cluster_with_late_node();
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Revocations outlive changes of authorities, and end sessions on request.
 
 use bifrust_e2e::authority::{Authority, Issued};
-use bifrust_e2e::broker::START_WITHIN;
-use bifrust_e2e::{Connect, Publish, Version, nodes};
+use bifrust_e2e::{Connect, Publish, Version};
 use serde_json::json;
 
 use super::{Service, issue, proved};
@@ -69,11 +68,6 @@ fn put_delete_and_apply_keep_revocations() {
 #[test]
 fn a_revocation_or_ban_ends_sessions_on_request_but_not_that_of_a_renewed_certificate() {
     let (service, root) = (Service::start(3), Authority::new("root"));
-    for node in 0..3 {
-        nodes::wait_for(service.broker.node(node), START_WITHIN, "version 5", |it| {
-            it["version"].as_u64() >= Some(5)
-        });
-    }
     let (acme, api) = (service.tenant("acme"), &service.operator);
     acme.register(&root);
     let [stolen, renewed, banned] =

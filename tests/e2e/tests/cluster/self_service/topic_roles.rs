@@ -1,8 +1,8 @@
 //! Topic roles for users and devices, and the role that `bifrust import emqx` writes.
 
 use bifrust_e2e::authority::Authority;
-use bifrust_e2e::broker::{START_WITHIN, run_cli};
-use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version, nodes};
+use bifrust_e2e::broker::run_cli;
+use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -104,14 +104,6 @@ fn remove_role(acme: &Admin, clients: &mut [(&str, Client)]) {
 #[test]
 fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
     let service = Service::start(3);
-    for node in 0..3 {
-        nodes::wait_for(
-            service.broker.node(node),
-            START_WITHIN,
-            "cluster version 5",
-            |it| it["version"].as_u64() >= Some(5),
-        );
-    }
     let authority = Authority::new("devices");
     let acme = assign_role(&service, &authority);
     let (stored, certificate) = (

@@ -1,4 +1,4 @@
-//! Groups have backlogs in the sessions of slow and of absent members, and get their queues in an upgrade under load.
+//! Groups with slow and with absent members keep their backlogs in an upgrade under load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ const ONCE: Group = Group::new("once", "$share/g/once/#", 2);
 const ORDERED: Group = Group::new("ordered", "$oshare/g/ordered/#", 1);
 const GROUPS: [Group; 3] = [JOBS, ONCE, ORDERED];
 
-/// Number of messages in the session of each absent member before the upgrade.
+/// Number of messages in the queue of each group before the upgrade.
 const BACKLOG: u64 = 30;
 
 /// A slow member answers this many messages in each connection, and holds the following ones.
@@ -251,7 +251,7 @@ fn start_previous_release() -> [Broker; 3] {
     nodes
 }
 
-/// Gives each group an absent member with a backlog, and then the session of its slow member.
+/// Gives each group an absent member and a backlog, and then the session of its slow member.
 fn create_backlogs(node: &Broker, traffic: &Traffic) {
     let mut publisher = node.connect(&Connect::v5("early").user("acme/a"));
     for group in GROUPS {
@@ -260,8 +260,7 @@ fn create_backlogs(node: &Broker, traffic: &Traffic) {
             assert_eq!(publisher.publish(&message), 0);
             lock(&traffic.acknowledged).insert(message.topic);
         }
-        let path = format!("/v1/tenants/acme/clients/{}-absent", group.name);
-        assert_eq!(Api::of(node).get(&path).ok()["queued_messages"], BACKLOG);
+        assert_eq!(group.queued(node), BACKLOG);
         group.create_session(node, "slow");
     }
     publisher.disconnect();
@@ -317,7 +316,7 @@ fn the_backlogs_of_slow_and_absent_members_outlast_an_upgrade_under_load() {
         upgrade(scope, &mut nodes, traffic);
         check_backups(&nodes[1]);
 
-        // No old member of `JOBS` returns. The old messages of the other groups stay in the sessions of their members.
+        // No old member of `JOBS` returns.
         traffic.is_draining.store(true, Ordering::Relaxed);
         let new = [(JOBS, "new-1"), (JOBS, "new-2"), (ONCE, "new")];
         for (group, role) in new {
