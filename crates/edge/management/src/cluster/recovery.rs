@@ -109,10 +109,9 @@ pub fn serve_recovery(
         }
     });
     let own = nodes.own();
-    let recorder = registry.clone();
     nodes.serve(move |RecordRollback| {
         let (tell, told) = tokio::sync::oneshot::channel();
-        recorder.record_rollback(Box::new(move |result| drop(tell.send(result))));
+        registry.record_rollback(Box::new(move |result| drop(tell.send(result))));
         async move {
             let recorded = told.await.map_err(|_| "the node is stopping".to_owned())?;
             recorded.map_err(|error| error.to_string())
@@ -126,7 +125,7 @@ pub fn serve_recovery(
         } else {
             Intent::Look
         };
-        let (first_command, node) = (registry.first_command(), examined.clone());
+        let (first_command, node) = (Some(Registry::first_command()), examined.clone());
         async move {
             // This node may have restarted since it halted, and release 0.4.0 asks no node to halt.
             if recovers {
