@@ -9,7 +9,7 @@ import ssl
 import struct
 import time
 from array import array
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 
 KEEP_ALIVE = 60
@@ -62,8 +62,15 @@ class Loop:
         # The attempts that have failed and were repeated after a backoff, by reason.
         self.repeated: Counter[str] = Counter()
         self.longest_ping, self.next_pings = 0.0, 0.0
+        self.timers: deque[tuple[float, Callable[[], object]]] = deque()
+
+    def later(self, seconds: float, action: Callable[[], object]) -> None:
+        """Actions run in the order of these calls."""
+        self.timers.append((time.monotonic() + seconds, action))
 
     def turn(self, seconds: float = 0.01) -> None:
+        while self.timers and self.timers[0][0] <= time.monotonic():
+            self.timers.popleft()[1]()
         for count, (descriptor, events) in enumerate(self.poller.poll(seconds, 256), 1):
             if client := self.clients.get(descriptor):
                 client.serve(events)
@@ -145,6 +152,8 @@ class Loop:
 class Client:
     """Connects and subscribes. It passes each payload to `take`, and acknowledges it unless `holds` is set."""
 
+    bytes_per_read = 1 << 16
+
     def __init__(
         self,
         loop: Loop,
@@ -171,6 +180,7 @@ class Client:
         flags = struct.pack(">BBHB", 5, 0xC0 if is_persistent else 0xC2, KEEP_ALIVE, len(properties))
         self.unsent = packet(0x10, text("MQTT") + flags + properties + text(name) + text(user) + text(password))
         self.link = socket.socket()
+        self.prepare()
         self.link.connect((host, port))
         self.link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.link.setblocking(False)
@@ -180,6 +190,9 @@ class Client:
         loop.clients[self.link.fileno()] = self
         loop.poller.register(self.link, select.EPOLLIN)
         self.send(b"")
+
+    def prepare(self) -> None:
+        """Lets a subclass set options of the socket before it connects."""
 
     def send(self, data: bytes) -> None:
         if self.is_closed:
@@ -205,7 +218,7 @@ class Client:
             self.send(b"")
         while events != select.EPOLLOUT and not self.is_closed:
             try:
-                data = self.link.recv(1 << 16)
+                data = self.link.recv(self.bytes_per_read)
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 break
             except OSError:

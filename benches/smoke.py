@@ -209,6 +209,10 @@ def runs_of(script: str, program: str) -> list[Run]:
             return [Run(scale_lines(), needs="openssl")]
         case "sessions.py":
             return [Run([*["POSITIVE sessions: median of POSITIVE messages"] * 2, "sessions | NUMBER %"])]
+        case "slow_clients.py":
+            rows = ["most memory of both | POSITIVE MiB", "second tenant beside the load | POSITIVE times"]
+            lines = [f"{load}, one node: {row}" for load in ("backlog", "stalled") for row in rows]
+            return [Run([*lines, "acknowledged and not received | 0 messages"], ["--nodes", "1"])]
         case "stuck.py":
             figures = "POSITIVE ms | POSITIVE ms | NUMBERx | 0"
             return [Run([f"| {name} | {figures} | {events[0]} POSITIVE |" for name, _, _, events in stuck.KINDS])]

@@ -157,7 +157,7 @@ def parser(description: str | None, node_counts: tuple[int, ...] = (1, 3)) -> ar
     return parser
 
 
-def prepare(options: argparse.Namespace) -> tuple[goals.Results, goals.Results]:
+def prepare(options: argparse.Namespace, judges_speed: bool = False) -> tuple[goals.Results, goals.Results]:
     """Prepares this process for many clients. Returns the results of --program and --against, which share a table."""
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
@@ -165,14 +165,17 @@ def prepare(options: argparse.Namespace) -> tuple[goals.Results, goals.Results]:
     compare.BIFRUST = ""
     # A collection among many clients would show in the latencies.
     gc.disable()
-    results, before = goals.Results(options, judges_speed=False), goals.Results(options, judges_speed=False)
+    results, before = goals.Results(options, judges_speed), goals.Results(options, judges_speed=False)
     before.rows = results.rows
     return results, before
 
 
-def run_all(loads: dict[str, Load], options: argparse.Namespace) -> None:
-    """Prints the figures and exits. Only losses, duplicates and disconnects of --program make the exit code 1."""
-    results, before = prepare(options)
+def run_all(loads: dict[str, Load], options: argparse.Namespace, judges_speed: bool = False) -> None:
+    """Prints the figures and exits.
+
+    Losses, duplicates and disconnects of --program make the exit code 1. With `judges_speed`, so do missed limits.
+    """
+    results, before = prepare(options, judges_speed)
     for name, load in loads.items():
         for count in [it for it in load.node_counts if options.nodes in (None, it)]:
             results.prefix = f"{name}, {NODES[count]}: "
