@@ -208,7 +208,7 @@ pub struct Config {
     /// Maximum bytes per shard in unfinished writes to durable stores; publishers wait above it.
     pub max_store_bytes: usize,
     /// Maximum bytes per shard in the queues of transient sessions. A message for many sessions
-    /// counts once. The largest queues are limited first.
+    /// counts once. The largest queues are limited first. The pools for stored messages are sized by it too.
     pub max_queue_bytes: usize,
     /// Maximum bytes per shard of cached match results (the sessions that recent topics lead to).
     pub max_result_bytes: usize,

@@ -11,6 +11,7 @@ mod memory;
 mod observers;
 mod orphans;
 pub(crate) mod outbox;
+pub(crate) mod outflow;
 pub(crate) mod pace;
 mod progress;
 mod rates;

@@ -8,6 +8,7 @@ mod broadcast;
 mod close;
 mod deliver;
 mod groups;
+mod outflow;
 mod reclaim;
 mod repeats;
 mod routes;
@@ -178,6 +179,7 @@ impl Fanout<'_> {
         self.cx.post_all_outgoing();
         self.flush_broadcasts();
         self.close_marked();
+        self.serve_readers();
     }
 
     /// Stores the acknowledgements that have waited for each other.

@@ -261,6 +261,7 @@ pub(crate) struct Metrics {
     bytes_received: BatchedCounter,
     bytes_sent: BatchedCounter,
     stalled: BatchedCounter,
+    delivery_waits: BatchedCounter,
     withheld: BatchedCounter,
     slowed_in: BatchedCounter,
     slowed_out: BatchedCounter,
@@ -291,6 +292,10 @@ impl Metrics {
             stalled: counter(
                 "bifrust_subscribers_stalled",
                 "Clients whose socket accepted no bytes for a long time.",
+            ),
+            delivery_waits: counter(
+                "bifrust_delivery_waits",
+                "Times that a connection had to wait for the memory to send stored messages.",
             ),
             withheld: counter(
                 "bifrust_messages_withheld",
@@ -347,6 +352,10 @@ impl Metrics {
         self.withheld.gathered += 1;
     }
 
+    pub(crate) fn delivery_waits(&mut self, count: u64) {
+        self.delivery_waits.gathered += count;
+    }
+
     pub(crate) fn stalled(&mut self) {
         self.stalled.gathered += 1;
     }
@@ -384,6 +393,7 @@ impl Metrics {
             counter.publish();
         }
         self.stalled.publish();
+        self.delivery_waits.publish();
         self.withheld.publish();
         self.slowed_in.publish();
         self.slowed_out.publish();

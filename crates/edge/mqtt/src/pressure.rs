@@ -35,6 +35,7 @@ pub struct MemoryPressure(Arc<Shared>);
 
 struct Shared {
     restrictions: Mutex<Restrictions>,
+    spare: Mutex<Option<i64>>,
     connections: Counter,
     subscriptions: Counter,
     backups: Counter,
@@ -50,6 +51,7 @@ impl MemoryPressure {
         };
         Self(Arc::new(Shared {
             restrictions: Mutex::default(),
+            spare: Mutex::default(),
             connections: refusals("connection"),
             subscriptions: refusals("subscription"),
             backups: refusals("backup"),
@@ -68,6 +70,16 @@ impl MemoryPressure {
     /// The restrictions in force.
     pub fn restrictions(&self) -> Restrictions {
         *self.0.restrictions.lock()
+    }
+
+    /// Says how many more bytes the shards may use for large messages to slow clients. They have to give memory back if the
+    /// number is negative. With `None`, they stay within their pools.
+    pub fn set_spare(&self, bytes: Option<i64>) {
+        *self.0.spare.lock() = bytes;
+    }
+
+    pub(crate) fn spare(&self) -> Option<i64> {
+        *self.0.spare.lock()
     }
 
     /// Whether a new backup is refused. Counts the refusal.

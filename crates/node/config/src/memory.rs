@@ -16,9 +16,9 @@
 //! | publishes between shards (`mqtt`) | 6/96 | 32 MiB a shard | publishers wait |
 //! | cached lookups from topics to sessions (`mqtt`) | 4/96 | 32 MiB a shard | all are dropped, and looked up again |
 //! | queues of transient sessions (`mqtt`) | 16/96 | | in the fullest, QoS 0 is dropped, others end the session (0x97) |
-//! | messages of persistent sessions, ready to send (`mqtt`) | a quarter of the share for transient sessions | | those for slow clients are dropped, and read again |
 //!
 //! The requests and responses of the HTTP API are not included. Those of tenants can take a further quarter of the limit.
+//! Stored messages on their way to clients (`mqtt`) have pools that are sized by the share for queues; clients wait for them in turn.
 //! In a cluster, the logs and deferred rows of all replicas (`kv`) can take a further eighth; the rest goes to disk.
 //!
 //! Also not included: connections and their input and output, live subscriptions, the queues of sinks, the

@@ -33,6 +33,9 @@ const INTERVAL_UNLIMITED: Duration = Duration::from_secs(2);
 /// Time between two checks whether the other nodes have to be told of a change.
 const SHARE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Large messages for slow clients may take memory beyond their pool up to this percentage of the ceiling.
+const SPARE_BELOW: u64 = 60;
+
 /// The name of the published row, which is 1 while its node is low on memory.
 const ROW: &str = "low-memory";
 
@@ -110,6 +113,9 @@ impl Guard {
     fn apply(&self, sample: Sample, restrictions: Restrictions) {
         let was_low = self.pressure.restrictions().is_low;
         self.pressure.set(restrictions);
+        let spare =
+            |ceiling: u64| (ceiling / 100 * SPARE_BELOW).cast_signed() - sample.used.cast_signed();
+        self.pressure.set_spare(sample.ceiling.map(spare));
         let (used_bytes, ceiling_bytes) = (sample.used, sample.ceiling.unwrap_or(0));
         self.used.set(used_bytes.cast_signed());
         self.ceiling.set(ceiling_bytes.cast_signed());

@@ -214,6 +214,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/sub_clusters.rs",
     ),
     (
+        "bifrust_delivery_waits_total",
+        "crates/edge/mqtt/tests/server/slow_clients.rs",
+    ),
+    (
         "bifrust_dist_index_refusals_total",
         "crates/service/dist/src/indexes/tests.rs",
     ),

@@ -4,6 +4,7 @@ mod balance;
 mod held;
 mod loans;
 mod member;
+mod outflow;
 mod persistent;
 mod queue;
 mod recheck;

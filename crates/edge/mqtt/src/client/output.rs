@@ -275,6 +275,7 @@ impl Client<'_, Connected> {
             self.flush_open(Self::fill)
         };
         if is_open {
+            self.count_unwritten();
             self.pump_persistent();
             self.pump_seats();
             self.pump_scans();

@@ -10,6 +10,7 @@ use super::{Client, Connected};
 use crate::connection::closing::Closing;
 use crate::connection::ending::Ending;
 
+use crate::context::outflow::Feed;
 use crate::context::timer::{STEP_MS, Timer};
 
 use crate::mailbox::Completion;
@@ -102,6 +103,8 @@ impl Client<'_, Connected> {
     }
 
     fn send_seat_requests(&mut self) {
+        let awaits_memory = self.awaits_room_for_loan();
+        let is_memory_short = self.cx.memory.outflow.is_short(self.asker());
         let services = &self.cx.edge.services;
         let own_unsent = match &self.state.persistent {
             Some(persistent) => {
@@ -115,12 +118,8 @@ impl Client<'_, Connected> {
         } else {
             0
         };
-        let may_send = self.connection.has_room() && !self.state.awaits_review();
-        let room = if may_send {
-            self.state.free_places()
-        } else {
-            0
-        };
+        let may_send = self.connection.has_room() && !self.state.awaits_review() && !awaits_memory;
+        let room = u32::from(may_send) * self.state.free_places();
         // Taken out, because the seats consult the rest of the session.
         let Some(mut shares) = self.state.shares.take() else {
             return;
@@ -139,7 +138,12 @@ impl Client<'_, Connected> {
             is_dormant: &|filter| self.state.is_dormant(filter),
             rights: rights_of(self.state, version),
             holds_outcomes,
+            awaits_memory,
+            is_memory_short,
         });
+        if self.cx.memory.outflow.knows(self.id) && !shares.seats.expects_loans() {
+            self.cx.memory.outflow.cancel(self.id, Feed::Groups);
+        }
         let needs_timer = shares.seats.needs_timer();
         self.state.shares = Some(shares);
         requests

@@ -16,11 +16,17 @@ impl Connection {
     /// Whether the next message of the persistent session could be written at once.
     pub(crate) fn pace(&self, session: &Session) -> Pace {
         let next = session.persistent.as_ref().map_or(0, |it| it.next());
-        if self.has_room() && session.window.has_room(next) {
+        if self.is_caught_up() && session.window.has_room(next) {
             Pace::KeepsUp
         } else {
             Pace::Lags
         }
+    }
+
+    /// Whether the socket has taken all earlier messages, as far as the shard has tried to write them.
+    #[inline]
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.has_room() && !self.is_write_blocked
     }
 
     /// Whether the buffer takes another message. If not, messages wait in the session's queue.

@@ -6,6 +6,7 @@ use bifrust_model::TenantNumber;
 use bytes::BytesMut;
 
 use super::input::Input;
+use super::outflow::Outflow;
 use super::timer::STEP_MS;
 use crate::session::charge::Pool;
 
@@ -20,8 +21,9 @@ const BUFFERS_MAX: usize = 1024;
 const BUFFER_KEPT: usize = 32 << 10;
 
 pub(crate) struct Memory {
-    /// For the messages that wait for sessions.
+    /// For the messages that wait in the queues of sessions in memory.
     pub(crate) queues: Pool<TenantNumber>,
+    pub(crate) outflow: Outflow,
     /// For CONNECTs that are still arriving, whose tenant is not known yet; by their network.
     pub(crate) unauthenticated: Pool<IpAddr>,
     pub(super) input: Input,
@@ -33,6 +35,7 @@ impl Memory {
     pub(super) fn of(max_queue_bytes: usize) -> Self {
         Self {
             queues: Pool::of(max_queue_bytes),
+            outflow: Outflow::of(max_queue_bytes),
             unauthenticated: Pool::of(max_queue_bytes / INPUT_PART),
             input: Input::of(max_queue_bytes / INPUT_PART),
             buffers: Vec::new(),
@@ -52,6 +55,11 @@ impl Memory {
         if self.must_reclaim(now_ms) {
             self.next_reclaim_ms = now_ms + STEP_MS;
         }
+    }
+
+    /// Whether any message waits for a client.
+    pub(crate) fn has_messages(&self) -> bool {
+        self.queues.used() > 0 || self.outflow.is_used()
     }
 
     pub(crate) fn tidy(&mut self) {

@@ -74,6 +74,7 @@ impl Fanout<'_> {
             let connection = &slot.connection;
             self.cx.usage_counters.release(connection.counter);
             self.cx.rates.end_pause(id);
+            self.cx.memory.outflow.forget(id);
             self.cx.metrics.connections(-1);
             self.cx.uncount_connection(connection.listener.into());
         }

@@ -1,9 +1,8 @@
 //! Memory that the connections of a shard share, and who holds how much of it.
 //!
 //! Each session's queue has its own limits, but many full queues together could exceed the node's
-//! memory. A message that waits for many sessions is in memory once, so it counts once. The queue
-//! of a persistent session is on disk; its messages that are ready to be sent use memory that
-//! transient sessions leave free.
+//! memory. A message that waits for many sessions is in memory once, so it counts once. Stored
+//! messages on their way to clients have [pools of their own](crate::context::outflow).
 //!
 //! An owner may use all of a pool while no other needs it. Its fair share is an equal part among the owners that hold
 //! anything, and it is never refused below that. The pool is then overfull until the end of the turn, when the owners
@@ -26,6 +25,9 @@ const MESSAGE_BYTES: usize = 256;
 
 /// Bytes that a message takes of a loan in addition to its topic, payload and properties.
 pub(super) const LENT_OVERHEAD_BYTES: usize = MESSAGE_BYTES + ENTRY_BYTES;
+
+/// A stored message of this many bytes is large: it is charged on its own, and may have to wait for its memory.
+pub(crate) const LARGE_BYTES: usize = 32 << 10;
 
 /// While more than 3/4 of the memory is in use, queues that hold at least 1/64 of the total take no
 /// further messages.
@@ -93,6 +95,22 @@ impl<K: Eq + Hash> Pool<K> {
 
     pub(crate) fn used(&self) -> usize {
         self.space.used.load(Relaxed)
+    }
+
+    /// Whether an owner gets more memory if the pool may be filled to `level`. Below its share of that level, it does until
+    /// the pool has a further three quarters of its size.
+    pub(crate) fn admits(&self, owner: &K, level: usize) -> bool {
+        let used = self.used();
+        used < level || {
+            let own = self.rooms.get(owner).map_or(0, Room::used);
+            let holders = self.space.holders.load(Relaxed) + usize::from(own == 0);
+            own < level / holders && used < level + self.space.max / 4 * 3
+        }
+    }
+
+    /// Whether the owner had a charge or a loan at the last [`Self::tidy`], or has had one since.
+    pub(crate) fn knows(&self, owner: &K) -> bool {
+        self.rooms.contains_key(owner)
     }
 
     /// Whether owners have to give way.
@@ -168,7 +186,7 @@ impl Room {
     }
 
     /// Whether more than this many quarters of the pool are in use, and of the owner's share too.
-    fn is_above(&self, quarters: usize) -> bool {
+    pub(crate) fn is_above(&self, quarters: usize) -> bool {
         let space = &self.0.space;
         space.used.load(Relaxed) > space.max / 4 * quarters
             && self.used() > self.fair_share() / 4 * quarters
@@ -246,6 +264,11 @@ impl Loan {
         let holders = space.holders.load(Relaxed) + usize::from(room.used() == 0);
         of_pool.max((space.max / 4 / holders).saturating_sub(room.used()))
     }
+}
+
+#[inline]
+pub(crate) fn is_large(message: &Message) -> bool {
+    message.weight() >= LARGE_BYTES
 }
 
 /// The bytes that a message takes of a loan.

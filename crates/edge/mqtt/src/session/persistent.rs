@@ -1,20 +1,23 @@
 //! The connected part of a persistent session: the messages loaded from its queue, the messages
 //! sent, and the results to store in the queue.
 
+mod loaded;
 mod passing;
 mod read_ahead;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bifrust_inbox::{Delivery, SessionRef, Settle, Source};
 use bifrust_kv::CommandChain;
 use bifrust_model::Hlc;
 
-use super::charge::Loan;
+use super::charge::{LARGE_BYTES, Loan};
 use super::recheck::Recheck;
 use super::window::Window;
+use loaded::Loaded;
 use passing::Passing;
 use read_ahead::ReadAhead;
 
@@ -23,7 +26,9 @@ const READY_MAX: usize = 256;
 /// Maximum bytes of loaded messages.
 const READY_BYTES_MAX: usize = 1 << 20;
 /// Bytes to load when memory is short; they should be sent at once.
-const SHORT_BYTES: usize = 32 << 10;
+const SHORT_BYTES: usize = LARGE_BYTES;
+/// A pushed message with more references than this goes to many sessions, so keeping it costs each one little.
+const SHARED_MIN: usize = 8;
 /// More messages are loaded below this number.
 const READY_LOW: usize = 64;
 /// The messages and bytes of an ordinary read.
@@ -80,7 +85,7 @@ pub(crate) struct Persistent {
     /// The entry that waited for its packet identifier when the timer for that was set.
     pub(crate) blocked: Option<NonZeroU64>,
     ready: VecDeque<Delivery>,
-    loan: Loan,
+    loan: Loaded,
     /// Sequence number of the first entry when the connection began.
     first: u64,
     /// Sequence number of the first entry that is not loaded.
@@ -90,6 +95,8 @@ pub(crate) struct Persistent {
 
     /// Sequence number of the first entry that was not written to the socket.
     sent_before: u64,
+    /// Whether an entry was taken for the socket since the output was last charged.
+    pub(crate) has_sent: bool,
     /// The queue may have entries from `next` on.
     is_behind: bool,
     is_fetching: bool,
@@ -128,12 +135,13 @@ impl Persistent {
             read_ahead: None,
             blocked: None,
             ready: VecDeque::new(),
-            loan,
+            loan: Loaded::new(loan),
             first: next,
             next,
             end,
 
             sent_before: next,
+            has_sent: false,
             is_behind: true,
             is_fetching: false,
             gathered: Vec::new(),
@@ -160,18 +168,23 @@ impl Persistent {
     }
 
     /// Takes pushed entries if they directly follow the loaded ones and there is room. Otherwise
-    /// they are fetched later.
-    pub(crate) fn take_push(&mut self, deliveries: impl Iterator<Item = Delivery>, pace: Pace) {
-        for delivery in deliveries {
+    /// they are fetched later. `claim` gets the memory for a large message.
+    pub(crate) fn take_push(
+        &mut self,
+        deliveries: impl Iterator<Item = Delivery>,
+        pace: Pace,
+        mut claim: impl FnMut(&mut Delivery) -> bool,
+    ) {
+        for mut delivery in deliveries {
             if delivery.seq < self.next.max(self.sent_before) {
                 continue;
             }
             let is_new = delivery.seq >= self.end;
             self.end = self.end.max(delivery.seq + 1);
             let is_next = delivery.seq == self.next && !self.is_fetching && !self.is_behind;
-            if !is_next || !self.has_room(pace) {
+            if !is_next || !self.has_room(&delivery, pace) || !claim(&mut delivery) {
                 self.is_behind = true;
-                if is_new && self.is_fetching {
+                if is_new && self.is_fetching && self.may_keep(&delivery) && claim(&mut delivery) {
                     self.keep_pushed(delivery);
                 }
                 continue;
@@ -189,8 +202,14 @@ impl Persistent {
         self.is_behind = true;
     }
 
-    fn has_room(&self, pace: Pace) -> bool {
-        self.ready.len() < READY_MAX && self.loan.bytes() < READY_BYTES_MAX && self.has_memory(pace)
+    fn has_room(&self, delivery: &Delivery, pace: Pace) -> bool {
+        let bytes = self.loan.bytes();
+        self.ready.len() < READY_MAX
+            && bytes < READY_BYTES_MAX
+            && self.has_memory(pace)
+            && (bytes < SHORT_BYTES / 2
+                || !self.loan.room().is_above(2)
+                || Arc::strong_count(&delivery.message) > SHARED_MIN)
     }
 
     fn has_memory(&self, pace: Pace) -> bool {
@@ -202,14 +221,20 @@ impl Persistent {
         self.ready.push_back(delivery);
     }
 
-    /// The next fetch, if one is needed. Only one fetch runs at a time.
+    /// Whether a fetch is needed. Only one fetch runs at a time.
+    #[inline]
+    pub(crate) fn wants_fetch(&self, pace: Pace) -> bool {
+        self.is_behind
+            && !(self.is_fetching || self.is_marking())
+            && self.is_low()
+            && self.has_memory(pace)
+            // Otherwise a loaded entry could wait for the packet identifier of a later one that is skipped.
+            && (self.ready.is_empty() || !self.wants_to_skip())
+    }
+
+    /// The next fetch, if one is needed.
     pub(crate) fn start_fetch(&mut self, pace: Pace) -> Option<Fetch> {
-        let is_busy = self.is_fetching || self.is_marking();
-        if !self.is_behind || is_busy || !self.is_low() || !self.has_memory(pace) {
-            return None;
-        }
-        // Otherwise a loaded entry could wait for the packet identifier of a later one that is skipped.
-        if self.wants_to_skip() && !self.ready.is_empty() {
+        if !self.wants_fetch(pace) {
             return None;
         }
         let bytes = if self.loan.is_over() {
@@ -270,6 +295,25 @@ impl Persistent {
         self.is_behind = true;
     }
 
+    /// Drops the loaded entries, which are read again later. Returns false if that is not possible now.
+    pub(crate) fn unload(&mut self) -> bool {
+        if self.ready.is_empty() || self.is_fetching || self.is_marking() {
+            return false;
+        }
+        (self.next, self.is_behind) = (self.first_unsent(), true);
+        for delivery in std::mem::take(&mut self.ready) {
+            self.loan.give_back(&delivery.message);
+        }
+        self.read_ahead = None;
+        true
+    }
+
+    /// Memory of the loaded entries, in bytes.
+    #[inline]
+    pub(crate) fn loaded_bytes(&self) -> usize {
+        self.loan.bytes()
+    }
+
     /// Memory of the loaded entries, and of their checks, in bytes.
     pub(crate) fn held_bytes(&self) -> usize {
         self.loan.bytes()
@@ -318,6 +362,7 @@ impl Persistent {
         let delivery = self.ready.pop_front()?;
         self.loan.give_back(&delivery.message);
         self.sent_before = self.sent_before.max(delivery.seq + 1);
+        self.has_sent = true;
         if let Some(passing) = &mut self.passing {
             passing.unheld.remove(&delivery.seq);
         }

@@ -199,6 +199,34 @@ impl Seats {
         }
     }
 
+    /// The bytes of further loans that the seats may keep, which are limited only while memory is short.
+    pub(crate) fn room_below(&self, unsent_bytes_max: usize) -> usize {
+        if self.memory.room().is_above(2) {
+            unsent_bytes_max.saturating_sub(self.memory.bytes())
+        } else {
+            usize::MAX
+        }
+    }
+
+    /// Follows a push whose last loans were dropped for lack of memory. They go back to the queue, but those of earlier
+    /// connections have to be pushed again.
+    pub(crate) fn turn_down(&mut self, partition: &PartitionKey) {
+        let mut seats = self.seats.iter_mut();
+        match seats.find(|(_, seat)| seat.key == *partition && seat.is_joined()) {
+            Some((_, seat)) if seat.repeats_loans() => seat.misses_loans = true,
+            Some((&id, _)) => {
+                self.recall(id);
+                self.pause(id);
+            }
+            None => {}
+        }
+    }
+
+    /// Whether a seat waits for its turn, or loans may be on their way.
+    pub(crate) fn expects_loans(&self) -> bool {
+        !self.paused.is_empty() || self.seats.values().any(Seat::expects_loans)
+    }
+
     /// Has the seats in these ranges ask for the loans that they may have missed.
     pub(crate) fn doubt_pushes(&mut self, ranges: &SessionRanges) {
         for seat in self

@@ -5,11 +5,13 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bifrust_fair_queue::{FairQueue, Weights};
+use bifrust_model::Message;
 use bifrust_transport::Transport;
 
 use super::Shard;
 use crate::client::{Connected, late};
 use crate::connection::Connection;
+use crate::context::outflow::Feed;
 use crate::context::scheduler::{DELIVERY_WORK, Owner};
 use crate::context::timer::Timer;
 use crate::id::ConnectionId;
@@ -167,8 +169,15 @@ impl Shard {
         let mut is_kicked = false;
         match &what {
             Completion::RetainedPage(tenant, _, page) => {
-                let messages = (**page).as_ref().map_or(0, |page| page.messages.len());
-                self.fanout().page_ended(*tenant, messages);
+                let messages = (**page).as_ref().map_or(&[][..], |page| &page.messages);
+                let bytes = || messages.iter().map(Message::weight).sum();
+                self.cx.memory.outflow.end_read(to, Feed::Retained, bytes);
+                self.fanout().page_ended(*tenant, messages.len());
+            }
+            Completion::Fetched(page) => {
+                let entries = page.iter().flat_map(|page| &page.deliveries);
+                let bytes = || entries.map(|it| it.message.weight()).sum();
+                self.cx.memory.outflow.end_read(to, Feed::Queue, bytes);
             }
             Completion::RuledOut(tenant, _) => self.fanout().page_ended(*tenant, 0),
             Completion::Attached(_) => {

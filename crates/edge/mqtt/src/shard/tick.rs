@@ -31,10 +31,11 @@ impl Shard {
         self.fanout().close_marked();
         self.sweeper().resume_publishers(true);
         self.follow_memory_pressure();
+        self.fanout().review_outflow();
         let cx = &mut self.cx;
         cx.metrics.publish();
         cx.usage_counters
-            .measure(&mut self.connections, cx.memory.queues.used() > 0);
+            .measure(&mut self.connections, cx.memory.has_messages());
         cx.memory.tidy();
         self.transit.advance(cx.now_ms);
         cx.usage_counters.publish();

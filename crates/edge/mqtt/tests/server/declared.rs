@@ -21,7 +21,7 @@ use crate::node::{Client, Node};
 const GROUP: &str = "$share/g/#";
 const ORDERED: &str = "$oshare/g/#";
 
-const DECLARATION: Declaration = Declaration {
+pub(crate) const DECLARATION: Declaration = Declaration {
     messages: 100_000,
     bytes: 1 << 30,
     refuses_publishers: false,
@@ -55,7 +55,7 @@ fn call<T: Send + 'static>(
     told.try_recv().unwrap()
 }
 
-fn declare(node: &Node, filter: &str, declaration: Declaration) {
+pub(crate) fn declare(node: &Node, filter: &str, declaration: Declaration) {
     call(node, filter, |inbox, tenant, filter, done| {
         inbox.declare_group(tenant, filter, declaration, done)
     })

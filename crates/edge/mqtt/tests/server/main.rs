@@ -42,6 +42,7 @@ mod seeds;
 mod series;
 mod sessions;
 mod shortcut;
+mod slow_clients;
 mod sockets;
 mod statistics;
 mod stored_expiry;

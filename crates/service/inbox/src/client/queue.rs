@@ -49,6 +49,13 @@ impl Inbox {
         self.read_page(session, from, limit, self.hub().has_queue_index(), done);
     }
 
+    /// False if a fetch from this position would find nothing, and need no read.
+    pub fn may_have_entries(&self, session: &SessionRef, from: u64) -> bool {
+        let online = &self.hub().online;
+        let state = online.session_state(&session.key(), session.epoch);
+        state.is_some_and(|it| from < it.durable_next || it.may_lack.is_some())
+    }
+
     fn read_page(
         &self,
         session: &SessionRef,

@@ -21,7 +21,7 @@ use crate::connection::{Pause, Phase};
 use crate::context::timer::Timer;
 use crate::exports::Activity;
 use crate::session::Session;
-use crate::session::charge::Room;
+use crate::session::charge::Loan;
 use crate::session::filters::Filters;
 use crate::session::grant::{Authenticated, JudgedBy};
 use crate::session::inbound::Inbound;
@@ -71,9 +71,10 @@ impl Client<'_, Phase> {
         let aliases_taken =
             (connecting.connect.properties.topic_alias_maximum).min(accepted.topic_alias_max());
         let client_packet_max = connecting.client_packet_max();
-        let room = self.cx.memory.queues.room(accepted.tenant.number);
+        let tenant = accepted.tenant.number;
+        let loan = (opened.is_durable).then(|| self.cx.memory.outflow.lend(tenant));
         let clock = &self.cx.edge.services.clock;
-        let mut session = session(&accepted, &opened, client_packet_max, room, clock);
+        let mut session = session(&accepted, &opened, client_packet_max, loan, clock);
         session.judged_by = connecting.judged_by;
         session.authenticated = authenticated;
         session.wants_explanations = wants_explanations;
@@ -181,7 +182,7 @@ fn session(
     accepted: &Accepted,
     opened: &Opened,
     client_packet_max: u32,
-    room: &Room,
+    loan: Option<Loan>,
     clock: &Clock,
 ) -> Session {
     let mut inbound = Inbound::default();
@@ -197,14 +198,14 @@ fn session(
         client: accepted.client.client.clone(),
         epoch: opened.epoch,
     };
-    let persistent = opened.is_durable.then(|| {
+    let persistent = loan.map(|loan| {
         let (incarnation, queued) = (opened.incarnation, opened.next_seq..opened.queue_end);
         Box::new(Persistent::new(
             reference,
             incarnation,
             queued,
             clock.stamp(),
-            room.lend(),
+            loan,
         ))
     });
     Session {

@@ -5,11 +5,17 @@ use bifrust_model::Qos;
 use bifrust_mqtt_codec::PacketId;
 use bifrust_plugin_api::{Access, Action, Answer};
 
+use super::outflow::claim;
 use crate::client::{Client, Connected};
 use crate::connection::encode::Unsent;
+use crate::context::outflow::Feed;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::mailbox::Completion;
+use crate::session::charge::is_large;
 use crate::session::seats::{Front, SeatId};
+
+/// Bytes of unsent loans that a member keeps while the memory for queues is half full.
+const UNSENT_BYTES: usize = 128 << 10;
 
 /// What happens to the next loan of a seat.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,12 +27,61 @@ enum Verdict {
 }
 
 impl Client<'_, Connected> {
-    /// Takes loans that have become durable.
-    pub(crate) fn lent(&mut self, push: LoanPush) {
-        if let Some(seats) = self.state.seats_mut() {
+    /// Takes loans that have become durable, as far as there is memory for them.
+    pub(crate) fn lent(&mut self, mut push: LoanPush) {
+        let refused = self.claim_loans(&mut push);
+        let Some(seats) = self.state.seats_mut() else {
+            return;
+        };
+        let partition = refused.then(|| push.partition.clone());
+        if !(refused && push.loans.is_empty()) {
             seats.take_push(push, self.cx.now_ms);
-            self.mark_dirty();
         }
+        self.mark_dirty();
+        if let Some(partition) = partition {
+            // The recall takes all unsent loans, so those that have memory go out first.
+            self.fill_loans();
+            if let Some(seats) = self.state.seats_mut() {
+                seats.turn_down(&partition);
+            }
+        }
+    }
+
+    /// Ends a push before the first loan that finds no room. Returns whether there is one.
+    fn claim_loans(&mut self, push: &mut LoanPush) -> bool {
+        let asker = self.asker();
+        let Some(mut bytes_left) = self.state.seats().map(|it| it.room_below(UNSENT_BYTES)) else {
+            return false;
+        };
+        let is_refused = |loan: &mut Loan| {
+            let has_room = bytes_left > 0;
+            bytes_left = bytes_left.saturating_sub(loan.message.weight());
+            !(has_room && claim(self.cx, asker, Feed::Groups, &mut loan.message))
+        };
+        let Some(at) = push.loans.iter_mut().position(is_refused) else {
+            return false;
+        };
+        let refused = &push.loans[at].message;
+        if is_large(refused) {
+            (self.cx.memory.outflow).wait_for(asker, Feed::Groups, refused.weight());
+        }
+        push.loans.truncate(at);
+        true
+    }
+
+    /// Whether a member that has turned down a large loan still waits for the memory to take it.
+    pub(in crate::client) fn awaits_room_for_loan(&mut self) -> bool {
+        let (asker, outflow) = (self.asker(), &mut self.cx.memory.outflow);
+        if !outflow.lacks_room_for_loan(asker.id) {
+            return false;
+        }
+        let has_room = self.connection.is_caught_up()
+            && self.state.free_places() > 0
+            && outflow.may_read(asker, Feed::Groups);
+        if has_room {
+            outflow.reserve_for_loan(asker);
+        }
+        !has_room
     }
 
     /// Writes loans while the window and the socket have room.

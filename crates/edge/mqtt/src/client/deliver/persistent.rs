@@ -7,15 +7,17 @@ use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle, Source};
 use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::ReasonCode;
 
+use super::outflow::claim;
 use super::recheck::Verdict;
 use super::write::packet_id_of;
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
+use crate::context::outflow::Feed;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
-use crate::session::persistent::Persistent;
+use crate::session::persistent::{Fetch, Pace, Persistent};
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::{Pubrec, packet_id};
 
@@ -28,7 +30,7 @@ const BLOCKED_MS: u64 = 60_000;
 impl Client<'_, Connected> {
     /// Takes new entries of the session's queue that became durable while the client is connected.
     pub(crate) fn pushed(&mut self, mut deliveries: Vec<Delivery>) {
-        let pace = self.connection.pace(self.state);
+        let (pace, asker) = (self.connection.pace(self.state), self.asker());
         let has_late = self.recheck_late(&deliveries);
         if let Some(scans) = &mut self.state.scans {
             scans.note_entries(&deliveries);
@@ -51,7 +53,10 @@ impl Client<'_, Connected> {
             let topic = overtaken.message.topic.as_str();
             (self.cx).count_drop(&self.state.client, topic, Drop::Disconnected, why);
         }
-        persistent.take_push(deliveries.into_iter(), pace);
+        let is_declined = self.cx.memory.outflow.declines_pushes(asker);
+        persistent.take_push(deliveries.into_iter(), pace, |delivery| {
+            !is_declined && claim(self.cx, asker, Feed::Queue, &mut delivery.message)
+        });
         for delivery in direct {
             if self.drops_unqueued(&delivery) {
                 continue;
@@ -297,20 +302,36 @@ impl Client<'_, Connected> {
         }
     }
 
-    fn call_inbox(&mut self) {
+    /// Begins a fetch if the session needs one, and the shard has the memory for it.
+    fn start_fetch(&mut self) -> Option<Fetch> {
+        let pace = self.connection.pace(self.state);
+        let persistent = self.state.persistent.as_ref()?;
+        if !persistent.wants_fetch(pace) {
+            return None;
+        }
+        let inbox = &self.cx.edge.services.inbox;
+        if !inbox.may_have_entries(&persistent.session, persistent.next()) {
+            return self.persistent()?.start_fetch(pace);
+        }
+        let is_caught_up = pace == Pace::KeepsUp && persistent.front().is_none();
+        let bytes_max = self.page_bytes(Feed::Queue, is_caught_up)?;
+        let (mut fetch, asker) = (self.persistent()?.start_fetch(pace)?, self.asker());
+        fetch.bytes = fetch.bytes.min(bytes_max);
+        self.cx.memory.outflow.begin_read(asker, Feed::Queue);
+        Some(fetch)
+    }
+
+    pub(super) fn call_inbox(&mut self) {
         if self.connection.is_retrying || self.state.persistent.is_none() {
             return;
         }
-        let pace = self.connection.pace(self.state);
+        let fetch = self.start_fetch();
         let Some(persistent) = self.state.persistent.as_mut() else {
             return;
         };
         let may_wait =
             self.state.inbound.beat.is_on() && persistent.may_store_later(&self.state.window);
-        let (fetch, settle) = (
-            persistent.start_fetch(pace),
-            persistent.start_settle(&self.state.window),
-        );
+        let settle = persistent.start_settle(&self.state.window);
         if fetch.is_none() && settle.is_none() {
             return;
         }
@@ -339,9 +360,31 @@ impl Client<'_, Connected> {
         }
     }
 
-    pub(crate) fn fetched(&mut self, result: Result<Fetched, InboxError>) -> Result<(), Ending> {
+    /// Ends a page before the first large message that finds no room.
+    fn claim_page(&mut self, page: &mut Fetched) {
+        let asker = self.asker();
+        let is_refused = |it: &mut Delivery| !claim(self.cx, asker, Feed::Queue, &mut it.message);
+        let Some(at) = page.deliveries.iter_mut().position(is_refused) else {
+            return;
+        };
+        let refused = &page.deliveries[at];
+        (self.cx.memory.outflow).wait_for(asker, Feed::Queue, refused.message.weight());
+        // The summary of skipped entries cannot be cut, so such a page is read again as a whole.
+        let (kept, next) = match page.skipped.take() {
+            Some(_) => (0, 0),
+            None => (at, refused.seq),
+        };
+        page.deliveries.truncate(kept);
+        (page.next, page.more) = (next, true);
+    }
+
+    pub(crate) fn fetched(
+        &mut self,
+        mut result: Result<Fetched, InboxError>,
+    ) -> Result<(), Ending> {
         let pace = self.connection.pace(self.state);
-        if let Ok(fetched) = &result {
+        if let Ok(fetched) = &mut result {
+            self.claim_page(fetched);
             self.recheck_late(&fetched.deliveries);
         }
         let Some(persistent) = &mut self.state.persistent else {

@@ -14,10 +14,12 @@ use bifrust_retain::{Page, PageLimit, RetainError};
 
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
+use crate::context::outflow::Feed;
 use crate::context::pace::PAGE_MESSAGES;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
+use crate::session::charge::{LARGE_BYTES, is_large};
 use crate::session::queue::{Body, Outgoing, Queue};
 use crate::session::scans::{Found, Scan, Scans};
 
@@ -113,6 +115,7 @@ impl Client<'_, Connected> {
         scans.forget_arrived();
         let queued = scans.take_queued();
         if scans.is_done() {
+            self.cx.memory.outflow.cancel(self.id, Feed::Retained);
             let persistent = self.state.persistent.as_ref();
             let first_unsent = persistent.map_or(u64::MAX, |persistent| persistent.first_unsent());
             if scans.is_sent_before(first_unsent) || scans.is_overrun() {
@@ -128,7 +131,7 @@ impl Client<'_, Connected> {
     }
 
     /// Reads the next page if the client has room for it.
-    fn read_page(&mut self) {
+    pub(super) fn read_page(&mut self) {
         let is_full = !self.connection.has_room();
         let Some(scans) = &mut self.state.scans else {
             return;
@@ -159,6 +162,9 @@ impl Client<'_, Connected> {
         if self.cx.usage_counters.has_limits() && self.must_delay_page() {
             return self.wait_with_scans();
         }
+        let Some(room) = self.within_memory(room) else {
+            return;
+        };
         let may_read = self
             .cx
             .pace
@@ -177,14 +183,52 @@ impl Client<'_, Connected> {
             messages: PAGE_MESSAGES.min(scan.left as usize).min(room.messages),
             bytes: PAGE_BYTES.min(room.bytes),
         };
-        let (filter, cursor) = (scan.filter.clone(), scan.cursor.take());
+        let (filter, cursor) = (scan.filter.clone(), scan.cursor.clone());
         scans.is_reading = true;
+        let asker = self.asker();
+        self.cx.memory.outflow.begin_read(asker, Feed::Retained);
         let now_ms = self.cx.edge.services.clock.now_ms();
         let done = self.cx.reply(self.id, move |result| {
             Completion::RetainedPage(tenant, number, Box::new(result))
         });
         let retain = &self.cx.edge.services.retain;
         retain.scan(tenant, &filter, cursor, limit, now_ms, done);
+    }
+
+    /// Reduces the next page to what the shard has memory for. `None` if the connection has to wait.
+    fn within_memory(&mut self, mut room: PageLimit) -> Option<PageLimit> {
+        let (tenant, is_transient) = (self.state.tenant.number, self.state.persistent.is_none());
+        let (_, scan) = self.state.scans.as_mut()?.front()?;
+        if !self.cx.edge.services.retain.may_match(tenant, &scan.filter) {
+            return Some(room);
+        }
+        let needs_places = is_transient && scan.options.qos > Qos::AtMostOnce;
+        // What the client cannot take at once waits in the session's queue, and a queue without memory ends its session.
+        if self.cx.memory.queues.room(tenant).is_above(1) {
+            if needs_places {
+                room.messages = room.messages.min(self.state.own_places() as usize);
+            }
+            room.bytes = room.bytes.min(LARGE_BYTES);
+            if room.messages == 0 || self.state.queue.bytes() >= LARGE_BYTES as u64 {
+                return None;
+            }
+        }
+        let bytes_max = self.page_bytes(Feed::Retained, self.connection.is_caught_up())?;
+        room.bytes = room.bytes.min(bytes_max);
+        Some(room)
+    }
+
+    /// Charges the large messages of a page. Returns false if one finds no room, so that the page has to be read again.
+    fn claim_retained(&mut self, page: &mut Page) -> bool {
+        let (asker, outflow) = (self.asker(), &mut self.cx.memory.outflow);
+        for message in page.messages.iter_mut().filter(|it| is_large(it)) {
+            let Some(payload) = outflow.claim(asker, Feed::Retained, message) else {
+                outflow.wait_for(asker, Feed::Retained, message.weight());
+                return false;
+            };
+            message.payload = payload;
+        }
+        true
     }
 
     /// Asks which of the next scans would find nothing, instead of reading a page. Returns false if that saves no query.
@@ -229,11 +273,16 @@ impl Client<'_, Connected> {
         let mut page = match result {
             Ok(page) => page,
             Err(error) => {
-                // The messages must still be sent: read again, if necessary from the start of the
-                // subscription.
+                // The messages must still be sent.
                 self.report().error(EventKind::MatchRetainError, &error);
                 return self.wait_with_scans();
             }
+        };
+        if !self.claim_retained(&mut page) {
+            return self.mark_dirty();
+        }
+        let Some(scans) = &mut self.state.scans else {
+            return;
         };
         scans.correct_stamps(&mut page, node_ms);
         let found = scans.found(page, &client.client, until_ms);
@@ -268,6 +317,10 @@ impl Client<'_, Connected> {
         }
         if let Some(scans) = self.scans() {
             scans.is_reading = was_reading;
+        }
+        if work > 0 {
+            let asker = self.asker();
+            self.cx.memory.outflow.note_sent(asker);
         }
         self.insert_held();
         self.mark_dirty();

@@ -7,6 +7,7 @@ use crate::client::{Client, Connected};
 use crate::connection::encode::{Unsent, head, write_publish};
 use crate::metrics::Drop;
 use crate::reports::EXPIRED;
+use crate::session::charge::is_large;
 use crate::session::share::Shared;
 use crate::session::window::packet_id;
 
@@ -60,6 +61,10 @@ impl Client<'_, Connected> {
         let written = write_publish(self.connection, self.state, head, message, dup, id);
         if written.is_ok() {
             self.connection.count_deliveries(qos, 1);
+            if is_large(message) {
+                let asker = self.asker();
+                (self.cx.memory.outflow).note_large_sent(asker, message.weight());
+            }
             if self.cx.metrics.sent(qos) {
                 self.cx.time_delivery(self.id, self.state, message, id);
             }

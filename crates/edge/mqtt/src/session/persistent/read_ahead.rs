@@ -64,14 +64,17 @@ impl Persistent {
         fetch.bytes = fetch.bytes.max(reserved - messages * LENT_OVERHEAD_BYTES);
     }
 
-    /// Keeps a new entry that may follow the page which is being read. Otherwise a session with steady traffic would never
-    /// return to pushes, because it would miss some during each read.
-    pub(super) fn keep_pushed(&mut self, delivery: Delivery) {
+    /// Whether a new entry may follow the page which is being read, and has room.
+    pub(super) fn may_keep(&self, delivery: &Delivery) -> bool {
         let is_near = delivery.seq - self.next < (self.page() + self.page().max(READY_MAX)) as u64;
-        if is_near && self.loan.bytes() < READY_BYTES_MAX && !self.loan.is_over() {
-            self.loan.take(&delivery.message);
-            self.read_ahead().pushed.push(delivery);
-        }
+        is_near && self.loan.bytes() < READY_BYTES_MAX && !self.loan.is_over()
+    }
+
+    /// Keeps such an entry. Otherwise a session with steady traffic would never return to pushes, because it would miss some
+    /// during each read.
+    pub(super) fn keep_pushed(&mut self, delivery: Delivery) {
+        self.loan.take(&delivery.message);
+        self.read_ahead().pushed.push(delivery);
     }
 
     /// Frees the memory of the fetch that has ended. Returns the entries that were pushed meanwhile.
@@ -164,12 +167,12 @@ mod tests {
         let room = Room::of(1 << 20);
         let mut session = lent(1, &room);
         session.start_fetch(KeepsUp);
-        session.take_push([2, 3, 5].map(delivery).into_iter(), KeepsUp);
+        session.take_push([2, 3, 5].map(delivery).into_iter(), KeepsUp, |_| true);
         session.take_fetched(vec![delivery(1), delivery(2)], 3, true, KeepsUp);
         session.pass();
         assert_eq!(seqs(&mut session), [2, 3]);
         assert_eq!(session.start_fetch(KeepsUp).unwrap().from, 4);
-        session.take_push([delivery(6)].into_iter(), KeepsUp);
+        session.take_push([delivery(6)].into_iter(), KeepsUp, |_| true);
         assert!(session.rewind());
         session.take_fetched(vec![delivery(4), delivery(5)], 6, true, KeepsUp);
         assert_eq!(room.used(), 0);

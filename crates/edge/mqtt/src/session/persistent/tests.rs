@@ -65,7 +65,7 @@ fn acknowledgements_wait_only_while_their_messages_take_little_of_the_window_and
             if *seq == 3 {
                 change_third(&mut delivery);
             }
-            persistent.take_push([delivery].into_iter(), Pace::KeepsUp);
+            persistent.take_push([delivery].into_iter(), Pace::KeepsUp, |_| true);
             let qos = persistent.pop().unwrap().qos;
             window.sent(*seq, qos);
             persistent.settle(match qos {
@@ -127,13 +127,13 @@ pub(super) fn seqs(persistent: &mut Persistent) -> Vec<u64> {
 fn what_was_pushed_during_a_fetch_follows_its_page() {
     let mut persistent = persistent(5);
     assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 5);
-    persistent.take_push([delivery(7)].into_iter(), KeepsUp);
+    persistent.take_push([delivery(7)].into_iter(), KeepsUp, |_| true);
     assert_eq!(persistent.start_fetch(KeepsUp), None, "one at a time");
     persistent.take_fetched(vec![delivery(5), delivery(6)], 7, false, KeepsUp);
     assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 8);
     persistent.take_fetched(vec![], 8, false, KeepsUp);
     assert_eq!(persistent.start_fetch(KeepsUp), None);
-    persistent.take_push([delivery(7), delivery(8)].into_iter(), KeepsUp);
+    persistent.take_push([delivery(7), delivery(8)].into_iter(), KeepsUp, |_| true);
     assert_eq!(seqs(&mut persistent), [5, 6, 7, 8]);
     assert_eq!(persistent.sent_before(), 9);
 }
@@ -143,7 +143,7 @@ fn a_gap_in_pushes_is_filled_by_a_fetch() {
     let mut persistent = persistent(1);
     persistent.start_fetch(KeepsUp);
     persistent.take_fetched(vec![], 1, false, KeepsUp);
-    persistent.take_push([delivery(2), delivery(3)].into_iter(), KeepsUp);
+    persistent.take_push([delivery(2), delivery(3)].into_iter(), KeepsUp, |_| true);
     assert_eq!(persistent.front().map(|d| d.seq), None);
     assert_eq!(persistent.start_fetch(KeepsUp).unwrap().from, 1);
 }
@@ -156,12 +156,12 @@ fn where_room_is_short_only_a_client_that_keeps_up_has_messages_ready() {
         persistent.start_fetch(Lags);
         persistent.take_fetched(vec![], 1, false, KeepsUp);
     }
-    slow.take_push((1..=100).map(delivery), Lags);
+    slow.take_push((1..=100).map(delivery), Lags, |_| true);
     let held = slow.ready.len();
     assert_eq!(slow.unsent(), 100);
     assert!((1..10).contains(&held), "{held} of 100");
     assert_eq!(slow.start_fetch(Lags), None);
-    quick.take_push([delivery(1)].into_iter(), KeepsUp);
+    quick.take_push([delivery(1)].into_iter(), KeepsUp, |_| true);
     assert_eq!(seqs(&mut quick), [1]);
     assert_eq!(seqs(&mut slow).len(), held);
     assert_eq!(slow.start_fetch(Lags).unwrap().from, held as u64 + 1);

@@ -39,6 +39,10 @@ pub(crate) struct Capacity<'a> {
     pub(crate) rights: u64,
     /// Whether acknowledgements may wait for further ones.
     pub(crate) holds_outcomes: bool,
+    /// Whether a large loan would be turned down again.
+    pub(crate) awaits_memory: bool,
+    /// Whether the shard's memory for stored messages is short.
+    pub(crate) is_memory_short: bool,
 }
 
 /// A call to the inbox service. Those for a seat have their serial number.
@@ -225,21 +229,22 @@ impl Seats {
         }
         let is_change = offer != seat.offer || seat.recall_from.is_some();
         let has_outcomes = !(seat.outcomes.is_empty() || capacity.holds_outcomes && may_hold(seat));
-        if !is_change && !has_outcomes && !seat.misses_loans {
+        let wants_push = seat.misses_loans && !(capacity.awaits_memory && seat.repeats_loans());
+        if !is_change && !has_outcomes && !wants_push {
             return None;
         }
         if is_change {
             self.serial += 1;
             (seat.serial, seat.offer) = (self.serial, offer);
         }
-        let may_wait = !is_change && !seat.misses_loans && may_store_later(seat);
+        let may_wait = !is_change && !wants_push && may_store_later(seat);
+        seat.misses_loans &= !wants_push;
         seat.are_outcomes_due = false;
         let report = Report {
             outcomes: std::mem::take(&mut seat.outcomes),
             offer,
             recall_from: seat.recall_from,
-            push_after: (std::mem::take(&mut seat.misses_loans) && seat.recall_from.is_none())
-                .then_some(seat.arrived),
+            push_after: (wants_push && seat.recall_from.is_none()).then_some(seat.arrived),
         };
         seat.reporting = Some(report.clone());
         Some(Request::Report(
@@ -283,7 +288,7 @@ impl Seats {
         let seat = self.seats.get(&id)?;
         Some(Offer {
             credit: if has_credit { share } else { 0 },
-            bytes: if self.memory.is_over() {
+            bytes: if capacity.is_memory_short || self.memory.is_over() {
                 SHORT_BYTES
             } else {
                 (BYTES / self.seats.len() as u32).max(SHORT_BYTES)
