@@ -111,7 +111,7 @@ impl Client<'_, Connected> {
         let retain =
             message.retain && (target.retain_as_published || planted(Fault::RetainPassedOn));
         let is_free = self.state.is_free_for(qos, 1);
-        if is_free && has_room {
+        if is_free && has_room && self.has_memory_for(message) {
             let is_alike = self.state.gets_common_packet(target);
             let template = is_alike.then(|| templates.get(version, qos, retain));
             let template = template.flatten().cloned();
@@ -163,6 +163,7 @@ impl Client<'_, Connected> {
         };
         if written.is_ok() {
             let _ = self.number_deliveries(qos, 1); // It returns `id`.
+            self.note_if_large(message);
             if self.cx.metrics.sent(qos) {
                 self.cx.time_delivery(self.id, self.state, message, id);
             }

@@ -32,15 +32,20 @@ const SCARCE_PAGE_BYTES: usize = 16 << 10;
 /// Milliseconds after which a read no longer holds up others. Its range may have no leader.
 const READ_MS: u64 = 1_000;
 
+/// Large live messages are charged while the node has fewer spare bytes than this. They can be lost if they have to wait.
+const AMPLE_BYTES: i64 = 512 << 20;
+
 /// Milliseconds between two reviews of the connections while none waits.
 const REVIEW_MS: u64 = 1_000;
 
-/// Where a connection gets stored messages from.
+/// Where a connection gets messages from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feed {
     Queue,
     Retained,
     Groups,
+    /// Large messages that are not stored. They wait in the session's queue in memory.
+    Live,
 }
 
 /// A connection, and the time at which it asks for memory.
@@ -73,6 +78,7 @@ pub(crate) struct Outflow {
     /// The use of the pools when the line last stood still.
     stuck_at: Option<[usize; 3]>,
     next_review_ms: u64,
+    limits_live: bool,
     /// Requests that have found no memory for their messages, and are not in the metrics yet.
     pub(crate) waits: u64,
 }
@@ -87,6 +93,7 @@ impl Outflow {
             reads: VecDeque::new(),
             stuck_at: None,
             next_review_ms: 0,
+            limits_live: false,
             waits: 0,
         }
     }
@@ -198,6 +205,22 @@ impl Outflow {
         self.budget.note_wasted_page(asker.tenant, bytes);
     }
 
+    /// Charges a large message that is about to be written. Returns false if it has to wait for the connection's turn.
+    #[cold]
+    pub(crate) fn claim_live(&mut self, asker: Asker, message: &Message) -> bool {
+        if !self.limits_live || self.claim(asker, Feed::Live, message).is_some() {
+            return true;
+        }
+        self.holder(asker).wish_mut(Feed::Live).needs = message.weight();
+        if !self.may_read(asker, Feed::Live) {
+            return false;
+        }
+        let wish = self.holder(asker).wish_mut(Feed::Live);
+        // One turn is for one message.
+        (wish.turn, wish.needs, wish.is_granted) = (Turn::Unasked, 0, true);
+        self.claim(asker, Feed::Live, message).is_some()
+    }
+
     /// Whether a member has dropped a large loan, and has no memory for it yet.
     pub(crate) fn lacks_room_for_loan(&self, id: ConnectionId) -> bool {
         self.has_holders()
@@ -306,14 +329,20 @@ impl Outflow {
 
     pub(crate) fn end_turn(&mut self, id: ConnectionId, feed: Feed) {
         if let Some(holder) = self.holders.get_mut(&id) {
-            holder.wish_mut(feed).turn = Turn::Unasked;
+            holder.end_turn(feed);
         }
     }
 
-    /// Follows the shard's part of the node's spare memory. Returns the connections that may have memory to give back, in
+    /// Follows the node's spare memory. Returns the connections that may have memory to give back, in
     /// the order of their slots.
-    pub(crate) fn tick(&mut self, spare: Option<i64>, now_ms: u64) -> Vec<ConnectionId> {
-        self.budget.tick(spare);
+    pub(crate) fn tick(
+        &mut self,
+        spare: Option<i64>,
+        shards: usize,
+        now_ms: u64,
+    ) -> Vec<ConnectionId> {
+        self.budget.tick(spare.map(|bytes| bytes / shards as i64));
+        self.limits_live = spare.is_some_and(|bytes| bytes < AMPLE_BYTES);
         let is_late = |read: &&mut Read| read.since_ms + READ_MS <= now_ms;
         (self.reads.iter_mut().take_while(is_late)).for_each(|read| read.page.resize(0));
         self.stuck_at = None;

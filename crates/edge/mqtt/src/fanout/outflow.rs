@@ -22,9 +22,9 @@ impl Fanout<'_> {
     pub(crate) fn review_outflow(&mut self) {
         let waits = std::mem::take(&mut self.cx.memory.outflow.waits);
         self.cx.metrics.delivery_waits(waits);
-        let shards = self.cx.edge.mailboxes.shards() as i64;
-        let spare = self.cx.edge.services.memory.spare().map(|it| it / shards);
-        for id in self.cx.memory.outflow.tick(spare, self.cx.now_ms) {
+        let shards = self.cx.edge.mailboxes.shards();
+        let spare = self.cx.edge.services.memory.spare();
+        for id in self.cx.memory.outflow.tick(spare, shards, self.cx.now_ms) {
             if let Some(mut client) = self.in_flow::<Phase>(id) {
                 client.review_outflow();
             }

@@ -2,11 +2,15 @@
 
 mod fleet;
 
+use std::sync::Arc;
+
+use bifrust_model::EventKind;
 use bifrust_mqtt_codec::{Packet, Qos, SubscriptionOptions};
 
 use crate::client::{goodbye, subscribe};
 use crate::declared::{DECLARATION, declare};
-use crate::node::Node;
+use crate::meters::OneCounter;
+use crate::node::{Node, Setup};
 use fleet::{FAST, Fleet, SLOW, STEP_MS, STOPPED, connect, retain, send};
 
 const POOL: usize = 512 << 10;
@@ -263,4 +267,68 @@ fn a_node_with_spare_memory_serves_all_slow_devices_at_once() {
     let mut fleet = returned(Qos::AtLeastOnce, 2, LARGE, SLOW);
     fleet.node.services.memory.set_spare(Some(1 << 30));
     fleet.run_until(4_000, |all| all.iter().all(|it| it.got == [0, 1]));
+}
+
+/// Sends each of some slow transient subscribers a large message of its own, while the node has this much spare memory.
+fn live_burst(devices: usize, qos: Qos, spare: i64) -> Fleet {
+    let mut fleet = fleet();
+    fleet.node.services.memory.set_spare(Some(spare));
+    for id in (0..devices).map(|n| format!("d{n}")) {
+        fleet.add(connect(&id, false), &subscription(&id, qos), SLOW);
+    }
+    fleet.run(500);
+    let mut publisher = fleet.node.client("publisher");
+    (0..devices).for_each(|n| send(&mut publisher, &format!("d{n}"), qos, 0, LARGE));
+    fleet
+}
+
+#[test]
+fn large_live_messages_take_turns_only_if_the_node_is_short_of_memory() {
+    let mut ample = live_burst(DEVICES, Qos::AtMostOnce, 1 << 30);
+    ample.run_until(2_000, |all| all.iter().all(|it| it.got == [0]));
+    live_burst(12, Qos::AtLeastOnce, 0).expect_each(1);
+
+    let mut short = live_burst(DEVICES, Qos::AtMostOnce, 0);
+    short.run(5_000);
+    assert!(short.peak < 2 * POOL, "{} bytes", short.peak);
+    let arrived = short.devices.iter().filter(|it| it.got == [0]).count();
+    let dropped = short.node.count(EventKind::Qos0Dropped) as usize;
+    assert!(arrived >= 12 && arrived + dropped == DEVICES, "{arrived}");
+}
+
+#[test]
+fn few_pages_are_under_way_from_a_distant_node_but_reads_that_hang_do_not_hold_up_the_others() {
+    let (mut fleet, ids) = (fleet(), (0..DEVICES).map(|n| format!("d{n}")));
+    (ids.clone()).for_each(|id| queue(&fleet.node, &id, Qos::AtLeastOnce, 1, SMALL));
+    fleet.node.delay_sessions(3_000);
+    for id in ids {
+        fleet.add(connect(&id, true), &[], FAST);
+    }
+    // The sessions are attached after 3 s, and the first page arrives 3 s later.
+    fleet.run(3_500);
+    let queries = fleet.node.delayed_queries();
+    assert!(queries <= 4, "{queries} queries");
+    fleet.run(2_000);
+    assert_eq!(fleet.node.delayed_queries(), queries + 2);
+    fleet.node.delay_sessions(0);
+    fleet.expect_each(1);
+}
+
+#[test]
+fn waits_for_memory_are_counted() {
+    let waits = Arc::new(OneCounter::named("bifrust_delivery_waits"));
+    let mut setup = Setup {
+        meters: waits.clone(),
+        shards: 1,
+        ..Setup::default()
+    };
+    setup.config.max_queue_bytes = POOL;
+    let mut fleet = Fleet::on(Node::of(setup));
+    for id in (0..10).map(|n| format!("d{n}")) {
+        queue(&fleet.node, &id, Qos::AtLeastOnce, 1, LARGE);
+        fleet.add(connect(&id, true), &[], SLOW);
+    }
+    fleet.expect_each(1);
+    // Seven messages fit at once.
+    assert_eq!(waits.value(), 3);
 }

@@ -29,7 +29,7 @@ impl Client<'_, Connected> {
         }
         let seq = self.state.next_seq;
         let is_free = self.state.is_free_for(qos, 1);
-        if is_free && self.connection.has_room() {
+        if is_free && self.connection.has_room() && self.has_memory_for(message) {
             let ids = options.id.map(u32::from);
             let (ids, id) = (ids.as_slice(), packet_id_of(qos, seq));
             let publication = shared.publication.clone();

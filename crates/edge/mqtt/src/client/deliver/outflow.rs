@@ -31,12 +31,31 @@ impl Client<'_, Connected> {
         outflow.may_read(asker, feed).then_some(bytes)
     }
 
+    /// Whether a live message may go into the buffer now. A large one is charged for that.
+    #[inline]
+    pub(super) fn has_memory_for(&mut self, message: &Message) -> bool {
+        !is_large(message) || {
+            let asker = self.asker();
+            self.cx.memory.outflow.claim_live(asker, message)
+        }
+    }
+
+    /// Records a message that was put into the buffer, to learn how fast the client takes large ones.
+    #[inline]
+    pub(super) fn note_if_large(&mut self, message: &Message) {
+        if is_large(message) {
+            let asker = self.asker();
+            (self.cx.memory.outflow).note_large_sent(asker, message.weight());
+        }
+    }
+
     /// Reads what the connection has waited for.
     pub(crate) fn read_in_turn(&mut self, feed: Feed) {
         match feed {
             Feed::Queue => self.call_inbox(),
             Feed::Retained => self.read_page(),
             Feed::Groups => self.pump_seats(),
+            Feed::Live => self.flush_connection(),
         }
     }
 

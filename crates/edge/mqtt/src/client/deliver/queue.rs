@@ -11,7 +11,7 @@ use crate::context::scheduler::DELIVERY_WORK;
 use crate::metrics::Drop;
 use crate::reports::dropped_kind;
 use crate::session::Session;
-use crate::session::charge::Charge;
+use crate::session::charge::{Charge, is_large};
 use crate::session::queue::{Body, Offered, Outgoing};
 
 const QUEUE_FULL: &str = "the session's queue is full";
@@ -75,6 +75,12 @@ impl Client<'_, Connected> {
         {
             let is_unchecked = self.state.queue.is_front_unchecked();
             if is_unchecked && self.state.awaits_review() {
+                return;
+            }
+            let asker = self.asker();
+            if let Some(front) = self.state.queue.front().filter(|it| is_large(&it.body))
+                && !self.cx.memory.outflow.claim_live(asker, &front.body)
+            {
                 return;
             }
             let mut item = self.state.queue.pop();

@@ -208,8 +208,11 @@ impl Client<'_, Connected> {
             if needs_places {
                 room.messages = room.messages.min(self.state.own_places() as usize);
             }
-            room.bytes = room.bytes.min(LARGE_BYTES);
-            if room.messages == 0 || self.state.queue.bytes() >= LARGE_BYTES as u64 {
+            room.bytes = room.bytes.min(self.connection.room_bytes());
+            if room.messages == 0
+                || room.bytes == 0
+                || self.state.queue.bytes() >= LARGE_BYTES as u64
+            {
                 return None;
             }
         }

@@ -7,7 +7,6 @@ use crate::client::{Client, Connected};
 use crate::connection::encode::{Unsent, head, write_publish};
 use crate::metrics::Drop;
 use crate::reports::EXPIRED;
-use crate::session::charge::is_large;
 use crate::session::share::Shared;
 use crate::session::window::packet_id;
 
@@ -61,10 +60,7 @@ impl Client<'_, Connected> {
         let written = write_publish(self.connection, self.state, head, message, dup, id);
         if written.is_ok() {
             self.connection.count_deliveries(qos, 1);
-            if is_large(message) {
-                let asker = self.asker();
-                (self.cx.memory.outflow).note_large_sent(asker, message.weight());
-            }
+            self.note_if_large(message);
             if self.cx.metrics.sent(qos) {
                 self.cx.time_delivery(self.id, self.state, message, id);
             }

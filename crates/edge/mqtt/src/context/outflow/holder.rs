@@ -30,7 +30,7 @@ const RESERVED_MS: u64 = 2_000;
 /// Milliseconds for which the speed of an idle client is remembered.
 const REMEMBERED_MS: u64 = 60_000;
 
-/// Output beyond this size is a large live message, which cannot wait on disk and is not charged here.
+/// Output beyond this size is a large live message, which does not belong in the pool for small ones.
 const OUTPUT_MAX: usize = 128 << 10;
 
 /// The bytes that a connection has left after a write.
@@ -89,7 +89,7 @@ impl Claim {
 
 pub(super) struct Holder {
     pub(super) tenant: TenantNumber,
-    wishes: [Wish; 3],
+    wishes: [Wish; 4],
     /// For small output and retained messages.
     loan: Loan,
     claims: Vec<Claim>,
@@ -134,6 +134,18 @@ impl Holder {
 
     pub(super) fn wish_mut(&mut self, feed: Feed) -> &mut Wish {
         &mut self.wishes[feed as usize]
+    }
+
+    /// The connection may have joined the line again during its turn.
+    pub(super) fn end_turn(&mut self, feed: Feed) {
+        let wish = self.wish_mut(feed);
+        if wish.turn == Turn::Come {
+            wish.turn = Turn::Unasked;
+            // A live message may have been dropped meanwhile. If not, the next write asks for its memory again.
+            if feed == Feed::Live {
+                wish.needs = 0;
+            }
+        }
     }
 
     pub(super) fn needs_large(&self) -> bool {
