@@ -252,7 +252,14 @@ def backlog(trial: Trial) -> None:
             if index % 100 == 99:
                 loop.turn(0)
         second.report(alone, second.speed())
-        loop.until_none(lambda: ledger.acknowledged - ledger.arrived, PATIENCE + size / 1000 / options.rate)
+        before = -1
+        while before < ledger.arrived < ledger.acknowledged:
+            before = ledger.arrived
+            print(
+                f"{before:,} of {ledger.acknowledged:,} messages after {time.monotonic() - began:.0f} s",
+                file=sys.stderr,
+            )
+            loop.until(lambda: ledger.arrived >= ledger.acknowledged, PATIENCE + size / 1000 / options.rate)
         trial.results.note("until the devices have all messages", time.monotonic() - began, "s")
         trial.results.add_lost("acknowledged and not received", ledger.missing())
         trial.results.add_lost("duplicates", ledger.duplicates)

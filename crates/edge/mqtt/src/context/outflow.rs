@@ -132,13 +132,15 @@ impl Outflow {
     }
 
     /// Whether the connection may read now. If not, it is in the line, and [`Self::next`] returns it later.
-    pub(crate) fn may_read(&mut self, asker: Asker, feed: Feed) -> bool {
-        let lane = match self.holders.get(&asker.id) {
+    pub(crate) fn may_read(&mut self, asker: Asker, feed: Feed, is_first_page: bool) -> bool {
+        let usual = match self.holders.get(&asker.id) {
             Some(holder) if holder.wish(feed).turn == Turn::Awaited => return false,
             Some(holder) if holder.wish(feed).turn == Turn::Come => return true,
             Some(holder) => holder.lane(feed),
             None => Lane::Small,
         };
+        let is_unknown = is_first_page && usual == Lane::Small;
+        let lane = if is_unknown { Lane::Unknown } else { usual };
         if self.line.is_empty() && self.budget.admits_read(asker.tenant, lane) {
             return true;
         }
@@ -212,7 +214,7 @@ impl Outflow {
             return true;
         }
         self.holder(asker).wish_mut(Feed::Live).needs = message.weight();
-        if !self.may_read(asker, Feed::Live) {
+        if !self.may_read(asker, Feed::Live, false) {
             return false;
         }
         let wish = self.holder(asker).wish_mut(Feed::Live);

@@ -322,6 +322,11 @@ impl Persistent {
             + self.passing.as_ref().map_or(0, |it| it.bytes())
     }
 
+    /// Whether this connection has not loaded any entry yet.
+    pub(crate) fn is_at_start(&self) -> bool {
+        self.next == self.first
+    }
+
     /// Sequence number of the first entry that is not loaded.
     pub(crate) fn next(&self) -> u64 {
         self.next

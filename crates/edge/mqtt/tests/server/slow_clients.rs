@@ -10,7 +10,7 @@ use bifrust_mqtt_codec::{Packet, Qos, SubscriptionOptions};
 use crate::client::{goodbye, subscribe};
 use crate::declared::{DECLARATION, declare};
 use crate::meters::OneCounter;
-use crate::node::{Node, Setup};
+use crate::node::{Node, Setup, TICK_MS};
 use fleet::{FAST, Fleet, SLOW, STEP_MS, STOPPED, connect, retain, send};
 
 const POOL: usize = 512 << 10;
@@ -209,8 +209,9 @@ fn a_fast_client_does_not_wait_for_the_slow_devices_of_its_tenant() {
     for (count, bytes) in [(4, LARGE), (60, SMALL)] {
         let mut fleet = returned(Qos::AtLeastOnce, count, bytes, SLOW);
         fleet.run(2_500);
+        // Its first read may wait for a tick.
         let ms = drain(&mut fleet, "small", 100, SMALL);
-        assert!(ms <= 4 * STEP_MS, "{ms} ms");
+        assert!(ms <= TICK_MS + STEP_MS, "{ms} ms");
         // Its first large message waits until a device or two are done. The crowd needs 40 s.
         let ms = drain(&mut fleet, "large", 20, LARGE);
         assert!(ms <= 3_200, "{ms} ms");
@@ -259,6 +260,7 @@ fn devices_that_leave_while_they_wait_leave_no_memory_behind() {
     let mut fleet = returned(Qos::AtLeastOnce, 2, LARGE, STOPPED);
     fleet.run(250);
     (fleet.devices.drain(..)).for_each(|it| it.client.reset());
+    fleet.run(TICK_MS);
     assert_eq!(drain(&mut fleet, "fast", 2, LARGE), STEP_MS);
 }
 

@@ -77,7 +77,7 @@ impl Client<'_, Connected> {
         }
         let has_room = self.connection.is_caught_up()
             && self.state.free_places() > 0
-            && outflow.may_read(asker, Feed::Groups);
+            && outflow.may_read(asker, Feed::Groups, false);
         if has_room {
             outflow.reserve_for_loan(asker);
         }

@@ -21,14 +21,19 @@ impl Client<'_, Connected> {
 
     /// The most bytes that the feed's next page may have. `None` if the connection has to wait: while memory is short, for
     /// its client to take all earlier messages, and then for its turn.
-    pub(super) fn page_bytes(&mut self, feed: Feed, is_caught_up: bool) -> Option<usize> {
+    pub(super) fn page_bytes(
+        &mut self,
+        feed: Feed,
+        is_first: bool,
+        is_caught_up: bool,
+    ) -> Option<usize> {
         let (asker, outflow) = (self.asker(), &mut self.cx.memory.outflow);
         let bytes = match outflow.is_short(asker) {
             true if !is_caught_up => return None,
             true => outflow.short_page_bytes(asker.tenant),
             false => usize::MAX,
         };
-        outflow.may_read(asker, feed).then_some(bytes)
+        outflow.may_read(asker, feed, is_first).then_some(bytes)
     }
 
     /// Whether a live message may go into the buffer now. A large one is charged for that.

@@ -314,7 +314,7 @@ impl Client<'_, Connected> {
             return self.persistent()?.start_fetch(pace);
         }
         let is_caught_up = pace == Pace::KeepsUp && persistent.front().is_none();
-        let bytes_max = self.page_bytes(Feed::Queue, is_caught_up)?;
+        let bytes_max = self.page_bytes(Feed::Queue, persistent.is_at_start(), is_caught_up)?;
         let (mut fetch, asker) = (self.persistent()?.start_fetch(pace)?, self.asker());
         fetch.bytes = fetch.bytes.min(bytes_max);
         self.cx.memory.outflow.begin_read(asker, Feed::Queue);

@@ -202,6 +202,7 @@ impl Client<'_, Connected> {
         if !self.cx.edge.services.retain.may_match(tenant, &scan.filter) {
             return Some(room);
         }
+        let is_first = scan.cursor.is_none();
         let needs_places = is_transient && scan.options.qos > Qos::AtMostOnce;
         // What the client cannot take at once waits in the session's queue, and a queue without memory ends its session.
         if self.cx.memory.queues.room(tenant).is_above(1) {
@@ -216,7 +217,8 @@ impl Client<'_, Connected> {
                 return None;
             }
         }
-        let bytes_max = self.page_bytes(Feed::Retained, self.connection.is_caught_up())?;
+        let bytes_max =
+            self.page_bytes(Feed::Retained, is_first, self.connection.is_caught_up())?;
         room.bytes = room.bytes.min(bytes_max);
         Some(room)
     }

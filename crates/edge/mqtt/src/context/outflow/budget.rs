@@ -20,15 +20,14 @@ const FIRST_PAGE_BYTES: usize = 3 << 19;
 /// The least that a page is expected to have, which limits the harm if many pages are larger than the last ones.
 const PAGE_BYTES_MIN: usize = 256 << 10;
 
-/// A page that was read in vain counts this many times, so that a crowd of such reads leaves the disk to other tenants.
-const WASTE_FACTOR: usize = 4;
-
 /// A shard takes this part of its spare memory in one tick, because the figure can be a tick old.
 const SPARE_PART: i64 = 4;
 
 /// What a connection waits for, and how fast its client has been with such messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
+    /// The page may well have a large message that finds no room.
+    Unknown,
     Small,
     SlowSmall,
     FastLarge,
@@ -37,7 +36,8 @@ pub(super) enum Lane {
 }
 
 impl Lane {
-    pub(super) const ALL: [Self; 5] = [
+    pub(super) const ALL: [Self; 6] = [
+        Self::Unknown,
         Self::Small,
         Self::SlowSmall,
         Self::FastLarge,
@@ -55,6 +55,8 @@ pub(super) struct Budget {
     large_level: usize,
     /// The bytes that each tenant's next page is expected to have.
     page_bytes: HashMap<TenantNumber, usize, RandomState>,
+    /// The bytes of the large messages that each tenant has read in vain since the last tick.
+    wasted: HashMap<TenantNumber, usize, RandomState>,
 }
 
 impl Budget {
@@ -67,6 +69,7 @@ impl Budget {
             quarter,
             large_level: 3 * quarter,
             page_bytes: HashMap::default(),
+            wasted: HashMap::default(),
         }
     }
 
@@ -75,12 +78,16 @@ impl Budget {
     }
 
     pub(super) fn admits_read(&self, tenant: TenantNumber, lane: Lane) -> bool {
-        self.pages.admits(&tenant, 2 * self.quarter) && self.admits(tenant, lane)
+        // A crowd of such reads would take the cores and the disk from other tenants.
+        let has_wasted = || self.wasted.get(&tenant) >= Some(&self.quarter);
+        self.pages.admits(&tenant, 2 * self.quarter)
+            && self.admits(tenant, lane)
+            && !(lane == Lane::Unknown && has_wasted())
     }
 
     pub(super) fn admits(&self, tenant: TenantNumber, lane: Lane) -> bool {
         let (pool, level) = match lane {
-            Lane::Small => (&self.small, 3 * self.quarter),
+            Lane::Unknown | Lane::Small => (&self.small, 3 * self.quarter),
             Lane::SlowSmall => (&self.small, 2 * self.quarter),
             Lane::FastLarge => (&self.large, self.large_level + self.quarter),
             Lane::FirstLarge | Lane::SlowLarge => (&self.large, self.large_level),
@@ -121,7 +128,7 @@ impl Budget {
     }
 
     pub(super) fn note_wasted_page(&mut self, tenant: TenantNumber, bytes: usize) {
-        self.expect_pages_like(tenant, bytes.saturating_mul(WASTE_FACTOR));
+        *self.wasted.entry(tenant).or_default() += bytes;
     }
 
     pub(super) fn tick(&mut self, spare: Option<i64>) {
@@ -133,6 +140,7 @@ impl Budget {
         for pool in [&mut self.pages, &mut self.small, &mut self.large] {
             pool.tidy();
         }
+        self.wasted.clear();
         self.page_bytes.retain(|tenant, _| self.pages.knows(tenant));
     }
 }
@@ -190,7 +198,18 @@ mod tests {
         assert_eq!(reads(&mut budget), 8);
         (0..40).for_each(|_| budget.expect_pages_like(CROWD, 100));
         assert_eq!(reads(&mut budget), 48);
-        budget.note_wasted_page(CROWD, MIB);
+        budget.expect_pages_like(CROWD, 4 * MIB);
         assert_eq!(reads(&mut budget), 3);
+    }
+
+    #[test]
+    fn wasted_reads_hold_up_only_the_unknown_pages_of_their_tenant_until_the_next_tick() {
+        let mut budget = Budget::of(16 * MIB);
+        budget.note_wasted_page(CROWD, 4 * MIB);
+        assert!(!budget.admits_read(CROWD, Lane::Unknown));
+        assert!(budget.admits_read(CROWD, Lane::Small));
+        assert!(budget.admits_read(TenantNumber(2), Lane::Unknown));
+        budget.tick(None);
+        assert!(budget.admits_read(CROWD, Lane::Unknown));
     }
 }

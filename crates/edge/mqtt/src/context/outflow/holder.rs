@@ -104,6 +104,8 @@ pub(super) struct Holder {
     sent_ms: Option<u64>,
     /// When the output got a large message, and the bytes of all such messages since then.
     large_output: Option<(u64, usize)>,
+    /// Whether a large message was sent since the last page arrived.
+    follows_large: bool,
     small_lane: Lane,
     large_lane: Lane,
     pub(super) has_met_large: bool,
@@ -122,6 +124,7 @@ impl Holder {
             behind_ms: None,
             sent_ms: None,
             large_output: None,
+            follows_large: false,
             small_lane: Lane::Small,
             large_lane: Lane::FirstLarge,
             has_met_large: false,
@@ -154,6 +157,7 @@ impl Holder {
 
     pub(super) fn lane(&self, feed: Feed) -> Lane {
         match self.wish(feed).needs {
+            0 if self.follows_large && self.large_lane != Lane::FastLarge => Lane::Unknown,
             0 => self.small_lane,
             _ => self.large_lane,
         }
@@ -195,6 +199,7 @@ impl Holder {
 
     pub(super) fn note_large_sent(&mut self, bytes: usize, now_ms: u64) {
         self.large_output.get_or_insert((now_ms, 0)).1 += bytes;
+        self.follows_large = true;
         self.moved_ms = now_ms;
     }
 
@@ -252,6 +257,7 @@ impl Holder {
 
     /// A slow client gets another chance with each page.
     pub(super) fn begin_page(&mut self) {
+        self.follows_large = false;
         self.small_lane = Lane::Small;
     }
 
