@@ -145,8 +145,12 @@ impl Outflow {
             return true;
         }
         self.waits += u64::from(!self.budget.admits(asker.tenant, lane));
-        self.holder(asker).wish_mut(feed).turn = Turn::Awaited;
-        self.line.push(asker.tenant, lane, (asker.id, feed));
+        let wish = self.holder(asker).wish_mut(feed);
+        wish.turn = Turn::Awaited;
+        // A page that is read again keeps the age of its first request, so that a crowd does not bury a newer client.
+        let since_ms = *wish.asked_ms.get_or_insert(asker.now_ms);
+        self.line
+            .push(asker.tenant, lane, since_ms, (asker.id, feed));
         self.stuck_at = None;
         false
     }
@@ -184,10 +188,11 @@ impl Outflow {
     pub(crate) fn claim(&mut self, asker: Asker, feed: Feed, message: &Message) -> Option<Bytes> {
         let (tenant, holder) = (asker.tenant, self.holder(asker));
         holder.meet_large(asker.now_ms);
-        let is_granted = std::mem::take(&mut holder.wish_mut(feed).is_granted);
+        let is_granted = holder.wish(feed).is_granted;
         let (lane, has_claims) = (holder.large_lane(), holder.has_claims());
-        if feed == Feed::Groups {
-            holder.reserved_for_groups = None;
+        // A page has its grant as a whole, so that reading it again always gets further.
+        if is_granted && matches!(feed, Feed::Groups | Feed::Live) {
+            holder.cancel(feed);
         }
         let charge = self.payloads.find(tenant, message).or_else(|| {
             let has_room = !self.line.has(tenant, lane)
@@ -203,8 +208,12 @@ impl Outflow {
 
     /// Has the feed's next read wait until there is room for a large message that the connection has dropped.
     pub(crate) fn wait_for(&mut self, asker: Asker, feed: Feed, bytes: usize) {
-        self.holder(asker).wish_mut(feed).needs = bytes;
-        self.budget.note_wasted_page(asker.tenant, bytes);
+        let holder = self.holder(asker);
+        holder.wish_mut(feed).needs = bytes;
+        // Otherwise the connection's own messages may be all that is in the way.
+        if !holder.has_claims() {
+            self.budget.note_wasted_page(asker.tenant, bytes);
+        }
     }
 
     /// Charges a large message that is about to be written. Returns false if it has to wait for the connection's turn.

@@ -365,7 +365,7 @@ impl Client<'_, Connected> {
         let asker = self.asker();
         let is_refused = |it: &mut Delivery| !claim(self.cx, asker, Feed::Queue, &mut it.message);
         let Some(at) = page.deliveries.iter_mut().position(is_refused) else {
-            return;
+            return self.cx.memory.outflow.cancel(self.id, Feed::Queue);
         };
         let refused = &page.deliveries[at];
         (self.cx.memory.outflow).wait_for(asker, Feed::Queue, refused.message.weight());

@@ -233,6 +233,7 @@ impl Client<'_, Connected> {
             };
             message.payload = payload;
         }
+        outflow.cancel(asker.id, Feed::Retained);
         true
     }
 

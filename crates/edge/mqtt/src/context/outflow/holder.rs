@@ -58,9 +58,11 @@ pub(super) enum Turn {
 #[derive(Default)]
 pub(super) struct Wish {
     pub(super) turn: Turn,
+    /// When the connection joined the line for what it still lacks.
+    pub(super) asked_ms: Option<u64>,
     /// The size of the large message that the next read will bring; 0 if none is known.
     pub(super) needs: usize,
-    /// Whether memory was reserved for the next large message.
+    /// Whether memory was reserved for the next large message, or for the page that has just arrived.
     pub(super) is_granted: bool,
 }
 
@@ -264,7 +266,7 @@ impl Holder {
     pub(super) fn cancel(&mut self, feed: Feed) {
         self.reserved_for_groups.take_if(|_| feed == Feed::Groups);
         let wish = self.wish_mut(feed);
-        (wish.needs, wish.is_granted) = (0, false);
+        (wish.needs, wish.is_granted, wish.asked_ms) = (0, false, None);
     }
 
     pub(super) fn end_old_reservation(&mut self, now_ms: u64) {

@@ -29,7 +29,8 @@ struct Lanes {
 
 #[derive(Default)]
 struct Waiters {
-    list: VecDeque<Waiter>,
+    /// Sorted by the time of the request.
+    list: VecDeque<(u64, Waiter)>,
     has_served_oldest: bool,
 }
 
@@ -41,11 +42,12 @@ impl Lanes {
         self.next = at + 1;
         let waiters = &mut self.lanes[at];
         waiters.has_served_oldest ^= true;
-        if waiters.has_served_oldest {
+        let served = if waiters.has_served_oldest {
             waiters.list.pop_front()
         } else {
             waiters.list.pop_back()
-        }
+        };
+        served.map(|(_, waiter)| waiter)
     }
 
     fn is_empty(&self) -> bool {
@@ -63,12 +65,14 @@ impl Line {
         (self.tenants.get(&tenant)).is_some_and(|it| !it.lanes[lane as usize].list.is_empty())
     }
 
-    pub(super) fn push(&mut self, tenant: TenantNumber, lane: Lane, waiter: Waiter) {
+    pub(super) fn push(&mut self, tenant: TenantNumber, lane: Lane, since_ms: u64, waiter: Waiter) {
         let lanes = self.tenants.entry(tenant).or_insert_with(|| {
             self.order.push_back(tenant);
             Lanes::default()
         });
-        lanes.lanes[lane as usize].list.push_back(waiter);
+        let list = &mut lanes.lanes[lane as usize].list;
+        let at = list.partition_point(|(other_ms, _)| *other_ms <= since_ms);
+        list.insert(at, (since_ms, waiter));
     }
 
     /// Takes the next connection of a lane that `admits` accepts. Tenants that are passed over keep their places.
@@ -90,7 +94,7 @@ impl Line {
     pub(super) fn retain(&mut self, is_open: impl Fn(ConnectionId) -> bool) {
         self.tenants.retain(|_, tenant| {
             for lane in &mut tenant.lanes {
-                lane.list.retain(|(id, _)| is_open(*id));
+                lane.list.retain(|(_, (id, _))| is_open(*id));
             }
             !tenant.is_empty()
         });
@@ -111,10 +115,10 @@ mod tests {
             (2, Lane::Small, 20..22),
             (3, Lane::SlowSmall, 30..31),
         ] {
-            for slot in slots {
+            for slot in slots.rev() {
                 let generation = 0;
                 let waiter = (ConnectionId { slot, generation }, Feed::Queue);
-                line.push(TenantNumber(tenant), lane, waiter);
+                line.push(TenantNumber(tenant), lane, slot.into(), waiter);
             }
         }
         let served = std::iter::from_fn(|| line.pop(|_, lane| lane != Lane::SlowSmall));
