@@ -60,6 +60,7 @@ impl Client<'_, Connected> {
         let written = write_publish(self.connection, self.state, head, message, dup, id);
         if written.is_ok() {
             self.connection.count_deliveries(qos, 1);
+            self.note_if_large(message);
             if self.cx.metrics.sent(qos) {
                 self.cx.time_delivery(self.id, self.state, message, id);
             }
