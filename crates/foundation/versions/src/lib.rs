@@ -2,7 +2,7 @@
 //!
 //! Each node announces the version of its program, and the *cluster version* is the highest one that all nodes
 //! understand. Code that writes a new command, row or setting, or sends a new request, first compares the cluster
-//! version with the feature's constant: `registry.cluster_version() >= bifrust_versions::OWN_MERGES`.
+//! version with the feature's constant: `registry.cluster_version() >= bifrust_versions::OWN_COMPACTIONS`.
 //!
 //! Add a new feature to the last group of the table. The groups of released versions never change, and are deleted
 //! with their checks once [`OLDEST`] has reached them.
@@ -32,24 +32,8 @@ macro_rules! features {
 }
 
 features! {
-    // Release 0.2.0
-    4 => {
-        MESSAGE_ORIGIN: "The setting `MessageOrigin`, and messages with an origin.",
-    }
-    // Release 0.3.0
-    5 => {
-        TOPIC_ROLES: "Topic roles, and the setting `DenyUnnamedDirection`.",
-        IMPORTED_USERS: "Users with imported hashes or an `acl`, and the setting `ReplaceWeakHashes`.",
-    }
-    // Release 0.4.0
-    6 => {
-        PERIOD_SETTINGS: "The settings for the expiry of stored messages and for dormant subscriptions.",
-        QUEUE_INDEX: "Persistent sessions keep dormant subscriptions, index the held and expiring messages of their queues, and page long queues, whose limits may be higher.",
-        GROUP_QUEUES: "Groups have queues, and the setting `LimitGroupInflight` exists.",
-        CLIENT_BINDING: "Client ids can be bound to user names, a user's connections can be limited, and users without rules can be denied everything.",
-    }
     // Release 0.5.0
     7 => {
-        OWN_MERGES: "The storage engine merges no tables by itself: the node decides when they are merged.",
+        OWN_COMPACTIONS: "The node, not the storage engine, decides when tables are compacted.",
     }
 }

@@ -113,7 +113,7 @@ pub enum Compactor {
 
 impl Compactor {
     pub(crate) fn for_format(format: FolderFormat) -> Self {
-        if format.version >= Some(bifrust_versions::OWN_MERGES) {
+        if format.version >= Some(bifrust_versions::OWN_COMPACTIONS) {
             Self::Node
         } else {
             Self::Engine

@@ -105,7 +105,7 @@ impl Tenants {
             by_name: Map::with_hasher(RandomState::new()),
             index: Mutex::default(),
             source,
-            usable_version: bifrust_versions::PREVIOUS.into(),
+            usable_version: bifrust_versions::OLDEST.into(),
             versions: Versions::default(),
             weights,
         }

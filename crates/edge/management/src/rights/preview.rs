@@ -132,7 +132,7 @@ impl Preview {
             );
             if hit > 0
                 && let Some(tenant) = registry.known(comparison.tenant())
-&& registry.setting(tenant.number, |it| it.dormant_subscription_seconds) == 0
+                && registry.setting(tenant.number, |it| it.dormant_subscription_seconds) == 0
             {
                 self.ending += hit;
             }

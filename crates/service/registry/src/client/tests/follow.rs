@@ -137,9 +137,9 @@ fn origins_wait_until_all_nodes_can_read_them() {
             Some(Item::Tenant(state.clone())),
         )
     };
-    registry.set_cluster_version(bifrust_versions::MESSAGE_ORIGIN - 1);
+    registry.set_cluster_version(3);
     assert_eq!(turn_on(), Err(ChangeError::OlderNode));
-    registry.set_cluster_version(bifrust_versions::MESSAGE_ORIGIN);
+    registry.set_cluster_version(4);
     turn_on().unwrap();
     assert!(registry.records_origin(find(&registry, "a").unwrap().number));
     node.stop();
@@ -162,10 +162,10 @@ fn denying_the_unnamed_direction_waits_until_all_nodes_can_read_them() {
         (Target::plan("default"), Item::Plan(adjustable), true),
         (Target::plan("default"), Item::Plan(plan), true),
     ] {
-        registry.set_cluster_version(bifrust_versions::TOPIC_ROLES - 1);
+        registry.set_cluster_version(4);
         let refused = set(&registry, target.clone(), Some(item.clone()));
         assert_eq!(refused, Err(ChangeError::OlderNode), "{item:?}");
-        registry.set_cluster_version(bifrust_versions::TOPIC_ROLES);
+        registry.set_cluster_version(5);
         set(&registry, target, Some(item)).unwrap();
         assert_eq!(registry.denies_unnamed_direction(&tenant), denies);
     }
