@@ -118,6 +118,11 @@ impl Epoll {
         let _ = epoll::delete(self.own(), file); // This fails only if the file is not registered.
     }
 
+    /// Like [`remove`](Self::remove), for a file that is registered with the worker `from`.
+    pub(crate) fn remove_from(&self, from: u8, file: impl AsFd) {
+        let _ = epoll::delete(&self.all[usize::from(from)], file); // This fails only if the file is not registered.
+    }
+
     /// Sleeps until a file is ready, at most for `timeout`, which is rounded up to whole milliseconds.
     pub fn wait(&self, ready: &mut Ready, timeout: Option<Duration>) {
         let mut timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());

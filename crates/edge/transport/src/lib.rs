@@ -9,6 +9,7 @@
 //! allocate memory only while there are bytes to decode. Tests and simulations use a connection in memory
 //! instead of a socket, also without layers.
 
+pub mod buffers;
 mod certificate;
 mod config;
 pub mod epoll;

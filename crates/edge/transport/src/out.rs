@@ -69,6 +69,18 @@ impl Out {
             .filter(|bytes| !bytes.is_empty())
     }
 
+    /// Moves the first `len` bytes, which must be there, to the end of `target`.
+    pub(crate) fn move_to(&mut self, target: &mut BytesMut, len: usize) {
+        let front = self.front.iter().flat_map(|front| &front.parts);
+        let mut missing = len;
+        for part in front.map(|part| &part[..]).chain([&self.tail[..]]) {
+            let taken = part.len().min(missing);
+            target.extend_from_slice(&part[..taken]);
+            missing -= taken;
+        }
+        self.advance(len);
+    }
+
     /// Writes as much as the socket accepts. The rest stays here, with an error of kind
     /// `WouldBlock`.
     #[inline]

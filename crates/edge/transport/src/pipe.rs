@@ -8,9 +8,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustix::event::epoll::EventFlags;
 
+use crate::buffers::Buffers;
 use crate::epoll::Source;
 use crate::out::Sink;
 use crate::readiness::Readiness;
+use crate::socket::STEP_MIN;
 
 /// The client's end of a connection in memory. Dropping it tells the server nothing, like a client that loses power.
 pub struct ClientEnd(Arc<Pipe>);
@@ -43,6 +45,9 @@ struct State {
     to_client: VecDeque<u8>,
     /// Maximum length of `to_client`.
     room: usize,
+    is_limited: bool,
+    /// Number of bytes that the client has read.
+    delivered: usize,
     /// Set while a shard serves the connection.
     source: Option<Source>,
     /// The number of its last report, which may have been taken; 0 before the first.
@@ -81,9 +86,20 @@ impl Reports {
 }
 
 impl State {
+    fn room(&self) -> usize {
+        match self.is_limited {
+            true => self.room.min(2 * usize::from(STEP_MIN)),
+            false => self.room,
+        }
+    }
+
+    fn free(&self) -> usize {
+        self.room().saturating_sub(self.to_client.len())
+    }
+
     /// Like the kernel, reports a full socket as writable only after a third of its buffer is free.
     fn is_writable(&self) -> bool {
-        self.room - self.to_client.len() >= self.room.div_ceil(3).max(1)
+        self.free() >= self.room().div_ceil(3).max(1)
     }
 
     fn flags(&self) -> EventFlags {
@@ -123,12 +139,12 @@ impl Pipe {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         let before = state.to_client.len();
-        if before == state.room {
+        if state.free() == 0 {
             state.was_full = true;
             return Err(io::ErrorKind::WouldBlock.into());
         }
         for slice in slices {
-            let taken = slice.len().min(state.room - state.to_client.len());
+            let taken = slice.len().min(state.free());
             state.to_client.extend(&slice[..taken]);
         }
         Ok(state.to_client.len() - before)
@@ -173,6 +189,7 @@ impl ClientEnd {
         let mut state = self.0.state.lock();
         let taken = max.min(state.to_client.len());
         let bytes = state.to_client.drain(..taken).collect();
+        state.delivered += taken;
         if state.was_full && state.is_writable() {
             drop(state);
             self.0.change(|state| state.was_full = false);
@@ -217,6 +234,30 @@ impl ServerEnd {
     #[cold]
     pub(crate) fn read(&mut self, buffer: &mut [u8]) -> Option<io::Result<usize>> {
         self.readiness.read(&*self.pipe, buffer)
+    }
+
+    pub(crate) fn buffers(&self) -> Buffers {
+        let state = self.pipe.state.lock();
+        Buffers {
+            output: state.to_client.len(),
+            progress: state.delivered as u32,
+            ..Buffers::default()
+        }
+    }
+
+    pub(crate) fn output_limit(&self) -> Option<usize> {
+        self.pipe.state.lock().is_limited.then_some(STEP_MIN.into())
+    }
+
+    pub(crate) fn limit_output(&self, is_limited: bool) {
+        if is_limited != self.output_limit().is_some() {
+            self.pipe.change(|state| state.is_limited = is_limited);
+        }
+    }
+
+    /// Discards what the client has not read.
+    pub(crate) fn reset(&self) {
+        self.pipe.state.lock().to_client.clear();
     }
 
     /// Closes the sending direction.

@@ -1,5 +1,7 @@
 //! One connection: its socket or pipe, and the layers between that and MQTT.
 
+mod limits;
+
 use std::borrow::Cow;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -419,11 +421,13 @@ impl Layers {
 
     fn write(&mut self, out: &mut Out) -> io::Result<()> {
         if let Some(ws) = &mut self.ws {
-            while ws.unwritten() > 0 {
+            while ws.unwritten() > 0 || !out.is_empty() {
+                if ws.unwritten() == 0 {
+                    ws.frame(out, self.wire.stream.copy_max())?;
+                }
                 self.wire.write_bytes(ws.output())?;
             }
-            ws.frame(out)?;
-            return self.wire.write_bytes(ws.output());
+            return self.wire.flush();
         }
         if matches!(self.end, End::Refused(_)) {
             // MQTT bytes cannot be sent any more, but a TLS alert can.

@@ -45,7 +45,7 @@ impl Wire {
             None => self.stream.try_write_vectored(slices)?,
             Some(tls) => {
                 tls.write_to(&self.stream)?;
-                let taken = tls.encrypt(slices)?;
+                let taken = tls.encrypt(slices, self.stream.copy_max())?;
                 match tls.write_to(&self.stream) {
                     // The encrypted bytes count as written; the next write will report the full
                     // socket.

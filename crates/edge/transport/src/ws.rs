@@ -10,6 +10,8 @@ use bifrust_model::EventKind;
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 use bytes::{Buf, BytesMut};
+use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
 use tungstenite::{Error, WebSocket};
 
@@ -214,18 +216,23 @@ impl Ws {
         })
     }
 
-    /// Puts the bytes of `out` into frames.
-    pub(crate) fn frame(&mut self, out: &mut Out) -> io::Result<()> {
+    /// Moves up to `max` bytes of `out` into a frame. A large payload stays shared with its other receivers meanwhile.
+    pub(crate) fn frame(&mut self, out: &mut Out, max: usize) -> io::Result<()> {
         match &mut self.state {
-            State::Open(ws) => {
-                for bytes in out.drain() {
-                    let written = ws.write(Message::Binary(bytes));
-                    written.map_err(io::Error::other)?;
-                }
+            // Not through the library, which would keep a second buffer of this size for ever.
+            State::Open(ws) if ws.can_write() => {
+                let (len, pipe) = (out.len().min(max), ws.get_mut());
+                let header = FrameHeader {
+                    opcode: OpCode::Data(Data::Binary),
+                    ..FrameHeader::default()
+                };
+                pipe.output.reserve(header.len(len as u64) + len);
+                header.format(len as u64, pipe).map_err(io::Error::other)?;
+                out.move_to(&mut pipe.output, len);
             }
             // No data may follow a Close frame (RFC 6455, 5.5.1) or precede the handshake. The
             // remaining bytes can never be sent, so they are dropped.
-            State::Request(_) | State::Ended => out.drain().for_each(drop),
+            _ => out.drain().for_each(drop),
         }
         Ok(())
     }
@@ -263,6 +270,19 @@ mod tests {
         assert!(matches!(fed(&mut ws, REQUEST), Fed::More(_)));
         let text = [0x81, 0xFF, 0, 0, 0, 0, 0, 1, 0, 0, 1, 2, 3, 4];
         assert!(matches!(fed(&mut ws, &text), Fed::Refused(_)));
+    }
+
+    #[test]
+    fn a_large_payload_is_copied_frame_by_frame() {
+        let mut ws = Ws::new();
+        fed(&mut ws, REQUEST);
+        ws.output().clear();
+        let mut out = Out::default();
+        out.tail.extend_from_slice(b"ab");
+        out.push(vec![b'c'; 1 << 20].into());
+        ws.frame(&mut out, 4).unwrap();
+        assert_eq!(&ws.output()[..], b"\x82\x04abcc");
+        assert_eq!(out.len(), (1 << 20) - 2);
     }
 
     #[test]

@@ -13,10 +13,7 @@ use super::choice::Offered;
 use super::hello::{self, Hello};
 use crate::certificate;
 use crate::out::Sink as _;
-use crate::socket::Socket;
-
-/// Maximum bytes that are encrypted before the socket accepts them.
-const AHEAD: usize = 64 << 10;
+use crate::socket::{COPY_MAX, Socket};
 
 /// Maximum bytes before the end of the ClientHello, as in rustls.
 const HELLO_BYTES_MAX: usize = 64 << 10;
@@ -60,7 +57,7 @@ impl Start {
 
 fn connection(config: Arc<ServerConfig>) -> Result<ServerConnection, rustls::Error> {
     let mut connection = ServerConnection::new(config)?;
-    connection.set_buffer_limit(Some(AHEAD));
+    connection.set_buffer_limit(Some(COPY_MAX));
     Ok(connection)
 }
 
@@ -162,8 +159,9 @@ impl TlsSession {
         self.connection.wants_write()
     }
 
-    /// Encrypts as many bytes as the buffer accepts.
-    pub(crate) fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    /// Encrypts bytes until `max` wait for the socket.
+    pub(crate) fn encrypt(&mut self, slices: &[IoSlice<'_>], max: usize) -> io::Result<usize> {
+        self.connection.set_buffer_limit(Some(max));
         self.connection.writer().write_vectored(slices)
     }
 

@@ -1,0 +1,83 @@
+//! What the kernel holds for a connection, and how to keep that small.
+
+use super::{Kind, Transport};
+use crate::buffers::{self, Buffers, ClosedSocket};
+use crate::epoll::Epoll;
+use crate::socket::Socket;
+
+impl Transport {
+    fn socket(&self) -> Option<&Socket> {
+        match &self.kind {
+            Kind::Tcp(socket) => Some(socket),
+            Kind::Layered(layers) => Some(&layers.wire.stream),
+            #[cfg(feature = "testing")]
+            Kind::Memory(_) => None,
+        }
+    }
+
+    /// What the kernel holds now; `None` if it does not tell.
+    pub fn buffers(&self) -> Option<Buffers> {
+        #[cfg(feature = "testing")]
+        if let Kind::Memory(pipe) = &self.kind {
+            return Some(pipe.buffers());
+        }
+        Buffers::of(self.socket()?.stream())
+    }
+
+    /// The most bytes that one write takes, if the output is limited.
+    pub fn output_limit(&self) -> Option<usize> {
+        #[cfg(feature = "testing")]
+        if let Kind::Memory(pipe) = &self.kind {
+            return pipe.output_limit();
+        }
+        self.socket()?.output_limit()
+    }
+
+    /// Keeps the output that the network does not take yet at a few KiB, or ends that limit.
+    pub fn limit_output(&self, is_limited: bool) {
+        #[cfg(feature = "testing")]
+        if let Kind::Memory(pipe) = &self.kind {
+            return pipe.limit_output(is_limited);
+        }
+        if let Some(socket) = self.socket() {
+            socket.limit_output(is_limited);
+        }
+    }
+
+    /// Fixes the size of the receive buffer.
+    pub fn limit_input(&self, bytes: usize) {
+        if let Some(socket) = self.socket() {
+            buffers::limit_input(socket.stream(), bytes);
+        }
+    }
+
+    /// Ends [that limit](Self::limit_input). `bytes` is the size that the buffer had before.
+    pub fn restore_input(&self, bytes: usize) {
+        if let Some(socket) = self.socket() {
+            buffers::restore_input(socket.stream(), bytes);
+        }
+    }
+
+    /// Closes the connection, and discards its output.
+    pub fn reset(self) {
+        #[cfg(feature = "testing")]
+        if let Kind::Memory(pipe) = &self.kind {
+            return pipe.reset();
+        }
+        if let Some(socket) = self.socket() {
+            buffers::reset_on_close(socket.stream());
+        }
+    }
+
+    /// Closes the connection. Returns its socket if that still has output.
+    pub fn close(self, epoll: &Epoll) -> Option<ClosedSocket> {
+        let socket = match self.kind {
+            Kind::Tcp(socket) => socket,
+            Kind::Layered(layers) => layers.wire.stream,
+            #[cfg(feature = "testing")]
+            Kind::Memory(_) => return None,
+        };
+        let socket = Some(socket).filter(|it| ClosedSocket::is_needed(it.stream()))?;
+        ClosedSocket::keep(socket.deregister(epoll))
+    }
+}
