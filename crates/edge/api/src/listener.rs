@@ -22,13 +22,14 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::serve::{IncomingStream, Listener};
 use bifrust_management::access::holder::Holder;
-use bifrust_mqtt::Tls;
+use bifrust_mqtt::{Tls, buffers};
 use bifrust_plugin_api::{Meter, Meters};
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
+use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
 pub(crate) use self::places::Place;
@@ -49,6 +50,8 @@ const REUSE_BYTES_MAX: usize = 256 << 10;
 const LIFETIME: Duration = Duration::from_secs(85);
 /// Maximum time without the complete header of a request, from the beginning of the connection or the last response.
 const SILENCE: Duration = Duration::from_secs(5);
+/// Bytes of a response that may wait in the socket. The rest stays in the process, where it is charged to the caller.
+const UNSENT_MAX: u32 = 32 << 10;
 /// Pause after a failed accept, for example because of too many open files.
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -162,6 +165,7 @@ impl Source {
             Self::Tcp(listener, tls) => {
                 let (stream, remote) = listener.accept().await?;
                 stream.set_nodelay(true)?;
+                buffers::limit_unsent(&stream, UNSENT_MAX);
                 let local = stream.local_addr()?;
                 let stream = match tls {
                     Some(tls) => {
@@ -180,9 +184,27 @@ impl Source {
     }
 }
 
-trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {
+    /// Makes closing free the output that the kernel holds.
+    fn discard_output(&self);
+}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+impl Duplex for TcpStream {
+    fn discard_output(&self) {
+        buffers::reset_on_close(self);
+    }
+}
+
+impl Duplex for TlsStream<TcpStream> {
+    fn discard_output(&self) {
+        self.get_ref().0.discard_output();
+    }
+}
+
+impl Duplex for UnixStream {
+    /// The output is already in the client's socket.
+    fn discard_output(&self) {}
+}
 
 /// The TLS handshake runs in the connection's task, so that a slow client does not delay the next one.
 enum Stream {
@@ -259,6 +281,7 @@ impl Listener for Bounded {
                         silence: self.silence,
                         last: since + LIFETIME,
                         written_at: since,
+                        is_blocked: false,
                         place: place.clone(),
                         _descriptor: descriptor,
                     };
@@ -287,6 +310,8 @@ pub(crate) struct Held {
     /// When the connection is closed in any case.
     last: Instant,
     written_at: Instant,
+    /// Whether the last write has found the socket full.
+    is_blocked: bool,
     place: Place,
     _descriptor: OwnedSemaphorePermit,
 }
@@ -294,6 +319,10 @@ pub(crate) struct Held {
 impl Drop for Held {
     fn drop(&mut self) {
         self.place.leave();
+        // The response is incomplete anyway.
+        if let (Stream::Open(stream), true) = (&self.stream, self.is_blocked) {
+            stream.discard_output();
+        }
     }
 }
 
@@ -340,6 +369,7 @@ impl AsyncWrite for Held {
     ) -> Poll<io::Result<usize>> {
         self.check_end(context)?;
         let written = ready!(self.stream.poll_open(context))?.poll_write(context, bytes);
+        self.is_blocked = written.is_pending();
         if written.is_ready() {
             self.written_at = Instant::now();
         }

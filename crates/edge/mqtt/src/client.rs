@@ -20,6 +20,7 @@
 mod ack;
 mod acl;
 mod beat;
+mod buffers;
 mod close;
 mod connect;
 pub(crate) mod deliver;

@@ -154,6 +154,8 @@ pub(crate) struct Connection {
     /// `None` once the socket is closed.
     pub(crate) transport: Option<Transport>,
     pub(crate) out: Out,
+    /// The size of `out` from which messages are queued.
+    out_max_kib: u8,
     /// Received bytes that are not processed yet: an incomplete packet, or whole packets while
     /// paused.
     pub(crate) tail: BytesMut,
@@ -195,7 +197,7 @@ pub(crate) struct Connection {
     /// When reading stopped, or when the client became the only cause of the pause.
     pub(crate) paused_ms: u64,
     /// Bytes of an incomplete packet received since the last sign of life.
-    pub(crate) partial: u32,
+    pub(crate) partial: u16,
     /// Set if the tenant limits the client's rate.
     pub(crate) rate: Option<Box<Rate>>,
     pub(crate) rate_check: RateCheck,
@@ -219,6 +221,7 @@ impl Connection {
             version: Version::V311,
             transport,
             out: Out::default(),
+            out_max_kib: (receiver::OUT_MAX >> 10) as u8,
             tail: BytesMut::new(),
             tail_packet: 0,
             pauses: Pauses::default(),

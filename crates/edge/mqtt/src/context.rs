@@ -2,6 +2,7 @@
 
 mod agenda;
 pub(crate) mod broadcasts;
+pub(crate) mod buffers;
 mod events;
 pub(crate) mod exchanges;
 mod holds;
@@ -45,6 +46,7 @@ use crate::others::is_recent;
 use crate::subscriptions::{RouteStep, Subscriptions};
 use agenda::Agenda;
 use broadcasts::Broadcasts;
+use buffers::Ledger;
 use holds::Holds;
 use memory::Memory;
 use observers::Observers;
@@ -93,6 +95,7 @@ pub(crate) struct Context {
     pub(crate) reads: Reads,
     pub(crate) broadcasts: Broadcasts,
     pub(crate) memory: Memory,
+    pub(crate) buffers: Ledger,
     pub(crate) throttle: Throttle,
 
     pub(crate) subscriptions: Subscriptions,
@@ -146,6 +149,7 @@ impl Context {
             route_steps: 0,
             reads: Reads::new(),
             memory: Memory::of(config.max_queue_bytes),
+            buffers: Ledger::new(services.memory.clone(), shard, shards),
             throttle: Throttle::default(),
             subscriptions: Subscriptions::within(config.max_result_bytes, recent),
             // Persistent sessions count as one more caller.

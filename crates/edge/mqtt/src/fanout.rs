@@ -5,6 +5,7 @@
 //! receiver. A [`series`] of broadcasts waits, and is then copied to one receiver after the other.
 
 mod broadcast;
+mod buffers;
 mod close;
 mod deliver;
 mod groups;

@@ -75,7 +75,7 @@ pub use admin::{Addresses, Admin, ConnectedClient, Selection, Stopping};
 pub use admissions::Admissions;
 pub use bifrust_transport::{
     ListenerKind, Network, NetworkError, Offered, Proxies, Tls, TlsError, TlsMaterial,
-    WebSocketRules,
+    WebSocketRules, buffers,
 };
 pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions, RoleVerdict};
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
@@ -96,7 +96,7 @@ pub use mailbox::Mailboxes;
 pub use metrics::{Durations, SLOW_LOGIN};
 pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};
 pub use others::{Figures, Handed, LiveSessions, OtherNodes, take_parcel};
-pub use pressure::{MemoryPressure, PausedPublishers, Restrictions};
+pub use pressure::{BufferBudget, MemoryPressure, PausedPublishers, Restrictions};
 pub use runtime::listener::first_reserved;
 pub use runtime::{Bound, Server, start};
 pub use services::{Acls, Bans, Services};

@@ -1,9 +1,17 @@
 //! What a node refuses while it is low on memory. The node's memory guard decides; listeners, shards and the API obey.
 
+pub(crate) mod stalled;
+
+use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use parking_lot::Mutex;
+
+use self::stalled::Holdings;
+use crate::id::ConnectionId;
 
 /// The restrictions in force. The default restricts nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,6 +26,17 @@ pub struct Restrictions {
     pub refuses_backups: bool,
     /// The publishers that have to wait.
     pub paused: Option<PausedPublishers>,
+    /// The memory for the buffers of connections.
+    pub buffers: Option<BufferBudget>,
+}
+
+/// The memory for the buffers of all connections, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BufferBudget {
+    /// What the sockets of the process held at the last sample.
+    pub used: usize,
+    /// Above this, sockets take only a few KiB more than the network does.
+    pub max: usize,
 }
 
 /// The publishers that wait for memory.
@@ -39,6 +58,18 @@ struct Shared {
     subscriptions: Counter,
     backups: Counter,
     pauses: Counter,
+    resets: Counter,
+    /// The bytes that the buffers of all shards may hold.
+    buffered: AtomicUsize,
+    shards: Mutex<Vec<OfShard>>,
+}
+
+#[derive(Default)]
+struct OfShard {
+    /// Reported while the node is low on memory, and used for one choice.
+    holdings: Option<Holdings>,
+    /// The connections that the shard has yet to reset.
+    chosen: HashSet<ConnectionId>,
 }
 
 impl MemoryPressure {
@@ -57,12 +88,34 @@ impl MemoryPressure {
                 "bifrust_memory_pauses",
                 "Pauses of publishers because the node was low on memory.",
             )),
+            resets: meters.counter(Meter::new(
+                "bifrust_memory_resets",
+                "Connections of stalled clients that were reset because the node was running out of memory.",
+            )),
+            buffered: AtomicUsize::new(0),
+            shards: Mutex::default(),
         }))
     }
 
     /// Replaces the restrictions. Shards follow at their next tick.
     pub fn set(&self, restrictions: Restrictions) {
         *self.0.restrictions.lock() = restrictions;
+    }
+
+    /// Has the shards reset connections that hold `bytes` together, and whose output has not moved for `stalled_for`.
+    /// Does nothing until each shard has measured its connections again, so that no memory is freed twice.
+    pub fn reset_stalled(&self, bytes: usize, stalled_for: Duration) {
+        let mut shards = self.0.shards.lock();
+        let is_ready = |shard: &OfShard| shard.holdings.is_some() && shard.chosen.is_empty();
+        if !shards.iter().all(is_ready) {
+            return;
+        }
+        let holdings = shards.iter_mut().filter_map(|it| it.holdings.take());
+        let holdings: Vec<_> = holdings.collect();
+        let min_ms = u64::try_from(stalled_for.as_millis()).unwrap_or(u64::MAX);
+        for (shard, id) in stalled::choose(&holdings, bytes, min_ms) {
+            shards[shard].chosen.insert(id);
+        }
     }
 
     /// The restrictions in force.
@@ -86,6 +139,33 @@ impl MemoryPressure {
 
     pub(crate) fn count_refused_subscription(&self) {
         self.0.subscriptions.add(1);
+    }
+
+    pub(crate) fn add_shards(&self, count: usize) {
+        self.0.shards.lock().resize_with(count, OfShard::default);
+    }
+
+    /// Replaces one shard's part of the buffered bytes. Returns those of all shards.
+    pub(crate) fn replace_buffered(&self, before: usize, now: usize) -> usize {
+        let change = now.wrapping_sub(before);
+        (self.0.buffered.fetch_add(change, Ordering::Relaxed)).wrapping_add(change)
+    }
+
+    pub(crate) fn report_holdings(&self, shard: usize, holdings: Holdings) {
+        self.0.shards.lock()[shard].holdings = Some(holdings);
+    }
+
+    /// The connections that a shard has to reset. Its report is outdated by that, and also by the end of a shortage.
+    pub(crate) fn take_chosen(&self, shard: usize, is_low: bool) -> HashSet<ConnectionId> {
+        let shard = &mut self.0.shards.lock()[shard];
+        shard
+            .holdings
+            .take_if(|_| !is_low || !shard.chosen.is_empty());
+        std::mem::take(&mut shard.chosen)
+    }
+
+    pub(crate) fn count_reset(&self) {
+        self.0.resets.add(1);
     }
 
     pub(crate) fn count_pause(&self) {

@@ -37,6 +37,7 @@ async fn with_silence(silence: Option<Duration>, test: fn(SocketAddr)) {
     let router = Router::new()
         .route("/healthz", get("ok"))
         .route("/large", get(Bytes::from(vec![0; REUSE_BYTES_MAX])))
+        .route("/download", get(Bytes::from(vec![0; 1 << 20])))
         .route("/as/{key}", post(operation));
     let mut bounded = Bounded::new(Source::Tcp(listener, None), PLACES, &MeterRegistry::new());
     bounded.silence = silence.unwrap_or(bounded.silence);
@@ -76,6 +77,19 @@ fn assert_served(address: SocketAddr, mut begun: TcpStream) {
     );
     begun.write_all(b"x").unwrap();
     expect(&begun, "HTTP/1.1 200");
+}
+
+#[tokio::test]
+async fn a_download_that_is_not_read_leaves_nothing_in_the_kernel() {
+    with_silence(Some(Duration::from_secs(1)), |address| {
+        let stream = send(address, "GET /download HTTP/1.1\r\n\r\n");
+        let deadline = std::time::Instant::now() + PATIENCE;
+        while stream.take_error().unwrap().is_none() {
+            assert!(std::time::Instant::now() < deadline, "no reset");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -5,7 +5,6 @@ use bifrust_model::SessionKey;
 use bifrust_mqtt_codec::{Disconnect, ReasonCode};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
-use bifrust_transport::Out;
 use bytes::BytesMut;
 
 use super::{Client, Connected, PhaseType};
@@ -109,12 +108,6 @@ impl Client<'_, Closing> {
                 let _ = transport.write(&mut self.connection.out);
             }
         }
-    }
-
-    /// Closes the socket of a connection that has ended.
-    pub(super) fn leave_socket(&mut self) {
-        self.connection.transport = None;
-        self.connection.out = Out::default();
     }
 
     /// Whether the socket is closed and every service has answered.

@@ -104,13 +104,12 @@ impl Client<'_, Connected> {
         target: &Target,
         templates: &mut Templates<'_>,
     ) -> bool {
-        let (version, has_room) = (self.connection.version, self.connection.has_room());
+        let version = self.connection.version;
         let message = &publication.message;
         let qos = delivered_qos(message.qos, target);
         let retain =
             message.retain && (target.retain_as_published || planted(Fault::RetainPassedOn));
-        let is_free = self.state.is_free_for(qos, 1);
-        if is_free && has_room {
+        if self.state.is_free_for(qos, 1) && (self.connection.has_room() || self.makes_room(qos)) {
             let is_alike = self.state.gets_common_packet(target);
             let template = is_alike.then(|| templates.get(version, qos, retain));
             let template = template.flatten().cloned();
@@ -123,14 +122,17 @@ impl Client<'_, Connected> {
             retain,
             ids: target.ids.clone(),
         };
-        if is_free {
-            // The buffer filled up within this turn: write it to the socket first.
-            self.flush_connection();
-        }
         let (queues, tenant) = (&mut self.cx.memory.queues, publication.tenant.number);
         let charge = (templates.charge).get_or_insert_with(|| queues.room(tenant).charge(message));
         let charge = charge.clone();
         self.offer_charged(item, charge)
+    }
+
+    /// Writes a buffer that has filled up within this turn. Returns whether a message can follow at once.
+    #[cold]
+    fn makes_room(&mut self, qos: Qos) -> bool {
+        self.flush_connection();
+        self.connection.has_room() && self.state.is_free_for(qos, 1)
     }
 
     /// Writes a message that does not have to wait for earlier ones.

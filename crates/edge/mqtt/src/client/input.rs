@@ -25,7 +25,7 @@ const DISCARDS_PER_TURN: usize = 8;
 const LARGE: usize = 16 << 10;
 
 /// This many bytes of an incomplete packet count as a sign of life.
-const SIGN_OF_LIFE: u32 = 1000;
+const SIGN_OF_LIFE: u16 = 1000;
 
 /// Why no further packet is handled now.
 pub(crate) enum Stop {
@@ -295,7 +295,7 @@ fn starts_connect(buffer: &[u8]) -> bool {
 fn count_partial(connection: &mut Connection, n: usize, now_ms: u64) {
     let partial = connection
         .partial
-        .saturating_add(u32::try_from(n).unwrap_or(u32::MAX));
+        .saturating_add(u16::try_from(n).unwrap_or(u16::MAX));
     if partial >= SIGN_OF_LIFE {
         connection.heard_ms = now_ms;
         connection.partial = 0;

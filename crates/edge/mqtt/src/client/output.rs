@@ -10,6 +10,7 @@ use bifrust_transport::Out;
 use super::{Client, Connected, PhaseType};
 use crate::connection::closing::{Closing, LAST_READ_MS, LINGER_MS};
 use crate::connection::ending::Ending;
+use crate::connection::receiver::OUT_MAX;
 use crate::connection::{Pause, Phase};
 use crate::context::timer::{STEP_MS, Timer};
 use crate::metrics::Way;
@@ -47,6 +48,9 @@ impl<P: PhaseType> Client<'_, P> {
             if pending == 0 || self.connection.is_write_blocked || is_silent {
                 break;
             }
+            if self.cx.buffers.is_tight() {
+                self.adjust_output(pending);
+            }
             let Some(transport) = &mut self.connection.transport else {
                 break;
             };
@@ -64,6 +68,7 @@ impl<P: PhaseType> Client<'_, P> {
                 self.cx.wheel.arm(until_ms, self.id, Timer::Rate);
             }
             self.cx.metrics.bytes_sent(written);
+            self.cx.buffers.count(self.id.slot, written);
             if written > 0 {
                 self.connection.stalled_ms = None;
                 self.connection.is_stalled = false;
@@ -114,6 +119,7 @@ impl<P: PhaseType> Client<'_, P> {
                 .and_then(|_| NonZeroU64::new(now_ms));
             self.cx.usage_counters.count_write(self.connection, unsent);
             self.cx.metrics.bytes_sent(taken);
+            self.cx.buffers.count(self.id.slot, taken);
             self.mark_dirty();
         }
     }
@@ -172,6 +178,7 @@ impl<P: PhaseType> Client<'_, P> {
         if !self.connection.out.is_empty() {
             return;
         }
+        self.cx.buffers.give_back();
         (self.cx.memory).return_buffer(std::mem::take(&mut self.connection.out.tail));
     }
 
@@ -205,6 +212,12 @@ impl<P: PhaseType> Client<'_, P> {
     pub(crate) fn lend_buffer(&mut self) {
         if self.connection.out.tail.capacity() == 0 {
             self.connection.out.tail = self.cx.memory.take_buffer();
+            if self.connection.out.is_empty() {
+                self.connection.set_out_max(OUT_MAX);
+                if !self.cx.buffers.lend() {
+                    self.size_buffer();
+                }
+            }
         }
     }
 }

@@ -93,6 +93,18 @@ impl Ending {
         }
     }
 
+    /// The socket was reset to free its memory.
+    pub(crate) fn stalled(for_ms: u64) -> Self {
+        let detail = format!(
+            "the node is running out of memory, and the client has read nothing for {} s",
+            for_ms / 1000
+        );
+        Self {
+            is_gone: true,
+            ..Self::of(EventKind::Overflowed, ReasonCode::QUOTA_EXCEEDED, detail)
+        }
+    }
+
     /// The WebSocket close code for this ending (RFC 6455, 7.4.1).
     pub(crate) fn close_code(&self) -> u16 {
         match self.event {

@@ -10,7 +10,10 @@ use crate::session::persistent::Pace;
 use crate::subscriptions::Target;
 
 /// Maximum bytes in a socket's buffer; above it, messages are queued.
-const OUT_MAX: usize = 64 << 10;
+pub(crate) const OUT_MAX: usize = 64 << 10;
+
+/// The smallest value to which a lack of memory lowers that maximum.
+pub(crate) const OUT_MIN: usize = 4 << 10;
 
 impl Connection {
     /// Whether the next message of the persistent session could be written at once.
@@ -26,7 +29,17 @@ impl Connection {
     /// Whether the buffer takes another message. If not, messages wait in the session's queue.
     #[inline]
     pub(crate) fn has_room(&self) -> bool {
-        self.pending() < OUT_MAX
+        self.pending() < self.out_max()
+    }
+
+    #[inline]
+    pub(crate) fn out_max(&self) -> usize {
+        usize::from(self.out_max_kib) << 10
+    }
+
+    #[inline]
+    pub(crate) fn set_out_max(&mut self, bytes: usize) {
+        self.out_max_kib = (bytes.min(OUT_MAX) >> 10) as u8;
     }
 }
 

@@ -71,6 +71,10 @@ pub(crate) struct UsageCounters {
 }
 
 impl UsageCounter {
+    pub(crate) fn tenant(&self) -> Option<TenantNumber> {
+        self.account.as_ref().map(|(tenant, _)| *tenant)
+    }
+
     fn change(&self, change: Levels) {
         if let Some((_, account)) = &self.account {
             account.change(change);

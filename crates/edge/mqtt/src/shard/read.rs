@@ -134,7 +134,7 @@ impl Reader<'_> {
                 );
                 return self.fanout.close(id, &ending);
             }
-            _ if !connection.pauses.is_empty() => return,
+            _ if !connection.pauses.is_empty() => return cx.buffers.count_unread(id.slot),
             Phase::Serving(session) => Some(session.tenant.number),
             _ => cx.owner_of_listener(connection.listener.into()),
         };

@@ -52,6 +52,8 @@ impl Shard {
     fn follow_memory_pressure(&mut self) {
         let restrictions = self.cx.edge.services.memory.restrictions();
         self.cx.throttle.tick(restrictions);
+        self.cx.buffers.tick(restrictions);
+        self.fanout().measure_buffers();
         for id in std::mem::take(&mut self.cx.throttle.waiting) {
             if let Some(mut client) = self.fanout().in_flow::<Connected>(id) {
                 client.check_memory_pause();
@@ -61,13 +63,14 @@ impl Shard {
 
     /// Whether a tick has left work for the next turns.
     pub(super) fn is_tick_unfinished(&self) -> bool {
-        !self.due_timers.is_empty() || self.sweeps.is_unfinished()
+        !self.due_timers.is_empty() || self.sweeps.is_unfinished() || self.cx.buffers.is_in_pass()
     }
 
     /// Does the next piece of that work.
     pub(super) fn continue_tick(&mut self) {
         self.handle_due_timers();
         self.sweeper().go_on();
+        self.fanout().measure_buffers();
         self.fanout().close_marked();
     }
 
