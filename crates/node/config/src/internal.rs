@@ -25,6 +25,11 @@ pub fn cgroup_limit_files() -> Vec<String> {
     crate::memory::cgroup_files(&std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
 }
 
+/// The limit in one of these files. `read` returns the text of a file.
+pub fn cgroup_limit(read: &dyn Fn(&str) -> Option<String>, file: &str) -> Option<u64> {
+    crate::memory::cgroup_limit(read, file)
+}
+
 /// The configured ceiling of the process's memory; 0 turns the memory guard off.
 pub fn memory_ceiling(config: &Config) -> Option<u64> {
     config.chains.options.memory_ceiling

@@ -31,7 +31,7 @@ const MIB: u64 = 1 << 20;
 /// Smallest limit accepted: below it, the shares are too small to work.
 pub const LIMIT_MIN: u64 = 128 * MIB;
 
-/// Smallest default limit, used where a quarter of the memory is less.
+/// The default limit where a quarter of the memory is less. A machine with less than this gets [`LIMIT_MIN`].
 const DEFAULT_LEAST: u64 = 256 * MIB;
 
 /// Largest default limit, used where a quarter of the memory is more, unless the shards need more. Enough for most
@@ -52,6 +52,9 @@ const HASH_BYTES: u64 = 19 * MIB;
 
 /// By default, the threads that hash passwords take at most this part of the memory.
 const HASH_PART: u64 = 16;
+
+/// Cgroup v1 shows "no limit" as a number above this.
+const NO_LIMIT_V1: u64 = 1 << 60;
 
 const PARTS: u64 = 96;
 
@@ -109,8 +112,8 @@ impl Memory {
     }
 }
 
-/// The default limit: a quarter of the memory that the process may use, but at least 256 MiB. It is at most 1 GiB, or
-/// 48 MiB for each of up to 64 cores if that is more.
+/// The default limit: a quarter of the memory that the process may use, but at least 256 MiB, or 128 MiB if the process
+/// has less than 256. It is at most 1 GiB, or 48 MiB for each of up to 64 cores if that is more.
 pub fn default_limit() -> u64 {
     Machine::of_process().limit()
 }
@@ -137,9 +140,12 @@ impl Machine {
         Self { bytes, ..self }
     }
 
-    /// A warning if caches and queues alone could take all the memory.
+    /// A warning if caches and queues alone could take all the memory. The default gets one only if no limit fits.
     pub(crate) fn doubt_about(self, limit: u64) -> Option<String> {
         let bytes = self.bytes.filter(|bytes| *bytes <= limit)?;
+        if limit == self.limit() && bytes >= LIMIT_MIN {
+            return None;
+        }
         Some(format!(
             "allows {} MiB for caches and queues, but the machine, the cgroup or limits.memory_ceiling leaves the whole node only \
              {} MiB; give the node at least twice this limit",
@@ -151,7 +157,8 @@ impl Machine {
     pub(crate) fn limit(self) -> u64 {
         let most = DEFAULT_MOST.max(self.cores.min(SHARDS_MAX) * LIMIT_PER_SHARD);
         (self.bytes).map_or(DEFAULT_UNKNOWN, |bytes| {
-            (bytes / 4).clamp(DEFAULT_LEAST, most)
+            let is_tiny = bytes < DEFAULT_LEAST;
+            (bytes / 4).clamp(if is_tiny { LIMIT_MIN } else { DEFAULT_LEAST }, most)
         })
     }
 
@@ -177,12 +184,24 @@ pub(crate) fn available() -> Option<u64> {
     let machine = fs::read_to_string("/proc/meminfo").ok();
     let machine = machine.as_deref().and_then(total_of);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = cgroup_files(&groups).into_iter().filter_map(|file| {
-        // "max" (cgroup v2) does not parse; the "no limit" value of v1 exceeds any machine's
-        // memory.
-        fs::read_to_string(file).ok()?.trim().parse().ok()
-    });
+    let read = |path: &str| fs::read_to_string(path).ok();
+    let files = cgroup_files(&groups);
+    let limits = files.iter().filter_map(|file| cgroup_limit(&read, file));
     limits.chain(machine).min()
+}
+
+/// The limit in one of the [`cgroup_files`]. `read` returns the text of a file.
+pub(crate) fn cgroup_limit(read: &dyn Fn(&str) -> Option<String>, file: &str) -> Option<u64> {
+    // "max" (cgroup v2) does not parse.
+    let own: u64 = read(file)?.trim().parse().ok()?;
+    // A container does not see the folders of its ancestors, but cgroup v1 names their lowest limit.
+    let inherited = file.strip_suffix("limit_in_bytes").and_then(|prefix| {
+        let stat = read(&format!("{prefix}stat"))?;
+        let mut words = stat.split_ascii_whitespace();
+        words.find(|word| *word == "hierarchical_memory_limit")?;
+        words.next()?.parse().ok()
+    });
+    Some(own.min(inherited.unwrap_or(own))).filter(|limit| *limit < NO_LIMIT_V1)
 }
 
 fn total_of(meminfo: &str) -> Option<u64> {
@@ -269,7 +288,7 @@ mod tests {
             total_of("MemTotal:  2048 kB\nMemFree: 1 kB\n"),
             Some(2 << 20)
         );
-        assert!((DEFAULT_LEAST..=SHARDS_MAX * LIMIT_PER_SHARD).contains(&default_limit()));
+        assert!((LIMIT_MIN..=SHARDS_MAX * LIMIT_PER_SHARD).contains(&default_limit()));
     }
 
     #[test]
@@ -278,7 +297,8 @@ mod tests {
             (96, 2 << 10, (512, 10, 6)),
             (96, 256 << 10, (3072, 64, 96)),
             (8, 16 << 10, (1024, 8, 8)),
-            (1, 200, (256, 1, 1)),
+            (1, 256, (256, 1, 1)),
+            (1, 200, (128, 1, 1)),
         ] {
             let machine = Machine {
                 cores,

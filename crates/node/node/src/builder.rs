@@ -114,7 +114,7 @@ impl Builder {
         self
     }
 
-    /// Makes the node refuse new work when the process is near the memory limit of its cgroup, as `bifrust start` does.
+    /// Makes the node refuse new work when the process is near the limit of its cgroup or machine, as `bifrust start` does.
     /// Without this call, only `limits.memory_ceiling` turns that guard on, because the node cannot tell its own memory
     /// from the memory of the embedding program.
     ///

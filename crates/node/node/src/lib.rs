@@ -32,6 +32,7 @@ mod metering;
 mod probe;
 mod registry;
 mod restore;
+mod run_mark;
 mod running;
 mod runtime;
 mod self_service;

@@ -4,10 +4,12 @@
 //! /proc, cgroups -> measure -> policy -> MemoryPressure -> listeners, shards, backups, health
 //! ```
 //!
-//! The guard closes no client, moves no leader and leaves the node ready. Each of these would pass the load to the next node.
+//! The guard closes no client that reads, moves no leader and leaves the node ready. Each of these would pass the load to
+//! the next node.
 
 mod measure;
 mod policy;
+mod sockets;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,14 +23,16 @@ use tokio::time::sleep;
 
 use self::measure::{Sample, measure};
 use self::policy::Policy;
+use self::sockets::SocketMeter;
 use crate::Config;
 use crate::cluster::published;
 use crate::runtime::Runtime;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The interval without a ceiling. A running container can still get a limit.
-const INTERVAL_UNLIMITED: Duration = Duration::from_secs(2);
+/// The interval while at least [`AMPLE_BYTES`] are free.
+const INTERVAL_AMPLE: Duration = Duration::from_secs(2);
+const AMPLE_BYTES: u64 = 8 << 30;
 
 /// Time between two checks whether the other nodes have to be told of a change.
 const SHARE_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +69,7 @@ pub(crate) fn start(
         ),
         ceiling: gauge(
             "bifrust_memory_ceiling_bytes",
-            "Memory that the process may use, by its cgroups and `limits.memory_ceiling`; 0 without a ceiling.",
+            "Memory that the process may use, by its cgroups, the machine and `limits.memory_ceiling`; 0 if the memory guard is off.",
         ),
         low: gauge(
             "bifrust_memory_low",
@@ -90,21 +94,26 @@ impl Drop for Guard {
 impl Guard {
     async fn run(self) {
         let (mut policy, started) = (Policy::default(), Instant::now());
+        let (mut sockets, mut room) = (SocketMeter::default(), 0);
+        let files = internal::cgroup_limit_files;
+        let read = |path: &str| fs::read_to_string(path).ok();
         loop {
-            let mut sample = self.sample();
+            let buffered = sockets.measure(&read, room);
+            let connections = self.mailboxes.connections();
+            let take_sample = || measure(&read, &files(), self.configured, connections, buffered);
+            let mut sample = take_sample();
             if let Some(release) = self.release.filter(|_| policy.wants_release(sample)) {
                 release();
-                sample = self.sample();
+                sample = take_sample();
             }
             self.apply(sample, policy.decide(sample, started.elapsed()));
-            sleep(sample.ceiling.map_or(INTERVAL_UNLIMITED, |_| INTERVAL)).await;
+            if let Some((bytes, stalled_for)) = policy::resets(sample) {
+                self.pressure.reset_stalled(bytes, stalled_for);
+            }
+            room = (sample.ceiling).map_or(u64::MAX, |it| it.saturating_sub(sample.used));
+            let is_ample = room >= AMPLE_BYTES;
+            sleep(if is_ample { INTERVAL_AMPLE } else { INTERVAL }).await;
         }
-    }
-
-    fn sample(&self) -> Sample {
-        let read = |path: &str| fs::read_to_string(path).ok();
-        let files = internal::cgroup_limit_files();
-        measure(&read, &files, self.configured, self.mailboxes.connections())
     }
 
     fn apply(&self, sample: Sample, restrictions: Restrictions) {
@@ -118,6 +127,7 @@ impl Guard {
             (false, true) => tracing::warn!(
                 used_bytes,
                 ceiling_bytes,
+                socket_bytes = sample.buffered,
                 connections = sample.connections,
                 "the node is low on memory and refuses new work; give it more memory, lower limits.memory_limit, or add a node"
             ),

@@ -31,6 +31,7 @@ use crate::config::{Config, Transport};
 use crate::management::Management;
 use crate::metering::Metering;
 use crate::probe::Probe;
+use crate::run_mark::RunMark;
 use crate::runtime::Runtime;
 use crate::sharing;
 
@@ -60,6 +61,7 @@ pub struct RunningNode {
     /// Runs the tasks of [`crate::registry`].
     pub(crate) registry_tasks: Option<Runtime>,
     pub(crate) memory_guard: Option<Runtime>,
+    pub(crate) run_mark: Option<RunMark>,
     /// Runs the requests to the URLs of tenants.
     pub(crate) egress: Option<Runtime>,
     pub(crate) when_ended: Arc<WhenEnded>,
@@ -113,6 +115,7 @@ impl RunningNode {
             metering: None,
             registry_tasks: None,
             memory_guard: None,
+            run_mark: None,
             egress: None,
             when_ended: Arc::default(),
             weights: Weights::default(),
@@ -402,6 +405,7 @@ impl RunningNode {
         if let Some(store) = self.parts.store.get() {
             store.shutdown();
         }
+        self.run_mark = None;
         if let Some(passwords) = self.parts.passwords.get() {
             passwords.stop();
         }

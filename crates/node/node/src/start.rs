@@ -21,6 +21,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 pub(crate) use self::configs::storage_config;
 use crate::builder::{Builder, Callbacks, Providers};
+use crate::run_mark::RunMark;
 use crate::settings::ProvidedSettings;
 use crate::{Config, Ended, RunningNode, StartError, memory_guard, waiting};
 
@@ -115,6 +116,8 @@ fn open(
     }
     node.registry_tasks = Some(tasks);
 
+    // Not earlier, because a signal may end a node that still waits for its cluster without a stop.
+    node.run_mark = RunMark::create(&config.data);
     serving::start(node, config, front, storage, connected)?;
     node.health.set(Readiness::Ready);
     Ok(())

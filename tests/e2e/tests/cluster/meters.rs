@@ -125,6 +125,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/node/low_memory.rs",
     ),
     (
+        "bifrust_memory_resets_total",
+        "tests/e2e/tests/node/slow_receivers.rs",
+    ),
+    (
         "bifrust_messages_withheld_total",
         "tests/e2e/tests/node/import/rights.rs",
     ),

@@ -61,3 +61,26 @@ fn twice_the_clients_that_fit_cause_refusals_until_they_leave() {
     broker.wait_metric(r#"bifrust_health{state="healthy"}"#, 1.0);
     broker.connect(&Connect::v5("late")).ping();
 }
+
+#[test]
+fn without_any_limit_the_machine_gives_the_ceiling_and_0_turns_the_guard_off() {
+    for (config, is_on) in [("", true), ("[limits]\nmemory_ceiling = 0\n", false)] {
+        let broker = Broker::builder().nodes(1).config(config).start();
+        let deadline = Instant::now() + PATIENCE;
+        while (broker.metric("bifrust_memory_ceiling_bytes") > 0.0) != is_on {
+            assert!(Instant::now() < deadline, "{config}");
+        }
+    }
+}
+
+#[test]
+fn a_start_says_that_the_last_run_was_killed() {
+    let mut broker = Broker::builder().nodes(1).start();
+    let warnings = |broker: &Broker| broker.log().matches("it was killed").count();
+    broker.terminate();
+    broker.restart();
+    assert_eq!(warnings(&broker), 0);
+    broker.kill();
+    broker.restart();
+    assert_eq!(warnings(&broker), 1);
+}

@@ -22,6 +22,7 @@ mod low_memory;
 mod reference;
 mod service_manager;
 mod sinks;
+mod slow_receivers;
 mod sockets;
 mod tls;
 mod tls_files;

@@ -120,10 +120,10 @@ keys! {
     LIMITS_STOP_SECONDS = "limits.stop_seconds", Number(1..=600), "maximum seconds for a graceful stop";
     LIMITS_MEMORY_LIMIT = "limits.memory_limit", Bytes(memory::LIMIT_MIN..=1024 * GIB),
         "memory for caches, memtables and queues together, without connections",
-        default("a quarter of the memory of the machine, the cgroup or limits.memory_ceiling, from 256 MiB to 1 GiB, or to 48 MiB per core");
+        default("a quarter of the memory of the machine, the cgroup or limits.memory_ceiling, from 256 MiB to 1 GiB, or to 48 MiB per core; 128 MiB with less than 256 MiB of memory");
     LIMITS_MEMORY_CEILING = "limits.memory_ceiling", Bytes(0..=1 << 50),
-        "memory of the whole process, near which the node refuses new work; a lower limit of its cgroup also applies; at least 64 MiB, or 0 to turn the memory guard off",
-        default("the limit of the cgroup, if there is one");
+        "memory of the whole process and its sockets, near which the node refuses new work; a lower limit of its cgroup also applies; at least 64 MiB, or 0 to turn the memory guard off",
+        default("the limit of the cgroup, or the node's use plus the machine's available memory");
     STORAGE_CACHE_BYTES = "storage.cache_bytes", Bytes(1 << 20..=256 * GIB),
         "cache of cold rows; its share of limits.memory_limit if left out",
         default("an eighth of limits.memory_limit");

@@ -162,6 +162,16 @@ fn the_memory_limit_follows_the_ceiling_or_gets_a_warning() {
 }
 
 #[test]
+fn the_default_memory_limit_gets_a_warning_only_where_no_limit_fits() {
+    for (mib, is_warned) in [(100, true), (128, false), (200, false), (256, false)] {
+        let text = format!("[limits]\nmemory_ceiling = \"{mib}MiB\"");
+        let warnings = sources(&text).load().unwrap().warnings.0;
+        let has_warning = warnings.iter().any(|it| it.key == "limits.memory_limit");
+        assert_eq!(has_warning, is_warned, "{mib}");
+    }
+}
+
+#[test]
 fn an_emptied_file_is_told() {
     let loaded = sources(" \n").load().unwrap();
     let warnings: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();

@@ -1,14 +1,14 @@
 //! Finds out how much memory the process uses, and how much it could use before the kernel kills it.
 //!
-//! The ceiling is the process's own use plus the room in its fullest cgroup. For a process that is alone in a container,
-//! that is about the container's limit. Other processes lower the ceiling but do not count as the node's use, so a small
-//! node in a large cgroup that is nearly full is not low on memory.
+//! The ceiling is the process's own use plus the room in its fullest cgroup, or on the machine. For a process that is alone
+//! in a container, that is about the container's limit. Other processes lower the ceiling but do not count as the node's
+//! use, so a small node in a large cgroup that is nearly full is not low on memory. Swap space does not count: the kernel
+//! may never use it, and a node that swaps is too slow to serve.
+
+use bifrust_config::internal;
 
 /// An estimate of the kernel's memory for one idle connection: socket, file, inode and epoll entry.
 const SOCKET_BYTES: u64 = 4 << 10;
-
-/// Cgroup v1 shows "no limit" as a number above this.
-const LIMIT_MAX: u64 = 1 << 60;
 
 /// The lines of `memory.stat` that count memory which the kernel cannot drop. The usage minus the file cache would not
 /// do: it includes cached directory entries, and the kernel updates the two figures at different times.
@@ -24,12 +24,15 @@ const PINNED_V2: &[&str] = &[
 ];
 
 /// Returns the text of a file.
-type Reader<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(super) type Reader<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// One measurement, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
+    /// The process and its sockets.
     pub(super) used: u64,
+    /// The part of that in the buffers of sockets.
+    pub(super) buffered: u64,
     pub(super) ceiling: Option<u64>,
     pub(super) connections: usize,
 }
@@ -40,91 +43,44 @@ pub(super) fn measure(
     limit_files: &[String],
     configured: Option<u64>,
     connections: usize,
+    buffered: u64,
 ) -> Sample {
     let status = read("/proc/self/status").unwrap_or_default();
     let kib = field(&status, "RssAnon:").or_else(|| field(&status, "VmRSS:"));
     let sockets = connections as u64 * SOCKET_BYTES;
-    let used = kib.unwrap_or(0) * 1024 + sockets;
-    let cgroups = limit_files.iter().filter_map(|file| {
-        let (folder, limit_name) = file.rsplit_once('/')?;
-        Some(Cgroup {
-            read,
-            folder,
-            limit_name,
-        })
+    let used = kib.unwrap_or(0) * 1024 + sockets + buffered;
+    let of_cgroups = limit_files.iter().filter_map(|file| {
+        let limit = internal::cgroup_limit(read, file)?;
+        let room = limit.saturating_sub(pinned(read, file, sockets).unwrap_or(used));
+        Some(limit.min(used + room))
     });
-    let rooms = cgroups.clone().filter_map(|cgroup| {
-        let limit = cgroup.number(cgroup.limit_name)?;
-        Some(limit.saturating_sub(cgroup.pinned(sockets).unwrap_or(used)))
-    });
-    let of_cgroups = rooms.min().map(|room| {
-        // The kernel kills no process while it can still swap.
-        let free_kib = read("/proc/meminfo").and_then(|text| field(&text, "SwapFree:"));
-        let swap_rooms = cgroups.filter_map(|cgroup| cgroup.swap_room());
-        used + room + swap_rooms.fold(free_kib.unwrap_or(0) * 1024, u64::min)
-    });
-    let ceiling = of_cgroups.into_iter().chain(configured).min();
+    let available_kib = read("/proc/meminfo").and_then(|text| field(&text, "MemAvailable:"));
+    let of_machine = available_kib.map(|kib| used + kib * 1024);
     Sample {
         used,
-        ceiling,
+        buffered,
+        ceiling: of_cgroups.chain(of_machine).chain(configured).min(),
         connections,
     }
 }
 
-struct Cgroup<'a> {
-    read: Reader<'a>,
-    folder: &'a str,
-    limit_name: &'a str,
-}
-
-impl Cgroup<'_> {
-    fn is_v1(&self) -> bool {
-        self.limit_name == "memory.limit_in_bytes"
-    }
-
-    fn text(&self, name: &str) -> Option<String> {
-        (self.read)(&format!("{}/{name}", self.folder))
-    }
-
-    /// `None` if the file is missing or sets no limit.
-    fn number(&self, name: &str) -> Option<u64> {
-        let number = self.text(name)?.trim().parse().ok()?;
-        (number < LIMIT_MAX).then_some(number)
-    }
-
-    /// The memory of the cgroup and its descendants that the kernel cannot drop.
-    fn pinned(&self, sockets: u64) -> Option<u64> {
-        let stat = self.text("memory.stat")?;
-        // The kernel counts open sockets together with caches, so only the sockets' estimated part of that figure is added.
-        let (names, mixed) = if self.is_v1() {
-            (PINNED_V1, self.number("memory.kmem.usage_in_bytes"))
-        } else {
-            (PINNED_V2, field(&stat, "slab_reclaimable"))
-        };
-        let parts = names.iter().filter_map(|name| field(&stat, name));
-        Some(parts.reduce(u64::saturating_add)? + sockets.min(mixed.unwrap_or(0)))
-    }
-
-    /// The further swap space that the cgroup may use; `None` without a limit.
-    fn swap_room(&self) -> Option<u64> {
-        if !self.is_v1() {
-            let limit = self.number("memory.swap.max")?;
-            return Some(limit.saturating_sub(self.number("memory.swap.current").unwrap_or(0)));
-        }
-        let memory = self.number(self.limit_name)?;
-        if self.number("memory.swappiness") == Some(0) {
-            return Some(0);
-        }
-        let with_swap = self.number("memory.memsw.limit_in_bytes")?;
-        let swapped = self
-            .text("memory.stat")
-            .and_then(|stat| field(&stat, "total_swap"));
-        Some(with_swap.saturating_sub(memory + swapped.unwrap_or(0)))
-    }
+/// The memory that the kernel cannot drop, in the cgroup with this limit and in its descendants.
+fn pinned(read: Reader<'_>, limit_file: &str, sockets: u64) -> Option<u64> {
+    let (folder, limit_name) = limit_file.rsplit_once('/')?;
+    let stat = read(&format!("{folder}/memory.stat"))?;
+    // The kernel counts open sockets together with caches, so only the sockets' estimated part of that figure is added.
+    let (names, mixed) = if limit_name == "memory.limit_in_bytes" {
+        let text = read(&format!("{folder}/memory.kmem.usage_in_bytes"));
+        (PINNED_V1, text.and_then(|text| text.trim().parse().ok()))
+    } else {
+        (PINNED_V2, field(&stat, "slab_reclaimable"))
+    };
+    let parts = names.iter().filter_map(|name| field(&stat, name));
+    Some(parts.reduce(u64::saturating_add)? + sockets.min(mixed.unwrap_or(0)))
 }
 
 /// The number in the line that begins with this word.
-fn field(text: &str, name: &str) -> Option<u64> {
+pub(super) fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_ascii_whitespace();
         words.next().filter(|word| *word == name)?;
@@ -136,11 +92,11 @@ fn field(text: &str, name: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// The ceiling in MiB of a process with 96 MiB, and 4 MiB of sockets. In the files, `7M` stands for 7 MiB.
+    /// The ceiling in MiB of a process with 86 MiB, 4 MiB of sockets and 10 MiB in their buffers. In the files, `7M` stands for 7 MiB.
     fn ceiling(files: &[(&str, &str)], configured: Option<u64>) -> Option<u64> {
         let status = [(
             "/proc/self/status",
-            "VmRSS:\t999999 kB\nRssAnon:\t 98304 kB\n",
+            "VmRSS:\t999999 kB\nRssAnon:\t 88064 kB\n",
         )];
         let expand = |word: &str| match word.trim_end().strip_suffix('M') {
             Some(mib) => format!("{}\n", mib.parse::<u64>().unwrap() << 20),
@@ -161,6 +117,7 @@ mod tests {
             &limits.map(String::from),
             configured.map(|mib| mib << 20),
             1024,
+            10 << 20,
         );
         assert_eq!(sample.used, 100 << 20);
         sample.ceiling.map(|bytes| bytes >> 20)
@@ -168,7 +125,7 @@ mod tests {
 
     #[test]
     fn caches_of_files_and_directories_take_no_room() {
-        let stat = "anon_thp 50M anon 96M file 300M shmem 2M sock 10M slab_reclaimable 90M";
+        let stat = "anon_thp 50M anon 86M file 300M shmem 12M sock 10M slab_reclaimable 90M";
         assert_eq!(
             ceiling(
                 &[("a/b/memory.max", "512M"), ("a/b/memory.stat", stat)],
@@ -180,7 +137,7 @@ mod tests {
             ("v1/memory.limit_in_bytes", "512M"),
             (
                 "v1/memory.stat",
-                "rss 1M total_cache 300M total_rss 96M total_shmem 2M",
+                "rss 1M total_cache 300M total_rss 86M total_shmem 12M",
             ),
             ("v1/memory.kmem.usage_in_bytes", "90M"),
         ];
@@ -215,19 +172,38 @@ mod tests {
     }
 
     #[test]
-    fn swap_space_counts_as_far_as_the_cgroup_may_use_it() {
-        let (v2, v1) = (
-            ("a/memory.max", "200M"),
-            ("v1/memory.limit_in_bytes", "200M"),
-        );
-        for (limit, swap, expected) in [
-            (v2, ("a/memory.swap.max", "max"), 300),
-            (v2, ("a/b/memory.swap.max", "0"), 200),
-            (v1, ("v1/memory.memsw.limit_in_bytes", "250M"), 250),
-            (v1, ("v1/memory.swappiness", "0"), 200),
-        ] {
-            let files = [("/proc/meminfo", "SwapFree: 102400 kB"), limit, swap];
-            assert_eq!(ceiling(&files, None), Some(expected), "{swap:?}");
+    fn swap_space_does_not_count() {
+        let meminfo = ("/proc/meminfo", "SwapFree: 102400 kB");
+        for limit in ["a/memory.max", "v1/memory.limit_in_bytes"] {
+            assert_eq!(ceiling(&[meminfo, (limit, "200M")], None), Some(200));
         }
+    }
+
+    #[test]
+    fn the_limit_of_a_hidden_parent_counts_on_cgroup_v1() {
+        let files = [
+            ("v1/memory.limit_in_bytes", "9223372036854771712\n"),
+            (
+                "v1/memory.stat",
+                "hierarchical_memory_limit 300M total_rss 100M",
+            ),
+        ];
+        assert_eq!(ceiling(&files, None), Some(300));
+    }
+
+    #[test]
+    fn the_ceiling_never_exceeds_the_limit() {
+        let files = [("a/memory.max", "200M"), ("a/memory.stat", "anon 60M")];
+        assert_eq!(ceiling(&files, None), Some(200));
+    }
+
+    #[test]
+    fn the_available_memory_of_the_machine_counts() {
+        let meminfo = ("/proc/meminfo", "MemFree: 1 kB\nMemAvailable: 204800 kB");
+        assert_eq!(ceiling(&[meminfo], None), Some(300));
+        assert_eq!(
+            ceiling(&[meminfo, ("a/memory.max", "900M")], None),
+            Some(300)
+        );
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use bifrust_mqtt::{PausedPublishers, Restrictions};
+use bifrust_mqtt::{BufferBudget, PausedPublishers, Restrictions};
 
 use super::measure::Sample;
 
@@ -20,14 +20,21 @@ const SETTLED: u64 = 830;
 const LOW: u64 = 850;
 /// Below this level, publishers continue, and a shortage that has eased allows subscriptions, backups and more connections.
 const TOLERABLE: u64 = 900;
-/// The publishers of busy tenants pause.
+/// The publishers of busy tenants pause, and connections that have been stalled for long are reset.
 const HIGH: u64 = 920;
-/// All publishers pause.
+/// All publishers pause, and connections that have been stalled briefly are reset.
 const CRITICAL: u64 = 960;
 /// Pauses repeat even if the use does not grow.
 const EXHAUSTED: u64 = 980;
 /// After a pause that has not helped, the next pause needs this much growth.
 const GROWTH: u64 = 10;
+
+/// The buffers of connections may always take this much. Otherwise a few of them would all be limited in a shortage.
+const BUFFERS_MIN: u64 = 30;
+
+/// How long a connection's output must not have moved before it is reset, at [`HIGH`] and at [`CRITICAL`].
+const STALLED_LONG: Duration = Duration::from_secs(10);
+const STALLED_BRIEFLY: Duration = Duration::from_secs(5);
 
 const EASE_AFTER: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
@@ -78,6 +85,7 @@ impl Policy {
             let further = room.and_then(|room| usize::try_from(room / CONNECTION_BYTES).ok());
             return Restrictions {
                 connections_max: further.map(|further| sample.connections.saturating_add(further)),
+                buffers: buffer_budget(sample),
                 ..Restrictions::default()
             };
         }
@@ -88,8 +96,38 @@ impl Policy {
             paused_since: None,
             no_pause_until: now,
         });
-        shortage.restrictions(level, sample.connections, now)
+        Restrictions {
+            buffers: buffer_budget(sample),
+            ..shortage.restrictions(level, sample.connections, now)
+        }
     }
+}
+
+/// Buffers get half of the memory that the process leaves free below [`LOW`]. Slow clients empty them only gradually, so
+/// the other half stays for the queues that grow behind full sockets.
+fn buffer_budget(sample: Sample) -> Option<BufferBudget> {
+    let unit = sample.ceiling? / 1000;
+    let free = (unit * LOW).saturating_sub(sample.used - sample.buffered);
+    Some(BufferBudget {
+        used: saturated(sample.buffered),
+        max: saturated((free / 2).max(unit * BUFFERS_MIN)),
+    })
+}
+
+/// If the node is about to be killed: the bytes that stalled connections have to free, and how long they must have been
+/// stalled.
+pub(super) fn resets(sample: Sample) -> Option<(usize, Duration)> {
+    let stalled_for = match level(sample) {
+        CRITICAL.. => STALLED_BRIEFLY,
+        HIGH.. => STALLED_LONG,
+        _ => return None,
+    };
+    let excess = (sample.used).saturating_sub(sample.ceiling? / 1000 * LOW);
+    Some((saturated(excess), stalled_for))
+}
+
+fn saturated(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
 impl Shortage {
@@ -125,6 +163,7 @@ impl Shortage {
             subscriptions_max: is_strict.then_some(subscriptions_max),
             refuses_backups: is_strict,
             paused: self.paused_since.map(|_| publishers),
+            buffers: None,
         }
     }
 
@@ -168,6 +207,7 @@ mod tests {
             self.now += Duration::from_millis(250);
             let sample = Sample {
                 used,
+                buffered: 0,
                 ceiling: Some(CEILING),
                 connections: self.connections,
             };
@@ -208,6 +248,30 @@ mod tests {
             ];
             assert_eq!((refusals, got.paused), ([is_low; 4], paused), "{percent}");
         }
+    }
+
+    fn sample_of(percent: u64, buffered_percent: u64) -> Sample {
+        Sample {
+            used: percent * 1000,
+            buffered: buffered_percent * 1000,
+            ceiling: Some(100_000),
+            connections: 0,
+        }
+    }
+
+    #[test]
+    fn buffers_get_half_of_the_memory_that_the_process_leaves_free() {
+        for (used, buffered, max) in [(25, 0, 30), (65, 40, 30), (75, 0, 5), (99, 1, 3)] {
+            let decided = Policy::default().decide(sample_of(used, buffered), Duration::ZERO);
+            assert_eq!(decided.buffers.unwrap().max, max * 1000);
+        }
+    }
+
+    #[test]
+    fn connections_are_reset_only_near_the_ceiling() {
+        assert_eq!(resets(sample_of(91, 80)), None);
+        assert_eq!(resets(sample_of(92, 80)), Some((7_000, STALLED_LONG)));
+        assert_eq!(resets(sample_of(96, 80)), Some((11_000, STALLED_BRIEFLY)));
     }
 
     #[test]

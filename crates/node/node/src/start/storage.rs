@@ -8,6 +8,7 @@ use bifrust_storage::{SetAside, Store};
 use super::configs::kv_config;
 use super::front::Front;
 use super::replication;
+use crate::run_mark::RunMark;
 use crate::sharing::{Data, FetchingMark};
 use crate::{Config, RunningNode, StartError, damage};
 
@@ -34,6 +35,7 @@ pub(super) fn open(
 ) -> Result<Storage, StartError> {
     let (store, set_aside) = damage::open_store(config, accepts_loss)?;
     node.set_store(store.clone());
+    RunMark::report_last_run(&config.data);
     let syncs = Durations::new(
         &*front.meters,
         "bifrust_sync_seconds",
