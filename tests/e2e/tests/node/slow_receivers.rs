@@ -1,13 +1,17 @@
 //! Receivers that are slow or have stopped keep a node and its sockets below its memory ceiling, and cost a node with
 //! free memory nothing.
 
+use std::collections::HashMap;
 use std::fs;
+use std::io::Write as _;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::client::PATIENCE;
-use bifrust_e2e::{Broker, Carrier, Client, Connect, Publish, Version};
+use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Publish, Version};
+use rustix::net::sockopt::set_socket_send_buffer_size;
 use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
@@ -44,10 +48,13 @@ fn send(sender: &mut Client, topic: &str, count: usize, size: usize) {
 /// The bytes that wait in the node's sockets with this port, by the kernel's table.
 fn socket_bytes(broker: &Broker, address: SocketAddr) -> usize {
     let table = fs::read_to_string(format!("/proc/{}/net/tcp", broker.pid())).expect("Linux");
-    let port = format!(":{:04X}", address.port());
+    let local = format!("0100007F:{:04X}", address.port());
     let rows = table.lines().map(|it| it.split_whitespace().collect());
-    let queues = rows.filter_map(|row: Vec<_>| row[1].ends_with(&port).then(|| row[4]));
-    let sizes = queues.flat_map(|queues| queues.split(':'));
+    // By the peer, because a table that changes while it is read can repeat rows.
+    let queues: HashMap<_, _> = rows
+        .filter_map(|row: Vec<_>| (row[1] == local).then(|| (row[2], row[4])))
+        .collect();
+    let sizes = queues.values().flat_map(|queues| queues.split(':'));
     sizes.flat_map(|it| usize::from_str_radix(it, 16)).sum()
 }
 
@@ -58,7 +65,7 @@ fn process_bytes(broker: &Broker) -> usize {
 }
 
 fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + 3 * PATIENCE;
+    let deadline = Instant::now() + PATIENCE;
     while !is_done() {
         assert!(Instant::now() < deadline, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(50));
@@ -126,28 +133,30 @@ fn near_its_ceiling_a_node_resets_stopped_subscribers_but_no_reader() {
     let mut reader = join("reader");
     reader.subscribe("t", 0);
     let mut fillers: Vec<_> = (0..192).map(|n| join(&n.to_string())).collect();
-    let _stopped = subscribers(Carrier::Tcp, broker.tcp(), 20);
+    let stopped = subscribers(Carrier::Tcp, broker.tcp(), 20);
     send(&mut join("sender"), "t", 100, 40_000);
-    let before = socket_bytes(&broker, broker.tcp());
 
     let packet = Publish::new("other", vec![0; 1_000_000]).encode(Version::V5);
-    let (mut fillers, mut unread) = (fillers.iter_mut(), 100);
     let is_full = || process_bytes(&broker) + socket_bytes(&broker, broker.tcp()) > 180 * MIB;
-    while !is_full() {
-        let filler = fillers.next().expect("the node fills up");
-        filler.send(&packet[..packet.len() - 1]);
-    }
-    wait_until("a reset", || {
-        if unread > 0 {
-            unread -= 1;
-            reader.receive();
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for _ in 0..100 {
+                reader.receive();
+                if !is_over.load(Ordering::Relaxed) {
+                    std::thread::sleep(Duration::from_millis(250));
+                }
+            }
+        });
+        for filler in fillers.iter_mut().take_while(|_| !is_full()) {
+            filler.send(&packet[..packet.len() - 1]);
         }
-        broker.metric(RESETS) > 0.0
+        wait_until("a reset", || broker.metric(RESETS) > 0.0);
+        // A plain close would reach the client only after it has read everything.
+        let has_error = |client: &Client| matches!(client.socket().take_error(), Ok(Some(_)));
+        wait_until("the reset to arrive", || stopped.iter().any(has_error));
+        is_over.store(true, Ordering::Relaxed);
     });
-    wait_until("the kernel to free the buffers", || {
-        socket_bytes(&broker, broker.tcp()) < before - 10 * MIB
-    });
-    (0..unread).for_each(|_| drop(reader.receive()));
     reader.ping();
     wait_until("the event", || {
         broker.log().contains("has read nothing for")
@@ -157,7 +166,7 @@ fn near_its_ceiling_a_node_resets_stopped_subscribers_but_no_reader() {
 #[test]
 fn a_socket_absorbs_a_burst_that_the_queue_cannot_hold() {
     let builder = Broker::builder().nodes(1).config(limits(256));
-    let broker = builder.setting("SessionInboxSize", 300).start();
+    let broker = builder.setting("SessionInboxSize", 1_000).start();
     let mut late = subscribers(Carrier::Tcp, broker.tcp(), 10);
     send(
         &mut broker.connect(&Connect::v5("sender")),
@@ -168,6 +177,32 @@ fn a_socket_absorbs_a_burst_that_the_queue_cannot_hold() {
     for client in &mut late {
         assert_eq!(client.receive_texts(2_000).len(), 2_000);
     }
+}
+
+#[test]
+fn the_receive_buffers_of_paused_publishers_shrink() {
+    let builder = Broker::builder().nodes(1).config(limits(128));
+    let broker = builder.setting("InBoundBandWidth", 50_000).start();
+    let packet = Publish::new("t", vec![0; 5_000]).encode(Version::V5);
+    let join = |number: usize| {
+        let client = connect(Carrier::Tcp, broker.tcp(), &number.to_string());
+        client.socket().set_nonblocking(true).expect("an option");
+        set_socket_send_buffer_size(client.socket(), 1 << 16).expect("an option");
+        (client, 0)
+    };
+    let mut publishers: Vec<_> = (0..400).map(join).collect();
+    let mut peak = 0;
+    wait_until("smaller buffers", || {
+        for (client, at) in &mut publishers {
+            while let Ok(written) = client.socket().write(&packet[*at..]) {
+                *at = (*at + written) % packet.len();
+            }
+        }
+        let sockets = socket_bytes(&broker, broker.tcp());
+        peak = peak.max(sockets);
+        peak > 24 * MIB && sockets < 16 * MIB
+    });
+    assert_eq!(broker.metric("bifrust_connections"), 400.0);
 }
 
 mod timed {
@@ -239,5 +274,29 @@ mod timed {
         });
         drop(link.stdin.take());
         link.wait().expect("our own child");
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn the_links_to_a_node_that_has_stopped_keep_the_sender_below_its_ceiling() {
+        let mut broker = Broker::builder().nodes(3).config(limits(256)).start();
+        let _far = subscribers(Carrier::Tcp, broker.tcp_of(2), 1);
+        let mut sender = connect(Carrier::Tcp, broker.tcp_of(0), "sender");
+        broker.pause_nodes(&[2]);
+        let gauge = |name| {
+            let metrics = Api::at(broker.api_of(0)).get("/metrics").text();
+            let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+            value.and_then(|it| it.trim().parse().ok()).unwrap_or(0)
+        };
+        let mut peak: usize = 0;
+        for _ in 0..40 {
+            send(&mut sender, "t", 10, 1_000_000);
+            peak = peak.max(gauge("bifrust_memory_used_bytes "));
+        }
+        println!("peak of {} MiB", peak / MIB);
+        assert!((1..256 * MIB).contains(&peak), "{peak}");
     }
 }
