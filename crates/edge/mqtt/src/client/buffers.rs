@@ -25,6 +25,8 @@ impl<P: PhaseType> Client<'_, P> {
     #[cold]
     pub(super) fn adjust_output(&mut self, bytes: usize) -> bool {
         let owner = self.owner();
+        let output = || Some(self.connection.transport.as_ref()?.buffers()?.output);
+        self.cx.buffers.correct(self.id.slot, owner, output);
         let is_limited = self.cx.buffers.limits_output(self.id.slot, owner, bytes);
         if let Some(transport) = &self.connection.transport {
             transport.limit_output(is_limited);

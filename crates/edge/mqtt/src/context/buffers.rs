@@ -34,6 +34,9 @@ const ROOMY_PART: usize = 4;
 /// A tick begins passes over this many sockets on average.
 const MEASURED_PER_TICK: usize = 4096;
 
+/// Bytes for which a socket is worth a system call outside of a pass.
+const CORRECT_FROM: usize = 32 << 10;
+
 /// The smallest limit of a receive buffer, in bytes.
 const INPUT_MIN: usize = 32 << 10;
 
@@ -118,6 +121,8 @@ pub(crate) struct Ledger {
     /// The unmeasured bytes at which the shard reports again.
     report_at: usize,
     tenants: HashMap<Owner, usize, RandomState>,
+    /// By slot: what was added to `tenants` since the last pass, for sockets that were not limited.
+    spared: HashMap<u32, usize, RandomState>,
     /// The size to which the receive buffers of fast senders are limited.
     input_share: Option<usize>,
     /// Whether a socket is limited.
@@ -147,6 +152,7 @@ impl Ledger {
             reported: 0,
             report_at: usize::MAX,
             tenants: HashMap::default(),
+            spared: HashMap::default(),
             input_share: None,
             has_limits: false,
             pass: None,
@@ -253,13 +259,39 @@ impl Ledger {
             // Only a pass ends the limit.
             self.has_limits = true;
             self.mark(slot, WATCH_FROM);
+        } else if bytes > 0 {
+            *self.spared.entry(slot).or_default() += bytes;
         }
         is_limited
     }
 
+    /// Keeps a fast client from making its tenant seem to hold much before the next pass. `output` measures its socket.
+    pub(crate) fn correct(
+        &mut self,
+        slot: u32,
+        owner: Owner,
+        output: impl FnOnce() -> Option<usize>,
+    ) {
+        let share = self.small_share();
+        if let Some(counted) = self.spared.get_mut(&slot)
+            && let Some(held) = self.tenants.get_mut(&owner)
+            && (share / 4..=share).contains(held)
+            && *counted >= CORRECT_FROM
+            && let Some(output) = output()
+        {
+            let gone = counted.saturating_sub(output);
+            (*counted, *held) = (*counted - gone, held.saturating_sub(gone));
+        }
+    }
+
+    /// The most that a tenant may hold without limits.
+    fn small_share(&self) -> usize {
+        self.part(SLACK_PART) / self.tenants.len().max(1)
+    }
+
     pub(crate) fn holds_much(&self, owner: Owner) -> bool {
         let held = self.tenants.get(&owner);
-        held.is_some_and(|held| *held > self.part(SLACK_PART) / self.tenants.len())
+        held.is_some_and(|held| *held > self.small_share())
     }
 
     pub(crate) fn input_share(&self) -> Option<usize> {
@@ -380,6 +412,7 @@ impl Ledger {
             (self.node).report_holdings(self.shard, Holdings { tenants, stalled });
         }
         self.tenants = pass.tenants;
+        self.spared = HashMap::default();
         self.watched.shrink_to(2 * self.watched.len());
         self.report();
     }

@@ -101,8 +101,12 @@ fn a_tenant_that_holds_little_keeps_its_sockets() {
     send(&mut node.client("sender of noisy"), 40);
     node.pass(TICK_MS);
     let quiet = subscriber(&node, "quiet", Qos::AtMostOnce);
-    send(&mut node.client("sender"), 5);
-    assert!(take_buffered(&quiet) > 5 * MESSAGE);
+    let mut sender = node.client("sender");
+    // What the client has read does not count against its tenant.
+    for _ in 0..20 {
+        send(&mut sender, 5);
+        assert!(take_buffered(&quiet) > 5 * MESSAGE);
+    }
 }
 
 #[test]
