@@ -28,7 +28,7 @@ impl Connection {
 
     /// The bytes that the buffer takes before messages have to wait.
     pub(crate) fn room_bytes(&self) -> usize {
-        OUT_MAX.saturating_sub(self.pending())
+        self.out_max().saturating_sub(self.pending())
     }
 
     /// Whether the socket has taken all earlier messages, as far as the shard has tried to write them.
