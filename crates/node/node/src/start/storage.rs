@@ -9,6 +9,7 @@ use super::configs::kv_config;
 use super::front::Front;
 use super::replication;
 use crate::cluster::version;
+use crate::run_mark::RunMark;
 use crate::sharing::{Data, FetchingMark};
 use crate::{Config, RunningNode, StartError, damage};
 
@@ -35,6 +36,7 @@ pub(super) fn open(
 ) -> Result<Storage, StartError> {
     let (store, set_aside) = damage::open_store(config, accepts_loss)?;
     node.set_store(store.clone());
+    RunMark::report_last_run(&config.data);
     let syncs = Durations::new(
         &*front.meters,
         "bifrust_sync_seconds",

@@ -15,7 +15,7 @@ pub(super) type Scenario<S> = (&'static str, fn(&S));
 /// A list of these functions with their names.
 macro_rules! scenarios {
     ($($function:path),+ $(,)?) => {
-        vec![$((stringify!($function), $function as fn(&_))),+]
+        Vec::from([$((stringify!($function), $function as fn(&_))),+])
     };
 }
 pub(super) use scenarios;
