@@ -29,7 +29,8 @@ use payloads::Payloads;
 /// Bytes of a page while connections wait for the memory of small messages.
 const SCARCE_PAGE_BYTES: usize = 16 << 10;
 
-/// Milliseconds after which a read no longer holds up others. Its range may have no leader.
+/// Milliseconds after which a read counts half, because its range may have no leader. If it did not count at all, the reads
+/// from an overloaded range would pile up until each of them timed out.
 const READ_MS: u64 = 1_000;
 
 /// Large live messages are charged while the node has fewer spare bytes than this. They can be lost if they have to wait.
@@ -61,7 +62,8 @@ struct Read {
     id: ConnectionId,
     feed: Feed,
     tenant: TenantNumber,
-    since_ms: u64,
+    /// `None` once the read is late.
+    since_ms: Option<u64>,
     page: Loan,
     /// The memory for the large message for which the connection has waited.
     large: Option<Loan>,
@@ -163,19 +165,28 @@ impl Outflow {
             id,
             feed,
             tenant,
-            since_ms: asker.now_ms,
+            since_ms: Some(asker.now_ms),
             page: self.budget.reserve_page(tenant),
             large: (needs > 0).then(|| self.budget.reserve_large(tenant, needs)),
         });
     }
 
-    /// Frees the reservation for a page that has arrived with this many bytes, also if its connection has ended.
-    pub(crate) fn end_read(&mut self, id: ConnectionId, feed: Feed, bytes: impl FnOnce() -> usize) {
+    /// Frees the reservation for a page that has arrived with this many bytes, also if its connection has ended. `None`
+    /// stands for a read that has failed.
+    pub(crate) fn end_read(
+        &mut self,
+        id: ConnectionId,
+        feed: Feed,
+        bytes: impl FnOnce() -> Option<usize>,
+    ) {
         let at = (self.reads.iter()).position(|it| (it.id, it.feed) == (id, feed));
         let Some(read) = at.and_then(|at| self.reads.remove(at)) else {
             return;
         };
-        self.budget.expect_pages_like(read.tenant, bytes());
+        match bytes() {
+            Some(bytes) => self.budget.expect_pages_like(read.tenant, bytes),
+            None => self.budget.back_off(read.tenant),
+        }
         if let Some(holder) = self.holders.get_mut(&id) {
             let wish = holder.wish_mut(feed);
             (wish.needs, wish.is_granted) = (0, read.large.is_some());
@@ -354,8 +365,11 @@ impl Outflow {
     ) -> Vec<ConnectionId> {
         self.budget.tick(spare.map(|bytes| bytes / shards as i64));
         self.limits_live = spare.is_some_and(|bytes| bytes < AMPLE_BYTES);
-        let is_late = |read: &&mut Read| read.since_ms + READ_MS <= now_ms;
-        (self.reads.iter_mut().take_while(is_late)).for_each(|read| read.page.resize(0));
+        for read in &mut self.reads {
+            if (read.since_ms.take_if(|ms| *ms + READ_MS <= now_ms)).is_some() {
+                read.page.resize(read.page.bytes() / 2);
+            }
+        }
         self.stuck_at = None;
         let has_waiting = self.has_waiting();
         if now_ms >= self.next_review_ms {

@@ -170,13 +170,19 @@ impl Shard {
         match &what {
             Completion::RetainedPage(tenant, _, page) => {
                 let messages = (**page).as_ref().map_or(&[][..], |page| &page.messages);
-                let bytes = || messages.iter().map(Message::weight).sum();
+                let bytes = || {
+                    page.is_ok()
+                        .then(|| messages.iter().map(Message::weight).sum())
+                };
                 self.cx.memory.outflow.end_read(to, Feed::Retained, bytes);
                 self.fanout().page_ended(*tenant, messages.len());
             }
             Completion::Fetched(page) => {
                 let entries = page.iter().flat_map(|page| &page.deliveries);
-                let bytes = || entries.map(|it| it.message.weight()).sum();
+                let bytes = || {
+                    page.is_ok()
+                        .then(|| entries.map(|it| it.message.weight()).sum())
+                };
                 self.cx.memory.outflow.end_read(to, Feed::Queue, bytes);
             }
             Completion::RuledOut(tenant, _) => self.fanout().page_ended(*tenant, 0),

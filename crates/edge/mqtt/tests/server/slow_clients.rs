@@ -299,7 +299,7 @@ fn large_live_messages_take_turns_only_if_the_node_is_short_of_memory() {
 }
 
 #[test]
-fn few_pages_are_under_way_from_a_distant_node_but_reads_that_hang_do_not_hold_up_the_others() {
+fn few_pages_are_under_way_from_a_distant_node_and_late_reads_do_not_pile_up() {
     let (mut fleet, ids) = (fleet(), (0..DEVICES).map(|n| format!("d{n}")));
     (ids.clone()).for_each(|id| queue(&fleet.node, &id, Qos::AtLeastOnce, 1, SMALL));
     fleet.node.delay_sessions(3_000);
@@ -311,7 +311,7 @@ fn few_pages_are_under_way_from_a_distant_node_but_reads_that_hang_do_not_hold_u
     let queries = fleet.node.delayed_queries();
     assert!(queries <= 4, "{queries} queries");
     fleet.run(2_000);
-    assert_eq!(fleet.node.delayed_queries(), queries + 2);
+    assert_eq!(fleet.node.delayed_queries(), queries + 1);
     fleet.node.delay_sessions(0);
     fleet.expect_each(1);
 }

@@ -127,6 +127,11 @@ impl Budget {
         *expected = bytes.max(*expected / 16 * 15).max(PAGE_BYTES_MIN);
     }
 
+    /// Allows the tenant few reads at once after one has failed, because the store may be overloaded.
+    pub(super) fn back_off(&mut self, tenant: TenantNumber) {
+        self.expect_pages_like(tenant, 2 * FIRST_PAGE_BYTES);
+    }
+
     pub(super) fn note_wasted_page(&mut self, tenant: TenantNumber, bytes: usize) {
         *self.wasted.entry(tenant).or_default() += bytes;
     }
@@ -198,6 +203,8 @@ mod tests {
         assert_eq!(reads(&mut budget), 8);
         (0..40).for_each(|_| budget.expect_pages_like(CROWD, 100));
         assert_eq!(reads(&mut budget), 48);
+        budget.back_off(CROWD);
+        assert_eq!(reads(&mut budget), 4);
         budget.expect_pages_like(CROWD, 4 * MIB);
         assert_eq!(reads(&mut budget), 3);
     }
