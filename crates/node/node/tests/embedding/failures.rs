@@ -52,8 +52,8 @@ fn a_panic_ends_a_start_that_waits_for_other_nodes() {
     };
     let mut config = config(&folder.path().join("data"));
     config.cluster = sources.load().unwrap().config.cluster;
-    fs::write(folder.path().join("timekeeper"), "").unwrap();
+    fs::write(folder.path().join("storage-trickle"), "").unwrap();
     Trigger::plant(folder.path().to_owned());
     let error = start(config).err().unwrap().to_string();
-    assert!(error.contains("(thread timekeeper)"), "{error}");
+    assert!(error.contains("(thread storage-trickle)"), "{error}");
 }
