@@ -11,7 +11,8 @@ fn passed(seed: u64) -> Summary {
         ..Plan::short(seed)
     };
     // A request may take until the end of the short plan. The replicas must store its rows before they are compared.
-    plan.end += Duration::from_secs(2);
+    // Timers of the services send commands at whole seconds, which followers apply a moment after their leader.
+    plan.end += Duration::from_millis(2_500);
     let (result, _) = run_plan(plan, seed);
     let summary = result.unwrap_or_else(|violation| panic!("{violation}"));
     assert!(summary.deliveries > 0 && summary.crashes > 0, "{summary:?}");
