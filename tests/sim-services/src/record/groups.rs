@@ -39,6 +39,8 @@ pub(super) struct Seat {
     connected: Duration,
     /// The number of the connection's first delivery from the group.
     first_delivery: Option<u64>,
+    /// The number of deliveries from groups when the connection last got a message that had waited in its own queue.
+    last_own_backlog: u64,
 }
 
 /// What a group does with a message.
@@ -106,9 +108,20 @@ impl Record {
         let seat = Seat {
             connected: now,
             first_delivery: None,
+            last_own_backlog: 0,
         };
         let groups = (0..GROUPS).map(|group| ((client, Filter::Group(group)), seat));
         self.seats.extend(groups);
+    }
+
+    /// A client has got a message of its own subscriptions, which was published at `since`.
+    pub(super) fn note_own_delivery(&mut self, client: u8, since: Duration) {
+        for group in 0..GROUPS {
+            let seat = self.seats.get_mut(&(client, Filter::Group(group)));
+            if let Some(seat) = seat.filter(|seat| since < seat.connected) {
+                seat.last_own_backlog = self.group_deliveries;
+            }
+        }
     }
 
     fn open_shares(&mut self, group: Filter) -> impl Iterator<Item = &mut Share> {
@@ -169,7 +182,11 @@ impl Record {
             let group = Filter::Group(*group);
             let has_left = self.interests.get(&(client, group)) != Some(&Interest::Held);
             let share = sent.shares.get(&group);
-            has_left && share.is_some_and(|it| !it.barred.contains(&client) && it.got.is_empty())
+            // A message can move on from a member that got it with QoS 1.
+            let may_move = |it: &Share| {
+                it.got.is_empty() || it.keepers.is_empty() && sent.barred.contains(&client)
+            };
+            has_left && share.is_some_and(|it| !it.barred.contains(&client) && may_move(it))
         })
     }
 
@@ -367,7 +384,11 @@ impl Record {
                 // A request that a fault has lost is repeated only after seconds, so this member may have joined after
                 // the earlier message.
                 let is_late = |it: Seat| it.connected < since && it.first_delivery > Some(delivery);
-                if share.seat.is_some_and(is_late) {
+                // A member takes nothing from an ordered queue before it has finished its own backlog.
+                let was_busy = |it: Seat| {
+                    it.last_own_backlog >= delivery && it.first_delivery > Some(delivery)
+                };
+                if share.seat.is_some_and(|it| is_late(it) || was_busy(it)) {
                     continue;
                 }
                 pairs += 1;
