@@ -143,6 +143,8 @@ impl Record {
         if let Some(connection) = self.wills.connections.get_mut(&(client, number)) {
             connection.ended = Some((now, end));
         }
+        // A node that crashes closes no connection, so only the client sees this end.
+        self.change_member(client, None, now);
     }
 
     /// A process has reached a node.
