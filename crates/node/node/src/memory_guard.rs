@@ -98,6 +98,7 @@ impl Guard {
     async fn run(self) {
         let (mut policy, started) = (Policy::default(), Instant::now());
         let (mut sockets, mut room) = (SocketMeter::default(), 0);
+        let mut has_logged_resets = false;
         let files = internal::cgroup_limit_files;
         let read = |path: &str| fs::read_to_string(path).ok();
         loop {
@@ -112,7 +113,14 @@ impl Guard {
             self.apply(sample, policy.decide(sample, started.elapsed()));
             if let Some((bytes, stalled_for)) = policy::resets(sample) {
                 self.pressure.reset_stalled(bytes, stalled_for);
+                if !std::mem::replace(&mut has_logged_resets, true) {
+                    tracing::warn!(
+                        used_bytes = sample.used,
+                        "the node is about to run out of memory, and resets connections whose clients have stopped reading; bifrust_memory_resets_total counts them"
+                    );
+                }
             }
+            has_logged_resets &= self.pressure.restrictions().is_low;
             room = (sample.ceiling).map_or(u64::MAX, |it| it.saturating_sub(sample.used));
             let is_ample = room >= AMPLE_BYTES;
             sleep(if is_ample { INTERVAL_AMPLE } else { INTERVAL }).await;

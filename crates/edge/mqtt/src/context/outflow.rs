@@ -33,7 +33,8 @@ const SCARCE_PAGE_BYTES: usize = 16 << 10;
 /// from an overloaded range would pile up until each of them timed out.
 const READ_MS: u64 = 1_000;
 
-/// Large live messages are charged while the node has fewer spare bytes than this. They can be lost if they have to wait.
+/// While the node has fewer spare bytes than this, each read reserves a large page, and large live messages are charged.
+/// Live messages can be lost if they have to wait.
 const AMPLE_BYTES: i64 = 512 << 20;
 
 /// Milliseconds between two reviews of the connections while none waits.
@@ -80,7 +81,6 @@ pub(crate) struct Outflow {
     /// The use of the pools when the line last stood still.
     stuck_at: Option<[usize; 3]>,
     next_review_ms: u64,
-    limits_live: bool,
     /// Requests that have found no memory for their messages, and are not in the metrics yet.
     pub(crate) waits: u64,
 }
@@ -95,7 +95,6 @@ impl Outflow {
             reads: VecDeque::new(),
             stuck_at: None,
             next_review_ms: 0,
-            limits_live: false,
             waits: 0,
         }
     }
@@ -230,7 +229,7 @@ impl Outflow {
     /// Charges a large message that is about to be written. Returns false if it has to wait for the connection's turn.
     #[cold]
     pub(crate) fn claim_live(&mut self, asker: Asker, message: &Message) -> bool {
-        if !self.limits_live || self.claim(asker, Feed::Live, message).is_some() {
+        if !self.budget.is_tight || self.claim(asker, Feed::Live, message).is_some() {
             return true;
         }
         self.holder(asker).wish_mut(Feed::Live).needs = message.weight();
@@ -364,7 +363,7 @@ impl Outflow {
         now_ms: u64,
     ) -> Vec<ConnectionId> {
         self.budget.tick(spare.map(|bytes| bytes / shards as i64));
-        self.limits_live = spare.is_some_and(|bytes| bytes < AMPLE_BYTES);
+        self.budget.is_tight = spare.is_some_and(|bytes| bytes < AMPLE_BYTES);
         for read in &mut self.reads {
             if (read.since_ms.take_if(|ms| *ms + READ_MS <= now_ms)).is_some() {
                 read.page.resize(read.page.bytes() / 2);

@@ -13,7 +13,8 @@ pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failure
 pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
     load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes. At the quota \
     TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. If the session has its own limits, raise those instead. \
-    For a group, add members, or raise its limits with `bifrust group declare`.";
+    For a group, add members, or raise its limits with `bifrust group declare`. If the queue was below its limits, the \
+    node was short of memory: give it more, and raise limits.memory_limit.";
 
 pub(super) const FULL_AT_OWN_LIMIT: &str = "The session has its own limit, which replaces the tenant's setting. Let the \
     client read its messages, or raise the limit with `bifrust client limit`.";
@@ -193,7 +194,7 @@ pub(super) fn of_event(
             "The check of users or permissions failed or was overloaded. See the node's log; the client may try again."
         }
         Kind::IdentifierRejected => {
-            "Use another client id; the setting MaxClientIdLength limits its length."
+            "Use another client id. The setting MaxClientIdLength limits its length, and BindClientIds ties it to the user name."
         }
         Kind::UnacceptedProtocolVer => {
             "Use another version of MQTT, or change the settings MQTT3Enabled, MQTT4Enabled and MQTT5Enabled."

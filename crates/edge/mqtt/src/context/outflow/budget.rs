@@ -53,6 +53,8 @@ pub(super) struct Budget {
     quarter: usize,
     /// The level of large messages for slow and new clients.
     large_level: usize,
+    /// Whether the node has too little spare memory for pages that are larger than expected.
+    pub(super) is_tight: bool,
     /// The bytes that each tenant's next page is expected to have.
     page_bytes: HashMap<TenantNumber, usize, RandomState>,
     /// The bytes of the large messages that each tenant has read in vain since the last tick.
@@ -68,6 +70,7 @@ impl Budget {
             large: Pool::of(pool_bytes),
             quarter,
             large_level: 3 * quarter,
+            is_tight: false,
             page_bytes: HashMap::default(),
             wasted: HashMap::default(),
         }
@@ -116,6 +119,7 @@ impl Budget {
 
     pub(super) fn reserve_page(&mut self, tenant: TenantNumber) -> Loan {
         let expected = self.page_bytes.get(&tenant).copied();
+        let expected = expected.filter(|bytes| !self.is_tight || *bytes > FIRST_PAGE_BYTES);
         let mut loan = self.pages.room(tenant).lend();
         loan.resize(expected.unwrap_or(FIRST_PAGE_BYTES).min(2 * self.quarter));
         loan
@@ -207,6 +211,15 @@ mod tests {
         assert_eq!(reads(&mut budget), 4);
         budget.expect_pages_like(CROWD, 4 * MIB);
         assert_eq!(reads(&mut budget), 3);
+    }
+
+    /// The devices of a fleet can all reach a large message at the same moment.
+    #[test]
+    fn a_node_with_little_spare_memory_expects_a_large_message_in_each_page() {
+        let mut budget = Budget::of(24 * MIB);
+        budget.is_tight = true;
+        (0..40).for_each(|_| budget.expect_pages_like(CROWD, 100));
+        assert_eq!(budget.reserve_page(CROWD).bytes(), FIRST_PAGE_BYTES);
     }
 
     #[test]
