@@ -21,7 +21,7 @@ fn finder(fault: Fault) -> (&'static str, u64) {
         Fault::CutPastApplied => ("state machine agreement", 17),
         Fault::AppliedNotWritten => ("state machine agreement", 0),
         Fault::SnapshotWithoutIndex => ("log matching", 0),
-        Fault::SnapshotOverNewerLog => ("committed entries stay", 1_665),
+        Fault::SnapshotOverNewerLog => ("committed entries stay", 2_080),
         Fault::SnapshotKeepsOldRows => ("state machine agreement", 1),
         Fault::SnapshotWithoutReplicas => ("state machine agreement", 10),
         Fault::NumbersUsedAgain => ("healing", 0),
@@ -44,7 +44,7 @@ fn finder(fault: Fault) -> (&'static str, u64) {
         Fault::RemovalsForgotten => ("routes are found until they are removed", 1),
         Fault::DeferredRowsUnread => ("reads and writes are linearizable", 0),
         Fault::DeferredRowsCounted => ("state machine agreement", 0),
-        Fault::SnapshotWithoutDeferredRows => ("state machine agreement", 28),
+        Fault::SnapshotWithoutDeferredRows => ("state machine agreement", 45),
         _ => panic!("the simulation of ranges has no rule for {fault:?}"),
     }
 }
