@@ -21,7 +21,7 @@ fn finder(fault: Fault) -> (&'static str, u64) {
         Fault::SubackUnannounced => ("UNSUBACK takes effect", 11),
         Fault::LeasesForgotten => ("acknowledged messages arrive", 51),
         Fault::LeasesNeverEnd => ("acknowledged messages arrive", 56),
-        Fault::OwnersUnfenced => ("acknowledged messages arrive", 123),
+        Fault::OwnersUnfenced => ("acknowledged messages arrive", 383),
         Fault::LateAttachesAccepted => ("the newest connection keeps the session", 1_084),
         Fault::RefusedAttachesRepeated => ("healing", 19),
         Fault::KeysForgotten => ("exactly once", 35),
