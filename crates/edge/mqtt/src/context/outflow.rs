@@ -25,6 +25,7 @@ pub(crate) use holder::Unwritten;
 use holder::{Holder, Turn};
 use line::Line;
 use payloads::Payloads;
+pub(crate) use payloads::detach_from_page;
 
 /// Bytes of a page while connections wait for the memory of small messages.
 const SCARCE_PAGE_BYTES: usize = 16 << 10;

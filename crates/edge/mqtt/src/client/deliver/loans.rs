@@ -1,5 +1,7 @@
 //! Sends a member the messages that the queues of its groups have lent it.
 
+use std::sync::Arc;
+
 use bifrust_inbox::{Loan, LoanPush};
 use bifrust_model::Qos;
 use bifrust_mqtt_codec::PacketId;
@@ -8,7 +10,7 @@ use bifrust_plugin_api::{Access, Action, Answer};
 use super::outflow::claim;
 use crate::client::{Client, Connected};
 use crate::connection::encode::Unsent;
-use crate::context::outflow::Feed;
+use crate::context::outflow::{Feed, detach_from_page};
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::mailbox::Completion;
 use crate::session::charge::is_large;
@@ -49,6 +51,9 @@ impl Client<'_, Connected> {
 
     /// Ends a push before the first loan that finds no room. Returns whether there is one.
     fn claim_loans(&mut self, push: &mut LoanPush) -> bool {
+        if push.loans.iter().any(|it| is_large(&it.message)) {
+            (push.loans.iter_mut()).for_each(|it| detach_from_page(Arc::make_mut(&mut it.message)));
+        }
         let asker = self.asker();
         let Some(mut bytes_left) = self.state.seats().map(|it| it.room_below(UNSENT_BYTES)) else {
             return false;

@@ -3,6 +3,8 @@
 
 use std::num::NonZeroU64;
 
+use std::sync::Arc;
+
 use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle, Source};
 use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::ReasonCode;
@@ -12,11 +14,12 @@ use super::recheck::Verdict;
 use super::write::packet_id_of;
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
-use crate::context::outflow::Feed;
+use crate::context::outflow::{Feed, detach_from_page};
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
 use crate::mailbox::Completion;
 use crate::metrics::Drop;
+use crate::session::charge::is_large;
 use crate::session::persistent::{Fetch, Pace, Persistent};
 use crate::session::queue::{Body, Outgoing};
 use crate::session::window::{Pubrec, packet_id};
@@ -362,6 +365,10 @@ impl Client<'_, Connected> {
 
     /// Ends a page before the first large message that finds no room.
     fn claim_page(&mut self, page: &mut Fetched) {
+        if page.deliveries.iter().any(|it| is_large(&it.message)) {
+            (page.deliveries.iter_mut())
+                .for_each(|it| detach_from_page(Arc::make_mut(&mut it.message)));
+        }
         let asker = self.asker();
         let is_refused = |it: &mut Delivery| !claim(self.cx, asker, Feed::Queue, &mut it.message);
         let Some(at) = page.deliveries.iter_mut().position(is_refused) else {

@@ -14,7 +14,7 @@ use bifrust_retain::{Page, PageLimit, RetainError};
 
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
-use crate::context::outflow::Feed;
+use crate::context::outflow::{Feed, detach_from_page};
 use crate::context::pace::PAGE_MESSAGES;
 use crate::context::scheduler::DELIVERY_WORK;
 use crate::context::timer::Timer;
@@ -225,6 +225,9 @@ impl Client<'_, Connected> {
 
     /// Charges the large messages of a page. Returns false if one finds no room, so that the page has to be read again.
     fn claim_retained(&mut self, page: &mut Page) -> bool {
+        if page.messages.iter().any(is_large) {
+            page.messages.iter_mut().for_each(detach_from_page);
+        }
         let (asker, outflow) = (self.asker(), &mut self.cx.memory.outflow);
         for message in page.messages.iter_mut().filter(|it| is_large(it)) {
             let Some(payload) = outflow.claim(asker, Feed::Retained, message) else {

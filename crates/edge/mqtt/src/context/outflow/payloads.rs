@@ -4,11 +4,23 @@
 use std::sync::{Arc, Weak};
 
 use ahash::RandomState;
-use bifrust_model::{Hlc, Message, TenantNumber};
+use bifrust_model::{Hlc, Message, TenantNumber, Topic};
 use bytes::Bytes;
 use hashbrown::HashMap;
 
 use crate::session::charge::{LARGE_BYTES, Loan};
+
+/// Copies all of a message except a large payload. Call it for each message of a page that has a large one: the messages
+/// are slices of one buffer, which a single topic would keep in memory although its payload is shared or dropped.
+pub(crate) fn detach_from_page(message: &mut Message) {
+    if let Ok(topic) = Topic::new(message.topic.as_str().to_owned().into()) {
+        message.topic = topic;
+    }
+    message.properties = Bytes::copy_from_slice(&message.properties);
+    if message.payload.len() < LARGE_BYTES {
+        message.payload = Bytes::copy_from_slice(&message.payload);
+    }
+}
 
 /// A payload, and the memory of its message.
 pub(super) struct Payload {
@@ -42,5 +54,34 @@ impl Payloads {
     pub(super) fn tidy(&mut self) {
         self.0.retain(|_, payload| payload.strong_count() > 0);
         self.0.shrink_to(2 * self.0.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_model::{ClientId, Qos};
+
+    use super::*;
+
+    #[test]
+    fn only_a_large_payload_keeps_the_buffer_of_its_page() {
+        for (payload_bytes, keeps_page) in [(100, false), (LARGE_BYTES, true)] {
+            let page = Bytes::from(vec![b'a'; 2 * LARGE_BYTES]);
+            let mut message = Message {
+                topic: Topic::new(page.slice(..5).try_into().unwrap()).unwrap(),
+                payload: page.slice(..payload_bytes),
+                qos: Qos::AtLeastOnce,
+                retain: false,
+                stamp: Hlc(1),
+                expiry_seconds: None,
+                properties: page.slice(..10),
+                publisher: ClientId::new("sender").unwrap(),
+            };
+            detach_from_page(&mut message);
+            assert_eq!(message.topic.as_str(), "aaaaa");
+            assert_eq!(page.is_unique(), !keeps_page);
+            message.payload = Bytes::new();
+            assert!(page.is_unique());
+        }
     }
 }
