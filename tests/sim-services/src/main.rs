@@ -91,8 +91,12 @@ fn planted(seconds: u64, only: Option<&str>, from: Option<u64>) -> ExitCode {
     let mut missed = 0;
     for fault in Fault::OF_SERVICES {
         let name = format!("{fault:?}");
-        // Few seeds find `PartsTogether`, so a test of `bifrust-kv` does.
-        if only.map_or(fault == Fault::PartsTogether, |only| only != name) {
+        // Few seeds find these faults, so unit tests of `bifrust-kv` and `bifrust-inbox` do.
+        let is_rare = matches!(
+            fault,
+            Fault::PartsTogether | Fault::PicksForgotten | Fault::SecondCopiesRefused
+        );
+        if only.map_or(is_rare, |only| only != name) {
             continue;
         }
         let (start, mut count) = (used(), 0);

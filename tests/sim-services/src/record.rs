@@ -291,9 +291,6 @@ impl Record {
         qos: Qos,
         is_repeated: bool,
     ) -> Result<(), Broken> {
-        if let Some(since) = self.messages.get(&message).map(|sent| sent.since) {
-            self.note_own_delivery(client, since);
-        }
         let Some(sent) = self.messages.get_mut(&message) else {
             let what = format!("client {client} got {message:?}, which no client has published");
             return Err(("the simulator", what));

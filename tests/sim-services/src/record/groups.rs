@@ -14,6 +14,9 @@ use crate::packet::{Delivery, FIRST_MIXED, Filter, GROUPS, Published};
 /// Time after which all nodes know of a change of members, while there are no faults.
 const KNOWN_AFTER: Duration = Duration::from_millis(300);
 
+/// Time after the last fault in which a range may still change its leader, and a lost request is repeated.
+const SETTLES_FOR: Duration = Duration::from_secs(3);
+
 /// How long after its acknowledgement a message may be only in the memory of a node, on its way between transient
 /// members: during faults, and after them.
 const MOVES_FOR: (Duration, Duration) = (Duration::from_secs(25), Duration::from_secs(4));
@@ -39,8 +42,6 @@ pub(super) struct Seat {
     connected: Duration,
     /// The number of the connection's first delivery from the group.
     first_delivery: Option<u64>,
-    /// The number of deliveries from groups when the connection last got a message that had waited in its own queue.
-    last_own_backlog: u64,
 }
 
 /// What a group does with a message.
@@ -108,20 +109,9 @@ impl Record {
         let seat = Seat {
             connected: now,
             first_delivery: None,
-            last_own_backlog: 0,
         };
         let groups = (0..GROUPS).map(|group| ((client, Filter::Group(group)), seat));
         self.seats.extend(groups);
-    }
-
-    /// A client has got a message of its own subscriptions, which was published at `since`.
-    pub(super) fn note_own_delivery(&mut self, client: u8, since: Duration) {
-        for group in 0..GROUPS {
-            let seat = self.seats.get_mut(&(client, Filter::Group(group)));
-            if let Some(seat) = seat.filter(|seat| since < seat.connected) {
-                seat.last_own_backlog = self.group_deliveries;
-            }
-        }
     }
 
     fn open_shares(&mut self, group: Filter) -> impl Iterator<Item = &mut Share> {
@@ -381,14 +371,11 @@ impl Record {
                 let Some((from, earlier, delivery)) = earlier.filter(is_steady) else {
                     continue;
                 };
-                // A request that a fault has lost is repeated only after seconds, so this member may have joined after
-                // the earlier message.
-                let is_late = |it: Seat| it.connected < since && it.first_delivery > Some(delivery);
-                // A member takes nothing from an ordered queue before it has finished its own backlog.
-                let was_busy = |it: Seat| {
-                    it.last_own_backlog >= delivery && it.first_delivery > Some(delivery)
+                // A member that connected during a fault or just after it may have joined after the earlier message.
+                let is_late = |it: Seat| {
+                    it.connected < since + SETTLES_FOR && it.first_delivery > Some(delivery)
                 };
-                if share.seat.is_some_and(|it| is_late(it) || was_busy(it)) {
+                if share.seat.is_some_and(is_late) {
                     continue;
                 }
                 pairs += 1;

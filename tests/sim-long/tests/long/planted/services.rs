@@ -111,18 +111,8 @@ fn connections_that_never_hear_of_a_message_are_found() {
 }
 
 #[test]
-fn repeated_messages_for_other_members_of_a_group_are_found() {
-    assert!(is_found(Fault::PicksForgotten));
-}
-
-#[test]
 fn ordered_groups_that_change_the_member_are_found() {
     assert!(is_found(Fault::OrderedGroupsMixed));
-}
-
-#[test]
-fn missing_copies_for_members_with_a_plain_subscription_are_found() {
-    assert!(is_found(Fault::SecondCopiesRefused));
 }
 
 #[test]

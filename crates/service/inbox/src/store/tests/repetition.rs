@@ -189,3 +189,59 @@ fn a_publish_that_is_sent_again_is_as_old_as_it_was() {
         assert_eq!(begun, at(20));
     }
 }
+
+#[test]
+fn a_keyed_publish_gives_a_session_each_copy_of_one_command_once() {
+    let mut bed = Bed::new(Store::default());
+    let opened = attached(bed.apply(Command::Attach(Box::new(attach_at(10)))));
+    let mut insert = insert(opened.incarnation, "a", Qos::ExactlyOnce);
+    insert.targets.push(insert.targets[0].clone());
+    bed.apply_twice(Command::Insert(keyed(insert, 1, 5, 0)));
+    assert_eq!(payloads(&fetch(&bed, opened.incarnation, 0)), ["a", "a"]);
+}
+
+#[test]
+fn a_repeated_publish_learns_the_members_that_were_picked_for_it() {
+    let mut bed = Bed::new(Store::default());
+    let epoch = attached(bed.apply(Command::Attach(Box::new(attach_at(10))))).epoch;
+    let begin = |bed: &mut Bed<Store>| {
+        let command = BeginInbound {
+            session: session(),
+            epoch,
+            stamp: at(20),
+            packet_id: 1,
+        };
+        match bed.apply(Command::BeginInbound(command)).0 {
+            Reply::Inbound {
+                generation, picks, ..
+            } => (generation, picks),
+            other => panic!("{other:?}"),
+        }
+    };
+    let (generation, picks) = (begin(&mut bed).0, Bytes::from("members"));
+    bed.apply(Command::StorePicks(StorePicks {
+        session: session(),
+        epoch,
+        packet_id: 1,
+        generation,
+        picks: picks.clone(),
+    }));
+    bed.reopen();
+    assert_eq!(begin(&mut bed), (generation, picks));
+}
+
+bifrust_planted::with_faults! {
+    use bifrust_planted::{is_found, ranges::Fault};
+
+    #[test]
+    fn refused_second_copies_are_found() {
+        let test = a_keyed_publish_gives_a_session_each_copy_of_one_command_once;
+        assert!(is_found(Fault::SecondCopiesRefused, test));
+    }
+
+    #[test]
+    fn forgotten_picks_are_found() {
+        let test = a_repeated_publish_learns_the_members_that_were_picked_for_it;
+        assert!(is_found(Fault::PicksForgotten, test));
+    }
+}
