@@ -10,6 +10,7 @@ use bifrust_model::NodeId;
 use bifrust_objects::Objects;
 use bifrust_plugin_api::{Gauge, Meter, Meters as _};
 use bifrust_storage::Store;
+use bifrust_versions::{FolderFormat, OWN_COMPACTIONS};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::health::findings::{Findings, shares_data};
@@ -128,6 +129,15 @@ impl HealthWatch {
     }
 }
 
+/// A node compacts its tables itself from its first start, or from a start with the new format of its folder.
+fn needs_restart(store: &Store) -> bool {
+    let is_new = |format: FolderFormat| format.version >= Some(OWN_COMPACTIONS);
+    let at_start = store.manifest();
+    at_start.incarnation > 1
+        && is_new(store.format())
+        && !FolderFormat::of(at_start.format_version).is_some_and(is_new)
+}
+
 /// Collects the notices of this node, and exchanges them with the other nodes.
 #[derive(Default)]
 struct Noticer {
@@ -160,6 +170,7 @@ impl Noticer {
             busy_logins: self.busy.update(at, busy.unwrap_or(0)),
             slow_logins: self.slow.update(at, logins::slow(&watch.meters)),
             missing_repair_bytes: watch.store.missing_repair_bytes(),
+            needs_restart: needs_restart(&watch.store),
             last_backup: finished.map(|since| since.as_secs()),
             backup_overdue_seconds: watch.backup_overdue_seconds,
         };

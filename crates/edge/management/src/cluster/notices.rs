@@ -48,6 +48,8 @@ pub(crate) struct Notices {
     pub(crate) slow_logins: u64,
     /// Bytes of free space that the node lacks to repair overlapping tables.
     pub(crate) missing_repair_bytes: u64,
+    /// Whether the node's storage engine still compacts as in 0.4.0, although a restart would end that.
+    pub(crate) needs_restart: bool,
     /// The end of the last backup that the node knows of, in seconds since 1970.
     pub(crate) last_backup: Option<u64>,
     /// `storage.backup_overdue_seconds`, if the node's config has that key.

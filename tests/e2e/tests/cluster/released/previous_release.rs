@@ -5,11 +5,11 @@ mod groups;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bifrust_e2e::Broker;
 use bifrust_e2e::broker::{Builder, Output, START_WITHIN, bifrust, previous_release, run_command};
 use bifrust_e2e::nodes::{KEY, config, free_address, restart_all, status, wait_formed};
+use bifrust_e2e::{Api, Broker};
 use bifrust_versions::PREVIOUS;
 
 use super::contents::{check_queues, cluster_builders, start_cluster};
@@ -128,7 +128,22 @@ fn a_single_node_can_go_back_until_it_has_started() {
     node.kill();
     node.set_executable(bifrust());
     node.restart();
+    let asks_for_restart = |node: &Broker| {
+        Api::of(node)
+            .get("/v1/health")
+            .text()
+            .contains("restart_needed")
+    };
+    let begun = Instant::now();
+    while !asks_for_restart(&node) {
+        assert!(
+            begun.elapsed() < START_WITHIN,
+            "the health asks for no restart"
+        );
+        thread::sleep(Duration::from_millis(100));
+    }
     assert_refused(&release, &mut node);
+    assert!(!asks_for_restart(&node));
     release.check_all(&[node], "single");
 }
 

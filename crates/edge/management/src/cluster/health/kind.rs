@@ -29,6 +29,7 @@ pub(super) enum Kind {
     SlowLogins,
     BackupOverdue,
     WaitingRepair,
+    RestartNeeded,
 }
 
 impl Kind {
@@ -66,6 +67,7 @@ impl Kind {
             Self::BusyLogins => ("busy_logins", "health.md#warnings"),
             Self::SlowLogins => ("slow_logins", "health.md#warnings"),
             Self::WaitingRepair => ("waiting_repair", "health.md#warnings"),
+            Self::RestartNeeded => ("restart_needed", "upgrades.md#upgrade"),
             Self::BackupOverdue => ("backup_overdue", "health.md#warnings"),
         };
         HealthCause {

@@ -69,6 +69,14 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
         );
         causes.push(Kind::WaitingRepair.warning(message));
     }
+    let unrestarted = all.by_node.iter().filter(|(_, it)| it.needs_restart);
+    let unrestarted: Vec<_> = unrestarted.map(|(node, _)| node.as_str()).collect();
+    if !unrestarted.is_empty() {
+        let nodes = name(&unrestarted);
+        let message =
+            format!("restart {nodes} once more to complete the upgrade, one node at a time");
+        causes.push(Kind::RestartNeeded.warning(message));
+    }
     causes.extend(overdue_backup(all).map(|message| Kind::BackupOverdue.warning(message)));
     causes
 }

@@ -345,7 +345,7 @@ fn only_the_expired_certificate_of_a_listener_changes_the_state() {
     scene.notices.expired_of_tenants = 2;
     scene.notice(
         "a",
-        json!({"a_field_of_a_later_version": 1, "missing_repair_bytes": 5_000_000}),
+        json!({"a_field_of_a_later_version": 1, "missing_repair_bytes": 5_000_000, "needs_restart": true}),
     );
     scene.notice(
         "b",
@@ -364,6 +364,7 @@ fn only_the_expired_certificate_of_a_listener_changes_the_state() {
             "nodes b and c refused 37 logins as busy in the last minute",
             "9 logins on node c waited at least 2 s in the last minute",
             "node a needs 5 MiB more free disk space to repair overlapping tables, through which deleted data could return; enlarge the disk",
+            "restart node a once more to complete the upgrade, one node at a time",
         ],
     );
     assert!(scene.health().causes.iter().all(|it| it.is_warning));
