@@ -202,7 +202,9 @@ impl World {
     /// Runs to the end of the plan and keeps the world for inspection.
     pub fn run_to_end(&mut self) -> Result<Report, Violation> {
         while let Some(((at, _), event)) = self.events.pop_first() {
-            if at > self.plan.end {
+            // The replicas are compared by their stored rows, which follow a late command after half a second.
+            let may_wait = at <= self.plan.end + Duration::from_secs(1);
+            if at > self.plan.end && !(may_wait && self.has_deferred_rows()) {
                 break;
             }
             self.now = at;
@@ -218,6 +220,13 @@ impl World {
         self.report.replies_lost = self.publisher.as_ref().map_or(0, Publisher::replies_lost);
         self.report.splits = (self.ranges.len() - self.services.len()) as u64;
         Ok(self.report)
+    }
+
+    fn has_deferred_rows(&self) -> bool {
+        let ranges = (self.plan.services.iter()).flat_map(|it| self.checks.owners.ranges(*it));
+        let lives = || self.nodes.iter().filter_map(|node| node.life.as_ref());
+        (ranges.flat_map(|(range, _)| lives().filter_map(move |life| life.core.status(range))))
+            .any(|status| status.has_deferred_rows)
     }
 
     /// Events that nodes reported, and faults that they suffered.
