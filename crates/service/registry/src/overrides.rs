@@ -17,8 +17,8 @@ pub(crate) fn version_of_setting(name: &str) -> u16 {
     find(name).map_or(0, |row| row.version)
 }
 
-/// Gives each setting that needs a higher cluster version its default. Each node reads its own config, so nobody else
-/// could keep the node from a feature that older nodes lack.
+/// Gives each setting that needs a higher cluster version its default. Each node reads its own config, so only the
+/// node itself can hold back a feature that older nodes lack.
 pub(crate) fn hold_back(settings: &mut Arc<AllSettings>, cluster_version: u16) {
     for row in rows().filter(|row| row.version > cluster_version) {
         let default = (row.get)(&AllSettings::default());

@@ -1,7 +1,7 @@
 //! Limits the memory of stored messages on their way to clients: pages of queues, retained messages, and loans of groups.
 //!
 //! A stored message can be read again, so a connection waits in [`line`](mod@line) while memory is short, and loses nothing.
-//! Memory is reserved before a read, and charged until the socket has taken the last byte. Nobody knows the size of a message
+//! Memory is reserved before a read, and charged until the socket has taken the last byte. The size of a message is unknown
 //! before it is read. A large one that finds no room is therefore dropped, and read again when its turn has come.
 //!
 //! [`budget`] says who gets memory, and [`holder`] what a connection has.

@@ -392,7 +392,7 @@ impl Core {
         };
         self.counters.other_version += 1;
         if !self.has_supported_version() {
-            // The cluster may still be that of the older program, which must not be told to upgrade.
+            // The cluster may still have an older version, so the older node must not be told to upgrade.
             self.tell_refused(now, address, reason, Some(host.protocol), effects);
         } else if self.is_news(now, address) {
             let host = *host;
