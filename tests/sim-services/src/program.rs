@@ -334,6 +334,7 @@ fn open_services(
         auth,
         acls: None,
         bans: None,
+        join_rules: Default::default(),
         user_connections: Default::default(),
         balancer: Arc::new(NoRedirect),
         quotas: Arc::new(Unlimited),

@@ -128,11 +128,12 @@ pub fn serve_diagnosis(nodes: &Nodes, services: &Services, mailboxes: &Arc<Mailb
     traces::serve(nodes, &services.diagnosis, mailboxes);
 }
 
-/// Lets this node answer the requests of all nodes for its rates, statistics, queues, objects, users file and audit records.
+/// Lets this node answer the requests of all nodes for its rates, statistics, queues, groups, objects, users file and audit records.
 pub fn serve_views(broker: &Broker, slot: &BrokerSlot) {
     activity::serve(&broker.nodes, &broker.ledger);
     largest_tenants::serve(&broker.nodes, &broker.services);
     metrics::serve(&broker.nodes, &broker.ledger);
+    bifrust_management::groups::figures::serve(&broker.nodes, &broker.services);
     queue::serve(&broker.nodes, &broker.mailboxes, &broker.services.clock);
     objects::showing::serve(&broker.nodes, broker.objects.clone());
     slot.user_imports.serve(&broker.nodes);

@@ -23,6 +23,10 @@ pub(crate) fn of_size(name: &str, value: Value) -> Result<Value, String> {
     converted(name, Some(Unit::Bytes), value)
 }
 
+pub(crate) fn of_duration(name: &str, value: Value) -> Result<Value, String> {
+    converted(name, Some(Unit::Seconds), value)
+}
+
 /// Returns all other values unchanged. The check of the setting or quota then says what it takes.
 fn converted(name: &str, unit: Option<Unit>, value: Value) -> Result<Value, String> {
     let (Some(unit), Some(text)) = (unit, value.as_str()) else {

@@ -2,7 +2,8 @@
 
 use bifrust_model::TenantName;
 use bifrust_objects::fields::{
-    AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields, TopicRoleFields,
+    AuthorityFields, BanFields, ChainFields, HostFields, JoinRuleFields, MethodFields, SinkFields,
+    TopicRoleFields,
 };
 use bifrust_objects::{Fields, shown_fields};
 use bifrust_providers::{decode_text, explain_lookalike};
@@ -123,6 +124,10 @@ pub struct DeclaredTenant {
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, GroupFields>)]
     pub groups: Table<String, GroupFields>,
+    /// Who may join a group, by its filter. The group need not be declared.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    #[schema(value_type = BTreeMap<String, JoinRuleFields>)]
+    pub join_rules: Objects,
 }
 
 /// A user with its topic rules.
@@ -216,6 +221,7 @@ impl DeclaredState {
                 bans: own(Kind::Ban),
                 roles: own(Kind::Role),
                 groups: Table::default(),
+                join_rules: own(Kind::JoinRule),
                 users: users(registry, &tenant.name),
                 keys: keys(registry, Some(&tenant.name)),
             };

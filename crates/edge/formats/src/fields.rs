@@ -155,6 +155,16 @@ impl Time {
         Self::of(SystemTime::now())
     }
 
+    /// Reads a time with the fraction of its second, as milliseconds since 1970.
+    pub fn parse_ms(text: &str) -> Option<u64> {
+        let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
+        let digits = fraction
+            .chars()
+            .take_while(char::is_ascii_digit)
+            .chain("000".chars());
+        Some(Self::parse(text)?.0 * 1_000 + String::from_iter(digits.take(3)).parse::<u64>().ok()?)
+    }
+
     /// `humantime` reads only times in UTC.
     fn parse(text: &str) -> Option<Self> {
         let text = text.replacen(' ', "T", 1).replace('Z', "+00:00");

@@ -29,4 +29,4 @@ pub use self::lockouts::lockouts;
 pub use self::queue::{QUEUE_SHOWN, QueuedId};
 pub use self::requests::serve_client_requests;
 pub use self::requests::{Change, Filters, Kick, Outcome, Place, Stopping, scheme};
-pub use self::time::{wall_ms, wall_ms_of};
+pub use self::time::{node_ms, wall_ms, wall_ms_of};

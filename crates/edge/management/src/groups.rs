@@ -1,13 +1,19 @@
 //! Declares, reads and deletes the groups of tenants.
 
+mod concerns;
 mod declaration;
+pub mod figures;
 
 use std::time::Duration;
 
 use bifrust_inbox::{Declaration, GroupError, GroupQueue, Then};
 use bifrust_model::{TenantNumber, TopicFilter};
 
-pub use self::declaration::{Ceiling, check_partitions, declaration_of, fields_of, group_filter};
+pub(crate) use self::concerns::listed;
+pub use self::concerns::{Concern, IF_FULL, concerns};
+pub use self::declaration::{
+    Ceiling, check_partitions, declaration_of, fields_of, group_filter, takes_more_disk,
+};
 use crate::broker::Broker;
 use crate::error::{Error, ErrorKind};
 use crate::outage::{self, answer};
@@ -30,7 +36,9 @@ pub async fn call<T: Send + 'static>(
                     "the tenant has no group {filter:?} that is declared or has a persistent member"
                 )),
                 GroupError::Invalid => Error::invalid(format!("{filter:?}: {error}")),
-                GroupError::Conflict => Error::conflict(format!("{filter:?}: {error}")),
+                GroupError::Conflict | GroupError::OlderNode | GroupError::NoHistory => {
+                    Error::conflict(format!("{filter:?}: {error}"))
+                }
                 GroupError::Unavailable => Error::unavailable(format!("{filter:?}: {error}")),
             }
         })
@@ -45,11 +53,15 @@ pub async fn shrink_warnings(
 ) -> Result<Vec<String>, Error> {
     let inbox = &broker.services.inbox;
     match call(filter, |done| inbox.group(tenant, filter.clone(), done)).await {
-        Ok(state) => Ok(declaration::limit_warnings(
-            &state.declaration,
-            &state.size,
-            new,
-        )),
+        Ok(state) => {
+            let mut warnings = declaration::limit_warnings(&state.declaration, &state.size, new);
+            warnings.extend(
+                state
+                    .history
+                    .and_then(|it| declaration::history_warning(&state.declaration, &it, new)),
+            );
+            Ok(warnings)
+        }
         Err(error) if matches!(error.kind, ErrorKind::NotFound) => Ok(Vec::new()),
         Err(error) => Err(error),
     }

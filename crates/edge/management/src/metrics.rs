@@ -1,6 +1,6 @@
 //! The metrics of a node and of its tenants.
 
-mod groups;
+pub mod groups;
 pub(crate) mod logins;
 pub mod meters;
 pub mod process;

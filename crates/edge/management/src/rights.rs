@@ -10,6 +10,7 @@
 
 mod binding;
 mod comparison;
+mod joining;
 mod listing;
 mod policy;
 mod preview;

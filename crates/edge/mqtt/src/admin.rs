@@ -226,6 +226,6 @@ fn describe(shard: &mut Shard, id: ConnectionId) -> Option<ConnectedClient> {
         is_persistent: session.persistent.is_some(),
         queued_messages: (session.queue.len() + passed) as u64 + stored.unwrap_or(0),
         queued_bytes: session.queue.bytes(),
-        in_flight: session.in_flight(),
+        in_flight: session.in_flight() + session.seats().map_or(0, |seats| seats.in_flight()),
     })
 }

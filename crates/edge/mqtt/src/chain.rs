@@ -95,6 +95,11 @@ pub trait Permissions: Send {
         false
     }
 
+    /// Whether the client has this topic role, which the join rule of a group can demand.
+    fn has_role(&self, _role: &str) -> bool {
+        false
+    }
+
     /// Whether [`access`](Self::access) gives the same answer to the same question until a review has news.
     fn are_fixed(&self) -> bool {
         false

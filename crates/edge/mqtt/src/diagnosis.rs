@@ -18,6 +18,7 @@ mod last_connections;
 mod losses;
 mod repeats;
 mod traces;
+mod waits;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,6 +43,8 @@ pub use entry::{Audience, Entry, Step};
 pub use history::{Cause, Trouble};
 pub use last_connections::Remembered;
 pub use traces::{TooManyTraces, Trace, TracePage, Watch};
+pub(crate) use waits::ShownWait;
+pub use waits::{MemberWait, STALLED_MEMBER};
 
 /// The traces and the history of one node. Clones share them.
 #[derive(Clone)]
@@ -58,6 +61,7 @@ struct Inner {
     last_connections: Mutex<LastConnections>,
     first_drops: Mutex<FirstDrops>,
     former_groups: Mutex<FormerGroups>,
+    waits: waits::Waits,
 }
 
 /// What an entry is about. It decides whether the entry is created at all.
@@ -82,6 +86,7 @@ impl Diagnosis {
             settled_second: AtomicU64::new(0),
             first_drops: Mutex::default(),
             former_groups: Mutex::default(),
+            waits: Default::default(),
         }))
     }
 

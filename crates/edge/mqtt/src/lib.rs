@@ -44,6 +44,7 @@ mod habits;
 mod hints;
 mod hosts;
 mod id;
+mod join_rules;
 mod keeper;
 #[cfg(feature = "testing")]
 mod late;
@@ -82,8 +83,8 @@ pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions, RoleVerdict}
 pub use client::connect::user::is_id_of_user;
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
 pub use diagnosis::{
-    Audience, Cause, Diagnosis, Entry, Remembered, Step, TooManyTraces, Trace, TracePage, Trouble,
-    Watch,
+    Audience, Cause, Diagnosis, Entry, MemberWait, Remembered, STALLED_MEMBER, Step, TooManyTraces,
+    Trace, TracePage, Trouble, Watch,
 };
 pub use drain::Drain;
 pub use error::StartError;
@@ -95,6 +96,7 @@ pub use exports::{
 pub use habits::{Habits, foreign_filter, foreign_topic};
 pub use hints::Hint;
 pub use hosts::{GrantedHosts, HostTenants};
+pub use join_rules::{JoinRule, JoinRules};
 pub use mailbox::Mailboxes;
 pub use metrics::{Durations, SLOW_LOGIN};
 pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};

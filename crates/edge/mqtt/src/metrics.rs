@@ -51,7 +51,7 @@ pub(crate) enum Drop {
     Oversize,
     /// The message could not be stored for its durable receivers.
     Undelivered,
-    /// The publish was not permitted or not valid.
+    /// The publish was not permitted or not valid, or its receiver has answered with an error.
     Refused,
     /// The message matched more groups than the tenant's settings allow.
     Fanout,

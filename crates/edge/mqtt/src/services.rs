@@ -6,7 +6,9 @@ use std::time::SystemTime;
 
 use bifrust_dist::{Dist, Matched};
 use bifrust_inbox::Inbox;
-use bifrust_model::{ClientInfo, Event, EventKind, Message, NodeRef, TenantName, TenantNumber};
+use bifrust_model::{
+    ClientInfo, Event, EventKind, Message, NodeRef, Qos, TenantName, TenantNumber, TopicFilter,
+};
 use bifrust_plugin_api::{
     Access, Action, Answer, Auth, Balancer, Events, Meters, Quotas, Redirect,
 };
@@ -19,6 +21,7 @@ use crate::chain::{Grant, RoleVerdict};
 use crate::diagnosis::Diagnosis;
 use crate::drain::Drain;
 use crate::exports::{Activity, Exports};
+use crate::join_rules::JoinRules;
 use crate::others::OtherNodes;
 use crate::pressure::MemoryPressure;
 use crate::publication::{is_bridge_state, is_kept};
@@ -41,6 +44,11 @@ pub trait Acls: Send + Sync {
 
     /// [`Permissions::binds_client_id`](crate::Permissions::binds_client_id) for the roles of the client's user.
     fn binds_client_id(&self, _client: &ClientInfo) -> bool {
+        false
+    }
+
+    /// [`Permissions::has_role`](crate::Permissions::has_role) for the client's user.
+    fn has_role(&self, _client: &ClientInfo, _role: &str) -> bool {
         false
     }
 
@@ -75,6 +83,8 @@ pub struct Services {
     pub acls: Option<Arc<dyn Acls>>,
     /// The bans; `None` if there can be none.
     pub bans: Option<Arc<dyn Bans>>,
+    /// Who may join groups.
+    pub join_rules: JoinRules,
     /// The connections of users whose number is limited.
     pub user_connections: UserConnections,
     /// Decides which clients should use another server.
@@ -174,6 +184,35 @@ impl Services {
             Some(grant) => grant.permissions.access(client, action),
             None => self.auth.access(client, action),
         }
+    }
+
+    /// Whether the join rule of a group lets a client subscribe with this QoS. True for a filter without such a rule.
+    pub fn may_join(
+        &self,
+        client: &ClientInfo,
+        grant: Option<&Grant>,
+        filter: &TopicFilter,
+        qos: Qos,
+    ) -> bool {
+        let has_role = |role: &str| match grant {
+            Some(grant) => grant.permissions.has_role(role),
+            None => self
+                .acls
+                .as_ref()
+                .is_some_and(|it| it.has_role(client, role)),
+        };
+        let rule = self.join_rules.of(&client.tenant, filter);
+        rule.is_none_or(|rule| rule.admits(client.user.as_deref(), has_role, qos))
+    }
+
+    /// [`Self::may_join`] for a connected client.
+    pub(crate) fn session_may_join(
+        &self,
+        session: &Session,
+        filter: &TopicFilter,
+        qos: Qos,
+    ) -> bool {
+        self.may_join(&session.client, session.grant(), filter, qos)
     }
 
     /// Whether the action is a publish and the client has only subscribe rules, or the reverse. The grant's rules count if

@@ -63,6 +63,20 @@ pub struct TopicRoleFields {
     pub(crate) bind_client_id: Option<bool>,
 }
 
+/// Who may join a group. The rule is a further condition and never a grant: the topic rules must allow the filter too.
+/// Without `users` and `roles`, the rule admits every client.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct JoinRuleFields {
+    /// The users that may join. The user of a device with a certificate is its identity.
+    pub(crate) users: Option<Vec<String>>,
+    /// The topic roles whose clients may join.
+    pub(crate) roles: Option<Vec<String>>,
+    /// The lowest QoS with which a client may subscribe. A member with QoS 0 takes messages without acknowledging them. Default: 0.
+    #[schema(maximum = 2)]
+    pub(crate) min_qos: Option<u8>,
+}
+
 /// The common name, or the first subject alternative name of a kind.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]

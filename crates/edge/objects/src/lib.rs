@@ -1,4 +1,5 @@
-//! The objects that tenants enter: hosts, authorities, methods with their chain, sinks, bans and topic roles.
+//! The objects that tenants enter: hosts, authorities, methods with their chain, sinks, bans, topic roles and
+//! the join rules of groups.
 //!
 //! ```text
 //! API -> entering: merges, checks, encrypts secrets -> registry
@@ -12,6 +13,7 @@ mod authority;
 mod bans;
 mod entry;
 pub mod fields;
+mod join_rules;
 mod method;
 mod objects;
 mod opening;
@@ -26,6 +28,7 @@ pub use authority::changes::{
 pub use authority::proof_name;
 pub use authority::warnings::{authority_warning, authority_warnings};
 pub use entry::{Entry, Report};
+pub use join_rules::stored_join_rule;
 pub use method::Asked;
 pub use objects::devices::{Device, Unidentified};
 pub use objects::entering::{

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bifrust_model::TenantName;
+use bifrust_mqtt::JoinRules;
 use bifrust_providers::{RoleChange, Roles};
 use bifrust_registry::{Item, Kind, Object, Target};
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use self::devices::Issuers;
 use crate::bans::BanLists;
 use crate::entry::Opened;
 use crate::method::Method;
-use crate::{CERTIFICATE, Entry, Opener, RoleChanges};
+use crate::{CERTIFICATE, Entry, Opener, RoleChanges, stored_join_rule};
 
 /// Follows the registry. Lookups never wait for an object that is being opened.
 pub struct Objects {
@@ -28,6 +29,7 @@ pub struct Objects {
     /// The hosts and authorities with a certificate, by its expiry and their number.
     expiries: Mutex<BTreeMap<(u64, u64), Arc<Entry>>>,
     bans: Arc<BanLists>,
+    join_rules: JoinRules,
     pub(crate) roles: Roles,
     version: AtomicU64,
 }
@@ -38,7 +40,7 @@ impl std::fmt::Debug for Objects {
     }
 }
 
-/// The objects of one tenant at one moment, without its bans and roles, in the order of kinds and names.
+/// The objects of one tenant at one moment, without its bans, roles and join rules, in the order of kinds and names.
 #[derive(Clone, Default)]
 pub struct Owned(Arc<[Arc<Entry>]>);
 
@@ -87,7 +89,7 @@ impl Owned {
 }
 
 impl Objects {
-    /// Without an opener, only bans and roles are in force.
+    /// Without an opener, only bans, roles and join rules are in force.
     pub fn new(opener: Option<Opener>) -> Arc<Self> {
         Arc::new(Self {
             opener,
@@ -96,6 +98,7 @@ impl Objects {
             issuers: Issuers::default(),
             expiries: Mutex::default(),
             bans: Arc::default(),
+            join_rules: JoinRules::default(),
             roles: Roles::default(),
             version: AtomicU64::new(0),
         })
@@ -110,6 +113,11 @@ impl Objects {
     /// The bans of the operator and of all tenants.
     pub fn bans(&self) -> Arc<dyn bifrust_mqtt::Bans> {
         self.bans.clone()
+    }
+
+    /// Who may join the groups of all tenants.
+    pub fn join_rules(&self) -> JoinRules {
+        self.join_rules.clone()
     }
 
     /// Up to `limit` bans of a tenant, or of the operator, that have ended.
@@ -165,6 +173,11 @@ impl Objects {
         {
             let object = item.as_ref().and_then(Item::object);
             match &target.tenant {
+                Some(tenant) if target.kind == Kind::JoinRule => self.join_rules.set(
+                    tenant,
+                    &target.name,
+                    object.map(|it| stored_join_rule(target, it)),
+                ),
                 Some(tenant) if target.kind != Kind::Ban => self.replace(tenant, target, object),
                 _ => self.bans.replace(target, object),
             }

@@ -217,6 +217,14 @@ impl PasswordAuth {
         })
     }
 
+    /// Whether the client's user has this topic role.
+    pub fn has_role(&self, client: &ClientInfo, role: &str) -> bool {
+        let roles = &self.inner.accounts.roles;
+        self.with_account(client, |account| {
+            roles.with(&client.tenant, |it| it.has_role(account.held(), role))
+        })
+    }
+
     #[inline]
     fn is_closed(&self, account: &Account, action: Action<'_>) -> bool {
         self.inner.denies_without_rules && account.is_open(&self.inner.accounts.roles, action)

@@ -103,6 +103,16 @@ impl TenantRoles {
         })
     }
 
+    /// Whether the role exists, and the client names it or gains from it as a default role.
+    pub fn has_role(&self, held: Held<'_>, role: &str) -> bool {
+        let defaults = self
+            .defaults
+            .iter()
+            .filter(|_| held.names.is_none_or(|names| !names.is_empty()));
+        let mut names = held.names.unwrap_or_default().iter().chain(defaults);
+        self.by_name.contains_key(role) && names.any(|name| **name == *role)
+    }
+
     /// Whether a client may have lost rights after this version.
     pub fn has_changed(&self, held: Held<'_>, version: u64) -> bool {
         let is_newer = |name| (self.by_name.get(name)).is_none_or(|(_, since)| *since > version);

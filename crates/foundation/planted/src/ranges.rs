@@ -156,6 +156,20 @@ pub enum Fault {
     SentLoansReturned,
     /// The members of groups learn neither of new declarations nor of lost pushes.
     GroupNewsLost,
+    /// The row of a finished message of a group stays, although the group keeps no history.
+    FinishedRowsStay,
+    /// A message is set aside although it has not failed alone.
+    BystandersSetAside,
+    /// A message that a member has refused goes back to its group's queue.
+    RefusedLoansReturned,
+    /// A member that has exceeded its group's time limit gets its lanes again.
+    DemotionsIgnored,
+    /// The join rules of groups are not applied to connected members.
+    JoinRulesUnreviewed,
+    /// A rewind leaves out the first message of each lane.
+    RewindsShort,
+    /// A repeated rewind is carried out again.
+    RewindsRepeated,
 }
 
 impl Fault {
@@ -200,7 +214,14 @@ impl Fault {
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.
-    pub const OF_SERVICES: [Self; 35] = [
+    pub const OF_SERVICES: [Self; 42] = [
+        Self::FinishedRowsStay,
+        Self::BystandersSetAside,
+        Self::RefusedLoansReturned,
+        Self::DemotionsIgnored,
+        Self::JoinRulesUnreviewed,
+        Self::RewindsShort,
+        Self::RewindsRepeated,
         Self::LanesShared,
         Self::LoanIdsChanged,
         Self::SentLoansReturned,

@@ -26,6 +26,10 @@ impl Acls for OfUsers {
         self.0.binds_client_id(client)
     }
 
+    fn has_role(&self, client: &ClientInfo, role: &str) -> bool {
+        self.0.has_role(client, role)
+    }
+
     fn note_login(&self, client: &ClientInfo) {
         self.0.note_login(client);
     }

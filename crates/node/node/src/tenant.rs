@@ -13,6 +13,7 @@
 mod automatic_group;
 mod backup;
 mod group;
+mod group_messages;
 mod intake;
 mod selection;
 mod session;
@@ -48,6 +49,9 @@ struct Row {
     /// The row's value.
     #[prost(bytes = "bytes", tag = "3")]
     value: Bytes,
+    /// For a message of a group, its place in the partition. With that, a repeated restore stores no message twice.
+    #[prost(bytes = "bytes", tag = "4")]
+    entry: Bytes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]

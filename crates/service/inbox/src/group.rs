@@ -1,9 +1,13 @@
 //! The queue of a group, as operators see it.
 
-use std::sync::Arc;
+mod messages;
 
 use bifrust_dist::{Order, QueueRoute};
-use bifrust_model::{ClientId, Message, NodeRef, TenantNumber, TopicFilter};
+use bifrust_model::{ClientId, NodeRef, Qos, TenantNumber, TopicFilter};
+
+pub use messages::{
+    AsideMessage, AsideNote, AsidePosition, AsideReason, PeekPosition, PeekedMessage, Purged,
+};
 
 /// One partition of a group's queue. Each partition is a whole queue with a part of the limits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -51,11 +55,42 @@ pub struct Declaration {
     pub partitions: u8,
     /// Maximum number of unacknowledged messages of one member. `None` leaves that to the member's Receive Maximum.
     pub max_inflight: Option<u16>,
-    /// A message is set aside when more connections than this have ended with it as their oldest unacknowledged one.
+    /// A message is set aside when it has failed more often than this, the last time alone.
     pub max_returns: Option<u32>,
     /// Whether the group is not declared, and has a queue because it has a persistent member. The limits then follow from
     /// those of the members, and the queue ends with their sessions.
     pub is_automatic: bool,
+    /// The options that need [`bifrust_versions::GROUP_SAFEGUARDS`].
+    pub options: GroupOptions,
+}
+
+/// The options of a declared group that release 0.4.0 does not know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupOptions {
+    /// Whether a full queue drops its oldest waiting message instead of the new one.
+    pub drops_oldest: bool,
+    /// Whether the queue lends no messages.
+    pub is_paused: bool,
+    /// Whether a message that a member answers with an error is set aside instead of deleted.
+    pub sets_aside_refused: bool,
+    /// The broker disconnects a member that leaves its oldest message unacknowledged for this long. 0: never.
+    pub ack_timeout_seconds: u32,
+    /// For how long finished messages stay in the history. 0: the group has no history.
+    pub keep_seconds: u32,
+    /// Maximum size of the history in bytes. 0: [`Declaration::bytes`].
+    pub keep_bytes: u64,
+}
+
+impl GroupOptions {
+    /// A group without any of these options.
+    pub const NONE: Self = Self {
+        drops_oldest: false,
+        is_paused: false,
+        sets_aside_refused: false,
+        ack_timeout_seconds: 0,
+        keep_seconds: 0,
+        keep_bytes: 0,
+    };
 }
 
 impl Declaration {
@@ -87,6 +122,17 @@ impl Declaration {
         }
     }
 
+    /// Maximum size of the history of all partitions together, in bytes.
+    pub fn history_bytes(&self) -> u64 {
+        match self.options {
+            GroupOptions {
+                keep_seconds: 0, ..
+            } => 0,
+            GroupOptions { keep_bytes: 0, .. } => self.bytes,
+            GroupOptions { keep_bytes, .. } => keep_bytes,
+        }
+    }
+
     pub(crate) fn route(&self) -> QueueRoute {
         QueueRoute::new(self.partitions, self.order).automatic(self.is_automatic)
     }
@@ -115,7 +161,7 @@ pub struct GroupSize {
     pub lent: u64,
     /// Messages that wait because a member's topic rules forbid them.
     pub withheld: u64,
-    /// Messages that came back too often, and wait for an operator.
+    /// Messages that have failed, and wait for an operator.
     pub set_aside: u64,
     /// Size of all these messages in bytes.
     pub bytes: u64,
@@ -149,6 +195,63 @@ pub struct GroupMember {
     pub node: Option<NodeRef>,
     /// Number of messages that it has not finished.
     pub lent: u64,
+    /// The QoS of its subscription; `None` while it takes no messages.
+    pub qos: Option<Qos>,
+    /// Whether it has exceeded the group's time limit lately, and gets messages only while no other member takes any.
+    pub is_demoted: bool,
+}
+
+/// One partition of a group's queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupPartition {
+    /// The number of the partition.
+    pub number: u8,
+    /// Its messages.
+    pub size: GroupSize,
+    /// Its limits: messages and bytes.
+    pub limits: (u64, u64),
+}
+
+impl GroupPartition {
+    /// The used share of the message or byte limit, whichever is higher, in per cent.
+    pub fn fill_percent(&self) -> u64 {
+        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+        percent(self.size.messages(), self.limits.0).max(percent(self.size.bytes, self.limits.1))
+    }
+
+    /// Whether a further message of the average size would not fit.
+    pub fn is_full(&self) -> bool {
+        let (messages, bytes) = (self.size.messages(), self.size.bytes);
+        messages >= self.limits.0 || bytes + bytes / messages.max(1) > self.limits.1
+    }
+}
+
+/// The finished messages that a group keeps for a rewind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupHistory {
+    /// Number of these messages.
+    pub messages: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// The group still has every message that was published from this time on, in milliseconds of the node's time.
+    pub since_ms: u64,
+    /// Why earlier messages are gone; `None` if the history reaches back to its beginning.
+    pub cut_by: Option<HistoryCut>,
+}
+
+/// Why messages have left the history of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryCut {
+    /// They were kept for [`GroupOptions::keep_seconds`].
+    Age,
+    /// The history had reached [`Declaration::history_bytes`].
+    Size,
+    /// The tenant's queues were near their quota.
+    Quota,
+    /// The disk was nearly full.
+    Disk,
+    /// An operator has deleted them.
+    Operator,
 }
 
 /// The queue of a group, with all its partitions.
@@ -160,6 +263,10 @@ pub struct GroupState {
     pub declaration: Declaration,
     /// Its messages.
     pub size: GroupSize,
+    /// Its partitions, in the order of their numbers.
+    pub partitions: Vec<GroupPartition>,
+    /// `None` if the group keeps no history.
+    pub history: Option<GroupHistory>,
     /// Its members, ordered by client identifier.
     pub members: Vec<GroupMember>,
     /// Number of persistent sessions that subscribe to it with QoS 1 or 2, connected or not.
@@ -177,6 +284,10 @@ pub struct MeasuredPartition {
     pub key: PartitionKey,
     /// Its messages.
     pub size: GroupSize,
+    /// Number of partitions of the group.
+    pub partitions: u8,
+    /// The size of its history in bytes.
+    pub history_bytes: u64,
     /// Number of connected members.
     pub members: u64,
     /// The used share of its message or byte limit, whichever is higher, in per cent.
@@ -197,35 +308,6 @@ pub struct GroupQueue {
     pub declaration: Declaration,
 }
 
-/// Names a message that is set aside. Positions order the messages of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AsidePosition {
-    /// The partition.
-    pub partition: u8,
-    /// The number of the message among those that the partition has set aside.
-    pub number: u64,
-}
-
-/// A message that came back too often.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AsideMessage {
-    /// Its place in the queue.
-    pub position: AsidePosition,
-    /// How often it came back.
-    pub returns: u32,
-    /// The message.
-    pub message: Arc<Message>,
-}
-
-/// The messages that a purge deletes. Lent messages always stay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purged {
-    /// Waiting and withheld messages.
-    Waiting,
-    /// Messages that are set aside.
-    SetAside,
-}
-
 /// Why a group could not be read or changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupError {
@@ -238,6 +320,14 @@ pub enum GroupError {
     /// See [`Declaration::allows`].
     #[error("the order or the partitions of the group's queue cannot change in this way")]
     Conflict,
+    /// The cluster version is below [`bifrust_versions::GROUP_SAFEGUARDS`].
+    #[error("this needs release 0.5.0 on all nodes; finish the upgrade first")]
+    OlderNode,
+    /// A rewind needs [`GroupOptions::keep_seconds`].
+    #[error(
+        "the group keeps no history; `bifrust group declare --keep 24h` keeps the messages that are published from then on"
+    )]
+    NoHistory,
     /// A range has not answered. A change may have taken effect, and can be repeated.
     #[error("the group's queue has not answered; try again")]
     Unavailable,

@@ -44,16 +44,17 @@ pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Skipped, S
 pub use ended_connection::{EndReason, EndReport, EndedConnection};
 pub use error::{InboxError, PicksError};
 pub use group::{
-    AsideMessage, AsidePosition, Declaration, GroupError, GroupMember, GroupQueue, GroupSize,
-    GroupState, MeasuredPartition, PartitionKey, Purged,
+    AsideMessage, AsideNote, AsidePosition, AsideReason, Declaration, GroupError, GroupHistory,
+    GroupMember, GroupOptions, GroupPartition, GroupQueue, GroupSize, GroupState, HistoryCut,
+    MeasuredPartition, PartitionKey, PeekPosition, PeekedMessage, Purged,
 };
 pub use latest::last_attached;
 pub use loss::{Loss, LossObserver, Lost};
 pub use seat::{
-    Backlog, EarlierLoan, FoundQueue, GroupNews, IdBlock, Leave, Loan, LoanPush, Offer, Outcomes,
-    Report, SeatKey, SeatRef, SeatReply, Turn,
+    Backlog, Blame, EarlierLoan, Failure, FoundQueue, GroupNews, IdBlock, Leave, Loan, LoanPush,
+    Offer, Outcomes, Report, SeatKey, SeatRef, SeatReply, Turn,
 };
-pub use server::{OtherNodes, WillClaim};
+pub use server::{BACKLOG_STEP_MS, BACKLOG_STEPS, FullQueue, OtherNodes, WillClaim};
 
 pub use session::{
     Cause, Detach, DormantMark, InboundId, ListedSubscription, Open, Opened, SessionRef, Settle,

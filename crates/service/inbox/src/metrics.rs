@@ -56,6 +56,8 @@ pub(crate) struct Metrics {
     pub(crate) moved: Counter,
     /// Messages that the queues of groups have set aside.
     pub(crate) set_aside: Counter,
+    /// Messages that the queues of groups have deleted, because a member has answered with an error.
+    pub(crate) refused_by_member: Counter,
     /// Messages that operators have deleted from the queues of groups.
     pub(crate) group_purged: Counter,
     /// Messages that operators have removed from the queues of sessions.
@@ -144,9 +146,9 @@ impl Metrics {
             )),
             set_aside: meters.counter(Meter::new(
 "bifrust_inbox_group_set_aside",
-"Messages that a declared group has set aside because they came back too often.",
+"Messages that a declared group has set aside because they have failed.",
 )),
-group_purged: dropped("group_purged"),
+refused_by_member: dropped("refused"), group_purged: dropped("group_purged"),
 by_operator: dropped("removed"),
 session_ended: dropped("session_ended"),
             expired: dropped("expired"),

@@ -78,12 +78,14 @@ pub struct Outcomes {
     pub done: Vec<u64>,
     /// The client may not get these messages, and no other member must miss them.
     pub withheld: Vec<u64>,
+    /// The client has answered with these reason codes of 0x80 or above. Needs [`bifrust_versions::GROUP_SAFEGUARDS`].
+    pub refused: Vec<(u64, u8)>,
 }
 
 impl Outcomes {
     /// Number of outcomes.
     pub fn len(&self) -> usize {
-        self.received.len() + self.done.len() + self.withheld.len()
+        self.received.len() + self.done.len() + self.withheld.len() + self.refused.len()
     }
 
     /// Whether there are no outcomes.
@@ -96,6 +98,7 @@ impl Outcomes {
         self.received.append(&mut later.received);
         self.done.append(&mut later.done);
         self.withheld.append(&mut later.withheld);
+        self.refused.append(&mut later.refused);
     }
 }
 
@@ -121,6 +124,27 @@ pub struct Leave {
     pub recall_from: Option<u64>,
     /// Whether the session ends too, so that no later connection finishes its loans.
     pub ends_session: bool,
+    /// Set if a message of the group may have ended the connection.
+    pub failure: Option<Failure>,
+}
+
+/// The end of a connection that its client has caused in the middle of its work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Failure {
+    /// Whether the client has exceeded the group's time limit.
+    pub has_timed_out: bool,
+    /// Set in the partition that has lent the oldest unanswered message of the group, if that message has QoS 1.
+    pub blame: Option<Blame>,
+}
+
+/// The loan that a failure counts against. Only the connection knows in which order it has sent the loans of several
+/// partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Blame {
+    /// The number of the loan.
+    pub loan: u64,
+    /// Whether the client had no other message of the group.
+    pub is_alone: bool,
 }
 
 /// A loan of an earlier connection of the session.
@@ -168,6 +192,8 @@ pub struct Loan {
     pub packet_id: u16,
     /// The QoS of the delivery.
     pub qos: Qos,
+    /// Whether the message has failed before, so that the connection has to send it alone.
+    pub is_suspect: bool,
     /// The message.
     pub message: Arc<Message>,
 }

@@ -164,11 +164,13 @@ pub enum Kind {
     Plan = 11,
     /// A topic role: a named set of topic rules. It has nothing to do with the [`Role`] of an API key.
     Role = 12,
+    /// Who may join one group of a shared subscription. Its name is the group's filter.
+    JoinRule = 13,
 }
 
 impl Kind {
     /// The kinds of [`Item::Object`].
-    pub const OBJECTS: [Self; 7] = [
+    pub const OBJECTS: [Self; 8] = [
         Self::Host,
         Self::Authority,
         Self::Method,
@@ -176,6 +178,7 @@ impl Kind {
         Self::Sink,
         Self::Ban,
         Self::Role,
+        Self::JoinRule,
     ];
 
     /// All kinds.
@@ -215,6 +218,7 @@ impl Kind {
             Self::Ban => ("ban", "bans"),
             Self::Plan => ("plan", "plans"),
             Self::Role => ("role", "roles"),
+            Self::JoinRule => ("join_rule", "join_rules"),
         }
     }
 
@@ -229,7 +233,7 @@ impl Kind {
             Self::Sink => Some(Quota::TotalSinks),
             Self::Ban => Some(Quota::TotalBans),
             Self::Role => Some(Quota::TotalRoles),
-            Self::Tenant | Self::Placement | Self::Chain | Self::Plan => None,
+            Self::Tenant | Self::Placement | Self::Chain | Self::Plan | Self::JoinRule => None,
         }
     }
 
@@ -278,6 +282,9 @@ impl Item {
                     .map(crate::overrides::version_of_setting)
                     .chain(plan.settings.versions())
                     .max()
+            }
+            Self::Object(object) if object.kind == Kind::JoinRule => {
+                Some(bifrust_versions::GROUP_SAFEGUARDS)
             }
             _ => None,
         };

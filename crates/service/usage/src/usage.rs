@@ -162,6 +162,17 @@ impl Usage {
         limit.is_none_or(|limit| self.account(tenant).has_room(Level::QueuedBytes, 1, limit))
     }
 
+    /// By how many bytes the tenant's queues exceed this percentage of their quota; 0 without a quota.
+    pub fn queued_bytes_above(&self, tenant: TenantNumber, percent: u64) -> u64 {
+        let limit = (self.0.registry.limits(tenant)).get(Quota::TotalPersistentSessionSpaceBytes);
+        limit.map_or(0, |limit| {
+            let account = self.account(tenant);
+            account.follow_totals();
+            let used = u64::try_from(account.total()[Level::QueuedBytes]).unwrap_or(0);
+            used.saturating_sub(limit.saturating_mul(percent) / 100)
+        })
+    }
+
     /// Increases when the limits of any tenant change.
     pub fn limits_version(&self) -> u64 {
         self.0.registry.limits_version()

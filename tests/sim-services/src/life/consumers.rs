@@ -207,6 +207,7 @@ impl Consumers {
             max_inflight: None,
             max_returns: None,
             is_automatic: false,
+            options: bifrust_inbox::GroupOptions::NONE,
         }
     }
 

@@ -43,6 +43,12 @@ const READS: &[(&str, usize)] = &[
     ),
     ("/v1/tenants/{tenant}/shared-groups", MIB),
     ("/v1/tenants/{tenant}/groups", MIB),
+    ("/v1/tenants/{tenant}/join-rules", MIB),
+    ("/v1/tenants/{tenant}/groups/{filter}/messages", 4 * MIB),
+    (
+        "/v1/tenants/{tenant}/groups/{filter}/messages/{id}",
+        4 * MIB,
+    ),
     ("/v1/tenants/{tenant}/groups/{filter}/set-aside", 4 * MIB),
     (
         "/v1/tenants/{tenant}/groups/{filter}/set-aside/{id}",

@@ -24,8 +24,9 @@ const PIECE_BYTES: usize = 64 << 10;
 const SMALL_BYTES_MAX: u64 = 1024;
 
 /// The routes by which a tenant locks a client out.
-const LOCKING_OUT: [&str; 4] = [
+const LOCKING_OUT: [&str; 5] = [
     "/v1/tenants/{tenant}/roles/",
+    "/v1/tenants/{tenant}/join-rules/",
     "/v1/tenants/{tenant}/bans/",
     "/v1/tenants/{tenant}/authorities/",
     "/v1/tenants/{tenant}/users/",

@@ -13,18 +13,20 @@ use bifrust_management::dashboard::certificates::{
     self, NOTICE_SECONDS, ObjectCertificate, is_late_in_life,
 };
 use bifrust_management::dashboard::{AskFigures, NodeFigures, add_by_reason};
+use bifrust_management::groups::figures::{GroupFigures, of_cluster};
 use bifrust_management::node_names::profile_of;
 use bifrust_model::NodeId;
 use bifrust_registry::{ALL_TENANTS, Metered, RECORDS_MAX, RecordsWanted};
 use bifrust_usage::{STEP, STEPS};
+use futures_util::future::join;
 
 use super::usage::{HOUR_SECONDS, read};
 use crate::extract::{Json, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{
-    ClusterHealth, CurrentTraffic, Dashboard, DashboardNode, ExpiringCertificate, MeteredTraffic,
-    MissingNode, RecentTraffic,
+    ClusterHealth, CurrentTraffic, Dashboard, DashboardBacklog, DashboardNode, ExpiringCertificate,
+    MeteredTraffic, MissingNode, RecentTraffic,
 };
 
 /// Number of hours of the metered traffic: seven days.
@@ -32,6 +34,10 @@ const METERED_HOURS: u32 = 7 * 24;
 
 /// Maximum time to wait for the metered traffic. A dashboard must not hang while the registry is down.
 const METERED_WITHIN: Duration = Duration::from_secs(3);
+
+/// Number of groups that the dashboard shows, and that each node tells. A group can be large in the sum of all nodes only.
+const BACKLOGS_SHOWN: usize = 10;
+const BACKLOGS_READ: usize = 100;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -50,7 +56,7 @@ async fn get_health(State(slot): State<ClusterSlot>) -> Json<ClusterHealth> {
     Json(current_health(&slot).await)
 }
 
-/// Show the health, traffic and drops of the cluster, the resources of its nodes, expiring certificates and the last backup
+/// Show the health, traffic and drops of the cluster, the resources of its nodes, backlogs, expiring certificates and the last backup
 ///
 /// Each node is asked, and has 2 s to answer.
 #[utoipa::path(get, path = "/v1/dashboard", tag = "cluster", security(("key" = ["viewer"])),
@@ -59,7 +65,8 @@ async fn get_dashboard(
     State(slot): State<ClusterSlot>,
     Running(broker): Running,
 ) -> Json<Dashboard> {
-    let answers = broker.nodes.ask_all(&AskFigures).await;
+    let groups = of_cluster(&broker.nodes, None, BACKLOGS_READ);
+    let (answers, groups) = join(broker.nodes.ask_all(&AskFigures), groups).await;
     let (figures, Time(now)) = (answers.answered, Time::now());
     let (traffic, last_hour) = (current_traffic(&figures), recent_traffic(&figures, now));
     let (certificates, more_certificates) = expiring_certificates(&broker, &figures, now);
@@ -84,8 +91,24 @@ async fn get_dashboard(
         certificates,
         more_certificates,
         last_backup,
+        backlogs: largest_backlogs(groups),
         missing_nodes: MissingNode::all(&answers.missing),
     })
+}
+
+fn largest_backlogs(groups: Vec<GroupFigures>) -> Vec<DashboardBacklog> {
+    let backlogs = groups.into_iter().map(|it| DashboardBacklog {
+        messages: it.waiting + it.lent,
+        oldest_age_seconds: it.age_seconds,
+        fill_percent: it.fill_percent,
+        connected_members: it.members,
+        tenant: it.tenant,
+        filter: it.filter,
+    });
+    let mut backlogs = Vec::from_iter(backlogs.filter(|it| it.messages > 0));
+    backlogs.sort_by_key(|it| std::cmp::Reverse(it.messages));
+    backlogs.truncate(BACKLOGS_SHOWN);
+    backlogs
 }
 
 fn current_traffic(figures: &[(NodeId, NodeFigures)]) -> CurrentTraffic {

@@ -1,15 +1,17 @@
 //! The queues of groups, and their declarations.
 
+mod history;
 mod messages;
+mod showing;
 
 use axum::http::StatusCode;
 use bifrust_formats::paging::Paging;
-use bifrust_inbox::GroupState;
+use bifrust_inbox::{Declaration, GroupOptions};
 use bifrust_management::access::caller::Caller;
 use bifrust_management::broker::Broker;
 use bifrust_management::error::ErrorKind;
 use bifrust_management::groups::{
-    self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
+    self, Ceiling, call, check_partitions, declaration_of, group_filter, takes_more_disk,
 };
 use bifrust_model::{TenantName, TenantNumber, TopicFilter};
 use futures_util::future::join_all;
@@ -19,7 +21,7 @@ use utoipa::IntoParams;
 use crate::extract::{Json, OfTenant, Path, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
-use crate::types::{Group, GroupFields, GroupMember, Page, Role};
+use crate::types::{Group, GroupBacklog, GroupFields, Page, Role};
 
 /// Number of groups that a list reads at once.
 const AT_ONCE: usize = 16;
@@ -28,7 +30,11 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_groups))
         .routes(routes!(get_group, declare_group, delete_group))
+        .routes(routes!(pause_group))
+        .routes(routes!(resume_group))
+        .routes(routes!(get_group_backlog))
         .merge(messages::routes())
+        .merge(history::routes())
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -46,42 +52,6 @@ async fn resolve(
 ) -> Result<(TenantNumber, TopicFilter), Problem> {
     let filter = group_filter(filter)?;
     Ok((broker.existing_tenant(tenant).await?.number, filter))
-}
-
-async fn read(
-    broker: &Broker,
-    tenant: TenantNumber,
-    filter: &TopicFilter,
-) -> Result<Group, bifrust_management::error::Error> {
-    let inbox = &broker.services.inbox;
-    let GroupState {
-        declaration,
-        size,
-        members,
-        ..
-    } = call(filter, |done| inbox.group(tenant, filter.clone(), done)).await?;
-    let members = Vec::from_iter(members.into_iter().map(|member| GroupMember {
-        client_id: member.client.to_string(),
-        node: member.node.map(|node| node.id.to_string()),
-        lent: member.lent,
-    }));
-    let age_ms = size
-        .oldest_ms
-        .map_or(0, |ms| broker.services.clock.now_ms().saturating_sub(ms));
-    Ok(Group {
-        filter: filter.to_string(),
-        declared: !declaration.is_automatic,
-        declaration: fields_of(&declaration),
-        waiting: size.waiting,
-        lent: size.lent,
-        withheld: size.withheld,
-        set_aside: size.set_aside,
-        bytes: size.bytes,
-        oldest_age_seconds: age_ms / 1000,
-        connected_members: members.iter().filter(|it| it.node.is_some()).count() as u64,
-        members,
-        warnings: Vec::new(),
-    })
 }
 
 /// List the groups of a tenant that have a queue, with what waits there
@@ -107,12 +77,14 @@ async fn list_groups(
     listed.truncate(limit);
     let mut items = Vec::new();
     for some in listed.chunks(AT_ONCE) {
-        for group in join_all(some.iter().map(|it| read(&broker, tenant, &it.filter))).await {
+        for group in join_all(
+            some.iter()
+                .map(|it| showing::state(&broker, tenant, &it.filter)),
+        )
+        .await
+        {
             match group {
-                Ok(group) => items.push(Group {
-                    members: Vec::new(),
-                    ..group
-                }),
+                Ok(state) => items.push(showing::summary(&broker, tenant, &state)),
                 // It was deleted meanwhile.
                 Err(error) if matches!(error.kind, ErrorKind::NotFound) => {}
                 Err(error) => return Err(error.into()),
@@ -131,7 +103,7 @@ async fn get_group(
     Path(named): Path<Named>,
 ) -> Result<Json<Group>, Problem> {
     let (tenant, filter) = resolve(&broker, &tenant, &named.filter).await?;
-    Ok(Json(read(&broker, tenant, &filter).await?))
+    Ok(Json(showing::details(&broker, tenant, &filter).await?))
 }
 
 /// Declare a group, or change its declaration
@@ -170,6 +142,12 @@ async fn declare_group(
     ceiling
         .check(before.as_ref(), &new)
         .map_err(Problem::forbidden)?;
+    if settings.force_transient && caller.tenant.is_some() && takes_more_disk(before.as_ref(), &new)
+    {
+        return Err(Problem::forbidden(
+            "the tenant has the setting ForceTransient, so only a key for all tenants can declare a queue on disk, or raise its limits",
+        ));
+    }
     if let Some(why) = before.and_then(|it| it.conflict(&new)) {
         return Err(Problem::conflict(format!("{:?}: {why}", filter.as_str())));
     }
@@ -193,8 +171,79 @@ async fn declare_group(
     } else {
         StatusCode::CREATED
     };
-    let group = read(&broker, tenant.number, &filter).await?;
+    let group = showing::details(&broker, tenant.number, &filter).await?;
     Ok((status, Json(Group { warnings, ..group })))
+}
+
+/// Stop a declared group from giving out messages
+///
+/// Its queue goes on storing messages, and members can finish those that they have. Messages of QoS 0 bypass the queue.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/groups/{filter}/pause", tag = "subscriptions", security(("key" = ["operator"])),
+    params(Named), responses((status = 200, description = "The group is paused", body = Group),
+        (status = 404, description = "The group has no queue"), (status = 409, description = "The group is not declared")))]
+async fn pause_group(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+) -> Result<Json<Group>, Problem> {
+    set_paused(&broker, &tenant, &named, true).await.map(Json)
+}
+
+/// Let a paused group give out messages again
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/groups/{filter}/resume", tag = "subscriptions", security(("key" = ["operator"])),
+    params(Named), responses((status = 200, description = "The group gives out messages", body = Group),
+        (status = 404, description = "The group has no queue"), (status = 409, description = "The group is not declared")))]
+async fn resume_group(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+) -> Result<Json<Group>, Problem> {
+    set_paused(&broker, &tenant, &named, false).await.map(Json)
+}
+
+async fn set_paused(
+    broker: &Broker,
+    tenant: &TenantName,
+    named: &Named,
+    is_paused: bool,
+) -> Result<Group, Problem> {
+    let (tenant, filter) = resolve(broker, tenant, &named.filter).await?;
+    let before = showing::state(broker, tenant, &filter).await?.declaration;
+    if before.is_automatic {
+        return Err(Problem::conflict(format!(
+            "{:?}: only a declared group can be paused; `bifrust group declare` keeps its messages",
+            filter.as_str()
+        )));
+    }
+    let new = Declaration {
+        options: GroupOptions {
+            is_paused,
+            ..before.options
+        },
+        ..before
+    };
+    call(&filter, |done| {
+        broker
+            .services
+            .inbox
+            .declare_group(tenant, filter.clone(), new, done)
+    })
+    .await?;
+    Ok(showing::details(broker, tenant, &filter).await?)
+}
+
+/// Show the backlog of a group in the last hour
+///
+/// The leader of each partition keeps its part in memory.
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/groups/{filter}/backlog", tag = "subscriptions", security(("key" = ["viewer"])),
+    params(Named), responses((status = 200, description = "The backlog", body = GroupBacklog), (status = 404, description = "The group has no queue")))]
+async fn get_group_backlog(
+    Running(broker): Running,
+    OfTenant(tenant): OfTenant,
+    Path(named): Path<Named>,
+) -> Result<Json<GroupBacklog>, Problem> {
+    let (tenant, filter) = resolve(&broker, &tenant, &named.filter).await?;
+    Ok(Json(showing::backlog(&broker, tenant, &filter).await?))
 }
 
 /// Delete a group's queue and declaration, with all its messages

@@ -6,14 +6,15 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use bifrust_formats::fields::Time;
 use bifrust_management::broker::Broker;
+use bifrust_management::groups::figures;
 use bifrust_management::metrics::values::{Metric, Samples};
-use bifrust_management::metrics::{text, usage};
+use bifrust_management::metrics::{groups, text, usage};
 use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_objects::Report;
 use bifrust_registry::{Metered, RECORDS_MAX, RecordsWanted, Registry};
 use bifrust_usage::{Ledger, Shown, Statistics};
-use futures_util::future::join;
+use futures_util::future::join3;
 use serde::{Deserialize, Serialize};
 
 use super::objects::showing::reports;
@@ -46,6 +47,7 @@ pub(super) fn serve(nodes: &Nodes, ledger: &Ledger) {
 ///
 /// Any node answers for the whole cluster, in the text format of Prometheus. The counters of traffic come from metering,
 /// and begin at 0 each midnight in UTC. Messages by QoS, failed logins and latencies have series for each node that answers.
+/// A group has series only while the leaders of all its partitions answer.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/metrics", tag = "usage", security(("key" = ["viewer"])),
     responses((status = 200, description = "The metrics", content((String = "text/plain")))))]
 async fn get_tenant_metrics(
@@ -72,13 +74,21 @@ async fn get_tenant_metrics(
         "The limit of a quota.",
         Samples::Gauge(limits.collect()),
     ));
-    // Both wait for all nodes, so a node that hangs delays the scrape only once.
-    let (statistics, objects) = join(
+    // Each waits for all nodes, so a node that hangs delays the scrape only once.
+    let (statistics, objects, mut queues) = join3(
         of_statistics(&broker, &name, number),
         of_objects(&broker, &name),
+        figures::of_cluster(&broker.nodes, Some(number), groups::GROUPS_MAX),
     )
     .await;
-    metrics.extend(statistics.into_iter().chain(objects));
+    // A backlog that is too low would make an autoscaler stop workers.
+    queues.retain(figures::GroupFigures::is_complete);
+    metrics.extend(
+        statistics
+            .into_iter()
+            .chain(objects)
+            .chain(groups::metrics(&queues)),
+    );
     Ok((
         [(header::CONTENT_TYPE, text::MEDIA_TYPE)],
         text::render(&metrics),

@@ -1,4 +1,5 @@
-//! The operations on hosts, authorities, methods, chains, sinks, bans and topic roles. All kinds share their handlers.
+//! The operations on hosts, authorities, methods, chains, sinks, bans, topic roles and join rules. All kinds share
+//! their handlers.
 
 pub(super) mod changing;
 pub(super) mod key_files;
@@ -10,7 +11,8 @@ use axum::http::{HeaderMap, StatusCode};
 use bifrust_formats::paging::Paging;
 use bifrust_management::access::caller::Caller;
 use bifrust_objects::fields::{
-    AuthorityFields, BanFields, ChainFields, HostFields, MethodFields, SinkFields, TopicRoleFields,
+    AuthorityFields, BanFields, ChainFields, HostFields, JoinRuleFields, MethodFields, SinkFields,
+    TopicRoleFields,
 };
 use bifrust_objects::{Fields, check_name, proof_name};
 use bifrust_registry::{Kind, Target};
@@ -43,6 +45,9 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(list_roles))
         .routes(routes!(get_role, put_role, delete_role))
         .routes(routes!(preview_role))
+        .routes(routes!(list_join_rules))
+        .routes(routes!(get_join_rule, put_join_rule, delete_join_rule))
+        .routes(routes!(preview_join_rule))
         .routes(routes!(get_chain, put_chain, delete_chain))
         .routes(routes!(get_proof_name))
         .routes(routes!(reencrypt_secrets))
@@ -255,6 +260,41 @@ async fn preview_role(
     Json(fields): Json<Fields>,
 ) -> Result<Json<RightsEffect>, Problem> {
     let target = named.target(owner, Kind::Role)?;
+    changing::preview(&broker, &caller, target, fields)
+        .await
+        .map(Json)
+}
+
+operations! {
+    JoinRule, JoinRuleFields, "/v1/tenants/{tenant}/join-rules", "/v1/tenants/{tenant}/join-rules/{name}", "$share/workers/jobs/#",
+    /// List the rules for who may join the groups of a tenant
+    list_join_rules,
+    /// Show who may join a group
+    get_join_rule,
+    /// Set who may join a group
+    ///
+    /// The name is the group's filter, percent-encoded. The group need not be declared, and the rule outlasts its deletion.
+    /// The subscriptions of members that the rule excludes become dormant. Fields that are left out stay as they are, and
+    /// null removes one.
+    put_join_rule,
+    /// Let every client join a group whose topic rules allow its filter
+    delete_join_rule ["admin"]
+}
+
+/// Show which users would gain or lose a group by a change of its join rule
+///
+/// Changes nothing. The body is that of the change. With null for all fields, the effect is that of deleting the rule.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/join-rules/{name}/preview", tag = "objects", security(("key" = ["admin"])),
+    params(("name" = String, Path, description = "The group's filter, percent-encoded.", example = "$share/workers/jobs/#")),
+    request_body = JoinRuleFields, responses((status = 200, description = "The effect", body = RightsEffect)))]
+async fn preview_join_rule(
+    Running(broker): Running,
+    caller: Caller,
+    owner: Owner,
+    Path(named): Path<Named>,
+    Json(fields): Json<Fields>,
+) -> Result<Json<RightsEffect>, Problem> {
+    let target = named.target(owner, Kind::JoinRule)?;
     changing::preview(&broker, &caller, target, fields)
         .await
         .map(Json)

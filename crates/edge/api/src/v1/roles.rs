@@ -28,11 +28,11 @@ fn texts<'a>(fields: &'a Fields, name: &str) -> impl Iterator<Item = &'a str> + 
     list.into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// The roles that a user or an authority names.
+/// The roles that a user, an authority or a join rule names.
 fn named_by(item: Option<&Item>) -> Vec<String> {
     match item {
         Some(Item::User(user)) => user.roles.clone().unwrap_or_default(),
-        Some(Item::Object(object)) if object.kind == Kind::Authority => {
+        Some(Item::Object(object)) if matches!(object.kind, Kind::Authority | Kind::JoinRule) => {
             texts(&stored_fields(object), "roles")
                 .map(str::to_owned)
                 .collect()
@@ -95,7 +95,7 @@ impl<'a> Uses<'a> {
 pub(crate) fn check(registry: &Registry, changes: &[Change]) -> Result<(), Objection> {
     let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
     for change in changes {
-        if let (Some(tenant), Kind::User | Kind::Authority | Kind::Role) =
+        if let (Some(tenant), Kind::User | Kind::Authority | Kind::Role | Kind::JoinRule) =
             (&change.target.tenant, change.target.kind)
         {
             by_tenant.entry(tenant).or_default().push(change);
@@ -173,7 +173,7 @@ fn check_deletions(
     }
     // How many users and authorities give each role up in this request.
     let mut released = BTreeMap::<String, [u64; 2]>::new();
-    for change in holders {
+    for change in holders.iter().filter(|it| it.target.kind != Kind::JoinRule) {
         let after = named_by(change.after.as_ref());
         for role in named_by(change.before.as_ref())
             .into_iter()

@@ -22,7 +22,23 @@ pub struct Dashboard {
     pub more_certificates: usize,
     /// Null if no node knows of a backup.
     pub last_backup: Option<LastBackup>,
+    /// The ten groups with the most waiting and lent messages, the largest first.
+    #[serde(default)]
+    pub backlogs: Vec<DashboardBacklog>,
     pub missing_nodes: Vec<MissingNode>,
+}
+
+/// The backlog of a group, as it was at most some seconds ago.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct DashboardBacklog {
+    pub tenant: String,
+    pub filter: String,
+    /// Waiting and lent messages.
+    pub messages: u64,
+    pub oldest_age_seconds: u64,
+    /// The used share of the limits of the fullest partition.
+    pub fill_percent: u64,
+    pub connected_members: u64,
 }
 
 /// Open connections, and averages over the last 5 to 20 seconds.

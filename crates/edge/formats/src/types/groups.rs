@@ -1,5 +1,6 @@
 //! The queues of groups.
 
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -15,7 +16,8 @@ pub enum GroupOrder {
     Topic,
 }
 
-/// The declaration of a group. In a request, a field that is left out keeps its value. A response has all fields.
+/// The declaration of a group. In a request, a field that is left out keeps its value. A response has all fields,
+/// except for those from `drop_oldest` on that are turned off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields, expecting = "the table of a group")]
 pub struct GroupFields {
@@ -41,20 +43,67 @@ pub struct GroupFields {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 65_535)]
     pub max_inflight: Option<u16>,
-    /// A message of QoS 1 is set aside after this many failed deliveries. When a member's connection ends, only its oldest
-    /// unacknowledged message in each partition counts as failed. 0: never.
+    /// A message of QoS 1 is set aside after this many failed deliveries, of which the last was without any other message.
+    /// When a member fails, only its oldest unacknowledged message counts as failed. 0: never.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 4_294_967_295_u32)]
     pub max_deliveries: Option<u32>,
+    /// While the queue is full, drop its oldest waiting message instead of the new one. Excludes `refuse_publishers`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drop_oldest: Option<bool>,
+    /// Set a message aside, instead of deleting it, if a member answers it with a reason code of 0x80 or above, or has it
+    /// with QoS 2 when its session ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_aside_refused: Option<bool>,
+    /// Disconnect a member that leaves its oldest message unacknowledged for this long, in seconds or with a unit. 0: never.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "ack_timeout"
+    )]
+    #[schema(value_type = WrittenLimit, example = 300)]
+    pub ack_timeout_seconds: Option<u32>,
+    /// Keep finished and purged messages for this long, so that the group can be rewound. In seconds or with a unit. 0
+    /// deletes the history.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "keep")]
+    #[schema(value_type = WrittenLimit, example = 86_400)]
+    pub keep_seconds: Option<u32>,
+    /// Maximum size of the history, in bytes or with a unit. 0: as much as `max_bytes`.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "keep_size"
+    )]
+    #[schema(value_type = WrittenLimit, example = 1_073_741_824)]
+    pub keep_bytes: Option<u64>,
 }
 
 fn size<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
-    let value = crate::amounts::of_size("max_bytes", Value::deserialize(input)?);
-    let size = value.and_then(|value| {
-        serde_json::from_value(value)
-            .map_err(|_| "max_bytes takes a size such as 65536 or \"4GB\"".to_owned())
-    });
-    size.map_err(serde::de::Error::custom)
+    size_of("max_bytes", input)
+}
+
+fn keep_size<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    size_of("keep_bytes", input)
+}
+
+fn ack_timeout<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Error> {
+    duration_of("ack_timeout_seconds", input)
+}
+
+fn keep<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u32>, D::Error> {
+    duration_of("keep_seconds", input)
+}
+
+fn size_of<'de, D: Deserializer<'de>>(name: &str, input: D) -> Result<Option<u64>, D::Error> {
+    let value =
+        crate::amounts::of_size(name, Value::deserialize(input)?).map_err(D::Error::custom)?;
+    serde_json::from_value(value)
+        .map_err(|_| D::Error::custom(format!("{name} takes a size such as 65536 or \"4GB\"")))
+}
+
+fn duration_of<'de, D: Deserializer<'de>>(name: &str, input: D) -> Result<Option<u32>, D::Error> {
+    let value =
+        crate::amounts::of_duration(name, Value::deserialize(input)?).map_err(D::Error::custom)?;
+    serde_json::from_value(value)
+        .map_err(|_| D::Error::custom(format!("{name} takes a time such as 300 or \"24h\"")))
 }
 
 /// A group with the state of its queue.
@@ -71,7 +120,7 @@ pub struct Group {
     pub lent: u64,
     /// Messages that wait because the topic rules of a member forbid them.
     pub withheld: u64,
-    /// Messages that have reached `max_deliveries`, and wait for an operator.
+    /// Messages that have failed, and wait for an operator.
     pub set_aside: u64,
     /// The size of all these messages.
     pub bytes: u64,
@@ -80,7 +129,23 @@ pub struct Group {
     pub connected_members: u64,
     /// The connected members, and absent ones that may still have messages. Empty in a list of groups.
     pub members: Vec<GroupMember>,
-    /// Only in the answer to a declaration: the limits that have fallen, or are below what the queue holds.
+    /// Whether the queue lends no messages until it is resumed.
+    #[serde(default)]
+    pub paused: bool,
+    /// The used share of the limits of the fullest partition.
+    #[serde(default)]
+    pub fill_percent: u64,
+    /// Empty in a list of groups.
+    #[serde(default)]
+    pub partitions: Vec<GroupPartition>,
+    /// Null without `keep_seconds`.
+    #[serde(default)]
+    pub history: Option<GroupHistory>,
+    /// Null if every client may join whose topic rules allow the filter.
+    #[serde(default)]
+    pub join_rule: Option<JoinRule>,
+    /// What needs the attention of an operator. The answer to a declaration has instead the limits that have fallen, or are
+    /// below what the queue holds. Empty in a list of groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -93,15 +158,114 @@ pub struct GroupMember {
     pub node: Option<String>,
     /// Messages that it has not acknowledged.
     pub lent: u64,
+    /// The QoS of its subscription; null while it takes no messages.
+    #[serde(default)]
+    pub qos: Option<u8>,
+    /// For how long its oldest unacknowledged message has been the oldest, or its window has been full. `ack_timeout_seconds`
+    /// limits this time.
+    #[serde(default)]
+    pub held_seconds: u64,
+    /// Whether it has exceeded `ack_timeout_seconds` lately, and gets messages only while no other member takes any.
+    #[serde(default)]
+    pub demoted: bool,
 }
 
-/// A message that has reached the `max_deliveries` of its group.
+/// One partition of a group's queue. Each has its own part of the limits.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct GroupPartition {
+    pub number: u8,
+    /// Waiting, lent, withheld and set-aside messages.
+    pub messages: u64,
+    pub bytes: u64,
+    pub max_messages: u64,
+    pub max_bytes: u64,
+    /// The used share of the higher of these limits.
+    pub fill_percent: u64,
+}
+
+/// The finished and purged messages that a group keeps.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct GroupHistory {
+    pub messages: u64,
+    pub bytes: u64,
+    pub max_bytes: u64,
+    /// The earliest time to which the group can be rewound.
+    #[schema(format = DateTime)]
+    pub since: String,
+    /// Why earlier messages are gone: `age`, `keep_bytes`, `quota`, `disk` or `operator`. Null if none are.
+    pub cut_by: Option<String>,
+}
+
+/// Who may join a group. Without `users` and `roles`, every client may.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub struct JoinRule {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub users: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_qos: Option<u8>,
+}
+
+/// The waiting and lent messages of a group in the last hour.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct GroupBacklog {
+    /// The beginning of the first step. The last step is not over yet.
+    #[schema(format = DateTime)]
+    pub from: String,
+    pub step_seconds: u64,
+    /// From old to new. Null for the time before a partition got its present leader.
+    pub messages: Vec<Option<u64>>,
+}
+
+/// A message that waits in a group's queue.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct WaitingMessage {
+    #[schema(example = "0-0-17")]
+    pub id: String,
+    /// The number of failed deliveries.
+    pub deliveries: u32,
+    /// Whether a member's topic rules forbid it, or it is too large for a member.
+    pub withheld: bool,
+    pub message: QueuedMessage,
+}
+
+/// The oldest messages in a group's queue.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct WaitingMessageList {
+    pub items: Vec<WaitingMessage>,
+}
+
+/// The result of a rewind.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct Rewound {
+    /// The number of messages that wait again.
+    pub messages: u64,
+    /// The time to which the group was rewound.
+    #[schema(format = DateTime)]
+    pub to: String,
+}
+
+/// A message that has failed, and waits for an operator.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct SetAsideMessage {
     #[schema(example = "0-17")]
     pub id: String,
     /// The number of failed deliveries.
     pub deliveries: u32,
+    /// `connection_ended`, `ack_timeout`, `refused` or `session_ended`. This field and the next three are null if release
+    /// 0.4.0 has set the message aside.
+    #[serde(default)]
+    pub reason: Option<String>,
+    /// The reason code with which the member refused the message.
+    #[serde(default)]
+    pub reason_code: Option<u8>,
+    /// The client id of the member that had the message last.
+    #[serde(default)]
+    pub member: Option<String>,
+    #[serde(default)]
+    #[schema(format = DateTime)]
+    pub set_aside_at: Option<String>,
     pub message: QueuedMessage,
 }
 

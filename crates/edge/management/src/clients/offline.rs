@@ -31,7 +31,10 @@ pub(super) async fn refresh_dormant(
         if let Some(is_allowed) =
             allows(broker, session, &client, Action::Subscribe { filter, qos })
         {
-            it.dormant = (!is_allowed).then_some(it.dormant.unwrap_or_default());
+            // The roles of a device are only known with its certificate.
+            let may_join = !session.certificates.is_empty()
+                || broker.services.may_join(&client, None, &it.filter, qos);
+            it.dormant = (!is_allowed || !may_join).then_some(it.dormant.unwrap_or_default());
         }
         // A check against large roles takes long, and this thread serves other requests too.
         tokio::task::consume_budget().await;

@@ -19,3 +19,9 @@ pub fn wall_ms(clock: &Clock, node_ms: u64) -> u64 {
 pub fn wall_ms_of(clock: &Clock, number: u64) -> u64 {
     wall_ms(clock, Hlc(number).millis())
 }
+
+/// The reverse of [`wall_ms`].
+pub fn node_ms(clock: &Clock, wall: u64) -> u64 {
+    let now = clock.now_ms();
+    wall.saturating_add(now).saturating_sub(wall_ms(clock, now))
+}

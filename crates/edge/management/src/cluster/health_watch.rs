@@ -7,9 +7,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bifrust_formats::fields::Time;
 use bifrust_formats::types::{HealthState, Range};
 use bifrust_model::NodeId;
+use bifrust_mqtt::Services;
 use bifrust_objects::Objects;
 use bifrust_plugin_api::{Gauge, Meter, Meters as _};
-use bifrust_registry::Registry;
 use bifrust_storage::Store;
 use bifrust_versions::{FolderFormat, OWN_COMPACTIONS};
 use serde::{Deserialize, Serialize};
@@ -66,8 +66,8 @@ pub struct HealthWatch {
     pub meters: Arc<MeterRegistry>,
     /// The objects of tenants.
     pub objects: Arc<Objects>,
-    /// Says how full the registry is.
-    pub registry: Registry,
+    /// Say how full the registry is, and which queues and members are in trouble.
+    pub services: Services,
     /// `storage.backup_overdue_seconds`, if the config has that key.
     pub backup_overdue_seconds: Option<u64>,
 }
@@ -177,6 +177,8 @@ impl Noticer {
             failed_reloads: failed_reloads.take(notices::FILES_MAX).collect(),
             busy_logins: self.busy.update(at, busy.unwrap_or(0)),
             slow_logins: self.slow.update(at, logins::slow(&watch.meters)),
+            full_queues: notices::full_queues(&watch.services),
+            stalled_members: notices::stalled_members(&watch.services),
             partial_tenants,
             missed_routes: if partial_tenants > 0 { missed } else { 0 },
             missing_repair_bytes: watch.store.missing_repair_bytes(),
@@ -187,7 +189,7 @@ impl Noticer {
         AllNotices {
             by_node: BTreeMap::from([(watch.nodes.own().to_string(), self.own.clone())]),
             expired_of_tenants: self.expired_of_tenants,
-            registry: watch.registry.occupancy(),
+            registry: watch.services.registry.occupancy(),
             now,
         }
     }

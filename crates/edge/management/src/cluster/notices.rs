@@ -1,5 +1,6 @@
 //! What only one node can notice, although devices or operators suffer from it: expired or unusable certificates, logins that wait or
-//! are refused, routes that do not fit into memory, a repair that waits for disk space, and the time of the last backup.
+//! are refused, full queues, stalled members of groups, routes that do not fit into memory,
+//! a repair that waits for disk space, and the time of the last backup.
 //!
 //! Each node publishes its notices in the landscape, so the health asks no node. Nodes of version 0.3.0 pass that row on
 //! without reading it, and publish none.
@@ -8,6 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, RowKey, RowKind, RowName, Snapshot};
+use bifrust_inbox::FullQueue;
+use bifrust_mqtt::Services;
 use bifrust_registry::Occupancy;
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +20,11 @@ const LOGINS_WITHIN: Duration = Duration::from_secs(60);
 /// Fewer slow or refused logins within that time are no notice. A few occur at each restart or election.
 const LOGINS_MIN: u64 = 5;
 
-/// Maximum number of files in one list that a node publishes.
+/// Maximum number of files or members in one list that a node publishes.
 pub(crate) const FILES_MAX: usize = 5;
+
+/// Longer client ids and filters are cut, because all nodes get the notices.
+const NAME_BYTES_MAX: usize = 100;
 
 /// The certificate that limits the use of a file in a node's config.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +53,10 @@ pub(crate) struct Notices {
     pub(crate) busy_logins: u64,
     /// Number of slow logins within that time.
     pub(crate) slow_logins: u64,
+    /// Some queues that have dropped or refused messages within the last minute because they were full, in words.
+    pub(crate) full_queues: Vec<String>,
+    /// Some members on this node that hold up their group, in words.
+    pub(crate) stalled_members: Vec<String>,
     /// Number of tenants whose routes do not fit into the node's memory.
     pub(crate) partial_tenants: u64,
     /// While there are such tenants, the pages of routes that the node has missed in memory within the last minute.
@@ -80,6 +90,45 @@ pub(crate) fn expired(files: &[FileCertificate], of_listeners: bool, now: u64) -
         |it: &&FileCertificate| it.is_of_listener == of_listeners && it.expires_at < now;
     let wanted = files.iter().filter(is_wanted).take(FILES_MAX);
     wanted.map(|it| it.path.clone()).collect()
+}
+
+/// The [`Notices::full_queues`] of this node.
+pub(crate) fn full_queues(services: &Services) -> Vec<String> {
+    let named = services
+        .inbox
+        .full_queues()
+        .into_iter()
+        .filter_map(|(tenant, queue)| {
+            let tenant = &services.registry.by_number(tenant)?.name;
+            Some(match queue {
+                FullQueue::Session(client) => {
+                    format!("session {} of the tenant {tenant}", quoted(client.as_str()))
+                }
+                FullQueue::Group(filter) => {
+                    format!("group {} of the tenant {tenant}", quoted(filter.as_str()))
+                }
+            })
+        });
+    named.collect()
+}
+
+/// The [`Notices::stalled_members`] of this node.
+pub(crate) fn stalled_members(services: &Services) -> Vec<String> {
+    let stalls = services
+        .diagnosis
+        .member_waits(|_, _, is_stalled| is_stalled);
+    let named = stalls.iter().filter_map(|it| {
+        let (client, group) = (quoted(it.client.as_str()), quoted(it.filter.as_str()));
+        Some(format!(
+            "{client} in the group {group} of the tenant {}",
+            services.registry.by_number(it.tenant)?.name
+        ))
+    });
+    named.take(FILES_MAX).collect()
+}
+
+fn quoted(name: &str) -> String {
+    format!("{:?}", &name[..name.floor_char_boundary(NAME_BYTES_MAX)])
 }
 
 fn row_key() -> Option<RowKey> {

@@ -79,7 +79,7 @@ pub fn serve_survey(
         };
         let of_sessions = (gauge("bifrust_inbox_long_queues") > 0)
             .then(|| gauge("bifrust_inbox_long_queue_age_seconds"));
-        let partitions = inbox.measured_partitions();
+        let partitions = inbox.measured_partitions(None);
         let oldest_ms = partitions.iter().filter_map(|it| it.size.oldest_ms).min();
         let of_groups = oldest_ms.map(|ms| clock.now_ms().saturating_sub(ms) / 1000);
         std::future::ready(NodeState {

@@ -2,7 +2,7 @@
 
 use bifrust_dist::{Order, QueueRoute};
 use bifrust_formats::types::{GroupFields, GroupOrder};
-use bifrust_inbox::{Declaration, GroupSize};
+use bifrust_inbox::{Declaration, GroupHistory, GroupOptions, GroupSize};
 use bifrust_model::{FilterScope, Settings, TopicFilter};
 
 use crate::error::Error;
@@ -45,7 +45,11 @@ impl Ceiling {
     /// Checks the limits that a change raises.
     pub fn check(self, before: Option<&Declaration>, new: &Declaration) -> Result<(), String> {
         let (messages, bytes) = before.map_or((0, 0), |it| (it.messages, it.bytes));
-        if new.messages > self.messages.max(messages) || new.bytes > self.bytes.max(bytes) {
+        let history_bytes = before.map_or(0, Declaration::history_bytes);
+        if new.messages > self.messages.max(messages)
+            || new.bytes > self.bytes.max(bytes)
+            || new.history_bytes() > self.bytes.max(history_bytes)
+        {
             return Err(format!(
                 "limits above {} messages or {} bytes need an admin key of the whole cluster; these are the tenant's \
                  SessionInboxSize and SessionInboxBytes times its MaxSharedGroupMembers",
@@ -54,6 +58,15 @@ impl Ceiling {
         }
         Ok(())
     }
+}
+
+/// Whether a declaration lets a tenant store more on disk than the declaration before.
+pub fn takes_more_disk(before: Option<&Declaration>, new: &Declaration) -> bool {
+    before.filter(|it| !it.is_automatic).is_none_or(|it| {
+        new.messages > it.messages
+            || new.bytes > it.bytes
+            || new.history_bytes() > it.history_bytes()
+    })
 }
 
 /// Parses the filter that names a group.
@@ -95,6 +108,7 @@ pub fn declaration_of(
         max_inflight: None,
         max_returns: None,
         is_automatic: false,
+        options: GroupOptions::NONE,
     };
     let base = match before.copied() {
         Some(before) if before.is_automatic => Declaration {
@@ -121,7 +135,27 @@ pub fn declaration_of(
             .max_deliveries
             .map_or(base.max_returns, |it| it.checked_sub(1)),
         is_automatic: false,
+        options: GroupOptions {
+            drops_oldest: fields.drop_oldest.unwrap_or(base.options.drops_oldest),
+            is_paused: base.options.is_paused,
+            sets_aside_refused: fields
+                .set_aside_refused
+                .unwrap_or(base.options.sets_aside_refused),
+            ack_timeout_seconds: fields
+                .ack_timeout_seconds
+                .unwrap_or(base.options.ack_timeout_seconds),
+            keep_seconds: fields.keep_seconds.unwrap_or(base.options.keep_seconds),
+            keep_bytes: fields.keep_bytes.unwrap_or(base.options.keep_bytes),
+        },
     };
+    if new.options.drops_oldest && new.refuses_publishers {
+        return Err(
+            "drop_oldest and refuse_publishers exclude each other; turn one of them off".to_owned(),
+        );
+    }
+    if new.options.keep_bytes > LIMIT_MAX {
+        return Err(format!("keep_bytes must be at most {LIMIT_MAX}"));
+    }
     for (name, limit) in [
         ("max_messages", fields.max_messages),
         ("max_bytes", fields.max_bytes),
@@ -152,6 +186,8 @@ pub(super) fn limit_warnings(
 ) -> Vec<String> {
     let effect = if new.refuses_publishers {
         "refuses publishers"
+    } else if new.options.drops_oldest {
+        "drops the oldest ones for new messages"
     } else {
         "drops messages (withheld and set-aside ones if that makes room, otherwise new ones)"
     };
@@ -178,6 +214,33 @@ pub(super) fn limit_warnings(
     warnings
 }
 
+/// The warning for a declaration that deletes kept messages.
+pub(super) fn history_warning(
+    before: &Declaration,
+    history: &GroupHistory,
+    new: &Declaration,
+) -> Option<String> {
+    let GroupHistory {
+        messages, bytes, ..
+    } = *history;
+    let (old, new_seconds) = (before.options.keep_seconds, new.options.keep_seconds);
+    match new_seconds {
+        _ if messages == 0 => None,
+        0 => Some(format!(
+            "keep_seconds falls to 0, which deletes the history of {messages} messages"
+        )),
+        _ if new_seconds < old => Some(format!(
+            "keep_seconds falls from {old} to {new_seconds}, which deletes the older part of the history"
+        )),
+        _ => (new.history_bytes() < bytes).then(|| {
+            format!(
+                "the history has {bytes} bytes, and is cut to its new limit of {}",
+                new.history_bytes()
+            )
+        }),
+    }
+}
+
 /// Checks the number of partitions that a tenant's declared groups have together.
 pub fn check_partitions<'a>(groups: impl Iterator<Item = &'a Declaration>) -> Result<(), String> {
     let count: usize = groups
@@ -193,8 +256,9 @@ pub fn check_partitions<'a>(groups: impl Iterator<Item = &'a Declaration>) -> Re
     Ok(())
 }
 
-/// All fields of a declaration.
+/// The fields of a declaration. Options that are off are left out, because commands of release 0.4.0 refuse unknown fields.
 pub fn fields_of(declaration: &Declaration) -> GroupFields {
+    let options = declaration.options;
     GroupFields {
         max_messages: Some(declaration.messages.min(LIMIT_MAX)),
         max_bytes: Some(declaration.bytes.min(LIMIT_MAX)),
@@ -207,5 +271,10 @@ pub fn fields_of(declaration: &Declaration) -> GroupFields {
         partitions: Some(declaration.partitions),
         max_inflight: Some(declaration.max_inflight.unwrap_or(0)),
         max_deliveries: Some(declaration.max_returns.map_or(0, |it| it.saturating_add(1))),
+        drop_oldest: options.drops_oldest.then_some(true),
+        set_aside_refused: options.sets_aside_refused.then_some(true),
+        ack_timeout_seconds: Some(options.ack_timeout_seconds).filter(|it| *it > 0),
+        keep_seconds: Some(options.keep_seconds).filter(|it| *it > 0),
+        keep_bytes: Some(options.keep_bytes).filter(|it| *it > 0),
     }
 }

@@ -1,53 +1,44 @@
 //! The queues of groups. Each partition is reported by the node that leads it.
 
-use std::collections::BTreeMap;
-
-use bifrust_inbox::{GroupSize, MeasuredPartition};
-use bifrust_mqtt::Services;
-
+use crate::groups::figures::GroupFigures;
 use crate::metrics::values::{Metric, Samples};
 
-/// Maximum number of groups with series on one node. The fullest ones have them.
-const GROUPS_MAX: usize = 1_000;
-
-/// The partitions of a group that this node leads.
-#[derive(Default)]
-struct Led {
-    size: GroupSize,
-    age_seconds: u64,
-    members: u64,
-    fill_percent: u64,
-    expiry_percent: u64,
-}
+/// Maximum number of groups with series on one node, or of one tenant. The fullest ones have them.
+pub const GROUPS_MAX: usize = 1_000;
 
 /// The name, description and value of a gauge.
-type Gauge = (&'static str, &'static str, fn(&Led) -> u64);
+type Gauge = (&'static str, &'static str, fn(&GroupFigures) -> u64);
 
-const GAUGES: [Gauge; 9] = [
+const GAUGES: [Gauge; 11] = [
     (
         "waiting_messages",
         "Messages that wait for a member with room. Add up all nodes.",
-        |it| it.size.waiting,
+        |it| it.waiting,
     ),
     (
         "lent_messages",
         "Messages that members have got and not acknowledged. Add up all nodes.",
-        |it| it.size.lent,
+        |it| it.lent,
     ),
     (
         "withheld_messages",
         "Messages that a member's topic rules forbid. Add up all nodes.",
-        |it| it.size.withheld,
+        |it| it.withheld,
     ),
     (
         "set_aside_messages",
-        "Messages that have reached max_deliveries. Add up all nodes.",
-        |it| it.size.set_aside,
+        "Messages that have failed, and wait for an operator. Add up all nodes.",
+        |it| it.set_aside,
     ),
     (
         "bytes",
         "Size of the messages in the queue. Add up all nodes.",
-        |it| it.size.bytes,
+        |it| it.bytes,
+    ),
+    (
+        "history_bytes",
+        "Size of the finished messages that the group keeps for a rewind. Add up all nodes.",
+        |it| it.history_bytes,
     ),
     (
         "oldest_age_seconds",
@@ -58,6 +49,11 @@ const GAUGES: [Gauge; 9] = [
         "members",
         "Connected members. Take the maximum of all nodes.",
         |it| it.members,
+    ),
+    (
+        STALLED,
+        "Members that have not acknowledged their oldest message for 60 s. Add up all nodes.",
+        |it| it.stalled_members,
     ),
     (
         "fill_percent",
@@ -71,49 +67,28 @@ const GAUGES: [Gauge; 9] = [
     ),
 ];
 
-pub(super) fn metrics(services: &Services) -> Vec<Metric> {
-    let (mut groups, now_ms) = (BTreeMap::<_, Led>::new(), services.clock.now_ms());
-    for MeasuredPartition {
-        key,
-        size,
-        members,
-        fill_percent,
-        expiry_percent,
-    } in services.inbox.measured_partitions()
-    {
-        let Some(tenant) = services.registry.by_number(key.tenant) else {
-            continue;
-        };
-        let led = groups
-            .entry((tenant.name.to_string(), key.filter.to_string()))
-            .or_default();
-        led.size.add(&size);
-        led.age_seconds = led
-            .size
-            .oldest_ms
-            .map_or(0, |ms| now_ms.saturating_sub(ms) / 1000);
-        led.expiry_percent = led.expiry_percent.max(expiry_percent);
-        led.members = led.members.max(members);
-        led.fill_percent = led.fill_percent.max(fill_percent);
-    }
-    let mut groups = Vec::from_iter(groups);
-    groups.sort_by_key(|(_, led)| std::cmp::Reverse(led.size.messages()));
-    groups.truncate(GROUPS_MAX);
-    let metrics = GAUGES
-        .iter()
-        .filter(|_| !groups.is_empty())
-        .map(|(name, help, value)| {
-            let samples = groups.iter().map(|((tenant, group), led)| {
-                (
-                    vec![("tenant", tenant.clone()), ("group", group.clone())],
-                    value(led) as f64,
-                )
-            });
+/// The only gauge that comes from the node of a member, which need not lead a partition.
+const STALLED: &str = "stalled_members";
+
+/// The metrics `bifrust_group_*` of these groups.
+pub fn metrics(groups: &[GroupFigures]) -> Vec<Metric> {
+    let metrics = GAUGES.iter().filter_map(|(name, help, value)| {
+        let known = groups
+            .iter()
+            .filter(|it| it.included != 0 || *name == STALLED);
+        let samples = Vec::from_iter(known.map(|it| {
+            (
+                vec![("tenant", it.tenant.clone()), ("group", it.filter.clone())],
+                value(it) as f64,
+            )
+        }));
+        (!samples.is_empty()).then(|| {
             Metric::new(
                 format!("bifrust_group_{name}"),
                 *help,
-                Samples::Gauge(samples.collect()),
+                Samples::Gauge(samples),
             )
-        });
+        })
+    });
     metrics.collect()
 }

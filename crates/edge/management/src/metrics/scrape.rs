@@ -4,10 +4,11 @@ use bifrust_model::EventKind;
 use bifrust_plugin_api::Events;
 
 use crate::broker::BrokerSlot;
+use crate::groups::figures;
 use crate::metrics::meters::{MeterRegistry, Series};
 use crate::metrics::process::Process;
-use crate::metrics::usage;
 use crate::metrics::values::{Metric, Samples, distribution};
+use crate::metrics::{groups, usage};
 
 /// Reads all metrics. Those of tenants exist once the broker runs.
 pub fn scrape(registry: &MeterRegistry, events: &Events, broker: &BrokerSlot) -> Vec<Metric> {
@@ -30,7 +31,11 @@ pub fn scrape(registry: &MeterRegistry, events: &Events, broker: &BrokerSlot) ->
     if let Some(broker) = broker.get() {
         metrics.extend(usage::metrics(&broker.ledger));
         metrics.extend(super::registry::metrics(&broker.services.registry));
-        metrics.extend(super::groups::metrics(&broker.services));
+        metrics.extend(groups::metrics(&figures::of_node(
+            &broker.services,
+            None,
+            groups::GROUPS_MAX,
+        )));
     }
     metrics
 }

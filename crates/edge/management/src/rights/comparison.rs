@@ -8,6 +8,7 @@ use bifrust_model::TenantName;
 use bifrust_providers::{Denials, ListedUser, PasswordAuth};
 use bifrust_registry::{Change, Item, Kind, Registry, Target, User};
 
+use super::joining::RuleChanges;
 use super::policy::{Policy, Subject, stored_roles};
 use crate::broker::Broker;
 
@@ -47,7 +48,8 @@ pub(super) struct Comparison {
     after: Policy,
     /// The changed users by name; `None` for a removed one.
     pub(super) changed: BTreeMap<String, Option<Item>>,
-    /// Whether a role or the setting `DenyUnnamedDirection` changes.
+    pub(super) join_rules: RuleChanges,
+    /// Whether a role, a join rule or the setting `DenyUnnamedDirection` changes.
     pub(super) concerns_all: bool,
 }
 
@@ -66,7 +68,9 @@ impl Comparison {
         );
         let (mut changed, mut concerns_all) =
             (BTreeMap::new(), before.denials.unnamed != denies_after);
+        let join_rules = RuleChanges::new(&users.registry, tenant, &changes);
         for Change { target, after, .. } in changes {
+            concerns_all |= target.kind == Kind::JoinRule;
             if target.kind == Kind::User {
                 changed.insert(target.name, after);
             } else if target.kind == Kind::Role {
@@ -88,6 +92,7 @@ impl Comparison {
             before,
             after,
             changed,
+            join_rules,
             concerns_all,
         }
     }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bifrust_formats::types::Direction;
 use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, TenantName};
+use bifrust_mqtt::JoinRule;
 use bifrust_objects::stored_fields;
 use bifrust_plugin_api::Action;
-use bifrust_providers::{Denials, ListedUser, RoleRule, Roles, TopicRole, TrialUser};
+use bifrust_providers::{Denials, Held, ListedUser, RoleRule, Roles, TopicRole, TrialUser};
 use bifrust_registry::{Item, Kind, Registry, Target, User};
 use serde::Deserialize;
 
@@ -121,6 +122,10 @@ impl Policy {
         Subject {
             policy: self,
             name,
+            role_names: user
+                .as_ref()
+                .and_then(|it| it.roles.as_ref())
+                .map(|it| it.iter().map(|name| name.as_str().into()).collect()),
             user: user.unwrap_or_default(),
             trial,
             client: sample_client(&self.tenant, name),
@@ -133,6 +138,7 @@ pub(super) struct Subject<'a> {
     policy: &'a Policy,
     name: &'a str,
     pub(super) user: User,
+    role_names: Option<Vec<Box<str>>>,
     trial: Option<TrialUser>,
     client: ClientInfo,
 }
@@ -183,6 +189,20 @@ impl Subject<'_> {
             all.extend(parts.map(|(_, filter)| (filter, Source::Acl(text))));
         }
         all
+    }
+
+    /// Whether a join rule admits the user with this QoS. Without a rule, every user is admitted.
+    pub(super) fn is_admitted(&self, rule: Option<&JoinRule>, qos: Qos) -> bool {
+        let held = Held {
+            names: self.role_names.as_deref(),
+            ..Held::default()
+        };
+        let has_role = |role: &str| {
+            self.policy
+                .compiled
+                .with(&self.policy.tenant, |it| it.has_role(held, role))
+        };
+        rule.is_none_or(|rule| rule.admits(Some(self.name), has_role, qos))
     }
 
     pub(super) fn allows(&self, client: &ClientInfo, action: Action<'_>) -> bool {

@@ -9,9 +9,10 @@ use bifrust_model::TenantName;
 use bifrust_registry::{Change, Item, Kind};
 
 use super::comparison::{Comparison, Users};
-use super::policy::{DIRECTIONS, Source};
+use super::policy::{DIRECTIONS, Source, Subject};
 use super::sessions;
 use crate::broker::Broker;
+use crate::groups::listed;
 
 /// Maximum number of changes that a preview looks at. It warns if it gets more.
 pub const CHANGES_MAX: usize = 20_000;
@@ -38,7 +39,11 @@ pub fn may_change_rights(change: &Change) -> bool {
                 != [&new.publish, &new.subscribe, &new.acl, &new.roles]
         }
         (old, new) => {
-            old != new && matches!(change.target.kind, Kind::User | Kind::Role | Kind::Tenant)
+            old != new
+                && matches!(
+                    change.target.kind,
+                    Kind::User | Kind::Role | Kind::JoinRule | Kind::Tenant
+                )
         }
     }
 }
@@ -49,6 +54,8 @@ pub struct Preview {
     effect: RightsEffect,
     /// The number of users for each entry. The entries themselves have 0.
     topics: BTreeMap<TopicEffect, u64>,
+    /// Sentences about the groups that users may join.
+    joining: Vec<String>,
     /// What the numbers leave out.
     gaps: BTreeSet<String>,
     /// The tenants in which subscriptions may be hit.
@@ -93,18 +100,36 @@ impl Preview {
     }
 
     fn compare_tenant(&mut self, comparison: Comparison, until: Instant) {
-        let mut hits_clients = false;
+        let lines = self.joining.len();
+        self.joining
+            .extend(comparison.join_rules.sentences(comparison.tenant()));
+        // A rule also applies to the QoS of subscriptions, and to clients without a user.
+        let mut hits_clients = self.joining.len() > lines;
+        let mut joiners = BTreeMap::<_, Vec<_>>::new();
         for name in comparison.names().take_while(|_| Instant::now() < until) {
-            let (topics, changes_conditions) = compare_user(&comparison, &name, until);
+            let subjects = comparison.subjects(&name);
+            let (topics, changes_conditions) = compare_user(&comparison, &subjects, until);
+            let groups = Vec::from_iter(comparison.join_rules.differences(&subjects));
+            let [loses_group, gains_group] =
+                [false, true].map(|gained| groups.iter().any(|it| it.1 == gained));
+            for (filter, gained) in groups {
+                joiners
+                    .entry((gained, filter.clone()))
+                    .or_default()
+                    .push(name.clone());
+            }
             if changes_conditions {
                 self.gaps.insert(CONDITIONS.to_owned());
             }
             let loses_subscribing = topics
                 .iter()
                 .any(|it| !it.gained && it.direction == Direction::Subscribe);
-            hits_clients |= loses_subscribing || changes_conditions || comparison.removes(&name);
-            self.effect.losing_users += u64::from(topics.iter().any(|it| !it.gained));
-            self.effect.gaining_users += u64::from(topics.iter().any(|it| it.gained));
+            hits_clients |=
+                loses_subscribing || loses_group || changes_conditions || comparison.removes(&name);
+            self.effect.losing_users +=
+                u64::from(loses_group || topics.iter().any(|it| !it.gained));
+            self.effect.gaining_users +=
+                u64::from(gains_group || topics.iter().any(|it| it.gained));
             for topic in topics {
                 if self.topics.len() < COUNTED_MAX
                     || is_all(&topic)
@@ -113,6 +138,19 @@ impl Preview {
                     *self.topics.entry(topic).or_default() += 1;
                 }
             }
+        }
+        for ((gained, filter), names) in joiners {
+            let (users, verb) = (
+                counted(names.len() as u64, "user"),
+                if gained { "gain" } else { "lose" },
+            );
+            let (tenant, names) = (
+                comparison.tenant(),
+                listed(names.into_iter()).unwrap_or_default(),
+            );
+            self.joining.push(format!(
+                "{users} of {tenant} would {verb} the right to join {filter}: {names}"
+            ));
         }
         if hits_clients {
             self.losing.push(comparison);
@@ -165,9 +203,15 @@ impl Preview {
         effect.needs_confirmation =
             effect.losing_users + effect.subscriptions + effect.ended_sessions > 0
                 || effect.topics.iter().any(is_all)
+                || !self.joining.is_empty()
                 || !self.gaps.is_empty();
         effect.warnings.extend(self.gaps);
-        effect.summary = summary(&effect, self.ending, has_more);
+        effect.summary = self
+            .joining
+            .into_iter()
+            .take(SHOWN_MAX)
+            .chain(summary(&effect, self.ending, has_more))
+            .collect();
         effect
     }
 }
@@ -187,8 +231,11 @@ fn is_all(topic: &TopicEffect) -> bool {
 }
 
 /// The topics that one user gains or loses, and whether its conditional rules change.
-fn compare_user(comparison: &Comparison, name: &str, until: Instant) -> (Vec<TopicEffect>, bool) {
-    let subjects = comparison.subjects(name);
+fn compare_user(
+    comparison: &Comparison,
+    subjects: &[Subject<'_>; 2],
+    until: Instant,
+) -> (Vec<TopicEffect>, bool) {
     let (both, mut topics, mut changes_conditions) = (subjects.each_ref(), Vec::new(), false);
     for direction in DIRECTIONS {
         let rules = both.map(|it| it.rules(direction));

@@ -63,7 +63,7 @@ async fn count_client(
         peer: found.connection.as_ref().and_then(|it| it.address),
         ..sample_client(comparison.tenant(), user)
     };
-    let ([before, after], is_removed) = (comparison.subjects(user), comparison.removes(user));
+    let (subjects, is_removed) = (comparison.subjects(user), comparison.removes(user));
     let (mut lost, mut position) = (0, None);
     loop {
         let (subscriptions, last) = target.subscriptions(found, position, PAGE).await?;
@@ -73,9 +73,13 @@ async fn count_client(
                 filter: subscription.filter.plain(),
                 qos: subscription.options.qos,
             };
-            lost += u64::from(
-                is_removed || (before.allows(&client, action) && !after.allows(&client, action)),
+            let admitted = comparison.join_rules.admit(
+                &subjects,
+                &subscription.filter,
+                subscription.options.qos,
             );
+            let [had, has] = [0, 1].map(|at| admitted[at] && subjects[at].allows(&client, action));
+            lost += u64::from(is_removed || had && !has);
             // A check against large roles takes long, and this thread serves other requests too.
             tokio::task::consume_budget().await;
         }

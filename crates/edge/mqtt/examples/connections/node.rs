@@ -88,6 +88,7 @@ impl Node {
             events: events.clone(),
             acls: None,
             bans: None,
+            join_rules: Default::default(),
             user_connections: Default::default(),
             others: None,
             balancer: Arc::new(NoRedirect),

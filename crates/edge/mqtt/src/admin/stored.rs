@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::totals::when_known;
 use crate::client::subscribe::add::refusal_of;
 use crate::exports::Activity;
+use crate::join_rules::refused_by_join_rule;
 use crate::mailbox::Then;
 use crate::operator::{BY_OPERATOR, SubscriptionChange, SubscriptionOutcome};
 use crate::services::Services;
@@ -61,6 +62,15 @@ async fn subscribe_stored(
         filter: filter.plain(),
         qos: options.qos,
     };
+    if !services.may_join(&client, None, &filter, options.qos) {
+        emit(
+            services,
+            EventKind::SubActionDisallow,
+            &client,
+            refused_by_join_rule(&filter),
+        );
+        return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
+    }
     if !permits(services, tenant, &client, action).await {
         emit(
             services,

@@ -13,6 +13,8 @@ use crate::connection::ending::{Ending, protocol_error};
 use crate::context::timer::Timer;
 use crate::exports::DeliveryStep;
 use crate::mailbox::Completion;
+use crate::metrics::Drop;
+use crate::reports::dropped_kind;
 use crate::session::acks::{AckKind, Answer};
 use crate::session::inbound::Seen;
 use crate::session::seats::Acknowledgement;
@@ -29,7 +31,12 @@ impl Client<'_, Connected> {
             .puback(ack.packet_id.get())
             .map_err(wrong)?
         {
-            Some(seq) => self.finish(seq, Qos::AtLeastOnce, ack),
+            Some(seq) => {
+                if ack.reason.is_error() {
+                    self.count_refusal(Qos::AtLeastOnce, ack);
+                }
+                self.finish(seq, Qos::AtLeastOnce, ack)
+            }
             None => self.finish_loan(Acknowledgement::Puback, Qos::AtLeastOnce, ack)?,
         }
         Ok(())
@@ -39,7 +46,10 @@ impl Client<'_, Connected> {
         let id = ack.packet_id.get();
         if ack.reason.is_error() {
             match self.state.window.pubrec_failed(id).map_err(wrong)? {
-                Some(seq) => self.finish(seq, Qos::ExactlyOnce, ack),
+                Some(seq) => {
+                    self.count_refusal(Qos::ExactlyOnce, ack);
+                    self.finish(seq, Qos::ExactlyOnce, ack)
+                }
                 None => self.finish_loan(Acknowledgement::Refusal, Qos::ExactlyOnce, ack)?,
             }
             return Ok(());
@@ -94,15 +104,32 @@ impl Client<'_, Connected> {
 
     /// The client has acknowledged a message that is not in the session's window, and may be a loan of a group.
     fn finish_loan(&mut self, packet: Acknowledgement, qos: Qos, ack: &Ack) -> Result<(), Ending> {
+        let is_refusal = ack.reason.is_error() && packet != Acknowledgement::Pubcomp;
+        // The group's queue counts the message or sets it aside, unless it may be on a node of release 0.4.0.
+        let error = (is_refusal && self.cx.edge.services.inbox.has_group_safeguards())
+            .then_some(ack.reason.0);
         if let Some(seats) = self.state.seats_mut()
             && seats
-                .acknowledge(ack.packet_id.get(), packet)
+                .acknowledge(ack.packet_id.get(), packet, error)
                 .map_err(wrong)?
         {
             self.observe_confirmation(qos, ack);
+            if is_refusal && error.is_none() {
+                self.count_refusal(qos, ack);
+            }
             self.mark_dirty();
         }
         Ok(())
+    }
+
+    /// Counts a message that the client has answered with an error, because the broker deletes it (MQTT-4.4.0-2).
+    #[cold]
+    fn count_refusal(&mut self, qos: Qos, ack: &Ack) {
+        self.emit_drop(dropped_kind(qos), Drop::Refused, |event| {
+            event
+                .reason(ack.reason.0)
+                .detail("the client answered with a reason code of 0x80 or above")
+        });
     }
 
     #[inline]

@@ -1,7 +1,8 @@
 //! Carries out the requests of a connection's [seats](crate::session::seats), and passes on the replies.
 
 use bifrust_inbox::{
-    FoundQueue, GroupNews, InboxError, ListedSubscription, SeatKey, SeatRef, SeatReply, Turn,
+    EndReason, FoundQueue, GroupNews, InboxError, ListedSubscription, SeatKey, SeatRef, SeatReply,
+    Turn,
 };
 use bifrust_model::{EventKind, SubscriptionOptions, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
@@ -15,7 +16,7 @@ use crate::context::timer::{STEP_MS, Timer};
 
 use crate::mailbox::Completion;
 use crate::session::Session;
-use crate::session::seats::{Capacity, OwnIds, Request, SeatId, Seats, Sequel};
+use crate::session::seats::{Capacity, Departure, OwnIds, Request, SeatId, Seats, Sequel};
 
 impl Client<'_, Connected> {
     /// Takes the groups of a resumed session, and those in which it may have loans.
@@ -146,6 +147,7 @@ impl Client<'_, Connected> {
         }
         let needs_timer = shares.seats.needs_timer();
         self.state.shares = Some(shares);
+        self.watch_member_waits();
         requests
             .into_iter()
             .for_each(|request| self.send_seat_request(request));
@@ -263,7 +265,7 @@ impl Client<'_, Closing> {
     pub(crate) fn leave_seats(&mut self, session: &Session, seats: &mut Seats, ending: &Ending) {
         let ends_session = session.persistent.is_none()
             || ending.expiry_seconds.unwrap_or(session.expiry_seconds) == 0;
-        for (key, serial, leave) in seats.leave_all(ends_session) {
+        for (key, serial, leave) in seats.leave_all(ends_session, departure_of(ending)) {
             self.state.seats_to_leave += 1;
             let done = self.cx.reply(self.id, |()| Completion::SeatLeft);
             self.cx.edge.services.inbox.leave_partition(
@@ -273,6 +275,18 @@ impl Client<'_, Closing> {
                 done,
             );
         }
+    }
+}
+
+fn departure_of(ending: &Ending) -> Departure {
+    match ending.end_reason() {
+        // A client that takes its own session over has restarted, and may have crashed or been deployed anew.
+        EndReason::Disconnect | EndReason::TakenOver => Departure::Orderly,
+        EndReason::DisconnectWithWill
+        | EndReason::KeepAliveTimeout
+        | EndReason::ConnectionLost
+        | EndReason::ProtocolError => Departure::Failed,
+        _ => Departure::ByBroker,
     }
 }
 

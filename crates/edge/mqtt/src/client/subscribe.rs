@@ -21,6 +21,7 @@ use super::{Client, Connected};
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::context::scheduler::FILTER_WORK;
+use crate::join_rules::refused_by_join_rule;
 use crate::mailbox::backlogs::Work;
 use crate::mailbox::{Completion, Then};
 use crate::session::acks::AckKind;
@@ -74,9 +75,14 @@ impl Client<'_, Connected> {
         &mut self,
         asker: Asker,
         operation: Operation,
-        items: Vec<Item>,
+        mut items: Vec<Item>,
     ) -> Result<(), Ending> {
         self.cx.work += FILTER_WORK * items.len() as u64;
+        if operation == Operation::Subscribe {
+            items
+                .iter_mut()
+                .for_each(|item| self.check_join_rule(&asker, item));
+        }
         let (mut known, mut later) = (Vec::new(), Vec::new());
         for (at, item) in items.iter().enumerate() {
             let Some(action) = operation.action(item) else {
@@ -116,6 +122,24 @@ impl Client<'_, Connected> {
             });
         }
         Ok(())
+    }
+
+    fn check_join_rule(&self, asker: &Asker, item: &mut Item) {
+        let may_join = |filter: &&_| {
+            self.cx
+                .edge
+                .services
+                .session_may_join(self.state, filter, item.options.qos)
+        };
+        let Some(filter) = item.undecided().filter(|it| !may_join(it)) else {
+            return;
+        };
+        if !matches!(asker, Asker::Waking { .. }) {
+            self.emit(EventKind::SubActionDisallow, |event| {
+                event.detail(refused_by_join_rule(filter))
+            });
+        }
+        *item = Item::refused(ReasonCode::NOT_AUTHORIZED);
     }
 
     pub(super) fn filter_access(&mut self, at: usize, access: Access) -> Result<(), Ending> {

@@ -53,6 +53,7 @@ impl Client<'_, Connected> {
             Timer::Deferral => self.check_deferral(),
             Timer::Balance => self.look_at_member(),
             Timer::Seats => self.tick_seats(),
+            Timer::MemberWait => self.check_member_waits()?,
             Timer::Dormancy => self.check_dormancy()?,
             Timer::Blocked => self.check_blocked()?,
             Timer::Retry => {

@@ -52,6 +52,8 @@ pub(crate) enum Timer {
     Balance,
     /// Ends the waits of the seats in groups' queues.
     Seats,
+    /// Measures for how long a member has left the messages of its groups unacknowledged.
+    MemberWait,
     /// Checks whether dormant subscriptions may wake, or have to end.
     Dormancy,
     /// A queued message may have waited too long for its packet identifier.

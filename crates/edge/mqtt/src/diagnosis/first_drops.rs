@@ -2,7 +2,7 @@
 //! which docs/operating/monitoring.md documents, must not change.
 
 use ahash::RandomState;
-use bifrust_model::{EventKind, TenantName};
+use bifrust_model::{ClientInfo, EventKind, TenantName};
 use hashbrown::HashMap;
 
 use super::{Entry, Step};
@@ -53,6 +53,15 @@ impl Default for FirstDrops {
 }
 
 impl FirstDrops {
+    /// Whether the log may name a member that holds up its group. These lines share the limits of those about drops.
+    pub(super) fn admits_stall(&mut self, now_ms: u64, client: &ClientInfo) -> bool {
+        self.admit(
+            now_ms,
+            self.hasher
+                .hash_one((&client.tenant, &client.client, "stall")),
+        )
+    }
+
     pub(super) fn log(&mut self, now_ms: u64, tenant: &TenantName, client: &str, entry: &Entry) {
         if self.admit(now_ms, self.hasher.hash_one((tenant, client))) {
             // The log escapes line breaks and control characters in fields of text.

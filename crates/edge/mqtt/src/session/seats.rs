@@ -4,21 +4,25 @@
 //! each partition, sends the unfinished loans of the session's earlier connections, and offers credit. Each seat has one
 //! request under way at a time.
 
+mod clock;
 mod flights;
 mod groups;
 mod ids;
 mod plan;
 mod seat;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bifrust_inbox::{Backlog, Leave, Loan, LoanPush, PartitionKey, SeatReply, SessionRanges};
+use bifrust_inbox::{Backlog, Loan, LoanPush, PartitionKey, SeatReply, SessionRanges};
 use bifrust_model::{Qos, SubscriptionOptions, TopicFilter};
 
+pub(crate) use clock::Overdue;
 pub(crate) use flights::Acknowledgement;
 pub(crate) use ids::OwnIds;
 pub(crate) use plan::{Capacity, Request};
 pub(crate) use seat::SeatId;
+pub(crate) use suspects::Departure;
 
 use super::charge::Loan as Memory;
 use flights::Flight;
@@ -26,7 +30,7 @@ use groups::Group;
 use seat::Seat;
 
 /// Bytes of memory for a group, a seat and a message in flight, without their texts.
-const GROUP_BYTES: usize = 128;
+const GROUP_BYTES: usize = 256;
 const SEAT_BYTES: usize = 384;
 const FLIGHT_BYTES: usize = 64;
 
@@ -47,6 +51,14 @@ pub(crate) struct Seats {
     flights: hashbrown::HashMap<u16, Flight, ahash::RandomState>,
     /// Number of those that count against the client's Receive Maximum.
     in_flight: u32,
+    /// Number of loans that were sent, which wraps around.
+    sent: u32,
+    /// Whether the client has answered any loan.
+    has_acknowledged: bool,
+    /// False if no loan was a suspect, which saves the search for one.
+    has_had_suspect: bool,
+    /// When the timer of the groups' [clocks](clock) was set, while it runs.
+    clocks_since_ms: Option<u64>,
     /// Seats without credit, because they had more messages than the client could take. They get credit in turn.
     paused: VecDeque<SeatId>,
     /// Set from when the session's own messages have kept a paused seat out of the window, until a loan is sent.
@@ -73,7 +85,7 @@ pub(crate) struct Front<'a> {
     pub(crate) options: Option<SubscriptionOptions>,
     /// Set while the session takes what it has left in the queue.
     pub(crate) backlog: Option<Backlog>,
-    /// Whether the group's declaration allows another message in flight.
+    /// Whether the group's window, and its suspects, allow this message to be sent.
     pub(crate) has_room: bool,
     /// Whether the provider has already refused the right to this message.
     is_refused: bool,
@@ -83,6 +95,11 @@ impl Front<'_> {
     /// Whether no subscription covers the message, and the client gets it only if it may subscribe to its topic.
     pub(crate) fn needs_right(&self) -> bool {
         self.options.is_none() && !self.is_refused && (self.backlog.is_some() || self.is_bound())
+    }
+
+    /// Whether the client is known to have lost its right to the message. `is_dormant` is about the subscription.
+    pub(crate) fn lacks_right(&self, is_dormant: bool) -> bool {
+        is_dormant || self.is_refused
     }
 
     /// Whether the client may have the message with QoS 2, so that no other member may get it.
@@ -110,6 +127,10 @@ impl Seats {
             next_seat: SeatId::default(),
             flights: hashbrown::HashMap::default(),
             in_flight: 0,
+            sent: 0,
+            has_acknowledged: false,
+            has_had_suspect: false,
+            clocks_since_ms: None,
             paused: VecDeque::new(),
             is_starved: false,
             asked: None,
@@ -194,6 +215,7 @@ impl Seats {
                     .flights
                     .insert(loan.packet_id, Flight::unsent(*id, loan.number));
                 self.in_flight -= u32::from(replaced.is_some_and(|it| it.is_in_flight()));
+                self.has_had_suspect |= loan.is_suspect;
                 seat.unsent.push_back(loan);
             }
         }
@@ -247,7 +269,8 @@ impl Seats {
             is_repeated: loan.number < seat.first_own_loan,
             options: group.options,
             backlog: group.backlog,
-            has_room: group.in_flight < group.window.into(),
+            has_room: group.in_flight < group.window.into()
+                && self.keeps_suspects_alone(&seat.key.filter, group, loan),
             is_refused: seat.is_refused,
         })
     }
@@ -314,6 +337,7 @@ impl Seats {
                 .get_mut(&id)
                 .is_some_and(|seat| seat.tick(now_ms))
                 && !awaits_right
+                && !self.awaits_solitude(id)
             {
                 self.recall(id);
                 self.pause(id);
@@ -344,16 +368,5 @@ impl Seats {
         {
             self.paused.push_back(id);
         }
-    }
-
-    /// The last requests of a connection that has ended, each with its serial number.
-    pub(crate) fn leave_all(
-        &mut self,
-        ends_session: bool,
-    ) -> impl Iterator<Item = (PartitionKey, u64, Leave)> + use<> {
-        let serial = self.serial + 1;
-        std::mem::take(&mut self.seats)
-            .into_values()
-            .map(move |seat| (seat.key.clone(), serial, seat.leave(ends_session)))
     }
 }

@@ -32,6 +32,8 @@ pub(super) struct Sweeps {
     tenants: Pass,
     /// Applies users, rules, chains and bans.
     rules: Pass,
+    /// The version of the join rules that all clients were checked against.
+    join_version: u64,
     /// The last slot for which the balancer was asked.
     balanced: usize,
     /// While this node is being drained, or has a surplus of clients.
@@ -188,9 +190,13 @@ impl Sweeper<'_> {
         });
         let bans = self.services().bans.as_ref().map_or(0, |it| it.version());
         let settings = self.services().registry.settings_version();
-        let version = version.wrapping_add(bans).wrapping_add(settings);
+        let join_version = self.services().join_rules.version();
+        let version = version
+            .wrapping_add(bans)
+            .wrapping_add(settings)
+            .wrapping_add(join_version);
         (self.sweeps.rules).follow(version, self.fanout.connections.slots());
-        let mut work = 0;
+        let (mut work, since) = (0, self.sweeps.join_version);
         while work < REVIEWS_PER_TICK
             && let Some(slot) = self.sweeps.rules.next_slot()
         {
@@ -200,11 +206,14 @@ impl Sweeper<'_> {
                     client.check_bans()?;
                     client.note_acl();
                     client.count_for_user();
-                    work += client.review()?;
+                    work += client.review_since(since)?;
                     // After the review, which brings the roles of a grant up to date.
                     client.check_client_id()
                 });
             }
+        }
+        if self.sweeps.rules.left == 0 {
+            self.sweeps.join_version = join_version;
         }
     }
 

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use std::sync::mpsc;
 
 use bifrust_dist::{Order, Then};
-use bifrust_inbox::{Declaration, GroupSize, Inbox};
+use bifrust_inbox::{Declaration, GroupOptions, GroupSize, Inbox};
 use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_mqtt_codec::{Connect, Packet, Publish, Qos, ReasonCode, Version};
 
@@ -30,6 +30,7 @@ pub(crate) const DECLARATION: Declaration = Declaration {
     max_inflight: None,
     max_returns: None,
     is_automatic: false,
+    options: GroupOptions::NONE,
 };
 
 const IN_ORDER: Declaration = Declaration {

@@ -184,6 +184,7 @@ impl Node {
             auth: provider.clone(),
             acls: Some(provider.clone()),
             bans: None,
+            join_rules: Default::default(),
             user_connections: Default::default(),
             balancer: setup.balancer,
             quotas: Arc::new(Unlimited),

@@ -143,6 +143,7 @@ fn open_services(node: &Node, events: &Events) -> Services {
         auth: Arc::<Provider>::default(),
         acls: None,
         bans: None,
+        join_rules: Default::default(),
         user_connections: Default::default(),
         balancer: Arc::new(NoRedirect),
         quotas: Arc::new(Unlimited),

@@ -445,6 +445,10 @@ impl Permissions for Device {
         self.roles.1.binds_client_id(self.authority.held())
     }
 
+    fn has_role(&self, role: &str) -> bool {
+        self.roles.1.has_role(self.authority.held(), role)
+    }
+
     fn are_fixed(&self) -> bool {
         true
     }

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::bans::Ban;
-use crate::{BUILT_IN, Keyring, Objects, Opener, authority, fields, roles};
+use crate::{BUILT_IN, Keyring, Objects, Opener, authority, fields, join_rules, roles};
 
 /// The fields of an object, by name.
 pub type Fields = serde_json::Map<String, Value>;
@@ -34,6 +34,7 @@ pub struct Entered {
 pub fn check_name(kind: Kind, name: &str) -> Result<String, String> {
     match kind {
         Kind::Chain => Ok(String::new()),
+        Kind::JoinRule => join_rules::check_filter(name),
         Kind::Host => {
             let host = name.trim_end_matches('.').to_ascii_lowercase();
             let is_valid = DnsName::try_from(host.as_str()).is_ok();
@@ -56,7 +57,7 @@ pub fn check_name(kind: Kind, name: &str) -> Result<String, String> {
 
 /// Whether objects of this kind work only with `self_service.enabled`. The nodes report how each of these objects fares.
 pub fn needs_self_service(kind: Kind) -> bool {
-    !matches!(kind, Kind::Ban | Kind::Role)
+    !matches!(kind, Kind::Ban | Kind::Role | Kind::JoinRule)
 }
 
 /// The fields of an object, with encrypted secrets.
@@ -126,6 +127,7 @@ fn check_types(kind: Kind, all: &Fields) -> Result<(), String> {
         Kind::Method => parse::<fields::MethodFields>(all).map(drop),
         Kind::Sink => parse::<fields::SinkFields>(all).map(drop),
         Kind::Role => parse::<fields::TopicRoleFields>(all).map(drop),
+        Kind::JoinRule => parse::<fields::JoinRuleFields>(all).map(drop),
         _ => Ok(()),
     }
 }
@@ -163,6 +165,7 @@ impl Objects {
         if !needs_self_service(target.kind) {
             match target.kind {
                 Kind::Role => roles::open(&fields).map(drop),
+                Kind::JoinRule => join_rules::open(&fields).map(drop),
                 _ => Ban::open(&fields).map(drop),
             }?;
             return Ok(Entered {

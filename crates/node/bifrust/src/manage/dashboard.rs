@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bifrust_api::types::{
-    Dashboard, DashboardNode, ExpiringCertificate, LastBackup, MeteredTraffic, NodeResources,
+    Dashboard, DashboardBacklog, DashboardNode, ExpiringCertificate, LastBackup, MeteredTraffic,
+    NodeResources,
 };
 use clap::Args;
 use serde::Serialize;
@@ -28,6 +29,15 @@ const SUMMARY: &[Column<Dashboard>] = columns!(|it: Dashboard|
     "Refused logins in the last hour" => by_reason(&it.last_hour.refused_logins),
     "Last backup" => it.last_backup.as_ref().map_or_else(|| "none".to_owned(), backup),
     "Expiring certificates" => it.certificates.len() + it.more_certificates,
+);
+
+const BACKLOGS: &[Column<DashboardBacklog>] = columns!(|it: DashboardBacklog|
+    "TENANT" => it.tenant,
+    "GROUP" => it.filter,
+    "BACKLOG" => it.messages,
+    "OLDEST (S)" => it.oldest_age_seconds,
+    "FULL (%)" => it.fill_percent,
+    "MEMBERS" => it.connected_members,
 );
 
 const NODES: &[Column<DashboardNode>] = columns!(|it: DashboardNode|
@@ -98,6 +108,10 @@ fn show_present(client: &Client, output: &Output) -> anyhow::Result<()> {
     output.lines(&*dashboard, SUMMARY)?;
     writeln!(io::stdout())?;
     output.table(&dashboard.nodes, NODES, "no nodes")?;
+    if !dashboard.backlogs.is_empty() {
+        writeln!(io::stdout())?;
+        output.table(&dashboard.backlogs, BACKLOGS, "")?;
+    }
     if !dashboard.certificates.is_empty() {
         writeln!(io::stdout())?;
         output.table(&dashboard.certificates, CERTIFICATES, "")?;

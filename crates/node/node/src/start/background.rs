@@ -119,7 +119,7 @@ fn start_watches(
         low_on_memory: memory_guard::share_state(services, cluster, background),
         meters: front.meters.clone(),
         objects: front.objects.clone(),
-        registry: services.registry.clone(),
+        services: services.clone(),
         backup_overdue_seconds: internal::backup_overdue_seconds(config),
     };
     background.spawn("health", health_watch.start());

@@ -103,6 +103,7 @@ pub(super) fn open(
         auth: front.auth.clone(),
         acls: node.passwords().map(crate::acls::of_users),
         bans: Some(front.objects.bans()),
+        join_rules: front.objects.join_rules(),
         user_connections: Default::default(),
         balancer: providers.balancer,
         quotas: providers.quotas,

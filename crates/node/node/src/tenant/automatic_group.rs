@@ -2,8 +2,6 @@
 //! come first in a backup.
 
 use std::sync::Arc;
-use std::thread;
-use std::time::Instant;
 
 use bifrust_api::{IntakeError, Restored};
 use bifrust_inbox::saved::{SavedGroupMessage, SavedPartition};
@@ -11,11 +9,8 @@ use bifrust_inbox::{Declaration, GroupError, GroupState, PartitionKey};
 use bifrust_model::TenantNumber;
 
 use super::Services;
-use super::group::{AGAIN_AFTER, AT_ONCE, TRY_FOR};
+use super::group_messages::add_to_group;
 use super::session::wait;
-
-/// The messages of one command have at most this many bytes, unless it has only one.
-const BYTES_AT_ONCE: usize = 512 << 10;
 
 /// An automatic queue of the backup, whose rows can continue in the next piece.
 pub(super) struct RestoringQueue {
@@ -24,8 +19,8 @@ pub(super) struct RestoringQueue {
     first: PartitionKey,
     /// The options of the queue that gets the messages; `None` if that queue has had these messages already.
     target: Option<Declaration>,
-    /// Whether the next messages are of this queue, and not left from a deleted one.
-    is_own: bool,
+    /// The partition of the next messages; `None` if that is left from a deleted queue.
+    source: Option<SavedPartition>,
 }
 
 impl RestoringQueue {
@@ -43,10 +38,10 @@ impl RestoringQueue {
             };
         let mut queue = Self {
             services: services.clone(),
+            source: Some(saved.clone()),
             saved,
             first,
             target: None,
-            is_own: true,
         };
         if !is_left_out {
             queue.target = Some(queue.mark(0)?.declaration);
@@ -55,7 +50,8 @@ impl RestoringQueue {
     }
 
     pub(super) fn continue_with(&mut self, next: &SavedPartition) {
-        self.is_own = next.key.filter == self.first.filter && next.created == self.saved.created;
+        let is_own = next.key.filter == self.first.filter && next.created == self.saved.created;
+        self.source = is_own.then(|| next.clone());
     }
 
     pub(super) fn queue(
@@ -63,17 +59,14 @@ impl RestoringQueue {
         messages: &[SavedGroupMessage],
         restored: &mut Restored,
     ) -> Result<(), IntakeError> {
-        let count = if self.is_own {
-            messages.len() as u64
-        } else {
-            0
-        };
-        let Some(target) = self.target.filter(|_| self.is_own) else {
-            restored.messages_left_out += count;
-            return Ok(());
-        };
-        add_by_route(&self.services, &self.first, &target, messages)?;
-        restored.messages += count;
+        match (&self.source, &self.target) {
+            (None, _) => {}
+            (Some(_), None) => restored.messages_left_out += messages.len() as u64,
+            (Some(source), Some(target)) => {
+                add_to_group(&self.services, (&self.first, target), source, messages)?;
+                restored.messages += messages.len() as u64;
+            }
+        }
         Ok(())
     }
 
@@ -87,42 +80,4 @@ impl RestoringQueue {
         wait(|done| inbox.restore_automatic_queue(&self.first, self.saved.declaration, from, done))?
             .map_err(IntakeError::unavailable)
     }
-}
-
-/// Adds messages to the partitions that their publishes would reach now.
-pub(super) fn add_by_route(
-    services: &Services,
-    first: &PartitionKey,
-    target: &Declaration,
-    mut messages: &[SavedGroupMessage],
-) -> Result<(), IntakeError> {
-    while !messages.is_empty() {
-        let mut bytes = 0;
-        let fitting = messages.iter().take(AT_ONCE).take_while(|it| {
-            bytes += it.message.weight();
-            bytes <= BYTES_AT_ONCE
-        });
-        let (part, rest) = messages.split_at(fitting.count().max(1));
-        let (mut part, until) = (part.to_vec(), Instant::now() + TRY_FOR);
-        loop {
-            let failed = wait(|done| {
-                services
-                    .inbox
-                    .add_saved_to_group(first, target, &part, done)
-            })?;
-            if failed.is_empty() {
-                break;
-            }
-            part = failed.into_iter().map(|at| part[at].clone()).collect();
-            if Instant::now() > until {
-                let filter = first.filter.as_str();
-                return Err(IntakeError::unavailable(format!(
-                    "the group {filter:?} cannot store more now"
-                )));
-            }
-            thread::sleep(AGAIN_AFTER);
-        }
-        messages = rest;
-    }
-    Ok(())
 }

@@ -1,29 +1,19 @@
 //! Restores a declared group: declares it without limits, fills its partitions, and then sets its limits.
 
-use std::sync::{Arc, mpsc};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use bifrust_api::{IntakeError, Restored};
 use bifrust_inbox::saved::{SavedGroupMessage, SavedPartition};
-use bifrust_inbox::{Declaration, GroupError, InboxError, PartitionKey};
+use bifrust_inbox::{Declaration, GroupError, PartitionKey};
 use bifrust_model::TenantNumber;
 
 use super::Services;
-use super::automatic_group::add_by_route;
+use super::group_messages::add_to_group;
 use super::session::wait;
 
 /// The limits of a group until it is complete. No operator can declare them, so they also tell a repeated restore that
 /// an earlier one was interrupted.
 const UNLIMITED: u64 = u64::MAX;
-
-/// Number of messages that are stored at once.
-pub(super) const AT_ONCE: usize = 256;
-
-/// How long the node tries to store a message before the restore ends with an error.
-pub(super) const TRY_FOR: Duration = Duration::from_secs(20);
-
-pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// A group of the backup, whose rows can continue in the next piece.
 pub(super) struct RestoringGroup {
@@ -33,8 +23,8 @@ pub(super) struct RestoringGroup {
     /// That declaration, with the partitions of the existing queue if it has more.
     declaration: Declaration,
     tenant: TenantNumber,
-    /// The partition that gets the next messages; `None` if they are left out.
-    partition: Option<u8>,
+    /// The partition of the next messages; `None` if they are left out.
+    source: Option<SavedPartition>,
     /// Whether the cluster has this group already, which then stays as it is.
     is_left_out: bool,
 }
@@ -62,9 +52,9 @@ impl RestoringGroup {
                 partitions,
                 ..first.declaration
             },
+            source: (!is_left_out).then(|| first.clone()),
             first,
             tenant,
-            partition: (!is_left_out).then_some(0),
             is_left_out,
         };
         group.declare(Declaration {
@@ -80,7 +70,7 @@ impl RestoringGroup {
         let is_own = next.key.filter == self.first.key.filter
             && next.created == self.first.created
             && next.key.number < self.first.declaration.partitions;
-        self.partition = (is_own && !self.is_left_out).then_some(next.key.number);
+        self.source = (is_own && !self.is_left_out).then(|| next.clone());
     }
 
     pub(super) fn queue(
@@ -88,7 +78,7 @@ impl RestoringGroup {
         messages: &[SavedGroupMessage],
         restored: &mut Restored,
     ) -> Result<(), IntakeError> {
-        let Some(number) = self.partition else {
+        let Some(source) = &self.source else {
             restored.messages_left_out += if self.is_left_out {
                 messages.len() as u64
             } else {
@@ -96,66 +86,15 @@ impl RestoringGroup {
             };
             return Ok(());
         };
-        let key =
-            PartitionKey::first(self.tenant, self.first.key.filter.clone()).with_number(number);
-        let is_redivided = self.declaration.partitions != self.first.declaration.partitions;
-        let (routed, inserted): (Vec<_>, Vec<_>) = messages
-            .iter()
-            .cloned()
-            .partition(|it| is_redivided && it.set_aside_after.is_none());
-        add_by_route(
+        let first = PartitionKey::first(self.tenant, self.first.key.filter.clone());
+        add_to_group(
             &self.services,
-            &key.with_number(0),
-            &self.declaration,
-            &routed,
+            (&first, &self.declaration),
+            source,
+            messages,
         )?;
-        restored.messages += routed.len() as u64;
-        for mut rest in inserted.chunks(AT_ONCE) {
-            let (count, until) = (rest.len(), Instant::now() + TRY_FOR);
-            // Everything from the first failure on is stored again, so that first deliveries keep their order.
-            while let Some((index, error)) = self.first_failure(&key, rest) {
-                if !matches!(error, InboxError::Refused | InboxError::Unknown)
-                    || Instant::now() > until
-                {
-                    return Err(IntakeError::unavailable(format!(
-                        "the group {:?} cannot store more now: {error}",
-                        key.filter.as_str()
-                    )));
-                }
-                rest = &rest[index..];
-                thread::sleep(AGAIN_AFTER);
-            }
-            restored.messages += count as u64;
-        }
+        restored.messages += messages.len() as u64;
         Ok(())
-    }
-
-    /// Stores the messages, and returns the first one that may not be stored.
-    fn first_failure(
-        &self,
-        key: &PartitionKey,
-        messages: &[SavedGroupMessage],
-    ) -> Option<(usize, InboxError)> {
-        let answers = messages.iter().map(|message| {
-            let (tell, told) = mpsc::channel();
-            let done = Box::new(move |result| {
-                let _ = tell.send(result); // The receiver waits below.
-            });
-            self.services.inbox.insert_saved_in_group(
-                key,
-                &self.declaration,
-                message.clone(),
-                done,
-            );
-            told
-        });
-        let answers = Vec::from_iter(answers).into_iter();
-        let results =
-            Vec::from_iter(answers.map(|told| told.recv().unwrap_or(Err(InboxError::Unknown))));
-        results
-            .into_iter()
-            .enumerate()
-            .find_map(|(index, result)| Some((index, result.err()?)))
     }
 
     pub(super) fn complete(self) -> Result<(), IntakeError> {

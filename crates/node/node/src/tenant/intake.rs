@@ -217,8 +217,9 @@ impl Intake {
     fn queue_in_group(&mut self, rows: &[Row]) -> Result<(), IntakeError> {
         let (mut messages, now_ms) = (Vec::new(), self.services.clock.now_ms());
         for row in rows {
-            let saved = SavedGroupMessage::decode(row.value.clone(), row.name == SET_ASIDE)
-                .map_err(unreadable)?;
+            let saved =
+                SavedGroupMessage::decode(&row.entry, row.value.clone(), row.name == SET_ASIDE)
+                    .map_err(unreadable)?;
             if self.is_too_large(saved.message.weight()) {
                 self.restored.too_large += 1;
             } else if saved

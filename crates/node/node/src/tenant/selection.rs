@@ -110,7 +110,7 @@ impl Selection {
             if let Some((_, item)) = bifrust_registry::item_of_row(&key, value.clone())? {
                 let part = match item.kind() {
                     ItemKind::Plan | ItemKind::Tenant => 0,
-                    ItemKind::Ban | ItemKind::Chain | ItemKind::Role => 1,
+                    ItemKind::Ban | ItemKind::Chain | ItemKind::Role | ItemKind::JoinRule => 1,
                     _ => 2,
                 };
                 parts[part].push((key, value));
@@ -233,12 +233,17 @@ impl Selection {
                     .rows(range, saved::GROUP_MESSAGES, partition.prefix())
                 {
                     let (key, value) = row.map_err(SelectError::from)?;
-                    if !partition.is_purged(&key) {
+                    if !partition.is_finished(&key) {
                         let name = match saved::SavedGroupMessage::is_set_aside(&key) {
                             true => Bytes::from_static(super::SET_ASIDE),
                             false => Bytes::new(),
                         };
-                        pieces.add(Kind::GroupMessage, name, value)?;
+                        pieces.add_row(Row {
+                            kind: Kind::GroupMessage.into(),
+                            name,
+                            value,
+                            entry: partition.entry_in(&key),
+                        })?;
                     }
                 }
             }
@@ -361,12 +366,20 @@ impl<F> Pieces<F> {
     where
         F: FnMut(Bytes) -> Result<(), E>,
     {
-        self.bytes += name.len() + value.len();
-        self.rows.push(Row {
+        self.add_row(Row {
             kind: kind.into(),
             name,
             value,
-        });
+            entry: Bytes::new(),
+        })
+    }
+
+    fn add_row<E>(&mut self, row: Row) -> Result<(), E>
+    where
+        F: FnMut(Bytes) -> Result<(), E>,
+    {
+        self.bytes += row.name.len() + row.value.len() + row.entry.len();
+        self.rows.push(row);
         if self.bytes >= PIECE_BYTES || self.rows.len() >= PIECE_ROWS {
             self.flush()?;
         }

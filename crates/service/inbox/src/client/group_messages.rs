@@ -3,25 +3,20 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bifrust_kv::{ExecuteError, Then};
+use bifrust_kv::Then;
 use bifrust_model::{TenantNumber, TopicFilter};
 
 use super::Inbox;
 use crate::gather::{Start, gather};
-use crate::saved::SavedGroupMessage;
-use crate::server::{Groups, lane_hash};
-use crate::store::group::{
-    Action, GroupAnswer, GroupInsert, GroupQuery, GroupReply, PartitionState,
-};
+use crate::schema::EntryId;
+use crate::server::Groups;
+use crate::store::group::{Action, GroupAnswer, GroupQuery, GroupReply, PartitionState};
 use crate::{
-    AsideMessage, AsidePosition, Declaration, GroupError, GroupState, InboxError, PartitionKey,
-    Purged,
+    AsideMessage, AsidePosition, GroupError, PartitionKey, PeekPosition, PeekedMessage, Purged,
 };
 
-/// Milliseconds for which a restored automatic queue waits for a persistent member: a week.
-const RESTORED_KEPT_MS: u64 = 7 * 86_400_000;
-
-type Counted = Result<u64, GroupError>;
+pub(super) type Counted = Result<u64, GroupError>;
+type Peeked = Result<Vec<PeekedMessage>, GroupError>;
 
 impl Inbox {
     /// Deletes messages of a group, and returns their number. Their disk space is freed afterwards.
@@ -95,93 +90,51 @@ impl Inbox {
         });
     }
 
-    /// Adds a message from a backup to the end of a partition. A set-aside message stays set aside, in the partition
-    /// that the order of `declaration` requires.
-    pub fn insert_saved_in_group(
+    /// Reads the oldest waiting and withheld messages, at most `limit`, or only the message at one position.
+    pub fn peek_group(
         &self,
-        key: &PartitionKey,
-        declaration: &Declaration,
-        saved: SavedGroupMessage,
-        done: Then<Result<(), InboxError>>,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        (only, limit): (Option<PeekPosition>, usize),
+        done: Then<Peeked>,
     ) {
-        let (message, route) = (saved.message, declaration.route());
-        let (number, action) = match saved.set_aside_after {
-            Some(returns) => (
-                route.partition(&message, key.number.into()),
-                Action::SetAside {
-                    hash: lane_hash(route, &message),
-                    returns,
-                    message,
-                },
-            ),
-            None => (
-                key.number,
-                Action::Insert(GroupInsert {
-                    message,
-                    key: None,
-                    hash: saved.lane.into(),
-                    is_beyond_quota: false,
-                }),
-            ),
-        };
-        let replied = move |reply: Result<_, ExecuteError>| {
-            done(match reply {
-                Ok(GroupReply::Missing) => Err(InboxError::Fenced),
-                reply => reply.map(drop).map_err(InboxError::from),
-            });
-        };
-        self.groups()
-            .execute(&key.with_number(number), action, Box::new(replied));
-    }
-
-    /// Makes sure that a group has a queue for the messages of an automatic one in a backup, and returns its options.
-    /// `from` is 0 before the messages are added, and afterwards [`SavedPartition::created`](crate::saved::SavedPartition).
-    pub fn restore_automatic_queue(
-        &self,
-        first: &PartitionKey,
-        saved: Declaration,
-        from: u64,
-        done: Then<Result<GroupState, GroupError>>,
-    ) {
-        let hub = self.hub();
-        let action = Action::Restore {
-            declaration: Declaration {
-                partitions: hub.automatic_partitions(),
-                ..saved
-            },
-            stamp: hub.clock.stamp().0,
-            from,
-            kept_until_ms: hub.expiry_time_ms() + RESTORED_KEPT_MS,
-        };
-        let (inbox, key) = (self.clone(), first.clone());
-        let replied = move |reply: Result<_, _>| match reply {
-            Ok(_) => {
-                let (groups, first) = (inbox.groups(), key.clone());
-                let settled = move |is_done| match is_done {
-                    true => inbox.group(key.tenant, key.filter, done),
-                    false => done(Err(GroupError::Unavailable)),
+        if !self.hub().has_safeguards() {
+            return done(Err(GroupError::OlderNode));
+        }
+        let groups = self.groups();
+        self.with_group(tenant, filter, done, move |first, declared, done| {
+            let partitions = (0..declared.declaration.partitions)
+                .filter(|number| only.is_none_or(|it| it.partition == *number));
+            let keys = partitions.map(|number| first.with_number(number)).collect();
+            let only = only.map(|PeekPosition { lane, number, .. }| EntryId { lane, number });
+            let peek: Start<PartitionKey, Peeked> = Arc::new(move |key, done| {
+                let answered = move |answer| match answer {
+                    Ok(GroupAnswer::Peeked(found)) => done(Ok(found)),
+                    _ => done(Err(GroupError::Unavailable)),
                 };
-                groups.settle(&first, Box::new(settled));
-            }
-            Err(_) => done(Err(GroupError::Unavailable)),
-        };
-        self.groups().execute(first, action, Box::new(replied));
+                groups.query(
+                    &key,
+                    GroupQuery::Peek {
+                        key: key.clone(),
+                        only,
+                        limit,
+                    },
+                    Box::new(answered),
+                );
+            });
+            let merge = move |all: Vec<Peeked>| {
+                done(all.into_iter().collect::<Result<Vec<_>, _>>().map(|all| {
+                    let mut all = all.concat();
+                    all.sort_by_key(|it| it.message.stamp);
+                    all.truncate(limit);
+                    all
+                }))
+            };
+            gather(keys, peek, Box::new(merge));
+        });
     }
 
-    /// Adds messages from a backup to the partitions that their publishes would reach now. The result has the indexes of
-    /// those that may not be stored.
-    pub fn add_saved_to_group(
-        &self,
-        first: &PartitionKey,
-        declaration: &Declaration,
-        saved: &[SavedGroupMessage],
-        done: Then<Vec<usize>>,
-    ) {
-        let messages = saved.iter().map(|it| it.message.clone()).collect();
-        self.groups().adopt(first, declaration, messages, done);
-    }
-
-    fn count_in_partitions(
+    pub(super) fn count_in_partitions(
         &self,
         tenant: TenantNumber,
         filter: TopicFilter,
@@ -236,10 +189,19 @@ fn read_set_aside(
     };
     let next = groups.clone();
     let answered = move |answer| match answer {
-        Ok(GroupAnswer::SetAside(found)) if found.is_empty() => {
+        Ok(GroupAnswer::SetAside { messages, .. }) if messages.is_empty() => {
             read_set_aside(next, first, partitions, (0, limit), done)
         }
-        Ok(GroupAnswer::SetAside(found)) => done(Ok(found)),
+        Ok(GroupAnswer::SetAside {
+            mut messages,
+            notes,
+        }) => {
+            messages
+                .iter_mut()
+                .zip(notes.0)
+                .for_each(|(message, note)| message.note = note);
+            done(Ok(messages));
+        }
         _ => done(Err(GroupError::Unavailable)),
     };
     groups.query(

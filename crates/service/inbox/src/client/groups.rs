@@ -16,8 +16,8 @@ use crate::store::group::{
 };
 use crate::store::{Answer, Query};
 use crate::{
-    Declaration, GroupError, GroupMember, GroupQueue, GroupSize, GroupState, MeasuredPartition,
-    PartitionKey,
+    Declaration, FullQueue, GroupError, GroupHistory, GroupMember, GroupOptions, GroupQueue,
+    GroupSize, GroupState, MeasuredPartition, PartitionKey,
 };
 
 type Listed = Result<Vec<GroupQueue>, GroupError>;
@@ -40,6 +40,9 @@ impl Inbox {
     ) {
         if !fits(&filter, &declaration) {
             return done(Err(GroupError::Invalid));
+        }
+        if declaration.options != GroupOptions::NONE && !self.hub().has_safeguards() {
+            return done(Err(GroupError::OlderNode));
         }
         let (groups, key) = (self.groups(), PartitionKey::first(tenant, filter));
         let (first, stamp) = (key.clone(), self.hub().clock.stamp().0);
@@ -145,9 +148,26 @@ impl Inbox {
         client.query_range(&from, query, Box::new(answered));
     }
 
-    /// The partitions that this node leads, as they were at most some seconds ago.
-    pub fn measured_partitions(&self) -> Vec<MeasuredPartition> {
-        self.hub().measured_partitions()
+    /// The partitions that this node leads, of one tenant or of all, as they were at most some seconds ago.
+    pub fn measured_partitions(&self, tenant: Option<TenantNumber>) -> Vec<MeasuredPartition> {
+        self.hub().measured_partitions(tenant)
+    }
+
+    /// The waiting and lent messages in the partitions of a group that this node leads, in each of the last
+    /// [`BACKLOG_STEPS`](crate::BACKLOG_STEPS). A step is `None` if this node did not lead all these partitions then.
+    pub fn backlog_steps(&self, tenant: TenantNumber, filter: TopicFilter) -> Vec<Option<u64>> {
+        self.hub()
+            .backlog_steps(&PartitionKey::first(tenant, filter))
+    }
+
+    /// Some of the queues for which this node has dropped or refused a message in the last minute, because they were full.
+    pub fn full_queues(&self) -> Vec<(TenantNumber, FullQueue)> {
+        self.hub().full_queues()
+    }
+
+    /// Whether groups have their [safeguards](bifrust_versions::GROUP_SAFEGUARDS), which need all nodes to be upgraded.
+    pub fn has_group_safeguards(&self) -> bool {
+        self.hub().has_safeguards()
     }
 
     /// Reads a group's declaration, and passes it to `then` with the group's first partition.
@@ -218,8 +238,18 @@ fn combined(filter: TopicFilter, partitions: Vec<PartitionState>) -> Option<Grou
     let head = partitions.first()?.head;
     let mut declaration = head.declared.declaration;
     let (mut size, mut members) = (GroupSize::default(), BTreeMap::new());
-    for partition in partitions {
+    let (mut parts, mut history) = (Vec::new(), GroupHistory::default());
+    for (number, partition) in (0..).zip(partitions) {
         size.add(&partition.size);
+        parts.push(partition.partition(number));
+        let own = partition.head.history;
+        (history.messages, history.bytes) = (
+            history.messages + own.kept.messages,
+            history.bytes + own.kept.bytes,
+        );
+        if own.since_ms > history.since_ms {
+            (history.since_ms, history.cut_by) = (own.since_ms, own.cut_by);
+        }
         let (messages, bytes) = partition.head.kept_limits;
         (declaration.messages, declaration.bytes) = (
             declaration.messages.max(messages),
@@ -231,17 +261,23 @@ fn combined(filter: TopicFilter, partitions: Vec<PartitionState>) -> Option<Grou
                 client,
                 node: None,
                 lent: 0,
+                qos: None,
+                is_demoted: false,
             });
             member.node = member
                 .node
                 .or_else(|| seat.row.connection.map(|it| it.node));
             member.lent += seat.loans;
+            member.qos = member.qos.or_else(|| seat.row.offer.map(|it| it.qos));
+            member.is_demoted |= partition.extension.0.demoted.contains(&member.client);
         }
     }
     Some(GroupState {
         filter,
         declaration,
         size,
+        partitions: parts,
+        history: head.keeps_history().then_some(history),
         members: members.into_values().collect(),
         subscribers: head.members.subscribed,
         created: head.declared.created,

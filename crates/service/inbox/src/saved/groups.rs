@@ -1,6 +1,6 @@
 //! The queues of groups in a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bifrust_model::record::RecordError;
@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::schema::{self, EntryId, GroupPrefix, lane_at_end};
 use crate::store::Row;
-use crate::store::group::{EntryValue, HeadRow, LaneRow, SET_ASIDE};
-use crate::{Declaration, PartitionKey};
+use crate::store::group::{EntryValue, HeadRow, LaneRow, LoanPage, SET_ASIDE};
+use crate::{AsideNote, Declaration, PartitionKey};
 
 /// The keyspace with a row for each partition of a group, among others.
 pub const GROUPS: Keyspace = schema::GROUP;
@@ -29,8 +29,9 @@ pub struct SavedPartition {
     /// Equal in all partitions of a group, unless one of them is left from a deleted group.
     pub created: u64,
     prefix: GroupPrefix,
-    /// For each lane, the numbers of purged messages whose rows still exist.
-    purged: BTreeMap<u16, Vec<(u64, u64)>>,
+    lanes: BTreeMap<u16, LaneRow>,
+    /// The entries that are lent or have come back.
+    open: BTreeSet<EntryId>,
 }
 
 impl SavedPartition {
@@ -51,7 +52,8 @@ impl SavedPartition {
             key,
             declaration: declared.declaration,
             created: declared.created,
-            purged: BTreeMap::new(),
+            lanes: BTreeMap::new(),
+            open: BTreeSet::new(),
         }))
     }
 
@@ -63,18 +65,35 @@ impl SavedPartition {
     /// Takes note of one of the rows of [`GROUPS`] that follow the first. Returns false for a row of another partition.
     pub fn add_row(&mut self, key: &[u8], value: &Bytes) -> Result<bool, RecordError> {
         if let Some(lane) = lane_at_end(key).filter(|lane| self.prefix.lane(*lane) == key) {
-            self.purged
-                .insert(lane, LaneRow::from_row(value.clone())?.garbage);
+            self.lanes.insert(lane, LaneRow::from_row(value.clone())?);
+        } else if let Some(id) = EntryId::at_end(key).filter(|id| self.prefix.returned(*id) == key)
+        {
+            self.open.insert(id);
+        } else if self.prefix.has_loans(key) {
+            let loans = LoanPage::from_row(value.clone())?
+                .into_iter()
+                .filter(|(_, loan)| !loan.is_received);
+            self.open.extend(loans.map(|(_, loan)| loan.entry));
         }
         Ok(key.starts_with(self.prefix()))
     }
 
-    /// Whether an operator had purged the message with this key.
-    pub fn is_purged(&self, key: &[u8]) -> bool {
-        EntryId::at_end(key).is_some_and(|id| {
-            let mut purges = self.purged.get(&id.lane).into_iter().flatten();
-            purges.any(|(first, end)| (*first..*end).contains(&id.number))
-        })
+    /// Whether the row with this key had left the queue: an operator had purged the message, or only the history had it.
+    pub fn is_finished(&self, key: &[u8]) -> bool {
+        let id = EntryId::at_end(key).filter(|id| !self.open.contains(id));
+        id.and_then(|id| Some((id.number, self.lanes.get(&id.lane)?)))
+            .is_some_and(|(number, lane)| {
+                lane.history().is_some() && number < lane.first
+                    || lane
+                        .garbage
+                        .iter()
+                        .any(|(first, end)| (*first..*end).contains(&number))
+            })
+    }
+
+    /// The part of a key of [`GROUP_MESSAGES`] that names the message within the partition.
+    pub fn entry_in(&self, key: &Bytes) -> Bytes {
+        key.slice(self.prefix().len()..)
     }
 }
 
@@ -84,8 +103,10 @@ pub struct SavedGroupMessage {
     /// The message.
     pub message: Arc<Message>,
     pub(crate) lane: u16,
-    /// How often the message came back, if it is set aside.
-    pub set_aside_after: Option<u32>,
+    /// `None` if the program that reads the backup is of release 0.4.0.
+    pub(crate) entry: Option<EntryId>,
+    /// How often the message has failed, and why, if it is set aside.
+    pub(crate) aside: Option<(u32, Option<AsideNote>)>,
 }
 
 impl SavedGroupMessage {
@@ -94,18 +115,14 @@ impl SavedGroupMessage {
         EntryId::at_end(key).is_some_and(|id| id.lane == SET_ASIDE)
     }
 
-    /// Decodes the value of a row of [`GROUP_MESSAGES`].
-    pub fn decode(value: Bytes, is_set_aside: bool) -> Result<Self, RecordError> {
-        let EntryValue {
-            home,
-            returns,
-            message,
-            ..
-        } = EntryValue::from_row(value)?;
+    /// Decodes the value of a row of [`GROUP_MESSAGES`]. `entry` is from [`SavedPartition::entry_in`], or empty.
+    pub fn decode(entry: &[u8], value: Bytes, is_set_aside: bool) -> Result<Self, RecordError> {
+        let value = EntryValue::from_row(value)?;
         Ok(Self {
-            message,
-            lane: home,
-            set_aside_after: is_set_aside.then_some(returns),
+            lane: value.home,
+            entry: EntryId::at_end(entry),
+            aside: is_set_aside.then(|| (value.returns.blamed(), value.aside_note())),
+            message: value.message,
         })
     }
 }

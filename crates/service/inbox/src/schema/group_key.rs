@@ -12,6 +12,9 @@
 //! | `inbox_group` | 6, publisher | the QoS 2 publishes that were accepted from this publisher |
 //! | `inbox_group` | 6, publisher, 0 | the wills that were accepted from this publisher |
 //! | `inbox_group` | 7, incarnation, client | in partition 0, a present or former persistent member |
+//! | `inbox_group` | 8, client | the end of the demotion of a member that has exceeded the time limit |
+//! | `inbox_group` | 9, number | how far a restore has come with that partition of a backup |
+//! | `inbox_group` | 10 | the checkpoints by which the leader trims the history |
 //! | `inbox_group_entry` | lane, number | a message |
 
 use bifrust_model::{ClientId, TenantNumber, TopicFilter};
@@ -36,6 +39,9 @@ const LOAN: u8 = 4;
 const RETURNED: u8 = 5;
 const SEEN: u8 = 6;
 const MEMBER: u8 = 7;
+const DEMOTION: u8 = 8;
+const IMPORT: u8 = 9;
+const CHECKPOINTS: u8 = 10;
 
 /// The place of a message in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -187,8 +193,8 @@ impl GroupPrefix {
         KeyRange::of(self.with(&[&[SEEN]]))
     }
 
-    /// The publisher in a key from [`Self::seen`].
-    pub(crate) fn publisher_of(&self, key: &[u8]) -> Option<ClientId> {
+    /// The client in a key from [`Self::seen`] or [`Self::demotion`].
+    pub(crate) fn client_of(&self, key: &[u8]) -> Option<ClientId> {
         let name = key.get(self.0.len() + 1..)?;
         ClientId::new(str::from_utf8(name.strip_suffix(&[0]).unwrap_or(name)).ok()?).ok()
     }
@@ -213,6 +219,31 @@ impl GroupPrefix {
             incarnation: u64::from_be_bytes(*incarnation),
             client: ClientId::new(str::from_utf8(client).ok()?).ok()?,
         })
+    }
+
+    pub(crate) fn demotion(&self, client: &ClientId) -> Bytes {
+        self.with(&[&[DEMOTION], client.as_str().as_bytes()]).into()
+    }
+
+    pub(crate) fn all_demotions(&self) -> KeyRange {
+        KeyRange::of(self.with(&[&[DEMOTION]]))
+    }
+
+    pub(crate) fn import(&self, partition: u8) -> Bytes {
+        self.with(&[&[IMPORT, partition]]).into()
+    }
+
+    pub(crate) fn all_imports(&self) -> KeyRange {
+        KeyRange::of(self.with(&[&[IMPORT]]))
+    }
+
+    pub(crate) fn checkpoints(&self) -> Bytes {
+        self.with(&[&[CHECKPOINTS]]).into()
+    }
+
+    /// Whether this is the key of a page of loans.
+    pub(crate) fn has_loans(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.with(&[&[LOAN]]))
     }
 
     pub(crate) fn entry(&self, entry: EntryId) -> Bytes {

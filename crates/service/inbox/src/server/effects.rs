@@ -19,6 +19,7 @@ use super::groups::{FullGroups, Lending, Watched};
 use super::long_queues::LongQueues;
 use super::moves::PassingOn;
 use super::others::{Away, OtherNodes};
+use super::overflows::Overflows;
 use super::{Awaited, Leads, Online, Presence, RouteEnd, Routes, Task, Tenants, Timer};
 use crate::metrics::Metrics;
 use crate::store::Effect;
@@ -39,6 +40,9 @@ pub(crate) struct Hub {
 
     pub(crate) full_groups: FullGroups,
     pub(crate) watched: Watched,
+    pub(crate) overflows: Overflows,
+    /// Says whether the disk is nearly full.
+    pub(crate) store: bifrust_storage::Store,
     /// See [`Config::group_work_max`].
     pub(crate) group_work_max: u32,
     pub(crate) led: Leads,
@@ -83,6 +87,8 @@ impl Hub {
 
             full_groups: Default::default(),
             watched: Default::default(),
+            overflows: Default::default(),
+            store: node.store().clone(),
             group_work_max: config.group_work_max,
             absent_members: Default::default(),
             led: Leads::new(node.is_replicated()),

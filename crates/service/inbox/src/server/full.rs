@@ -82,6 +82,7 @@ impl Hub {
     }
 
     fn check_room_later(&self, session: SessionKey, incarnation: u64) {
+        self.note_full_session(session.tenant, &session.client);
         let at_ms = self.clock.now_ms() + CHECK_EVERY_MS;
         self.timer.add_urgent(
             at_ms,

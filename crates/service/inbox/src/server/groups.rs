@@ -1,5 +1,6 @@
 //! The leader's work on the queues of groups, and what a node remembers about them.
 
+mod backlog;
 mod effects;
 mod expiry;
 mod full;
@@ -7,6 +8,7 @@ mod members;
 mod publishers;
 mod review;
 mod settle;
+mod trim;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -18,6 +20,7 @@ use bifrust_kv::{Client, ExecuteError, QueryError, Then};
 use bifrust_model::Message;
 use bifrust_planted::{planted, ranges::Fault};
 
+pub use backlog::{BACKLOG_STEP_MS, BACKLOG_STEPS};
 pub(crate) use effects::Lending;
 pub(crate) use full::FullGroups;
 pub(crate) use watch::Watched;
@@ -39,11 +42,16 @@ pub(crate) struct Groups {
 }
 
 impl Hub {
+    pub(crate) fn has_safeguards(&self) -> bool {
+        self.tenants.cluster_version() >= bifrust_versions::GROUP_SAFEGUARDS
+    }
+
     pub(crate) fn group_command(&self, key: PartitionKey, action: Action) -> Command {
         Command::Group(Box::new(GroupCommand {
             key,
             now_ms: self.expiry_time_ms(),
             work_max: self.group_work_max,
+            has_safeguards: self.has_safeguards() || action.needs_safeguards(),
             action,
         }))
     }

@@ -211,6 +211,7 @@ impl Hub {
         topic: Option<Topic>,
     ) {
         self.reporting.metrics.overflowed(qos, lost);
+        self.note_full_session(session.tenant, &session.client);
         let (what, reason) = match lost {
             Overflow::Newest => ("refused the newest", "persistent_full"),
             Overflow::Oldest => ("removed its oldest", "persistent_oldest"),

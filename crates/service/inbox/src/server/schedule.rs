@@ -92,6 +92,8 @@ pub(crate) enum Task {
     WatchGroup(PartitionKey),
     /// Let a partition do what is due.
     TendGroup(PartitionKey),
+    /// Trims the history of a partition, if that is due.
+    TrimGroup(PartitionKey),
     /// Make a group's route and partitions agree with its declaration.
     SettleGroup(PartitionKey),
     /// Ask whether a partition for which this node refuses publishers has room again.
@@ -152,6 +154,7 @@ impl Task {
             Self::ReviewGroup(key)
             | Self::WatchGroup(key)
             | Self::TendGroup(key)
+            | Self::TrimGroup(key)
             | Self::SettleGroup(key)
             | Self::CheckGroupRoom(key)
             | Self::ForgetInGroup(key)
@@ -175,6 +178,7 @@ impl Task {
                 | Self::FindGroups { .. }
                 | Self::WatchGroup(_)
                 | Self::TendGroup(_)
+                | Self::TrimGroup(_)
                 | Self::SettleGroup(_)
                 | Self::CheckGroupRoom(_)
                 | Self::LeaveGroup(..)

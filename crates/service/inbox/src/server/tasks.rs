@@ -99,6 +99,7 @@ impl Tasks {
             }
             Task::WatchGroup(key) => self.groups().watch(key, self.reporting(task)),
             Task::TendGroup(key) => self.groups().tend(key, self.reporting(task)),
+            Task::TrimGroup(key) => self.groups().trim_if_due(key, self.reporting(task)),
             Task::SettleGroup(key) => self.groups().settle(&key, self.reporting_success(task)),
             Task::CheckGroupRoom(key) => self.groups().check_room(&key, self.reporting(task)),
             Task::ForgetInGroup(key) => self.groups().forget(key, None, self.reporting(task)),

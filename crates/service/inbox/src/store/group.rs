@@ -2,44 +2,56 @@
 //!
 //! Each command ends by lending what it has made possible, so a message takes two commands: its insert, and the report
 //! of its acknowledgement. All replicas must lend alike. The choice therefore depends only on the rows and the command,
-//! and a released rule can be changed only by a new command.
+//! and a released rule can be changed only by a new command: see [`GroupCommand::has_safeguards`].
 
+mod blame;
 mod cache;
 mod command;
 mod declare;
+mod demotions;
 mod entries;
+mod history;
+mod import;
 mod insert;
 mod lanes;
 mod lend;
 mod loans;
 mod members;
 mod numbered;
+mod purge;
 mod query;
 mod queue;
+mod rewind;
 mod rows;
 mod seats;
+mod sweep;
 mod tend;
 
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-
 use bifrust_kv::Rows;
-use bifrust_model::{Message, Qos, TenantNumber};
+use bifrust_model::{Qos, TenantNumber};
 use smallvec::SmallVec;
 
 pub(crate) use cache::Queues;
 pub(crate) use command::{
-    Action, Cause, GroupCommand, GroupEffect, GroupInsert, GroupReply, Membership,
+    Action, Cause, GroupCommand, GroupEffect, GroupInsert, GroupReply, Import, ImportedMessage,
+    Membership, Trim,
 };
+pub(crate) use history::{
+    Amount, Checkpoint, HistoryHead, KeptPlace, LaneHistory, Position, RewindProgress,
+};
+pub(crate) use import::ImportRow;
 pub(crate) use query::{
-    GroupAnswer, GroupQuery, MemberSession, PartitionState, SeatState, answer, count,
+    GroupAnswer, GroupQuery, MemberSession, PartitionState, SeatState, StateExtension, answer,
+    count,
 };
 pub(crate) use rows::{
-    Declared, EntryValue, HeadRow, LaneRow, LoanPage, LoanRow, MemberRow, MemberTotals,
-    ReturnedRow, SET_ASIDE, SeatRow,
+    Declared, EntryNote, EntryValue, HeadRow, LaneExtension, LaneRow, LoanPage, LoanRow, MemberRow,
+    MemberTotals, ReturnedRow, Returns, SET_ASIDE, SeatRow,
 };
+pub(crate) use sweep::{Sweep, SweepPass};
 
 use super::{Change, Effect};
 use crate::schema::EntryId;
@@ -59,10 +71,12 @@ struct Work<'a, 'r> {
     rows: &'a mut Rows<'r>,
     effects: &'a mut Vec<Effect>,
     now_ms: u64,
+    /// See [`GroupCommand::has_safeguards`].
+    has_safeguards: bool,
     /// How many more entries the command may read or move. A later command does the rest.
     budget: usize,
     /// The message that the command has inserted, which need not be read to be lent.
-    inserted: Option<(EntryId, Arc<Message>)>,
+    inserted: Option<(EntryId, EntryValue)>,
     /// The loans to push, by the number of their seat.
     pushes: SmallVec<[(u64, Vec<Loan>); 1]>,
     expired: u64,
@@ -83,17 +97,19 @@ pub(super) fn apply(
         now_ms,
         work_max,
         action,
+        has_safeguards,
     } = command;
     let Some(queue) = queues.find(rows, &key, action.creates_partition()) else {
         return without_partition(&key, action, effects);
     };
-    let before = (queue.head.messages, queue.head.bytes);
+    let before = queue.head.stored();
     let mut work = Work {
         key: &key,
         queue,
         rows,
         effects,
         now_ms,
+        has_safeguards,
         budget: work_max as usize,
         inserted: None,
         pushes: SmallVec::new(),
@@ -101,7 +117,8 @@ pub(super) fn apply(
         due_ms: None,
     };
     let reply = work.act(action);
-    let after = (work.queue.head.messages, work.queue.head.bytes);
+    work.count_history();
+    let after = work.queue.head.stored();
     *changed = Some((key.tenant, Change::of_group(before, after)));
     if work.queue.noted_active_ms.abs_diff(now_ms) >= ACTIVE_EVERY_MS {
         work.queue.noted_active_ms = now_ms;
@@ -137,7 +154,7 @@ fn without_partition(key: &PartitionKey, action: Action, effects: &mut Vec<Effec
 impl Work<'_, '_> {
     fn act(&mut self, action: Action) -> GroupReply {
         let reply = match action {
-            Action::Declare { declaration, stamp } => self.declare(declaration, stamp),
+            Action::Declare { declaration, stamp } => self.declare_for_operator(declaration, stamp),
             Action::Delete {
                 created,
                 partitions,
@@ -166,7 +183,17 @@ impl Work<'_, '_> {
                 hash,
                 returns,
                 message,
-            } => self.add_set_aside(hash, returns, message),
+            } => {
+                self.add_set_aside(hash, (returns, None), message);
+                GroupReply::Done
+            }
+            Action::Import(import) => self.import(import),
+            Action::Rewind { to_ms, stamp } => self.rewind(to_ms, stamp),
+            Action::Trim(trim) => self.trim(trim),
+            Action::PurgeBefore {
+                before_ms,
+                from_lane,
+            } => self.purge_before(before_ms, from_lane),
             Action::Close { stamp } => self.close(stamp),
             Action::End { stamp } => self.end(stamp),
             Action::Join {

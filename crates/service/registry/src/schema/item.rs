@@ -348,7 +348,8 @@ impl TryFrom<ItemRecord> for Item {
             | Kind::Chain
             | Kind::Sink
             | Kind::Ban
-            | Kind::Role) => Self::Object(Object {
+            | Kind::Role
+            | Kind::JoinRule) => Self::Object(Object {
                 kind,
                 json: record.json.into(),
             }),

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use crate::types::{Happening, Trouble};
 use bifrust_model::EventKind;
+use bifrust_mqtt::STALLED_MEMBER;
 use bifrust_mqtt_codec::ReasonCode;
 
 pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failures before \
@@ -132,7 +133,28 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
     // These drops share their events with those of slow receivers.
     if entry.drop_reason.as_deref() == Some("group_purged") {
         return Some(
-            "An operator purged or deleted the group; the audit log says who. Only a backup has these messages.",
+            "An operator purged or deleted the group; the audit log says who. `bifrust group rewind` brings purged messages back \
+             if the group keeps a history; otherwise only a backup has them.",
+        );
+    }
+    if entry.drop_reason.as_deref() == Some("refused")
+        && entry.step == "dropped"
+        && entry
+            .detail
+            .as_ref()
+            .is_some_and(|it| it.contains("answered with a reason code"))
+    {
+        return Some(
+            "Check the receiver's log. With `bifrust group declare --set-aside-refused`, a group keeps such messages.",
+        );
+    }
+    if entry
+        .detail
+        .as_ref()
+        .is_some_and(|it| it.starts_with(STALLED_MEMBER))
+    {
+        return Some(
+            "Restart the client. With `bifrust group declare --ack-timeout`, the broker disconnects such a member.",
         );
     }
     if entry.drop_reason.as_deref() == Some("removed") {
@@ -226,6 +248,12 @@ pub(super) fn of_event(
             "Correct the topic or filter. The settings MaxTopicLength, MaxTopicLevels and MaxTopicLevelLength limit it."
         }
         Kind::SubActionDisallow if has_ended => SUBSCRIPTION_ENDED,
+        Kind::SubActionDisallow if says("join rule") => {
+            "`bifrust group rules` shows who may join, and `bifrust group allow` changes that."
+        }
+        Kind::ByServer if says("ack_timeout") => {
+            "The client hangs, or a job takes longer than the limit. Check its log, or raise the limit with `bifrust group declare --ack-timeout`."
+        }
         Kind::PubActionDisallow | Kind::NoPubPermission | Kind::SubActionDisallow => NO_PERMISSION,
         Kind::ExceedReceivingLimit => {
             "The client must wait for acknowledgements. The setting ReceivingMaximum says how many may be outstanding."

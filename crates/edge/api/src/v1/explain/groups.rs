@@ -2,7 +2,7 @@
 
 use bifrust_inbox::{GroupState, ListedSubscription};
 use bifrust_management::broker::Broker;
-use bifrust_management::groups::{call, list};
+use bifrust_management::groups::{Concern, IF_FULL, call, concerns, figures, list};
 use bifrust_model::{Qos, TenantName, TenantNumber};
 
 use super::advice;
@@ -12,8 +12,6 @@ use crate::types::Level;
 
 /// Maximum number of groups whose queues are read.
 const GROUPS_MAX: usize = 5;
-
-const IF_FULL: &str = "Start consumers, or raise the limit with `bifrust group declare`.";
 
 const IF_ENDED: &str = "A queue that is not declared ends with the last session of its members, and a sent QoS 2 message \
     ends with its member's session. Use a longer session expiry, or run `bifrust group declare`.";
@@ -76,7 +74,12 @@ pub(super) async fn check(
         Ok::<_, bifrust_management::error::Error>(states)
     };
     match read.await {
-        Ok(states) => states.iter().for_each(|state| add(state, all)),
+        Ok(states) => {
+            for state in states {
+                let waits = figures::waits(&broker.nodes, tenant, &state.filter).await;
+                add(&state, concerns(broker, tenant, &state, &waits).await, all);
+            }
+        }
         Err(_) => {
             let text = "The queues of the groups cannot be read now.".to_owned();
             all.add(
@@ -89,7 +92,7 @@ pub(super) async fn check(
     }
 }
 
-fn add(state: &GroupState, all: &mut Findings) {
+fn add(state: &GroupState, concerns: Vec<Concern>, all: &mut Findings) {
     let GroupState {
         filter,
         declaration,
@@ -97,36 +100,38 @@ fn add(state: &GroupState, all: &mut Findings) {
         members,
         ..
     } = state;
-    let (name, messages) = (
-        format!("The queue of the group {:?}", filter.as_str()),
-        size.messages(),
-    );
-    let fill = format!(
-        "{messages} of {} messages, {} of {} bytes",
-        declaration.messages, size.bytes, declaration.bytes
-    );
-    let next_bytes = size.bytes / messages.max(1);
-    if messages >= declaration.messages || size.bytes + next_bytes > declaration.bytes {
-        let effect = if declaration.refuses_publishers {
-            "refuses publishers"
-        } else {
-            "drops messages"
-        };
-        let text = format!("{name} is full, and {effect}: {fill}.");
-        all.add(Level::Problem, "group_full", text, IF_FULL);
-    } else {
+    if !concerns.iter().any(|it| it.is_problem) {
         let connected = members.iter().filter(|it| it.node.is_some()).count();
+        let fill = format!(
+            "{} of {} messages, {} of {} bytes",
+            size.messages(),
+            declaration.messages,
+            size.bytes,
+            declaration.bytes
+        );
         let text = format!(
-            "{name} keeps messages of QoS 1 and 2 until one of its members takes them. It has {fill}. Connected members: {connected}."
+            "The queue of the group {:?} keeps messages of QoS 1 and 2 until one of its members takes them. It has {fill}. \
+             Connected members: {connected}.",
+            filter.as_str()
         );
         all.ok("group_keeps", text);
     }
-    if size.withheld + size.set_aside > 0 {
-        let text = format!(
-            "{name} has messages that no member gets now: {} withheld, {} set aside.",
-            size.withheld, size.set_aside
+    for Concern {
+        code,
+        is_problem,
+        text,
+        advice,
+    } in concerns
+    {
+        all.add(
+            if is_problem {
+                Level::Problem
+            } else {
+                Level::Warning
+            },
+            code,
+            text,
+            advice,
         );
-        let advice = "Check the members' topic rules, and run `bifrust group set-aside`.";
-        all.add(Level::Warning, "group_holds_back", text, advice);
     }
 }

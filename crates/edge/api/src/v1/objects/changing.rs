@@ -102,7 +102,7 @@ pub(super) async fn put(
     Err(ChangeError::Conflict(target).into())
 }
 
-/// What [`put`] would do to the rights of users, for a role.
+/// What [`put`] would do to the rights of users, for a role or a join rule.
 pub(super) async fn preview(
     broker: &Broker,
     caller: &Caller,

@@ -145,6 +145,8 @@ impl Comparison<'_> {
         let after = self.state(name, tenant, before.as_ref());
         self.replace(Target::tenant(name), before, after)?;
         let last_of_roles = self.roles(name, tenant)?;
+        // Before the users, so that a new user is never in a group that the document closes to it.
+        self.objects(Some(name), Kind::JoinRule, &tenant.join_rules)?;
         let first = self.changes.len();
         for (user, declared) in &tenant.users.0 {
             let target = Target::user(name, &user.0);

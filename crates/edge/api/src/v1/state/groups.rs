@@ -1,9 +1,9 @@
 //! The declared groups in a document. They are stored with their queues, and not in the registry.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_formats::declared_state::{DeclaredState, Mistake};
-use bifrust_inbox::Declaration;
+use bifrust_inbox::{Declaration, GroupError, GroupOptions};
 use bifrust_management::broker::Broker;
 use bifrust_management::groups::{
     self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
@@ -118,6 +118,16 @@ pub(super) async fn add_warnings(
     changes: &mut [GroupChange],
 ) -> Result<(), Problem> {
     for change in changes {
+        let has_options = change
+            .after
+            .is_some_and(|it| it.options != GroupOptions::NONE);
+        if has_options && !broker.services.inbox.has_group_safeguards() {
+            return Err(Problem::conflict(format!(
+                "{:?}: {}",
+                change.filter.as_str(),
+                GroupError::OlderNode
+            )));
+        }
         // The document may also create the tenant.
         let tenant = broker
             .services
@@ -140,6 +150,7 @@ fn changed(
     prunes: bool,
 ) -> Result<Declaration, String> {
     let mut after = declaration_of(filter, fields, before.filter(|_| !prunes), Ceiling::NONE)?;
+    after.options.is_paused = before.is_some_and(|it| it.options.is_paused);
     // Partitions cannot be taken away, and an automatic queue may have had several.
     after.partitions = fields
         .partitions
@@ -167,15 +178,18 @@ impl GroupChange {
 
     pub(super) fn difference(&self) -> Difference {
         let [before, after] = [self.before, self.after].map(|it| json!(it.as_ref().map(fields_of)));
-        let differing = after
-            .as_object()
+        let names = [&before, &after]
             .into_iter()
-            .flatten()
-            .filter(|(name, value)| before[name] != **value);
-        let fields = differing.map(|(name, value): (_, &Value)| FieldDifference {
+            .filter(|_| self.after.is_some())
+            .filter_map(Value::as_object)
+            .flat_map(|it| it.keys());
+        let differing = BTreeSet::from_iter(names)
+            .into_iter()
+            .filter(|name| before[name] != after[name]);
+        let fields = differing.map(|name| FieldDifference {
             name: name.clone(),
             before: before[name].clone(),
-            after: value.clone(),
+            after: after[name].clone(),
         });
         let action = match (self.before, self.after) {
             (None, _) => "create",

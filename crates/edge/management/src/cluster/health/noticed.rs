@@ -1,7 +1,7 @@
 //! The causes that follow from the notices of nodes. Only the expired certificate of a listener changes the state. The
 //! others are warnings, because scripts wait for the state `healthy` before they restart the next node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_formats::fields::Time;
 use bifrust_formats::types::HealthCause;
@@ -62,6 +62,14 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
             format!("{count} logins on {nodes} waited at least {seconds} s in the last minute");
         causes.push(Kind::SlowLogins.warning(message));
     }
+    causes.extend(names(all, |it| &it.full_queues).map(|queues| {
+        Kind::FullQueue.warning(format!(
+            "full queues have dropped or refused messages in the last minute: {queues}"
+        ))
+    }));
+    causes.extend(names(all, |it| &it.stalled_members).map(|members| {
+    Kind::StalledMember.warning(format!("members hold up their group, because they do not acknowledge their oldest message: {members}"))
+}));
     causes.extend(partial_routes(all, name).map(|message| Kind::PartialRoutes.warning(message)));
     let short = (all.by_node.iter()).filter(|(_, it)| it.missing_repair_bytes > 0);
     for (node, notices) in short.take(NAMED_MAX) {
@@ -99,6 +107,18 @@ fn full_registry(registry: &Occupancy) -> impl Iterator<Item = String> {
         format!("the number of tenants is at {percent} % of its limit; raise limits.max_tenants")
     });
     bytes.into_iter().chain(tenants)
+}
+
+/// The first few names in one list of the notices; `None` without any. A node does not publish all that it knows.
+fn names(all: &AllNotices, list: fn(&Notices) -> &Vec<String>) -> Option<String> {
+    let names = BTreeSet::from_iter(all.by_node.values().flat_map(list));
+    let first = Vec::from_iter(names.iter().take(NAMED_MAX).map(|it| it.as_str())).join(", ");
+    let rest = if names.len() >= NAMED_MAX {
+        ", and perhaps others"
+    } else {
+        ""
+    };
+    (!names.is_empty()).then(|| first + rest)
 }
 
 /// The first few paths in one list of the notices, each with the ids of its nodes.

@@ -130,6 +130,16 @@ impl Client<'_, Connected> {
             }
         }
         let verdict = self.judge_loan(&front);
+        if verdict != Verdict::Send
+            && front.is_bound()
+            && front.lacks_right(self.state.is_dormant(front.filter))
+        {
+            self.state
+                .seats_mut()
+                .into_iter()
+                .for_each(|seats| seats.release_behind_bound(seat));
+            return false;
+        }
         if verdict == Verdict::Wait {
             return false;
         }
@@ -137,6 +147,7 @@ impl Client<'_, Connected> {
             // The client has left the group, so the loan holds up no new message, and the right may return.
             if let Some(seats) = self.state.seats_mut() {
                 seats.refuse(seat);
+                seats.release_behind_bound(seat);
             }
             return false;
         }
@@ -162,7 +173,7 @@ impl Client<'_, Connected> {
         );
         let written = self.write_stored(message, loan.qos, retain, ids.as_slice(), is_repeated, id);
         // Another member may accept a larger packet.
-        if written == Err(Unsent::Oversize) && !is_repeated {
+        if written == Err(Unsent::Oversize) && !(is_repeated && loan.qos == Qos::ExactlyOnce) {
             self.skip_loan(&loan, is_repeated);
             return true;
         }
@@ -171,7 +182,7 @@ impl Client<'_, Connected> {
             scans.note_shared(&message.topic, message.stamp);
         }
         match self.state.seats_mut() {
-            Some(seats) if written.is_ok() => seats.sent(&loan),
+            Some(seats) if written.is_ok() => seats.sent(seat, &loan),
             // The message has expired or is too large for the client.
             Some(seats) if is_repeated && loan.qos == Qos::ExactlyOnce => {
                 seats.release(loan.packet_id)
@@ -235,7 +246,14 @@ impl Client<'_, Connected> {
             filter: message.topic.as_str(),
             qos: message.qos,
         };
-        let answer = self.cx.edge.services.session_access(self.state, action);
+        let (services, qos) = (
+            &self.cx.edge.services,
+            front.backlog.map_or(front.loan.qos, |it| it.options.qos),
+        );
+        let answer = match services.session_may_join(self.state, front.filter, qos) {
+            true => services.session_access(self.state, action),
+            false => Answer::Now(Ok(false)),
+        };
         self.state
             .seats_mut()
             .into_iter()

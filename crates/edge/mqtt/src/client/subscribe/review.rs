@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use bifrust_inbox::{InboxError, ListedSubscription, SessionLimits};
 use bifrust_model::{EventKind, Subscription, TopicFilter};
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
 
 use crate::client::{Client, Connected};
@@ -20,6 +21,11 @@ impl Client<'_, Connected> {
     /// Applies to a client what has changed since its last check. Returns the number of filters
     /// checked.
     pub(crate) fn review(&mut self) -> Result<usize, Ending> {
+        self.review_since(u64::MAX)
+    }
+
+    /// Like [`Self::review`], and also applies the join rules that have changed after this version.
+    pub(crate) fn review_since(&mut self, join_version: u64) -> Result<usize, Ending> {
         let auth = self.cx.edge.services.auth.clone();
         let version = auth.version();
         let before = self.state.judged_by.version(version);
@@ -30,8 +36,13 @@ impl Client<'_, Connected> {
             None => auth.review(&self.state.client, before),
         };
         let has_new_setting = self.state.follow_denial(&self.cx.edge.services.registry);
+        let may_be_member = self.state.seats().is_some() || self.state.filter_request.is_some();
+        let join_rules = &self.cx.edge.services.join_rules;
+        let has_new_join_rule = may_be_member
+            && join_rules.have_changed(&self.state.client.tenant, join_version)
+            && !planted(Fault::JoinRulesUnreviewed);
         let review = match review {
-            Review::Same if has_new_setting => Review::NewRules,
+            Review::Same if has_new_setting || has_new_join_rule => Review::NewRules,
             review => review,
         };
         if let (Review::NewRules, Some(last_topic)) = (&review, &mut self.state.last_topic) {
@@ -172,6 +183,14 @@ impl Client<'_, Connected> {
 
     pub(super) fn ask_about(&self, subscription: &Subscription) -> Answer<Access> {
         let (filter, qos) = (subscription.filter.plain(), subscription.options.qos);
+        if !self
+            .cx
+            .edge
+            .services
+            .session_may_join(self.state, &subscription.filter, qos)
+        {
+            return Answer::Now(Ok(false));
+        }
         self.cx
             .edge
             .services

@@ -1,5 +1,7 @@
 //! The exchange of packets for each loan, from its arrival until the partition has stored its end.
 
+use std::collections::VecDeque;
+
 use bifrust_inbox::{EarlierLoan, Loan, Outcomes};
 use bifrust_model::Qos;
 
@@ -10,8 +12,10 @@ use crate::session::window::{Pubrec, WrongAck};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flight {
     /// A seat that is gone has left its messages in flight to the client, and stores nothing about them.
-    seat: SeatId,
-    number: u64,
+    pub(super) seat: SeatId,
+    pub(super) number: u64,
+    /// The value of [`Seats::sent`] when the loan was sent.
+    pub(super) place: u32,
     progress: Progress,
 }
 
@@ -41,6 +45,7 @@ impl Flight {
         Self {
             seat,
             number,
+            place: 0,
             progress: Progress::Unsent,
         }
     }
@@ -48,6 +53,20 @@ impl Flight {
     /// Whether the message counts against the client's Receive Maximum.
     pub(super) fn is_in_flight(&self) -> bool {
         !matches!(self.progress, Progress::Unsent | Progress::Finishing)
+    }
+
+    pub(super) fn awaits_puback(&self) -> bool {
+        self.progress == Progress::AwaitPuback
+    }
+
+    /// Whether the client may still be working on the message.
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.awaits_puback() || self.progress == Progress::AwaitPubrec
+    }
+
+    /// Whether the next packet of the exchange has to come from the client.
+    pub(super) fn awaits_client(&self) -> bool {
+        self.is_unanswered() || self.progress == Progress::AwaitPubcomp
     }
 }
 
@@ -96,6 +115,28 @@ impl Seats {
         Some(loan)
     }
 
+    /// Withholds the loans of QoS 0 and 1 behind a seat's next loan, which has QoS 2 and waits for the client's right. Other
+    /// members can then get them.
+    pub(crate) fn release_behind_bound(&mut self, id: SeatId) {
+        let Some(seat) = self.seats.get_mut(&id) else {
+            return;
+        };
+        let is_free =
+            |loan: &Loan| loan.qos < Qos::ExactlyOnce && loan.number < seat.first_own_loan;
+        if !seat.unsent.iter().any(is_free) {
+            return;
+        }
+        let (free, bound): (VecDeque<_>, _) = std::mem::take(&mut seat.unsent)
+            .into_iter()
+            .partition(is_free);
+        seat.unsent = bound;
+        seat.loans += free.len() as u32;
+        for loan in free {
+            self.memory.give_back(&loan.message);
+            self.withhold(loan.packet_id);
+        }
+    }
+
     /// Keeps a seat's next loan until the client subscribes or connects again.
     pub(crate) fn refuse(&mut self, seat: SeatId) {
         self.seats
@@ -104,7 +145,15 @@ impl Seats {
     }
 
     /// Records that the message was written to the socket.
-    pub(crate) fn sent(&mut self, loan: &Loan) {
+    pub(crate) fn sent(&mut self, seat: SeatId, loan: &Loan) {
+        if self.has_had_suspect
+            && let Some(group) = self
+                .seats
+                .get(&seat)
+                .and_then(|seat| self.groups.get_mut(&seat.key.filter))
+        {
+            group.has_sent_suspect = loan.is_suspect;
+        }
         self.is_starved = false;
         match loan.qos {
             Qos::AtMostOnce => self.finish(loan.packet_id),
@@ -115,30 +164,42 @@ impl Seats {
 
     /// Ends a loan for good.
     pub(crate) fn finish(&mut self, id: u16) {
-        self.note(id, Progress::Finishing, |outcomes| &mut outcomes.done);
+        self.note(id, Progress::Finishing, |it, number| it.done.push(number));
     }
 
     /// Ends a loan whose message the client may not get, but other members may.
     pub(crate) fn withhold(&mut self, id: u16) {
-        self.note(id, Progress::Finishing, |outcomes| &mut outcomes.withheld);
+        self.note(id, Progress::Finishing, |it, number| {
+            it.withheld.push(number)
+        });
     }
 
     /// Continues a QoS 2 exchange as if the client had received the message, so that PUBREL frees its identifier.
     pub(crate) fn release(&mut self, id: u16) {
-        self.note(id, Progress::Receiving, |outcomes| &mut outcomes.received);
+        self.note(id, Progress::Receiving, |it, number| {
+            it.received.push(number)
+        });
     }
 
-    /// Handles a packet that ends a delivery. Returns whether it is the first such packet for the loan.
+    /// Handles a packet that ends a delivery. Returns whether it is the first such packet for the loan. With the
+    /// reason code of an `error`, the partition decides what becomes of the message.
     pub(crate) fn acknowledge(
         &mut self,
         id: u16,
         packet: Acknowledgement,
+        error: Option<u8>,
     ) -> Result<bool, WrongAck> {
         match (self.flights.get(&id).map(|it| it.progress), packet) {
             (Some(Progress::AwaitPuback), Acknowledgement::Puback)
             | (Some(Progress::AwaitPubrec), Acknowledgement::Refusal)
             | (Some(Progress::AwaitPubcomp), Acknowledgement::Pubcomp) => {
-                self.finish(id);
+                self.has_acknowledged = true;
+                match error {
+                    None => self.finish(id),
+                    Some(code) => self.note(id, Progress::Finishing, |it, number| {
+                        it.refused.push((number, code))
+                    }),
+                }
                 Ok(true)
             }
             // The packet is repeated, or belongs to an earlier connection. An unsent message is still sent.
@@ -157,6 +218,7 @@ impl Seats {
                 Pubrec::Repeated
             }
             Progress::AwaitPubrec => {
+                self.has_acknowledged = true;
                 self.release(id);
                 Pubrec::New(flight.number)
             }
@@ -168,14 +230,14 @@ impl Seats {
     }
 
     /// Advances a loan, and adds it to one of its seat's lists for the next report.
-    fn note(&mut self, id: u16, progress: Progress, list: fn(&mut Outcomes) -> &mut Vec<u64>) {
+    fn note(&mut self, id: u16, progress: Progress, add: impl FnOnce(&mut Outcomes, u64)) {
         self.advance(id, progress);
         let Some(flight) = self.flights.get(&id) else {
             return;
         };
         match self.seats.get_mut(&flight.seat) {
             Some(seat) => {
-                list(&mut seat.outcomes).push(flight.number);
+                add(&mut seat.outcomes, flight.number);
                 seat.noted.push((flight.number, id));
             }
             None => drop(self.flights.remove(&id)),
@@ -189,6 +251,9 @@ impl Seats {
         let before = flight.is_in_flight();
         flight.progress = progress;
         let change = i32::from(flight.is_in_flight()) - i32::from(before);
+        if change > 0 {
+            (flight.place, self.sent) = (self.sent, self.sent.wrapping_add(1));
+        }
         self.in_flight = self.in_flight.saturating_add_signed(change);
         if let Some(group) = self
             .seats
@@ -206,7 +271,7 @@ impl Seats {
         };
         seat.loans = seat
             .loans
-            .saturating_sub((stored.done.len() + stored.withheld.len()) as u32);
+            .saturating_sub((stored.len() - stored.received.len()) as u32);
         let noted = Vec::from_iter(seat.noted.drain(..stored.len()));
         let mut released = Vec::new();
         for (number, packet_id) in noted {

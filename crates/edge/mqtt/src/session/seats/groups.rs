@@ -4,6 +4,7 @@ use bifrust_dist::Order;
 use bifrust_inbox::{Backlog, FoundQueue, PartitionKey};
 use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
 
+use super::clock::Clock;
 use super::{Seat, SeatId, Seats};
 
 /// The window of a member that has no Receive Maximum in a declared group without `max_inflight`. Such a member would take
@@ -23,6 +24,11 @@ pub(super) struct Group {
     /// Maximum number of the group's messages in flight to the client.
     pub(super) window: u16,
     pub(super) in_flight: u32,
+    /// Whether the last loan that was sent is a suspect.
+    pub(super) has_sent_suspect: bool,
+    /// See [`bifrust_inbox::GroupOptions::ack_timeout_seconds`].
+    pub(super) ack_timeout_seconds: u32,
+    pub(super) clock: Clock,
     pub(super) is_automatic: bool,
     /// Whether the session's own queue may have earlier messages of the group, which the client has to get first.
     pub(super) follows_own_queue: bool,
@@ -165,6 +171,7 @@ impl Seats {
         group.follows_own_queue =
             found.is_some_and(|it| it.is_automatic && it.order != Order::None);
         group.is_marked |= found.is_some();
+        group.ack_timeout_seconds = found.map_or(0, |it| it.options.ack_timeout_seconds);
         group.partitions = found.map_or(0, |it| it.partitions);
         // Consumers of a group that is not declared may acknowledge in large batches.
         let default = if window == u16::MAX && !group.is_automatic {

@@ -178,11 +178,9 @@ impl Seats {
                 .filter(|(of, _)| *of == filter)
                 .map(|(_, places)| places)
                 .sum();
-            if self
-                .groups
-                .get(&filter)
-                .is_some_and(|group| group.in_flight + of_group < group.window.into())
-            {
+            if self.groups.get(&filter).is_some_and(|group| {
+                group.in_flight + of_group < group.window.into() && !self.isolates(&filter, group)
+            }) {
                 self.paused.retain(|paused| *paused != id);
                 self.seats
                     .entry(id)

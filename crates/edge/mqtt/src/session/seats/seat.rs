@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
-use bifrust_inbox::{EarlierLoan, IdBlock, Leave, Loan, Offer, Outcomes, PartitionKey, Report};
+use bifrust_inbox::{
+    EarlierLoan, Failure, IdBlock, Leave, Loan, Offer, Outcomes, PartitionKey, Report,
+};
 
 /// Milliseconds after which loans that the client has no room for go back to the queue.
 const UNSENT_MS: u64 = 100;
@@ -208,7 +210,7 @@ impl Seat {
         !self.unsent.is_empty() && !self.repeats_loans() && self.progress_ms + UNSENT_MS <= now_ms
     }
 
-    pub(super) fn leave(self, ends_session: bool) -> Leave {
+    pub(super) fn leave(self, ends_session: bool, failure: Option<Failure>) -> Leave {
         let recall_from = self.is_joined().then_some(self.handled + 1);
         let mut outcomes = self.reporting.map(|it| it.outcomes).unwrap_or_default();
         outcomes.append(self.outcomes);
@@ -216,6 +218,7 @@ impl Seat {
             outcomes,
             recall_from,
             ends_session,
+            failure,
         }
     }
 }

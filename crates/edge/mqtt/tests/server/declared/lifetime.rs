@@ -46,7 +46,7 @@ fn the_used_share_of_a_short_session_expiry_is_measured_until_a_member_returns()
     publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=10);
     let percent_after = |ms| {
         node.pass(ms);
-        node.services.inbox.measured_partitions()[0].expiry_percent
+        node.services.inbox.measured_partitions(None)[0].expiry_percent
     };
     let (half, most) = (percent_after(20_000), percent_after(12_000));
     assert!(

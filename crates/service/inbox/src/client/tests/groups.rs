@@ -155,6 +155,7 @@ fn a_declared_group_forgets_a_member_whose_end_a_crash_has_lost() {
         max_inflight: None,
         max_returns: None,
         is_automatic: false,
+        options: crate::GroupOptions::NONE,
     };
     wait(|done| {
         bed.inbox

@@ -61,6 +61,7 @@ impl Hub {
             GroupEffect::TendDue { key, at_ms } => {
                 self.timer.add_urgent(at_ms, Task::TendGroup(key))
             }
+            GroupEffect::TrimDue(key) => self.timer.add_now(Task::TrimGroup(key)),
             GroupEffect::ForgetDue(key) => self.timer.add(
                 self.clock.now_ms() + FORGET_DELAY_MS,
                 Task::ForgetInGroup(key),
@@ -104,11 +105,15 @@ impl Hub {
             message.map_or((None, Qos::AtLeastOnce), |(topic, qos)| (Some(topic), qos));
         match cause {
             Cause::Full => metrics.overflowed(qos, Overflow::Newest),
-            Cause::Displaced => metrics.overflowed(qos, Overflow::Oldest),
+            Cause::Refused => metrics.refused_by_member.add(count),
+            Cause::Displaced | Cause::Oldest => metrics.overflowed(qos, Overflow::Oldest),
             Cause::Expired | Cause::Damaged => metrics.expired.add(count),
             Cause::Unfinished | Cause::Abandoned => metrics.unfinished.add(count),
             Cause::TransientEnded => metrics.transient_ended.add(count),
             Cause::Purged | Cause::Deleted => metrics.group_purged.add(count),
+        }
+        if matches!(cause, Cause::Full | Cause::Displaced | Cause::Oldest) {
+            self.note_full_partition(key.tenant, &key.filter);
         }
         let (full, lost) = (Some(EventKind::Overflowed), Some(dropped_kind(qos)));
         let (reason, kind, why) = match cause {
@@ -121,6 +126,16 @@ impl Hub {
                 "persistent_oldest",
                 full,
                 "the group's queue is full and removed a withheld or set-aside message",
+            ),
+            Cause::Oldest => (
+                "persistent_oldest",
+                full,
+                "the group's queue is full and removed its oldest waiting message",
+            ),
+            Cause::Refused => (
+                "refused",
+                lost,
+                "a member answered with a reason code of 0x80 or above",
             ),
             Cause::Expired => ("expired", None, "the message expired in the group's queue"),
             Cause::Damaged => ("expired", None, "the message was lost with damaged data"),
@@ -239,6 +254,7 @@ mod tests {
                 previous: 0,
                 packet_id: 16,
                 qos: Qos::AtLeastOnce,
+                is_suspect: false,
                 message,
             }],
             has_backlog: false,

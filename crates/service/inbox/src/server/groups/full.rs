@@ -53,6 +53,7 @@ impl Hub {
     }
 
     fn check_group_room_later(&self, key: PartitionKey) {
+        self.note_full_partition(key.tenant, &key.filter);
         self.timer.add_urgent(
             self.clock.now_ms() + CHECK_EVERY_MS,
             Task::CheckGroupRoom(key),

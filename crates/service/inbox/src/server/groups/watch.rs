@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bifrust_kv::{Then, Wire as _};
-use bifrust_model::{SessionKey, TenantNumber};
+use bifrust_model::{SessionKey, TenantNumber, TopicFilter};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Groups;
+use super::backlog::BacklogChart;
 use super::expiry::{Expiries, ExpiryWatch};
 use crate::gather::{Start, gather};
 use crate::schema::{GroupPrefix, Prefix};
@@ -42,9 +43,11 @@ struct Watch {
     session_limits: (u32, u64),
     /// Whether the partition has had a command since its last read.
     is_active: bool,
+    keeps_history: bool,
     /// Only used in partition 0 of an automatic queue.
     expiry: ExpiryWatch,
     measured: Option<MeasuredPartition>,
+    backlog: BacklogChart,
 }
 
 impl Watched {
@@ -77,6 +80,10 @@ impl Hub {
     pub(super) fn note_active(&self, key: PartitionKey) {
         if let Some(watch) = self.watched.lock().get_mut(&key) {
             watch.is_active = true;
+            // A history can reach the tenant's quota between two reads.
+            if watch.keeps_history {
+                self.timer.add_now(Task::TrimGroup(key.clone()));
+            }
         }
         self.timer
             .add(self.clock.now_ms() + WATCH_EVERY_MS, Task::WatchGroup(key));
@@ -89,16 +96,43 @@ impl Hub {
         }
     }
 
-    pub(crate) fn measured_partitions(&self) -> Vec<MeasuredPartition> {
+    pub(crate) fn measured_partitions(
+        &self,
+        tenant: Option<TenantNumber>,
+    ) -> Vec<MeasuredPartition> {
         let measured = |watch: &Watch| {
             Some(MeasuredPartition {
                 expiry_percent: watch.expiry.percent(self),
                 ..watch.measured.clone()?
             })
         };
-        let mut all = Vec::from_iter(self.watched.lock().values().filter_map(measured));
+        // This filter comes before all shared ones.
+        let lowest = TopicFilter::new("#".into()).expect("this is a valid filter");
+        let watched = self.watched.lock();
+        let later = watched.range(PartitionKey::first(tenant.unwrap_or(TenantNumber(0)), lowest)..);
+        let own = later.take_while(|(key, _)| tenant.is_none_or(|it| it == key.tenant));
+        let mut all = Vec::from_iter(own.filter_map(|(_, watch)| measured(watch)));
+        drop(watched);
         all.retain(|it| self.leads_partition(&it.key));
         all
+    }
+
+    /// The [backlog](crate::Inbox::backlog_steps) of the partitions of a group that this node leads.
+    pub(crate) fn backlog_steps(&self, first: &PartitionKey) -> Vec<Option<u64>> {
+        let (watched, now_ms) = (self.watched.lock(), self.clock.now_ms());
+        let partitions = watched
+            .range(first..=&first.with_number(u8::MAX))
+            .filter(|(key, _)| self.leads_partition(key));
+        let add = |sums: Vec<Option<u64>>, steps: Vec<Option<u64>>| {
+            sums.into_iter()
+                .zip(steps)
+                .map(|(sum, step)| Some(sum? + step?))
+                .collect()
+        };
+        partitions
+            .map(|(_, watch)| watch.backlog.steps(now_ms))
+            .reduce(add)
+            .unwrap_or_default()
     }
 
     fn leads_partition(&self, key: &PartitionKey) -> bool {
@@ -127,20 +161,25 @@ impl Hub {
             .map(|tenant| tenant.settings.load_full());
         let session_limits =
             settings.map_or((0, 0), |it| (it.session_inbox_size, it.session_inbox_bytes));
-        let (size, (messages, bytes)) = (state.size, state.head.limits());
-        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+        let size = state.size;
         let mut watched = self.watched.lock();
         let watch = watched.entry(key.clone()).or_default();
+        watch.keeps_history = state.head.keeps_history();
+        watch
+            .backlog
+            .record(self.clock.now_ms(), size.waiting + size.lent);
         watch.measured = (!state.head.declared.is_deleted).then(|| MeasuredPartition {
             key: key.clone(),
             size,
             expiry_percent: 0,
+            partitions: state.head.declared.declaration.partitions,
+            history_bytes: state.head.history.kept.bytes,
             members: state
                 .seats
                 .iter()
                 .filter(|seat| seat.row.offer.is_some())
                 .count() as u64,
-            fill_percent: percent(size.messages(), messages).max(percent(size.bytes, bytes)),
+            fill_percent: state.partition(key.number).fill_percent(),
         });
         let (now_ms, every_ms) = (
             self.clock.now_ms(),
@@ -211,7 +250,7 @@ impl Groups {
         let read = key.clone();
         let answered = move |state: Result<Option<Box<PartitionState>>, _>| match state {
             Ok(Some(state)) => {
-                let is_idle = state.size.messages() == 0
+                let is_idle = state.head.stored().0 == 0
                     && !is_ending(&key, &state)
                     && !may_expire_elsewhere(&key, &state)
                     && state.seats.iter().all(|it| it.row.offer.is_some());
@@ -234,6 +273,9 @@ impl Groups {
 
     fn examine(self, key: PartitionKey, state: &PartitionState, done: Then<()>) {
         let is_checked = self.hub.note_read(&key, state);
+        if self.hub.is_trim_due(&key, state) {
+            self.hub.timer.add_now(Task::TrimGroup(key.clone()));
+        }
         let declared = &state.head.declared;
         let may_end =
             is_ending(&key, state) && (state.size.messages() == 0 || state.head.members.rows == 0);

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bifrust_model::{Message, Qos, Topic};
 use bifrust_session_dict::ConnectionRef;
 
-use super::{Declared, MemberRow};
-use crate::schema::message_len;
+use super::{Checkpoint, Declared, MemberRow};
+use crate::schema::{EntryId, message_len};
 use crate::store::{Effect, Keyed, PublisherRecord};
 use crate::{
-    Declaration, Leave, LoanPush, PartitionKey, Purged, Report, SeatKey, SeatRef, SeatReply,
+    AsideNote, Declaration, GroupOptions, HistoryCut, Leave, LoanPush, PartitionKey, Purged,
+    Report, SeatKey, SeatRef, SeatReply,
 };
 
 /// A command to one partition.
@@ -21,6 +22,9 @@ pub(crate) struct GroupCommand {
     /// How many entries the command may read, move or delete on its own account.
     pub(crate) work_max: u32,
     pub(crate) action: Action,
+    /// Whether the cluster has [`bifrust_versions::GROUP_SAFEGUARDS`]. Without this flag, a command has the effect that it
+    /// has in release 0.4.0. The flag is in the command and not in the rows, so no queue has to be converted.
+    pub(crate) has_safeguards: bool,
 }
 
 /// What a command does.
@@ -101,6 +105,51 @@ pub(crate) enum Action {
         from: u64,
         kept_until_ms: u64,
     },
+    /// Stores messages of a backup, whatever the limits are, unless the partition has stored them before.
+    Import(Import),
+    /// Lets the kept messages from this time on wait again. A repetition has the same stamp, and only continues the work.
+    Rewind {
+        to_ms: u64,
+        stamp: u64,
+    },
+    Trim(Trim),
+    /// Deletes the waiting and withheld messages from before this time, in the lanes from `from_lane` on.
+    PurgeBefore {
+        before_ms: u64,
+        from_lane: u16,
+    },
+}
+
+/// Messages from one partition of a backup, in the order of their entries.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Import {
+    /// [`Declared::created`] of the queue in the backup, and the number of its partition.
+    pub(crate) source: (u64, u8),
+    pub(crate) messages: Vec<ImportedMessage>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ImportedMessage {
+    /// The entry in the backup.
+    pub(crate) entry: EntryId,
+    /// As in [`GroupInsert`].
+    pub(crate) hash: u32,
+    /// For a message that is set aside: how often it has failed, and why.
+    pub(crate) aside: Option<(u32, Option<AsideNote>)>,
+    pub(crate) message: Arc<Message>,
+}
+
+/// Deletes the history from before a time, in the lanes from `from_lane` on. The leader chooses the time, so that a later
+/// release can choose it in another way.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Trim {
+    pub(crate) before_ms: u64,
+    pub(crate) from_lane: u16,
+    pub(crate) cause: HistoryCut,
+    /// The stamp of the last rewind that the sender knew. After a later rewind, the time may be too late.
+    pub(crate) rewind: u64,
+    /// Replaces the stored checkpoints.
+    pub(crate) checkpoints: Option<Vec<Checkpoint>>,
 }
 
 /// What a persistent session has to do with a group.
@@ -135,11 +184,25 @@ impl Action {
         }
     }
 
+    /// Whether the command has contents that only exist with [`GroupCommand::has_safeguards`]. A node can learn of a group's
+    /// options before it learns of the cluster version.
+    pub(crate) fn needs_safeguards(&self) -> bool {
+        match self {
+            Self::Declare { declaration, .. } => declaration.options != GroupOptions::NONE,
+            Self::Report { report, .. } => !report.outcomes.refused.is_empty(),
+            Self::Leave { leave, .. } => {
+                !leave.outcomes.refused.is_empty()
+                    || leave.failure.is_some_and(|it| it.has_timed_out)
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the command may be applied twice. A second purge would delete newer messages.
     pub(crate) fn may_repeat(&self) -> bool {
         match self {
             Self::Insert(insert) => insert.key.is_some() || insert.message.qos == Qos::AtLeastOnce,
-            Self::Purge(_) => false,
+            Self::Purge(_) | Self::PurgeBefore { .. } => false,
             Self::SetAside { message, .. } => message.qos == Qos::AtLeastOnce,
             Self::Adopt(all) => all.iter().all(|(_, it)| it.qos == Qos::AtLeastOnce),
             _ => true,
@@ -154,6 +217,11 @@ impl Action {
             Self::Join { seat, .. } => seat.key.client.as_str().len(),
             Self::Enroll { member, .. } => member.client.as_str().len(),
             Self::Adopt(all) => all.iter().map(|(_, it)| message_len(it)).sum(),
+            Self::Import(import) => import
+                .messages
+                .iter()
+                .map(|it| message_len(&it.message))
+                .sum(),
             Self::Report {
                 seat,
                 report: Report { outcomes, .. },
@@ -180,7 +248,15 @@ impl Action {
                 leave: Leave { outcomes, .. },
                 ..
             } => 1 + outcomes.len() / 2,
-            Self::Tend { .. } | Self::Requeue { .. } | Self::Forget(_) => 64,
+            Self::Tend { .. }
+            | Self::Requeue { .. }
+            | Self::Forget(_)
+            | Self::Rewind { .. }
+            | Self::Trim(_)
+            | Self::PurgeBefore { .. } => 64,
+            Self::Import(import) => {
+                import.messages.len() + self.size_hint() / bifrust_kv::ROW_BYTES
+            }
             Self::SetAside { .. } => 1 + self.size_hint() / bifrust_kv::ROW_BYTES,
             Self::Adopt(all) => all.len() + self.size_hint() / bifrust_kv::ROW_BYTES,
             _ => 1,
@@ -191,7 +267,11 @@ impl Action {
     pub(crate) fn frees_space(&self) -> bool {
         !matches!(
             self,
-            Self::Insert(_) | Self::Adopt(_) | Self::SetAside { .. } | Self::Requeue { .. }
+            Self::Insert(_)
+                | Self::Adopt(_)
+                | Self::Import(_)
+                | Self::SetAside { .. }
+                | Self::Requeue { .. }
         )
     }
 }
@@ -202,15 +282,20 @@ pub(crate) enum GroupReply {
     Done,
     /// The partition does not exist.
     Missing,
-    /// Nothing has changed, because the declaration or an unfinished purge forbids it.
+    /// Nothing has changed, because the declaration, or an unfinished purge or rewind, forbids it.
     Refused,
     /// The message is stored, and the partition refuses further publishers.
     Full,
     Seat(SeatReply),
-    /// The number of messages that were purged or requeued, and whether the command has to be repeated for more.
+    /// The number of messages that were purged, requeued or rewound, and whether the command has to be repeated for more.
     Counted {
         messages: u64,
         more: bool,
+    },
+    /// The number of messages that were purged, and the lane with which the next command has to go on.
+    Advanced {
+        messages: u64,
+        next_lane: Option<u16>,
     },
     /// The session is a member. `is_changed` if the route or other partitions have to follow.
     Enrolled {
@@ -226,6 +311,10 @@ pub(crate) enum Cause {
     Full,
     /// A withheld or set-aside message has made room for a new one.
     Displaced,
+    /// The oldest waiting message has made room for a new one.
+    Oldest,
+    /// A member has answered with a reason code of 0x80 or above.
+    Refused,
     Expired,
     /// A member may have got the message, which no other member may therefore get, and its session has ended.
     Unfinished,
@@ -252,7 +341,7 @@ pub(crate) enum GroupEffect {
         /// The topic and QoS, if a single message is dropped.
         message: Option<(Topic, Qos)>,
     },
-    /// A message came back too often.
+    /// A message has failed, and waits for an operator.
     SetAside,
     /// The queue is closed or deleted, so a member has to get the message directly.
     Bypassed(PartitionKey, Arc<Message>),
@@ -268,6 +357,8 @@ pub(crate) enum GroupEffect {
         key: PartitionKey,
         at_ms: u64,
     },
+    /// The history has grown beyond its limit.
+    TrimDue(PartitionKey),
     /// The partition has records of many new publishers. Some may no longer be needed.
     ForgetDue(PartitionKey),
 }

@@ -1,16 +1,22 @@
-//! What operators do to a partition: declare, purge, requeue and delete.
+//! Declares and deletes a partition.
 
-use std::ops::Range;
-
-use super::rows::{SET_ASIDE, WITHHELD};
 use super::{Cause, Declared, GroupEffect, GroupReply, Work};
-use crate::schema::{EntryId, GROUP};
-use crate::{Declaration, LoanPush, Purged};
-
-/// Maximum number of purges of a lane whose rows are not deleted yet.
-const PURGES_MAX: usize = 16;
+use crate::{Declaration, LoanPush};
 
 impl Work<'_, '_> {
+    pub(super) fn declare_for_operator(
+        &mut self,
+        mut declaration: Declaration,
+        stamp: u64,
+    ) -> GroupReply {
+        let before = self.queue.head.declared;
+        // A node that has not learned of the cluster version yet must not turn the new options off.
+        if !self.has_safeguards && !before.is_deleted {
+            declaration.options = before.declaration.options;
+        }
+        self.declare(declaration, stamp)
+    }
+
     pub(super) fn declare(&mut self, declaration: Declaration, stamp: u64) -> GroupReply {
         let before = self.queue.head.declared;
         if !before.is_deleted && !before.declaration.allows(&declaration) {
@@ -48,7 +54,19 @@ impl Work<'_, '_> {
         let before = self.queue.head.declared;
         if declared.changed > before.changed {
             // The partition may have missed the deletion of an earlier group.
-            if !before.is_deleted && (declared.is_deleted || declared.created != before.created) {
+            let is_new =
+                before.is_deleted || declared.is_deleted || declared.created != before.created;
+            let (had_history, options) = (
+                self.queue.head.keeps_history(),
+                declared.declaration.options,
+            );
+            if had_history && (is_new || options.keep_seconds == 0) {
+                self.stop_keeping();
+            }
+            if is_new || options.ack_timeout_seconds == 0 {
+                self.end_demotions(u64::MAX);
+            }
+            if is_new && !before.is_deleted {
                 if !declared.is_deleted {
                     self.wake_members();
                 }
@@ -62,6 +80,9 @@ impl Work<'_, '_> {
                 (0, 0)
             };
             head.declared = declared;
+            if head.keeps_history() && (is_new || !had_history) {
+                self.start_keeping(is_new);
+            }
             if new.order != before.declaration.order {
                 self.queue.reorder();
             }
@@ -118,89 +139,5 @@ impl Work<'_, '_> {
         };
         self.note_drops(cause, count);
         self.plan(0);
-    }
-
-    pub(super) fn purge(&mut self, which: Purged) -> GroupReply {
-        let is_chosen = |lane: &u16| (*lane == SET_ASIDE) == (which == Purged::SetAside);
-        if self
-            .queue
-            .lanes
-            .values()
-            .any(|lane| lane.row.garbage.len() >= PURGES_MAX)
-        {
-            return GroupReply::Refused;
-        }
-        let lanes = Vec::from_iter(self.queue.lanes.keys().copied().filter(is_chosen));
-        let messages = lanes.into_iter().map(|lane| self.purge_lane(lane)).sum();
-        self.note_drops(Cause::Purged, messages);
-        GroupReply::Counted {
-            messages,
-            more: false,
-        }
-    }
-
-    /// Empties a lane at once, whatever its length. Later commands delete the rows. Returns the number of messages.
-    fn purge_lane(&mut self, number: u16) -> u64 {
-        let waiting = self.queue.waiting_in(number);
-        if waiting == 0 {
-            return 0;
-        }
-        let lane = self.queue.change_lane(number);
-        let (returned, row) = (std::mem::take(&mut lane.returned), &mut lane.row);
-        let (messages, bytes) = (
-            std::mem::take(&mut row.messages),
-            std::mem::take(&mut row.bytes),
-        );
-        let first = std::mem::replace(&mut row.first, row.next);
-        match row.garbage.last_mut() {
-            Some((_, end)) if *end == first => *end = row.next,
-            _ => row.garbage.push((first, row.next)),
-        }
-        self.queue.subtract(messages, bytes);
-        self.queue.head.returned = self
-            .queue
-            .head
-            .returned
-            .saturating_sub(returned.len() as u64);
-        for (entry, row) in returned {
-            let id = EntryId {
-                lane: number,
-                number: entry,
-            };
-            self.rows.delete(GROUP, self.queue.prefix.returned(id));
-            self.delete_entry(id, row.bytes);
-        }
-        self.queue.list_lane(number);
-        self.plan(0);
-        waiting
-    }
-
-    /// Moves set-aside messages to the end of their lanes.
-    pub(super) fn requeue(&mut self, numbers: Range<u64>) -> GroupReply {
-        let (mut messages, mut from) = (0, numbers.start);
-        while self.budget > 0 {
-            let Some(mut found) = self
-                .search(SET_ASIDE, from)
-                .filter(|it| it.id.number < numbers.end)
-            else {
-                return GroupReply::Counted {
-                    messages,
-                    more: false,
-                };
-            };
-            self.take(&found);
-            found.value.returns = 0;
-            self.move_to(found.value.home, &found);
-            (messages, from) = (messages + 1, found.id.number + 1);
-        }
-        GroupReply::Counted {
-            messages,
-            more: true,
-        }
-    }
-
-    /// Whether a purged entry's row has to stay, because the entry was lent before the purge.
-    pub(super) fn is_still_lent(&self, id: EntryId) -> bool {
-        id.lane == WITHHELD && self.queue.lent_withheld.contains(&id.number)
     }
 }

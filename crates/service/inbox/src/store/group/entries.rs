@@ -1,10 +1,11 @@
 //! Adds entries to lanes, and takes them out.
 
 use bifrust_model::{Expiry, Message};
+use bifrust_planted::{planted, ranges::Fault};
 use bifrust_storage::Direction;
 
-use super::rows::{LANES, WITHHELD};
-use super::{Cause, EntryValue, GroupEffect, ReturnedRow, Work};
+use super::rows::{LANES, SET_ASIDE, WITHHELD};
+use super::{Cause, EntryNote, EntryValue, GroupEffect, ReturnedRow, Work};
 use crate::schema::{EntryId, GROUP, GROUP_ENTRY, message_len};
 use crate::store::head::{damaged, readable};
 use crate::store::wire::Row;
@@ -22,8 +23,11 @@ pub(super) fn size_of(message: &Message) -> u32 {
 
 impl Work<'_, '_> {
     /// Writes an entry at the end of a lane. The caller updates the totals of the partition.
-    pub(super) fn append(&mut self, lane: u16, value: &EntryValue) -> EntryId {
-        let message = &value.message;
+    pub(super) fn append(&mut self, lane: u16, value: &mut EntryValue) -> EntryId {
+        let (message, keeps) = (
+            &value.message,
+            lane < LANES && self.queue.head.keeps_history(),
+        );
         let row = &mut self.queue.change_lane(lane).row;
         let id = EntryId {
             lane,
@@ -34,11 +38,23 @@ impl Work<'_, '_> {
             (row.published_ms, row.expires_ms) = (message.stamp.millis(), None);
         }
         row.expires_ms = row.expires_ms.into_iter().chain(message.expires_ms()).min();
+        let (bytes, mut place) = (u64::from(size_of(message)), None);
+        if keeps || row.extension.0.is_some() {
+            place = row.place_next(keeps, bytes, message.stamp.millis());
+            row.extend()
+                .sweep
+                .iter_mut()
+                .for_each(|it| it.note(message.expires_ms()));
+        }
         row.next += 1;
         row.messages += 1;
-        row.bytes += u64::from(size_of(message));
+        row.bytes += bytes;
+        if lane != SET_ASIDE {
+            value.note.0 = place.map(EntryNote::Kept);
+        }
+        self.queue.has_history |= keeps;
         let key = self.queue.prefix.entry(id);
-        if lane < LANES && !self.queue.seats.is_empty() {
+        if lane < LANES && !keeps && !self.queue.seats.is_empty() {
             // The numbers of a lane are never used again, so the row is new.
             self.rows.put_brief(GROUP_ENTRY, key, value.to_row());
         } else {
@@ -50,17 +66,26 @@ impl Work<'_, '_> {
 
     /// Reads an entry; `None` if the salvage of damaged data has lost it.
     pub(super) fn read(&mut self, id: EntryId) -> Option<EntryValue> {
-        if let Some((_, message)) = self.inserted.take_if(|(inserted, _)| *inserted == id) {
-            return Some(EntryValue {
-                home: id.lane,
-                returns: 0,
-                withheld_from: Vec::new(),
-                message,
-            });
+        if let Some((_, value)) = self.inserted.take_if(|(inserted, _)| *inserted == id) {
+            return Some(value);
         }
         let row = self.rows.get(GROUP_ENTRY, &self.queue.prefix.entry(id));
         self.spend(row.as_ref().map_or(0, |row| row.len()));
         Some(readable(EntryValue::from_row(row?)))
+    }
+
+    /// Reads the first entry of a lane from this one on, whether it waits or not.
+    pub(super) fn seek(&mut self, from: EntryId) -> Option<Found> {
+        let range = self.queue.prefix.entries_from(from);
+        let row = self
+            .rows
+            .range(GROUP_ENTRY, range.start(), range.end(), Direction::Forward)
+            .next();
+        self.spend(row.as_ref().map_or(0, |(_, row)| row.len()));
+        row.map(|(key, row)| Found {
+            id: EntryId::at_end(&key).unwrap_or_else(|| damaged("key of an entry")),
+            value: readable(EntryValue::from_row(row)),
+        })
     }
 
     /// Reads the next entry of an ordinary lane. Entries that have come back are the first.
@@ -75,12 +100,20 @@ impl Work<'_, '_> {
                 lane,
                 number: returned.map_or(state.row.first, |(number, _)| number),
             };
-            let average = state.row.bytes / state.row.messages.max(1);
+
             if let Some(mut value) = self.read(id) {
                 value.returns = returned.map_or(value.returns, |(_, row)| row.returns);
                 return Some(Found { id, value });
             }
-            let bytes = returned.map_or(average, |(_, row)| row.bytes.into());
+            let row = &self.queue.lanes.get(&lane)?.row;
+            if returned.is_none() && row.may_begin_with_gap() {
+                self.skip_gap(lane);
+                continue;
+            }
+            let bytes = returned.map_or_else(
+                || row.bytes / row.messages.max(1),
+                |(_, row)| row.bytes.into(),
+            );
             self.unlist(id, bytes, 0);
             self.queue.subtract(1, bytes);
             self.note_drops(Cause::Damaged, 1);
@@ -135,18 +168,6 @@ impl Work<'_, '_> {
         })
     }
 
-    /// Corrects the totals of a lane whose remaining rows the salvage of damaged data has lost.
-    fn write_off(&mut self, lane: u16) {
-        let row = &mut self.queue.change_lane(lane).row;
-        let (messages, bytes) = (
-            std::mem::take(&mut row.messages),
-            std::mem::take(&mut row.bytes),
-        );
-        row.first = row.next;
-        self.queue.subtract(messages, bytes);
-        self.note_drops(Cause::Damaged, messages);
-    }
-
     /// Reads the oldest entry of any lane.
     pub(super) fn oldest(&mut self, lane: u16) -> Option<Found> {
         if lane < LANES {
@@ -159,7 +180,22 @@ impl Work<'_, '_> {
     /// Takes an entry out of its lane. Its row and its part of the partition's totals stay.
     pub(super) fn take(&mut self, found: &Found) {
         let message = &found.value.message;
-        self.unlist(found.id, size_of(message).into(), message.stamp.millis());
+        let bytes = u64::from(size_of(message));
+        self.pass_kept(found, bytes);
+        self.unlist(found.id, bytes, message.stamp.millis());
+    }
+
+    /// Moves the offset of a lane's first entry behind an entry that is about to be taken.
+    #[inline]
+    pub(super) fn pass_kept(&mut self, found: &Found, bytes: u64) {
+        if let Some(place) = found.value.kept_place() {
+            let row = &mut self.queue.change_lane(found.id.lane).row;
+            if row.first == found.id.number {
+                row.history_mut()
+                    .into_iter()
+                    .for_each(|it| it.first_offset = place.offset + bytes);
+            }
+        }
     }
 
     pub(super) fn unlist(&mut self, id: EntryId, bytes: u64, published_ms: u64) {
@@ -167,6 +203,7 @@ impl Work<'_, '_> {
         if lane.returned.remove(&id.number).is_some() {
             self.queue.head.returned = self.queue.head.returned.saturating_sub(1);
             self.rows.delete(GROUP, self.queue.prefix.returned(id));
+            self.queue.close_entry(id);
         } else {
             let row = &mut lane.row;
             row.messages = row.messages.saturating_sub(1);
@@ -176,12 +213,19 @@ impl Work<'_, '_> {
             if row.messages == 0 {
                 (row.first, row.bytes) = (row.next, 0);
             }
+            if row.extension.0.is_some() {
+                self.queue.change_history(id.lane);
+            }
         }
         self.queue.list_lane(id.lane);
     }
 
     /// Puts an entry of an ordinary lane back, before those that were never lent.
     pub(super) fn put_back(&mut self, id: EntryId, row: ReturnedRow) {
+        if self.queue.has_copy(id) {
+            return self.queue.subtract(1, row.bytes.into());
+        }
+        self.queue.open_entry(id, row.bytes);
         self.rows
             .put(GROUP, self.queue.prefix.returned(id), row.to_row());
         self.queue.head.returned += 1;
@@ -193,16 +237,22 @@ impl Work<'_, '_> {
     }
 
     /// Writes an entry that is in no lane to the end of a lane.
-    pub(super) fn move_to(&mut self, lane: u16, found: &Found) {
-        self.rows
-            .delete(GROUP_ENTRY, self.queue.prefix.entry(found.id));
-        self.append(lane, &found.value);
+    pub(super) fn move_to(&mut self, lane: u16, mut found: Found) {
+        self.release_row(found.id);
+        self.append(lane, &mut found.value);
     }
 
     /// Deletes an entry that is in no lane.
     pub(super) fn delete_entry(&mut self, id: EntryId, bytes: u32) {
-        self.rows.delete(GROUP_ENTRY, self.queue.prefix.entry(id));
+        self.release_row(id);
         self.queue.subtract(1, bytes.into());
+    }
+
+    #[inline]
+    fn release_row(&mut self, id: EntryId) {
+        if !self.queue.needs_row(id) && !planted(Fault::FinishedRowsStay) {
+            self.rows.delete(GROUP_ENTRY, self.queue.prefix.entry(id));
+        }
     }
 
     /// Deletes an entry from its lane.
@@ -224,7 +274,7 @@ impl Work<'_, '_> {
         is_expired
     }
 
-    /// Deletes the expired entries at the front of a lane. Those behind an unexpired one stay until their turn.
+    /// Deletes the expired entries at the front of a lane. Those behind an unexpired one need a [sweep](super::sweep).
     pub(super) fn expire(&mut self, lane: u16) {
         let row = self.queue.lanes.get(&lane).map(|lane| &lane.row);
         if row

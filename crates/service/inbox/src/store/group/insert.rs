@@ -60,35 +60,7 @@ impl Work<'_, '_> {
         self.fullness()
     }
 
-    pub(super) fn adopt(&mut self, messages: Vec<(u32, Arc<Message>)>) -> GroupReply {
-        if self.queue.head.declared.is_closed {
-            return GroupReply::Missing;
-        }
-        for (hash, message) in messages {
-            self.add(self.lane_of(hash), message);
-        }
-        GroupReply::Done
-    }
-
-    pub(super) fn add_set_aside(
-        &mut self,
-        hash: u32,
-        returns: u32,
-        message: Arc<Message>,
-    ) -> GroupReply {
-        self.queue.head.messages += 1;
-        self.queue.head.bytes += u64::from(size_of(&message));
-        let value = EntryValue {
-            home: self.lane_of(hash),
-            returns,
-            withheld_from: Vec::new(),
-            message,
-        };
-        self.append(SET_ASIDE, &value);
-        GroupReply::Done
-    }
-
-    fn lane_of(&self, hash: u32) -> u16 {
+    pub(super) fn lane_of(&self, hash: u32) -> u16 {
         if self.queue.is_ordered() {
             (hash % u32::from(LANES)) as u16
         } else {
@@ -96,16 +68,11 @@ impl Work<'_, '_> {
         }
     }
 
-    fn add(&mut self, lane: u16, message: Arc<Message>) {
+    pub(super) fn add(&mut self, lane: u16, message: Arc<Message>) {
         self.queue.head.messages += 1;
         self.queue.head.bytes += u64::from(size_of(&message));
-        let value = EntryValue {
-            home: lane,
-            returns: 0,
-            withheld_from: Vec::new(),
-            message,
-        };
-        self.inserted = Some((self.append(lane, &value), value.message));
+        let mut value = EntryValue::new(lane, message);
+        self.inserted = Some((self.append(lane, &mut value), value));
     }
 
     fn fullness(&self) -> GroupReply {
@@ -135,6 +102,10 @@ impl Work<'_, '_> {
             return true;
         }
         self.expire(lane);
+        if self.has_safeguards && !self.fits(bytes) {
+            // The rest of the budget is for displacing and for lending.
+            self.sweep(self.budget / 2, |work| work.fits(bytes));
+        }
         if self.queue.declaration().refuses_publishers
             || is_beyond_quota && self.queue.head.bytes > QUEUE_BYTES_AT_QUOTA
             || !self.fits_by_displacing(bytes)
@@ -149,18 +120,46 @@ impl Work<'_, '_> {
                 self.discard(&found, Cause::Displaced);
             }
         }
+        while self.queue.declaration().options.drops_oldest
+            && !self.fits(bytes)
+            && self.budget > 0
+            && let Some(found) = self.lane_to_shorten(lane).and_then(|it| self.peek(it))
+        {
+            self.discard(&found, Cause::Oldest);
+        }
         // If the budget has ended first, the next inserts displace the rest.
         true
     }
 
-    /// Whether a message would fit without the withheld and set-aside ones.
+    /// The new message's own lane, so that a busy publisher does not push out the messages of quiet ones. Otherwise the
+    /// longest lane.
+    fn lane_to_shorten(&self, own: u16) -> Option<u16> {
+        if self.queue.waiting_in(own) > 0 {
+            return Some(own);
+        }
+        let longest = self
+            .queue
+            .lanes
+            .range(..LANES)
+            .max_by_key(|(_, lane)| lane.waiting());
+        longest.map(|(number, _)| *number)
+    }
+
+    /// Whether a message would fit without those that may be dropped for it.
     fn fits_by_displacing(&self, bytes: u64) -> bool {
         let head = &self.queue.head;
         let (mut kept_messages, mut kept_bytes) = (head.messages, head.bytes);
-        for number in [WITHHELD, SET_ASIDE] {
-            if let Some(lane) = self.queue.lanes.get(&number) {
-                kept_messages = kept_messages.saturating_sub(lane.row.messages);
-                kept_bytes = kept_bytes.saturating_sub(lane.row.bytes);
+        if self.queue.declaration().options.drops_oldest {
+            (kept_messages, kept_bytes) = (
+                head.lent,
+                self.queue.seats.values().map(|it| it.bytes).sum(),
+            );
+        } else {
+            for number in [WITHHELD, SET_ASIDE] {
+                if let Some(lane) = self.queue.lanes.get(&number) {
+                    kept_messages = kept_messages.saturating_sub(lane.row.messages);
+                    kept_bytes = kept_bytes.saturating_sub(lane.row.bytes);
+                }
             }
         }
         let (messages_max, bytes_max) = head.limits();
@@ -181,7 +180,7 @@ impl Work<'_, '_> {
             .queue
             .seats
             .values()
-            .filter(|seat| seat.row.offer.is_some())
+            .filter(|seat| seat.offer().is_some())
             .count() as u64;
         let Some(owner) = self.queue.owner_of(lane).filter(|_| members > 1) else {
             return false;

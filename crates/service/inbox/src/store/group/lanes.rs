@@ -86,6 +86,9 @@ impl Queue {
 
     /// Divides the lanes anew, after the members have changed.
     pub(super) fn assign_lanes(&mut self) {
+        if self.declaration().options.ack_timeout_seconds > 0 {
+            self.suspend_demoted();
+        }
         self.lanes.values_mut().for_each(|lane| lane.owner = None);
         for lane in Vec::from_iter(self.lanes.keys().copied()) {
             self.list_lane(lane);
@@ -99,7 +102,7 @@ impl Queue {
             return lane.owner;
         }
         let preferred = Some(lane.row.preferred)
-            .filter(|it| self.seats.get(it).is_some_and(|it| it.row.offer.is_some()));
+            .filter(|it| self.seats.get(it).is_some_and(|it| it.offer().is_some()));
         let owner = preferred.or_else(|| self.best_member(number, |_| true));
         self.lanes.get_mut(&number)?.owner = owner;
         owner
@@ -113,7 +116,7 @@ impl Queue {
         let members = self
             .seats
             .iter()
-            .filter(|(_, seat)| seat.row.offer.as_ref().is_some_and(&may));
+            .filter(|(_, seat)| seat.offer().is_some_and(&may));
         members
             .max_by_key(|(_, seat)| rank(seat))
             .map(|(number, _)| *number)

@@ -13,6 +13,9 @@ const OPEN_MAX: usize = 131_072;
 impl Work<'_, '_> {
     /// Lends until no seat with room has a message waiting for it.
     pub(super) fn lend(&mut self) {
+        if self.queue.declaration().options.is_paused {
+            return;
+        }
         self.lend_withheld();
         while let Some(seat) = self.queue.next_seat() {
             let lanes = self.queue.seats.get(&seat).map(|seat| &seat.lanes);
@@ -122,12 +125,13 @@ impl Work<'_, '_> {
             holds_lane: self.queue.is_ordered() && entry.lane != WITHHELD,
         };
         self.queue.change_lane(entry.lane).row.last_loan = number;
+        self.pass_kept(&found, loan.bytes.into());
         self.unlist(entry, loan.bytes.into(), message.stamp.millis());
         let head = &mut self.queue.head;
         (head.next_loan, head.last_seat, head.lent) = (number + 1, seat_number, head.lent + 1);
         self.queue.add_loan(number, loan);
 
-        let qos = loan.qos;
+        let (qos, is_suspect) = (loan.qos, self.is_suspect(&loan));
         self.push(
             seat_number,
             Loan {
@@ -135,6 +139,7 @@ impl Work<'_, '_> {
                 previous,
                 packet_id,
                 qos,
+                is_suspect,
                 message,
             },
         );
@@ -175,6 +180,7 @@ impl Work<'_, '_> {
                 previous,
                 packet_id,
                 qos: loan.qos,
+                is_suspect: self.is_suspect(&loan),
                 message: value.message,
             };
             self.push(seat, loan);

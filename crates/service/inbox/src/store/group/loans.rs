@@ -3,7 +3,7 @@
 use bifrust_model::Qos;
 
 use super::entries::Found;
-use super::rows::{SET_ASIDE, WITHHELD};
+use super::rows::WITHHELD;
 use super::{Cause, GroupEffect, LoanRow, ReturnedRow, Work};
 use crate::Outcomes;
 use crate::schema::GROUP_ENTRY;
@@ -23,7 +23,6 @@ impl Work<'_, '_> {
             if let Some(loan) =
                 open(self, number).filter(|it| it.qos == Qos::ExactlyOnce && !it.is_received)
             {
-                self.delete_entry(loan.entry, loan.bytes);
                 self.queue.head.lent = self.queue.head.lent.saturating_sub(1);
                 self.change_loan(
                     *number,
@@ -34,6 +33,7 @@ impl Work<'_, '_> {
                         ..loan
                     },
                 );
+                self.delete_entry(loan.entry, loan.bytes);
             }
         }
         for number in &outcomes.done {
@@ -44,6 +44,11 @@ impl Work<'_, '_> {
         for number in &outcomes.withheld {
             if open(self, number).is_some_and(|loan| !loan.is_received) {
                 self.withhold(*number);
+            }
+        }
+        for (number, code) in &outcomes.refused {
+            if let Some(loan) = open(self, number).filter(|loan| !loan.is_received) {
+                self.refuse(*number, loan, *code);
             }
         }
     }
@@ -89,7 +94,7 @@ impl Work<'_, '_> {
     }
 
     /// Ends a loan, and reads its entry to write it elsewhere.
-    fn take_back(&mut self, number: u64) -> Option<Found> {
+    pub(super) fn take_back(&mut self, number: u64) -> Option<Found> {
         let loan = self.end_loan(number)?;
         let Some(mut value) = self.read(loan.entry) else {
             self.delete_entry(loan.entry, loan.bytes);
@@ -113,7 +118,7 @@ impl Work<'_, '_> {
         {
             // At the end of the lane, because seats may have passed its place while it was lent.
             if let Some(found) = self.take_back(number) {
-                self.move_to(WITHHELD, &found);
+                self.move_to(WITHHELD, found);
             }
         } else if let Some(LoanRow {
             entry,
@@ -123,26 +128,6 @@ impl Work<'_, '_> {
         }) = self.end_loan(number)
         {
             self.put_back(entry, ReturnedRow { bytes, returns });
-        }
-    }
-
-    /// Counts that a member may have got a QoS 1 message and has not acknowledged it. The message may be what ends its
-    /// consumers, so it is set aside if that happens too often.
-    pub(super) fn count_return(&mut self, number: u64) {
-        let Some(loan) = self.queue.loans.get(number).copied() else {
-            return;
-        };
-        let returns = loan.returns.saturating_add(1);
-        self.change_loan(number, LoanRow { returns, ..loan });
-        if self
-            .queue
-            .declaration()
-            .max_returns
-            .is_some_and(|max| returns > max)
-            && let Some(found) = self.take_back(number)
-        {
-            self.move_to(SET_ASIDE, &found);
-            self.note(GroupEffect::SetAside);
         }
     }
 
@@ -192,7 +177,7 @@ impl Work<'_, '_> {
                 );
                 self.put_back(found.id, ReturnedRow { bytes, returns });
             }
-            _ => self.move_to(WITHHELD, &found),
+            _ => self.move_to(WITHHELD, found),
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::schema::GROUP;
 use crate::store::head::readable;
 use crate::store::limits::RESERVE_MIN;
 use crate::store::wire::Row;
-use crate::{Declaration, SeatKey};
+use crate::{Declaration, GroupOptions, SeatKey};
 
 impl MemberTotals {
     /// Adds a row with the `sign` 1, and subtracts it with -1.
@@ -47,6 +47,7 @@ impl MemberTotals {
             max_inflight: None,
             max_returns: None,
             is_automatic: true,
+            options: GroupOptions::NONE,
         }
     }
 }

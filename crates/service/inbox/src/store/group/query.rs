@@ -1,24 +1,29 @@
 //! Answers queries about the queues of groups.
 
+mod history;
+mod messages;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bifrust_model::record::RecordError;
-use bifrust_model::{SessionKey, SubscriptionOptions, TopicFilter};
+use bifrust_model::{ClientId, SessionKey, SubscriptionOptions, TopicFilter};
 use bifrust_storage::{Direction, Keyspace, Read, StorageError};
 use bifrust_usage::{Counts, Level, RangeRows};
 use bytes::Bytes;
 
 use super::rows::{Declared, LANES, PAGE_LOANS, SET_ASIDE, WITHHELD};
-use super::{EntryValue, HeadRow, LaneRow, LoanPage, MemberRow, SeatRow};
+use super::{Amount, Checkpoint, EntryValue, HeadRow, LaneRow, LoanPage, MemberRow, SeatRow};
 use crate::schema::{
     EntryId, GROUP, GROUP_ENTRY, GroupPrefix, KeyRange, META, Meta, Prefix, SUB, SubscriptionRow,
     lane_at_end, number_at_end,
 };
-use crate::store::PublisherRecord;
 use crate::store::query::readable;
 use crate::store::wire::Row;
-use crate::{AsideMessage, AsidePosition, GroupSize, PartitionKey, SeatKey, SessionLimits};
+use crate::store::{AtEnd, PublisherRecord};
+use crate::{
+    AsideMessage, AsideNote, GroupSize, PartitionKey, PeekedMessage, SeatKey, SessionLimits,
+};
 
 /// Maximum number of messages that are read to find the oldest one.
 const OLDEST_READS_MAX: usize = 16;
@@ -26,10 +31,7 @@ const OLDEST_READS_MAX: usize = 16;
 /// Maximum number of partitions, or of records of publishers, in one answer.
 const PAGE: usize = 256;
 
-/// A page of set-aside messages ends when they have this many bytes.
-const ASIDE_BYTES_MAX: usize = 1 << 20;
-
-/// Queries about groups. They need cluster version 6.
+/// Queries about groups. `Peek` and the later ones need [`bifrust_versions::GROUP_SAFEGUARDS`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GroupQuery {
     /// Reads the head of a partition.
@@ -65,6 +67,16 @@ pub(crate) enum GroupQuery {
         incarnation: u64,
         filter: TopicFilter,
     },
+    /// Reads the oldest waiting and withheld messages, or only the one in this entry.
+    Peek {
+        key: PartitionKey,
+        only: Option<EntryId>,
+        limit: usize,
+    },
+    /// Measures the history from this time on.
+    KeptSince { key: PartitionKey, since_ms: u64 },
+    /// Finds a time before which the history has up to about this many bytes.
+    KeptBefore { key: PartitionKey, bytes: u64 },
 }
 
 /// Answers to these queries.
@@ -77,7 +89,11 @@ pub(crate) enum GroupAnswer {
         /// The key from which to continue; `None` after the last page of the range.
         next: Option<Bytes>,
     },
-    SetAside(Vec<AsideMessage>),
+    /// The notes of the messages follow them, because release 0.4.0 reads this answer too. The list is empty without any.
+    SetAside {
+        messages: Vec<AsideMessage>,
+        notes: AtEnd<Vec<Option<AsideNote>>>,
+    },
     Records(Vec<PublisherRecord>),
     Member {
         head: Option<HeadRow>,
@@ -86,6 +102,9 @@ pub(crate) enum GroupAnswer {
     Members(Vec<(SeatKey, MemberRow)>),
     /// `None` if the session has ended.
     Session(Option<MemberSession>),
+    Peeked(Vec<PeekedMessage>),
+    Amount(Amount),
+    Time(u64),
 }
 
 /// What the rows of a session say about one group.
@@ -110,6 +129,24 @@ pub(crate) struct PartitionState {
     pub(crate) due_ms: Option<u64>,
     /// The number of the next message that is set aside.
     pub(crate) set_aside_end: u64,
+    pub(crate) extension: AtEnd<StateExtension>,
+}
+
+/// The state that follows from [`GroupOptions`](crate::GroupOptions).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StateExtension {
+    pub(crate) demoted: Vec<ClientId>,
+    pub(crate) checkpoints: Vec<Checkpoint>,
+}
+
+impl PartitionState {
+    pub(crate) fn partition(&self, number: u8) -> crate::GroupPartition {
+        crate::GroupPartition {
+            number,
+            size: self.size,
+            limits: self.head.limits(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,8 +164,17 @@ pub(crate) fn answer(read: &dyn Read, query: GroupQuery) -> Result<GroupAnswer, 
             GroupAnswer::State(state(read, &GroupPrefix::new(&key), counts_loans)?)
         }
         GroupQuery::Partitions { from, until } => partitions(read, from, until.as_deref())?,
-        GroupQuery::SetAside { key, from, limit } => {
-            GroupAnswer::SetAside(set_aside(read, &key, from, limit)?)
+        GroupQuery::SetAside { key, from, limit } => messages::set_aside(read, &key, from, limit)?,
+        GroupQuery::Peek { key, only, limit } => {
+            GroupAnswer::Peeked(messages::peek(read, &key, only, limit)?)
+        }
+        GroupQuery::KeptSince { key, since_ms } => GroupAnswer::Amount(history::kept_since(
+            read,
+            &GroupPrefix::new(&key),
+            since_ms,
+        )?),
+        GroupQuery::KeptBefore { key, bytes } => {
+            GroupAnswer::Time(history::kept_before(read, &GroupPrefix::new(&key), bytes)?)
         }
         GroupQuery::Records { key, after } => {
             GroupAnswer::Records(records(read, &GroupPrefix::new(&key), after)?)
@@ -169,6 +215,43 @@ fn scan<'a, K, R: Row>(
         })
 }
 
+fn lanes(read: &dyn Read, prefix: &GroupPrefix) -> Result<BTreeMap<u16, LaneRow>, StorageError> {
+    scan(read, (GROUP, &prefix.all_lanes()), lane_at_end).collect()
+}
+
+/// The first entry of a lane from this one on, with its number.
+fn seek(
+    read: &dyn Read,
+    prefix: &GroupPrefix,
+    from: EntryId,
+) -> Result<Option<(u64, EntryValue)>, StorageError> {
+    scan(
+        read,
+        (GROUP_ENTRY, &prefix.entries_from(from)),
+        number_at_end,
+    )
+    .next()
+    .transpose()
+}
+
+fn extension(
+    read: &dyn Read,
+    prefix: &GroupPrefix,
+    head: &HeadRow,
+) -> Result<StateExtension, StorageError> {
+    let mut extension = StateExtension::default();
+    if head.declared.declaration.options.ack_timeout_seconds > 0 {
+        let range = prefix.all_demotions();
+        for row in read.range(GROUP, range.start(), range.end(), Direction::Forward) {
+            extension.demoted.extend(prefix.client_of(&row?.0));
+        }
+    }
+    if head.keeps_history() {
+        extension.checkpoints = get(read, GROUP, &prefix.checkpoints())?.unwrap_or_default();
+    }
+    Ok(extension)
+}
+
 fn state(
     read: &dyn Read,
     prefix: &GroupPrefix,
@@ -177,8 +260,7 @@ fn state(
     let Some(head) = get::<HeadRow>(read, GROUP, &prefix.head())? else {
         return Ok(None);
     };
-    let lanes: BTreeMap<u16, LaneRow> =
-        scan(read, (GROUP, &prefix.all_lanes()), lane_at_end).collect::<Result<_, _>>()?;
+    let lanes = lanes(read, prefix)?;
     let seats = scan(read, (GROUP, &prefix.all_seats()), number_at_end);
     let seats = seats.map(|seat| seat.map(|(number, row)| (number, SeatState { row, loans: 0 })));
     let mut seats: BTreeMap<u64, SeatState> = seats.collect::<Result<_, _>>()?;
@@ -225,10 +307,15 @@ fn state(
     let expiries = lanes
         .values()
         .filter_map(|lane| lane.expires_ms.filter(|_| head.messages > head.lent));
+    let sweeps = lanes
+        .values()
+        .filter_map(LaneRow::sweep_due_ms)
+        .filter(|_| head.is_nearly_full());
     Ok(Some(Box::new(PartitionState {
         head,
         size,
         due_ms: expiries
+            .chain(sweeps)
             .chain(
                 seats
                     .values()
@@ -237,6 +324,7 @@ fn state(
             .min(),
         seats: seats.into_values().collect(),
         set_aside_end: lanes.get(&SET_ASIDE).map_or(0, |lane| lane.next),
+        extension: AtEnd(extension(read, prefix, &head)?),
     })))
 }
 
@@ -274,7 +362,14 @@ fn oldest_ms(
         if oldest.is_some_and(|oldest| oldest <= earliest_ms) {
             break;
         }
-        let value = get::<EntryValue>(read, GROUP_ENTRY, &prefix.entry(entry))?;
+        let mut value = get::<EntryValue>(read, GROUP_ENTRY, &prefix.entry(entry))?;
+        if value.is_none()
+            && lanes
+                .get(&entry.lane)
+                .is_some_and(LaneRow::may_begin_with_gap)
+        {
+            value = seek(read, prefix, entry)?.map(|(_, value)| value);
+        }
         oldest = oldest
             .into_iter()
             .chain(value.map(|it| it.message.stamp.millis()))
@@ -308,42 +403,6 @@ fn partitions(
     })
 }
 
-fn set_aside(
-    read: &dyn Read,
-    key: &PartitionKey,
-    from: u64,
-    limit: usize,
-) -> Result<Vec<AsideMessage>, StorageError> {
-    let prefix = GroupPrefix::new(key);
-    let lane = get::<LaneRow>(read, GROUP, &prefix.lane(SET_ASIDE))?.unwrap_or_default();
-    let range = prefix.entries_from(EntryId {
-        lane: SET_ASIDE,
-        number: from.max(lane.first),
-    });
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    for entry in scan(read, (GROUP_ENTRY, &range), number_at_end).take(limit) {
-        let (
-            number,
-            EntryValue {
-                returns, message, ..
-            },
-        ) = entry?;
-        bytes += message.weight();
-        if bytes > ASIDE_BYTES_MAX && !found.is_empty() {
-            break;
-        }
-        found.push(AsideMessage {
-            position: AsidePosition {
-                partition: key.number,
-                number,
-            },
-            returns,
-            message,
-        });
-    }
-    Ok(found)
-}
-
 fn records(
     read: &dyn Read,
     prefix: &GroupPrefix,
@@ -360,7 +419,7 @@ fn records(
         let (key, value) = row?;
         let publisher = readable(
             prefix
-                .publisher_of(&key)
+                .client_of(&key)
                 .ok_or(RecordError::Invalid("publisher key")),
         )?;
         Ok(PublisherRecord {
@@ -431,8 +490,9 @@ pub(crate) fn count(rows: &RangeRows, counts: &mut Counts) -> Result<(), Storage
             && let Ok(head) = HeadRow::from_row(value)
         {
             let levels = counts.entry(tenant).or_default();
-            levels[Level::QueuedMessages] += head.messages.cast_signed();
-            levels[Level::QueuedBytes] += head.bytes.cast_signed();
+            let (messages, bytes) = head.stored();
+            levels[Level::QueuedMessages] += messages.cast_signed();
+            levels[Level::QueuedBytes] += bytes.cast_signed();
         }
         Ok(())
     })

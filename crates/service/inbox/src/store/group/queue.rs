@@ -5,18 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use ahash::RandomState;
 use bifrust_dist::Order;
 use bifrust_kv::Rows;
+use bifrust_model::ClientId;
 use bifrust_storage::Direction;
 use bytes::Bytes;
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 
+use super::history::LaneLedger;
 use super::numbered::Numbered;
 use super::rows::{PAGE_LOANS, SET_ASIDE, WITHHELD};
-use super::{Declared, HeadRow, LaneRow, LoanPage, LoanRow, MemberTotals, ReturnedRow, SeatRow};
+use super::{
+    Declared, HeadRow, HistoryHead, LaneRow, LoanPage, LoanRow, MemberTotals, ReturnedRow, SeatRow,
+};
 use crate::schema::{EntryId, GROUP, GroupPrefix, KeyRange, lane_at_end, number_at_end};
 use crate::store::head::{damaged, readable};
 use crate::store::wire::Row;
-use crate::{Declaration, SeatKey};
+use crate::{Declaration, GroupOptions, Offer, SeatKey};
 
 /// Estimated bytes of memory for the parts of a partition.
 const QUEUE_BYTES: usize = 1_024;
@@ -46,6 +50,12 @@ pub(super) struct Queue {
     pub(super) ready: Vec<(usize, u64)>,
     /// The numbers of withheld entries that are lent.
     pub(super) lent_withheld: BTreeSet<u64>,
+    /// When the demotion of each client ends.
+    pub(super) demotions: BTreeMap<ClientId, u64>,
+    /// False if no lane has a history, which saves other groups the work for it.
+    pub(super) has_history: bool,
+    /// The lanes whose part of the history has changed in this command.
+    pub(super) stale_histories: SmallVec<[u16; 2]>,
     /// Set once all rows are deleted.
     pub(super) is_gone: bool,
 }
@@ -62,6 +72,7 @@ pub(super) struct Lane {
     pub(super) owner: Option<u64>,
     /// The seat that has the lane among its [`Seat::lanes`], and the lane's place there.
     pub(super) listed: Option<(u64, u64)>,
+    pub(super) ledger: LaneLedger,
 }
 
 #[derive(Debug)]
@@ -75,6 +86,8 @@ pub(super) struct Seat {
     pub(super) lanes: BTreeSet<(u64, u16)>,
     /// The seat's place in [`Queue::ready`].
     pub(super) listed: Option<usize>,
+    /// Whether the offer does not count, because the member is demoted.
+    pub(super) is_suspended: bool,
 }
 
 impl Lane {
@@ -92,12 +105,19 @@ impl Seat {
             bytes: 0,
             lanes: BTreeSet::new(),
             listed: None,
+            is_suspended: false,
         }
+    }
+
+    /// The offer by which the seat gets lanes and loans.
+    #[inline]
+    pub(super) fn offer(&self) -> Option<&Offer> {
+        self.row.offer.as_ref().filter(|_| !self.is_suspended)
     }
 
     /// Whether the offer allows another loan. A block with more identifiers than loans has a free one.
     pub(super) fn has_room(&self) -> bool {
-        self.row.offer.is_some_and(|offer| {
+        self.offer().is_some_and(|offer| {
             self.loans.len() < offer.credit.min(offer.ids.len).into()
                 && self.bytes < offer.bytes.into()
         })
@@ -121,6 +141,9 @@ impl Queue {
             noted_active_ms: 0,
             ready: Vec::new(),
             lent_withheld: BTreeSet::new(),
+            demotions: BTreeMap::new(),
+            has_history: false,
+            stale_histories: SmallVec::new(),
             is_gone: false,
         }
     }
@@ -136,6 +159,7 @@ impl Queue {
             max_inflight: None,
             max_returns: None,
             is_automatic: false,
+            options: GroupOptions::NONE,
         };
         let head = HeadRow {
             declared: Declared {
@@ -158,6 +182,7 @@ impl Queue {
             members: MemberTotals::default(),
             restored_from: 0,
             kept_until_ms: 0,
+            history: HistoryHead::default(),
         };
         Self::new(prefix, head)
     }
@@ -169,6 +194,13 @@ impl Queue {
         queue.written_head = Some(head);
         for (lane, row) in scan(rows, &prefix.all_lanes(), lane_at_end) {
             queue.lanes.entry(lane).or_default().row = row;
+        }
+        queue.has_history = queue
+            .lanes
+            .values()
+            .any(|lane| lane.row.history().is_some());
+        if head.declared.declaration.options.ack_timeout_seconds > 0 {
+            queue.load_demotions(rows);
         }
         for (number, row) in scan(rows, &prefix.all_seats(), number_at_end) {
             queue.add_seat(number, row);
@@ -183,17 +215,17 @@ impl Queue {
         }
         queue.written_pages = queue.take_changed_pages();
         if head.returned > 0 {
-            for (EntryId { lane, number }, row) in
-                scan(rows, &prefix.all_returned(), EntryId::at_end)
-            {
+            for (id, row) in scan::<_, ReturnedRow>(rows, &prefix.all_returned(), EntryId::at_end) {
                 queue
                     .lanes
-                    .entry(lane)
+                    .entry(id.lane)
                     .or_default()
                     .returned
-                    .insert(number, row);
+                    .insert(id.number, row);
+                queue.open_entry(id, row.bytes);
             }
         }
+        queue.load_history_amounts();
         queue.assign_lanes();
         Some(queue)
     }
@@ -261,6 +293,9 @@ impl Queue {
         if loan.entry.lane == WITHHELD && !loan.is_received {
             self.lent_withheld.insert(loan.entry.number);
         }
+        if !loan.is_received {
+            self.open_entry(loan.entry, loan.bytes);
+        }
         if loan.holds_lane {
             let lane = self.lanes.entry(loan.entry.lane).or_default();
             (lane.holder, lane.holds) = (loan.seat, lane.holds + 1);
@@ -279,6 +314,9 @@ impl Queue {
         }
         if loan.entry.lane == WITHHELD {
             self.lent_withheld.remove(&loan.entry.number);
+        }
+        if !loan.is_received {
+            self.close_entry(loan.entry);
         }
         if let Some(lane) = self
             .lanes
@@ -331,7 +369,7 @@ impl Queue {
     pub(super) fn weight(&self) -> usize {
         QUEUE_BYTES
             + 2 * self.prefix.as_bytes().len()
-            + SEAT_BYTES * self.seats.len()
+            + SEAT_BYTES * (self.seats.len() + self.demotions.len())
             + LANE_BYTES * self.lanes.len()
             + LOAN_BYTES * (self.loans.len() + self.head.returned as usize)
     }

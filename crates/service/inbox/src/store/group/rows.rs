@@ -5,20 +5,22 @@ use std::sync::Arc;
 use bifrust_model::{Message, Qos, SubscriptionOptions};
 use bifrust_session_dict::ConnectionRef;
 
+use super::{HistoryHead, KeptPlace, LaneHistory, Sweep};
 use crate::schema::EntryId;
-use crate::{Declaration, Offer, SeatKey, Turn};
+use crate::store::AtEnd;
+use crate::{AsideNote, Declaration, Offer, SeatKey, Turn};
 
 /// Number of lanes among which a queue with an order divides its messages. Other queues use only lane 0.
 pub(super) const LANES: u16 = 1_024;
 /// The lane of messages that a member's topic rules forbid. Entries leave it in any order.
 pub(super) const WITHHELD: u16 = LANES;
-/// The lane of messages that came back too often. Entries leave it in any order.
+/// The lane of messages that have failed, and wait for an operator. Entries leave it in any order.
 pub(crate) const SET_ASIDE: u16 = LANES + 1;
 
 /// Number of consecutive loans of which each seat keeps its own in one row.
 pub(super) const PAGE_LOANS: u64 = 64;
 
-/// A declaration with its history.
+/// A declaration with its stamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Declared {
     pub(crate) declaration: Declaration,
@@ -71,6 +73,8 @@ pub(crate) struct HeadRow {
     pub(crate) restored_from: u64,
     /// Until this time, a restored queue waits for its first persistent member.
     pub(crate) kept_until_ms: u64,
+    /// Has its default, and is not stored, unless the declaration keeps a history.
+    pub(crate) history: HistoryHead,
 }
 
 /// A persistent session that subscribes to the group with QoS 1 or 2, or has done so.
@@ -97,13 +101,41 @@ pub(crate) struct MemberTotals {
 }
 
 impl HeadRow {
-    /// The limits of the partition: messages and bytes.
+    /// The limits of the partition: messages and bytes. Rewound messages do not take the room of new ones.
     pub(crate) fn limits(&self) -> (u64, u64) {
         let (messages, bytes) = self.declared.declaration.partition_limits();
+        let rewound = self.history.rewound;
         (
-            messages.max(self.kept_limits.0),
-            bytes.max(self.kept_limits.1),
+            messages
+                .max(self.kept_limits.0)
+                .saturating_add(rewound.messages),
+            bytes.max(self.kept_limits.1).saturating_add(rewound.bytes),
         )
+    }
+
+    /// The messages and bytes that count for the tenant's quota and metering.
+    pub(crate) fn stored(&self) -> (u64, u64) {
+        let kept = self.history.kept;
+        (self.messages + kept.messages, self.bytes + kept.bytes)
+    }
+
+    pub(crate) fn keeps_history(&self) -> bool {
+        self.declared.declaration.options.keep_seconds > 0 && !self.declared.is_deleted
+    }
+
+    /// The limit of the partition's history in bytes. Rewound messages still take their part of it.
+    pub(crate) fn history_bytes_max(&self) -> u64 {
+        let declaration = &self.declared.declaration;
+        let limit = declaration
+            .history_bytes()
+            .div_ceil(declaration.partitions.max(1).into());
+        limit.saturating_sub(self.history.rewound.bytes)
+    }
+
+    /// Whether seven eighths of a limit are used. From then on, it pays to look for expired messages behind the first.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        let (messages, bytes) = self.limits();
+        self.messages >= messages - messages / 8 || self.bytes >= bytes - bytes / 8
     }
 
     /// Whether the partition is full, and wants publishers to be refused.
@@ -117,7 +149,8 @@ impl HeadRow {
 /// The entries of a lane that were never lent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneRow {
-    /// They have numbers from `first` and below `next`. An ordinary lane has all these numbers.
+    /// They have numbers from `first` and below `next`. An ordinary lane has all these numbers, except
+    /// below [`Sweep::gaps_end`].
     pub(crate) first: u64,
     pub(crate) next: u64,
     pub(crate) messages: u64,
@@ -132,6 +165,72 @@ pub(crate) struct LaneRow {
     pub(crate) preferred: u64,
     /// The numbers of purged entries whose rows still exist, as pairs of first and end.
     pub(crate) garbage: Vec<(u64, u64)>,
+    pub(crate) extension: AtEnd<Option<Box<LaneExtension>>>,
+}
+
+/// The fields of a lane that most groups never need, and that release 0.4.0 does not know.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LaneExtension {
+    /// Set from the first entry that is kept.
+    pub(crate) history: Option<LaneHistory>,
+    /// Set once the partition was nearly full.
+    pub(crate) sweep: Option<Sweep>,
+}
+
+impl LaneRow {
+    pub(crate) fn history(&self) -> Option<&LaneHistory> {
+        self.extension.0.as_ref()?.history.as_ref()
+    }
+
+    pub(super) fn history_mut(&mut self) -> Option<&mut LaneHistory> {
+        self.extension.0.as_mut()?.history.as_mut()
+    }
+
+    pub(super) fn sweep(&self) -> Option<&Sweep> {
+        self.extension.0.as_ref()?.sweep.as_ref()
+    }
+
+    pub(super) fn extend(&mut self) -> &mut LaneExtension {
+        self.extension.0.get_or_insert_default()
+    }
+
+    /// Records that purged or trimmed entries have rows that are still to be deleted.
+    pub(super) fn add_garbage(&mut self, first: u64, end: u64) {
+        match self.garbage.last_mut() {
+            Some((_, last_end)) if *last_end == first => *last_end = end,
+            _ => self.garbage.push((first, end)),
+        }
+    }
+}
+
+/// How often a message was with a member that failed. The upper byte counts the failures for which another message was
+/// blamed; release 0.4.0 leaves it 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Returns(pub(crate) u32);
+
+impl Returns {
+    const BLAMED_MAX: u32 = (1 << 24) - 1;
+
+    /// A message is tried alone after it was beside this many failures. With parallel jobs, the message that ends its
+    /// consumers may never be the oldest one.
+    const BESIDE_MAX: u32 = 3;
+
+    /// The number of failures for which the message was blamed.
+    pub(crate) fn blamed(self) -> u32 {
+        self.0 & Self::BLAMED_MAX
+    }
+
+    pub(super) fn with_blame(self) -> Self {
+        Self(self.0 + u32::from(self.blamed() < Self::BLAMED_MAX))
+    }
+
+    pub(super) fn beside_failure(self) -> Self {
+        Self(self.0 + (u32::from(self.0 >> 24 < Self::BESIDE_MAX) << 24))
+    }
+
+    pub(super) fn is_suspect(self) -> bool {
+        self.blamed() > 0 || self.0 >> 24 >= Self::BESIDE_MAX
+    }
 }
 
 /// A session that takes messages, or has unfinished loans.
@@ -160,8 +259,7 @@ pub(crate) struct LoanRow {
     /// The QoS of the delivery.
     pub(crate) qos: Qos,
     pub(crate) bytes: u32,
-    /// How often the message was the oldest unacknowledged one of a connection that ended.
-    pub(crate) returns: u32,
+    pub(crate) returns: Returns,
     /// Whether PUBREC has arrived. The entry is then deleted.
     pub(crate) is_received: bool,
     /// Whether no other seat may get messages of the entry's lane.
@@ -175,7 +273,7 @@ pub(crate) type LoanPage = Vec<(u64, LoanRow)>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReturnedRow {
     pub(crate) bytes: u32,
-    pub(crate) returns: u32,
+    pub(crate) returns: Returns,
 }
 
 /// A message in a queue.
@@ -184,8 +282,44 @@ pub(crate) struct EntryValue {
     /// The ordinary lane of the message.
     pub(crate) home: u16,
     /// How often the message had come back when the row was written.
-    pub(crate) returns: u32,
+    pub(crate) returns: Returns,
     /// The [rights](Offer::rights) of members that may not get the message.
     pub(crate) withheld_from: Vec<u64>,
     pub(crate) message: Arc<Message>,
+    pub(crate) note: AtEnd<Option<EntryNote>>,
+}
+
+/// The fields of an entry that depend on its lane.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum EntryNote {
+    /// In a lane with a history.
+    Kept(KeptPlace),
+    /// In the lane [`SET_ASIDE`].
+    Aside(Box<AsideNote>),
+}
+
+impl EntryValue {
+    pub(super) fn new(home: u16, message: Arc<Message>) -> Self {
+        Self {
+            home,
+            returns: Returns::default(),
+            withheld_from: Vec::new(),
+            message,
+            note: AtEnd(None),
+        }
+    }
+
+    pub(crate) fn kept_place(&self) -> Option<KeptPlace> {
+        match self.note.0 {
+            Some(EntryNote::Kept(place)) => Some(place),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn aside_note(&self) -> Option<AsideNote> {
+        match &self.note.0 {
+            Some(EntryNote::Aside(note)) => Some(AsideNote::clone(note)),
+            _ => None,
+        }
+    }
 }

@@ -54,24 +54,12 @@ impl Work<'_, '_> {
     /// A message of QoS 0 is never sent again. One of QoS 1 comes back to the new connection.
     fn resume_loans(&mut self, seat: u64, is_new_connection: bool) {
         if is_new_connection {
-            self.count_failure(seat);
+            self.blame_without_safeguards(seat);
         }
         for (number, loan) in self.loans_of(seat) {
             if loan.qos == Qos::AtMostOnce {
                 self.drop_loan(number, Cause::Unfinished);
             }
-        }
-    }
-
-    /// Counts the end of a connection against the oldest message that its client has not acknowledged. A client that
-    /// works in order has not reached the others, and a message that ends each client becomes the oldest in time.
-    fn count_failure(&mut self, seat: u64) {
-        let oldest = self
-            .loans_of(seat)
-            .into_iter()
-            .find(|(_, loan)| loan.qos != Qos::AtMostOnce && !loan.is_received);
-        if let Some((number, _)) = oldest.filter(|(_, loan)| loan.qos == Qos::AtLeastOnce) {
-            self.count_return(number);
         }
     }
 
@@ -142,12 +130,24 @@ impl Work<'_, '_> {
         else {
             return SeatReply::Gone;
         };
-        if row.turn.epoch == seat.turn.epoch {
+        let is_own = row.turn.epoch == seat.turn.epoch;
+        if is_own {
             self.settle(number, &leave.outcomes);
             self.recall(number, leave.recall_from);
         }
+        let failure = leave.failure.filter(|_| is_own && self.has_safeguards);
+        if let Some(failure) = failure {
+            self.blame(number, failure, leave.recall_from.unwrap_or(0));
+        }
         self.change_seat(number, |row| row.turn = seat.turn);
         self.vacate(number, leave.ends_session);
+        if failure.is_some_and(|it| it.has_timed_out) {
+            self.demote(&seat.key.client);
+            // The other members have waited long enough.
+            let now_ms = self.now_ms;
+            self.change_seat(number, |row| row.lapses_ms = Some(now_ms));
+            self.lapse_due();
+        }
         SeatReply::Gone
     }
 
@@ -165,7 +165,7 @@ impl Work<'_, '_> {
     pub(super) fn vacate(&mut self, seat: u64, ends_session: bool) {
         self.change_seat(seat, |row| (row.connection, row.offer) = (None, None));
         if ends_session {
-            self.count_failure(seat);
+            self.blame_without_safeguards(seat);
             for (number, loan) in self.loans_of(seat) {
                 self.give_up(number, &loan, true);
             }
@@ -181,11 +181,7 @@ impl Work<'_, '_> {
         match loan.qos {
             Qos::ExactlyOnce if !planted(Fault::SentLoansReturned) && !ends_session => {}
             Qos::ExactlyOnce if !planted(Fault::SentLoansReturned) || loan.is_received => {
-                let cause = match self.queue.seats.get(&loan.seat) {
-                    Some(seat) if !seat.row.is_persistent => Cause::TransientEnded,
-                    _ => Cause::Unfinished,
-                };
-                self.drop_loan(number, cause);
+                self.end_bound_loan(number, loan);
             }
             Qos::AtMostOnce => self.drop_loan(number, Cause::Unfinished),
             _ => self.return_loan(number),
@@ -233,7 +229,7 @@ impl Work<'_, '_> {
             .get(&seat)
             .is_some_and(|seat| seat.row.connection.is_none());
         if is_absent {
-            self.count_failure(seat);
+            self.blame_without_safeguards(seat);
         }
         for (number, loan) in self.loans_of(seat) {
             if loan.holds_lane {
@@ -285,7 +281,7 @@ impl Work<'_, '_> {
         Some((number, &self.queue.seats.get(&number)?.row))
     }
 
-    fn loans_of(&self, seat: u64) -> Vec<(u64, LoanRow)> {
+    pub(super) fn loans_of(&self, seat: u64) -> Vec<(u64, LoanRow)> {
         let numbers = self
             .queue
             .seats

@@ -1,4 +1,5 @@
-//! What the leader has a partition do without a client: absent members, expiry, and the rows of purged messages.
+//! What the leader has a partition do without a client: absent and demoted members, expiry, the rest of a rewind,
+//! and the rows of purged messages.
 
 use bifrust_storage::Direction;
 
@@ -40,11 +41,17 @@ impl Work<'_, '_> {
             }
         }
         self.lapse_due();
+        self.end_demotions(self.now_ms);
+        self.continue_rewind();
         // First, so that members do not wait for a long cleanup.
         self.lend();
         for lane in Vec::from_iter(self.queue.lanes.keys().copied()) {
             self.expire(lane);
             self.delete_garbage(lane);
+            self.drop_ended_history(lane);
+        }
+        if self.has_safeguards && self.queue.head.is_nearly_full() {
+            self.sweep(0, |_| false);
         }
         if self.queue.head.declared.is_deleted && self.has_budget() {
             self.delete_rest();
@@ -79,6 +86,7 @@ impl Work<'_, '_> {
         self.delete_rows(&self.queue.prefix.all_seen(), self.budget);
         if self.has_budget() {
             self.delete_rows(&self.queue.prefix.all_members(), usize::MAX);
+            self.delete_rows(&self.queue.prefix.all_imports(), usize::MAX);
             self.queue.write_changes(self.rows);
             for lane in self.queue.lanes.keys() {
                 self.rows.delete(GROUP, self.queue.prefix.lane(*lane));

@@ -12,7 +12,8 @@ use crate::schema::{GROUP, GROUP_ENTRY};
 use crate::store::tests::{connection, message};
 use crate::store::{Answer, Command, Keyed, Query, Reply, Store};
 use crate::{
-    Declaration, GroupSize, IdBlock, Leave, Offer, Outcomes, Purged, Report, SeatKey, SeatRef, Turn,
+    Declaration, GroupOptions, GroupSize, IdBlock, Leave, Offer, Outcomes, Purged, Report, SeatKey,
+    SeatRef, Turn,
 };
 
 const DECLARATION: Declaration = Declaration {
@@ -24,6 +25,7 @@ const DECLARATION: Declaration = Declaration {
     max_inflight: None,
     max_returns: None,
     is_automatic: false,
+    options: GroupOptions::NONE,
 };
 
 /// A partition on two replicas, of which the second forgets its memory before each command.
@@ -31,6 +33,7 @@ struct Partition {
     replicas: [Bed<Store>; 2],
     now_ms: u64,
     work_max: u32,
+    has_safeguards: bool,
     /// All commands so far.
     log: Vec<Command>,
     /// The effects that no test has taken yet.
@@ -77,6 +80,7 @@ impl Partition {
             replicas,
             now_ms: 2_000,
             work_max: 1_000,
+            has_safeguards: true,
             log: Vec::new(),
             effects: Vec::new(),
             serial: 0,
@@ -98,6 +102,7 @@ impl Partition {
             now_ms: self.now_ms,
             work_max: self.work_max,
             action,
+            has_safeguards: self.has_safeguards,
         }));
         self.log.push(command.clone());
         self.replicas[1].reopen();

@@ -46,16 +46,16 @@ pub(super) trait Field: Sized {
     }
 }
 
-/// Encodes a struct as its fields in the given order.
+/// Encodes a struct as its fields in the given order. Those after a semicolon are left out, and decoded as their default.
 macro_rules! in_order {
-    ($($name:ident { $($field:ident),+ })+) => {$(
+    ($($name:ident { $($field:ident),+ $(; $omitted:ident)? })+) => {$(
         impl Field for $name {
             fn put(&self, out: &mut BytesMut) {
                 $(self.$field.put(out);)+
             }
 
             fn take(from: &mut Reader) -> Result<Self, RecordError> {
-                Ok(Self { $($field: Field::take(from)?,)+ })
+                Ok(Self { $($field: Field::take(from)?,)+ $($omitted: Default::default(),)? })
             }
         }
     )+};

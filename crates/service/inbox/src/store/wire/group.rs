@@ -1,5 +1,7 @@
 //! The encodings of the rows, commands and queries of groups' queues, and of the loans that leaders push.
 
+mod safeguards;
+
 use bifrust_dist::Order;
 use bifrust_model::Qos;
 use bifrust_model::record::RecordError;
@@ -9,13 +11,13 @@ use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
 use crate::schema::{EntryId, Reader, message_len, put_byte, varint_len};
 use crate::store::group::{
-    Action, Declared, EntryValue, GroupAnswer, GroupCommand, GroupInsert, GroupQuery, GroupReply,
-    HeadRow, LaneRow, LoanPage, LoanRow, MemberRow, MemberSession, MemberTotals, Membership,
-    PartitionState, ReturnedRow, SeatRow, SeatState,
+    Action, Checkpoint, Declared, EntryValue, GroupAnswer, GroupInsert, GroupQuery, GroupReply,
+    HeadRow, ImportRow, LaneRow, LoanPage, LoanRow, MemberRow, MemberSession, MemberTotals,
+    Membership, PartitionState, ReturnedRow, SeatRow, SeatState,
 };
 use crate::{
-    AsideMessage, AsidePosition, Declaration, EarlierLoan, GroupSize, IdBlock, Leave, Loan,
-    LoanPush, Offer, Outcomes, PartitionKey, Purged, Report, SeatKey, SeatRef, SeatReply, Turn,
+    AsideMessage, AsidePosition, EarlierLoan, GroupSize, IdBlock, Leave, LoanPush, Offer, Outcomes,
+    PartitionKey, Purged, Report, SeatKey, SeatRef, SeatReply, Turn,
 };
 
 const ROW_VERSION: u8 = 1;
@@ -55,14 +57,20 @@ rows! {
     MemberRow => |_| FIELDS_BYTES,
     ReturnedRow => |_| FIELDS_BYTES / 4,
     EntryValue => entry_len,
+    ImportRow => |_| FIELDS_BYTES,
+    Vec<Checkpoint> => |it| it.len() * FIELDS_BYTES / 4,
+    u64 => |_| FIELDS_BYTES / 4,
 }
 
 /// The length of an entry's row, which is exact for a new entry. `Bytes` allocates once more if a buffer has spare room.
 fn entry_len(entry: &EntryValue) -> usize {
     let message = message_len(&entry.message);
-    let numbers = [entry.home.into(), entry.returns.into(), message as u64];
+    let numbers = [entry.home.into(), entry.returns.0.into(), message as u64];
     let withheld = 1 + entry.withheld_from.len() * FIELDS_BYTES / 4;
-    1 + numbers.into_iter().map(varint_len).sum::<usize>() + withheld + message
+    let note = entry
+        .kept_place()
+        .map_or(0, |it| 2 + varint_len(it.offset) + varint_len(it.at_ms));
+    1 + numbers.into_iter().map(varint_len).sum::<usize>() + withheld + message + note
 }
 
 /// Encodes loans for the connections of another node.
@@ -85,39 +93,32 @@ pub(crate) fn decode_loans(frame: &Bytes) -> Option<Result<Vec<LoanPush>, Record
 
 in_order! {
     PartitionKey { tenant, filter, number }
-    Declaration { messages, bytes, refuses_publishers, order, partitions, max_inflight, max_returns, is_automatic }
     Declared { declaration, created, changed, is_deleted, is_closed }
-    HeadRow {
-        declared, messages, bytes, lent, returned, first_loan, next_loan, next_seat, last_seat, new_publishers, kept_limits,
-        members, restored_from, kept_until_ms
-    }
     MemberRow { options, messages, bytes, refuses_publishers, left_at }
     MemberTotals { rows, subscribed, refusing, messages, bytes }
     MemberSession { options, is_marked, limits, expiry }
-    LaneRow { first, next, messages, bytes, published_ms, expires_ms, last_loan, preferred, garbage }
+    LaneRow { first, next, messages, bytes, published_ms, expires_ms, last_loan, preferred, garbage, extension }
     SeatRow { key, turn, connection, is_persistent, offer, first_own_loan, withheld_from, lapses_ms }
     LoanRow { seat, entry, packet_id, qos, bytes, returns, is_received, holds_lane }
     ReturnedRow { bytes, returns }
-    EntryValue { home, returns, withheld_from, message }
+    EntryValue { home, returns, withheld_from, message, note }
     EntryId { lane, number }
     SeatKey { incarnation, client }
     Turn { epoch, serial }
     SeatRef { key, turn }
     IdBlock { first, len }
     Offer { credit, bytes, ids, qos, rights }
-    Outcomes { received, done, withheld }
+    Outcomes { received, done, withheld; refused }
     Report { outcomes, offer, recall_from, push_after }
-    Leave { outcomes, recall_from, ends_session }
+    Leave { outcomes, recall_from, ends_session; failure }
     EarlierLoan { number, packet_id, is_received }
-    Loan { number, previous, packet_id, qos, message }
     LoanPush { partition, to, epoch, loans, has_backlog }
-    GroupCommand { key, now_ms, work_max, action }
     GroupInsert { message, key, hash, is_beyond_quota }
     GroupSize { waiting, lent, withheld, set_aside, bytes, oldest_ms }
-    PartitionState { head, size, seats, due_ms, set_aside_end }
+    PartitionState { head, size, seats, due_ms, set_aside_end, extension }
     SeatState { row, loans }
     AsidePosition { partition, number }
-    AsideMessage { position, returns, message }
+    AsideMessage { position, returns, message; note }
 }
 
 by_kind! {
@@ -139,6 +140,10 @@ by_kind! {
         15 => End { stamp }
         16 => Restore { declaration, stamp, from, kept_until_ms }
         17 => SetAside { hash, returns, message }
+        18 => Import(import)
+        19 => Rewind { to_ms, stamp }
+        20 => Trim(trim)
+        21 => PurgeBefore { before_ms, from_lane }
     }
     Membership, "kind of membership" {
         1 => Subscribed(row)
@@ -158,6 +163,7 @@ by_kind! {
         5 => Seat(reply)
         6 => Counted { messages, more }
         7 => Enrolled { declaration, is_changed }
+        8 => Advanced { messages, next_lane }
     }
     SeatReply, "reply for a seat" {
         1 => Joined { earlier, next_loan }
@@ -174,16 +180,22 @@ by_kind! {
         6 => Member { key, member }
         7 => Members { key, after }
         8 => Session { session, incarnation, filter }
+        9 => Peek { key, only, limit }
+        10 => KeptSince { key, since_ms }
+        11 => KeptBefore { key, bytes }
     }
     GroupAnswer, "answer about a group" {
         1 => Head(head)
         2 => State(state)
         3 => Partitions { found, next }
-        4 => SetAside(messages)
+        4 => SetAside { messages, notes }
         5 => Records(records)
         6 => Member { head, row }
         7 => Members(rows)
         8 => Session(session)
+        9 => Peeked(messages)
+        10 => Amount(amount)
+        11 => Time(ms)
     }
 }
 

@@ -1,0 +1,152 @@
+//! Moves a group to a time, for operators: rewinds it, purges what is older, or deletes its history.
+
+use std::sync::Arc;
+
+use bifrust_kv::Then;
+use bifrust_model::{Hlc, TenantNumber, TopicFilter};
+
+use super::Inbox;
+use super::group_messages::Counted;
+use crate::gather::Start;
+use crate::server::Groups;
+use crate::store::group::{Action, GroupAnswer, GroupQuery, GroupReply, HeadRow, Trim};
+use crate::{GroupError, HistoryCut, PartitionKey};
+
+impl Inbox {
+    /// Lets the kept messages from this time on wait again, and returns their number. `stamp` names the rewind: after an
+    /// error, a call with the same stamp completes it, and repeats no message a second time.
+    pub fn rewind_group(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        (to_ms, Hlc(stamp)): (u64, Hlc),
+        done: Then<Counted>,
+    ) {
+        let groups = self.groups();
+        let start = Arc::new(move |key, done| {
+            rewind(groups.clone(), key, Action::Rewind { to_ms, stamp }, done)
+        });
+        self.count_with_safeguards(tenant, filter, start, done);
+    }
+
+    /// The number of messages that [`Self::rewind_group`] would bring back now.
+    pub fn count_kept(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        since_ms: u64,
+        done: Then<Counted>,
+    ) {
+        let groups = self.groups();
+        let count: Start<PartitionKey, Counted> = Arc::new(move |key, done| {
+            let answered = move |answer| match answer {
+                Ok(GroupAnswer::Amount(amount)) => done(Ok(amount.messages)),
+                _ => done(Err(GroupError::Unavailable)),
+            };
+            groups.query(
+                &key,
+                GroupQuery::KeptSince {
+                    key: key.clone(),
+                    since_ms,
+                },
+                Box::new(answered),
+            );
+        });
+        self.count_with_safeguards(tenant, filter, count, done);
+    }
+
+    /// Deletes the waiting and withheld messages that were published before this time, and returns their number.
+    pub fn purge_group_before(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        before_ms: u64,
+        done: Then<Counted>,
+    ) {
+        let groups = self.groups();
+        let start =
+            Arc::new(move |key, done| purge_before(groups.clone(), key, (before_ms, 0), 0, done));
+        self.count_with_safeguards(tenant, filter, start, done);
+    }
+
+    /// Deletes the history of a group, and returns the number of its messages. The group goes on keeping later ones.
+    pub fn forget_history(&self, tenant: TenantNumber, filter: TopicFilter, done: Then<Counted>) {
+        let groups = self.groups();
+        let forget: Start<PartitionKey, Counted> = Arc::new(move |key, done| {
+            let (next, read) = (groups.clone(), key.clone());
+            let answered = move |head: Result<Option<HeadRow>, _>| match head {
+                Ok(Some(head)) if head.keeps_history() => {
+                    let trim = Trim {
+                        before_ms: u64::MAX,
+                        from_lane: 0,
+                        cause: HistoryCut::Operator,
+                        rewind: head.history.rewind.stamp,
+                        checkpoints: None,
+                    };
+                    let trimmed = move |is_done: bool| {
+                        done(
+                            is_done
+                                .then_some(head.history.kept.messages)
+                                .ok_or(GroupError::Unavailable),
+                        )
+                    };
+                    next.trim(key, trim, Box::new(trimmed));
+                }
+                other => done(other.map(|_| 0).map_err(|_| GroupError::Unavailable)),
+            };
+            groups.head(&read, Box::new(answered));
+        });
+        self.count_in_partitions(tenant, filter, forget, done);
+    }
+
+    fn count_with_safeguards(
+        &self,
+        tenant: TenantNumber,
+        filter: TopicFilter,
+        count: Start<PartitionKey, Counted>,
+        done: Then<Counted>,
+    ) {
+        match self.hub().has_safeguards() {
+            true => self.count_in_partitions(tenant, filter, count, done),
+            false => done(Err(GroupError::OlderNode)),
+        }
+    }
+}
+
+fn rewind(groups: Groups, key: PartitionKey, action: Action, done: Then<Counted>) {
+    let (first, rewound, again) = (groups.clone(), key.clone(), action.clone());
+    let replied = move |reply| match reply {
+        Ok(GroupReply::Counted { more: true, .. }) => rewind(groups, key, again, done),
+        Ok(GroupReply::Counted { messages, .. }) => done(Ok(messages)),
+        Ok(GroupReply::Missing) => done(Ok(0)),
+        _ => done(Err(GroupError::Unavailable)),
+    };
+    first.execute(&rewound, action, Box::new(replied));
+}
+
+fn purge_before(
+    groups: Groups,
+    key: PartitionKey,
+    (before_ms, from_lane): (u64, u16),
+    count: u64,
+    done: Then<Counted>,
+) {
+    let (first, purged) = (groups.clone(), key.clone());
+    let replied = move |reply| match reply {
+        Ok(GroupReply::Advanced {
+            messages,
+            next_lane: Some(lane),
+        }) => purge_before(groups, key, (before_ms, lane), count + messages, done),
+        Ok(GroupReply::Advanced { messages, .. }) => done(Ok(count + messages)),
+        Ok(GroupReply::Missing) => done(Ok(count)),
+        _ => done(Err(GroupError::Unavailable)),
+    };
+    first.execute(
+        &purged,
+        Action::PurgeBefore {
+            before_ms,
+            from_lane,
+        },
+        Box::new(replied),
+    );
+}

@@ -1,0 +1,159 @@
+//! Adds the messages of a group in a backup to a queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bifrust_kv::Then;
+
+use super::Inbox;
+use crate::gather::{Start, gather};
+use crate::saved::{SavedGroupMessage, SavedPartition};
+use crate::server::lane_hash;
+use crate::store::group::{Action, GroupReply, Import, ImportedMessage};
+use crate::{Declaration, GroupError, GroupState, PartitionKey};
+
+/// Milliseconds for which a restored automatic queue waits for a persistent member: a week.
+const RESTORED_KEPT_MS: u64 = 7 * 86_400_000;
+
+impl Inbox {
+    /// Makes sure that a group has a queue for the messages of an automatic one in a backup, and returns its options.
+    /// `from` is 0 before the messages are added, and afterwards [`SavedPartition::created`].
+    pub fn restore_automatic_queue(
+        &self,
+        first: &PartitionKey,
+        saved: Declaration,
+        from: u64,
+        done: Then<Result<GroupState, GroupError>>,
+    ) {
+        let hub = self.hub();
+        let action = Action::Restore {
+            declaration: Declaration {
+                partitions: hub.automatic_partitions(),
+                ..saved
+            },
+            stamp: hub.clock.stamp().0,
+            from,
+            kept_until_ms: hub.expiry_time_ms() + RESTORED_KEPT_MS,
+        };
+        let (inbox, key) = (self.clone(), first.clone());
+        let replied = move |reply: Result<_, _>| match reply {
+            Ok(_) => {
+                let (groups, first) = (inbox.groups(), key.clone());
+                let settled = move |is_done| match is_done {
+                    true => inbox.group(key.tenant, key.filter, done),
+                    false => done(Err(GroupError::Unavailable)),
+                };
+                groups.settle(&first, Box::new(settled));
+            }
+            Err(_) => done(Err(GroupError::Unavailable)),
+        };
+        self.groups().execute(first, action, Box::new(replied));
+    }
+
+    /// Adds consecutive messages of one partition in a backup to a queue with the declaration `target`. The result has the
+    /// indexes of those that may not be stored. The caller repeats these before it goes on with later messages.
+    ///
+    /// A queue stores no message of a backup twice, unless the cluster or the program that reads the backup is of release
+    /// 0.4.0.
+    pub fn add_saved_to_group(
+        &self,
+        (first, target): (&PartitionKey, &Declaration),
+        source: &SavedPartition,
+        saved: &[SavedGroupMessage],
+        done: Then<Vec<usize>>,
+    ) {
+        let (route, mut parts) = (target.route(), BTreeMap::<_, Vec<_>>::new());
+        let keeps_place = !target.is_automatic
+            && (target.partitions, target.order)
+                == (source.declaration.partitions, source.declaration.order);
+        for (at, saved) in saved.iter().enumerate() {
+            let message = &saved.message;
+            let (number, hash) = match keeps_place {
+                true => (source.key.number, saved.lane.into()),
+                false => (
+                    route.partition(message, message.stamp.millis()),
+                    lane_hash(route, message),
+                ),
+            };
+            parts
+                .entry(first.with_number(number))
+                .or_default()
+                .push((at, hash, saved.clone()));
+        }
+        let (source, has_safeguards) = (
+            (source.created, source.key.number),
+            self.hub().has_safeguards(),
+        );
+        let mut commands = Vec::new();
+        for (key, part) in parts {
+            let actions = import(source, &part)
+                .filter(|_| has_safeguards)
+                .map_or_else(|| without_entries(part), |it| vec![it]);
+            commands.extend(
+                actions
+                    .into_iter()
+                    .map(|(indexes, action)| (key.clone(), indexes, action)),
+            );
+        }
+        let groups = self.groups();
+        let store: Start<(PartitionKey, Vec<usize>, Action), Vec<usize>> =
+            Arc::new(move |(key, indexes, action), done| {
+                let replied = move |reply| match reply {
+                    Ok(GroupReply::Done) => done(Vec::new()),
+                    _ => done(indexes),
+                };
+                groups.execute(&key, action, Box::new(replied));
+            });
+        let stored = move |failed: Vec<Vec<usize>>| {
+            let mut failed = failed.concat();
+            failed.sort_unstable();
+            done(failed);
+        };
+        gather(commands, store, Box::new(stored));
+    }
+}
+
+/// A message with its index and the hash that chooses its lane.
+type Placed = (usize, u32, SavedGroupMessage);
+
+/// `None` if the entries of the messages in the backup are not known.
+fn import(source: (u64, u8), part: &[Placed]) -> Option<(Vec<usize>, Action)> {
+    let messages = part.iter().map(|(_, hash, saved)| {
+        Some(ImportedMessage {
+            entry: saved.entry?,
+            hash: *hash,
+            aside: saved.aside.clone(),
+            message: saved.message.clone(),
+        })
+    });
+    let import = Import {
+        source,
+        messages: messages.collect::<Option<_>>()?,
+    };
+    Some((
+        part.iter().map(|(at, ..)| *at).collect(),
+        Action::Import(import),
+    ))
+}
+
+/// The commands of release 0.4.0, each with the indexes of its messages.
+fn without_entries(part: Vec<Placed>) -> Vec<(Vec<usize>, Action)> {
+    let (mut actions, mut indexes, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
+    for (at, hash, SavedGroupMessage { message, aside, .. }) in part {
+        if let Some((returns, _)) = aside {
+            actions.push((
+                vec![at],
+                Action::SetAside {
+                    hash,
+                    returns,
+                    message,
+                },
+            ));
+        } else {
+            indexes.push(at);
+            waiting.push((hash, message));
+        }
+    }
+    actions.push((indexes, Action::Adopt(waiting)));
+    actions
+}
