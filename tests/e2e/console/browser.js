@@ -17,6 +17,7 @@ export const PAGES = [
   ["t/acme/topics?topic=plant/hall-a/pump-3", "pump-12"],
   ["t/acme/subscriptions?topic=plant/hall-a/pump-1", "archive-2"],
   ["t/acme/groups", "8 waiting"],
+  ["t/acme/group?filter=$share/billing/readings/%23", "readings/6"],
   ["t/acme/trace", "No trace runs"],
   ["t/acme/mqtt", "User name"],
   ["t/acme/users", "plant/%c/#"],

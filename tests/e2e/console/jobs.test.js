@@ -8,7 +8,7 @@ import { Cluster } from "./cluster.js";
 import { closeDevices } from "./devices.js";
 
 /** The tests of health stop nodes, so they come last. */
-const AREAS = ["diagnosis", "imports", "users", "roles", "search", "explorer", "health"];
+const AREAS = ["diagnosis", "imports", "users", "roles", "search", "explorer", "groups", "health"];
 
 /** `tab` is logged in as an admin of the cluster. Each area creates tenants of its own. */
 const shared = { cluster: undefined, browser: undefined, tab: undefined };

@@ -357,7 +357,7 @@ impl Guest for Brokers {
             return Ok(());
         }
         if let Some(consumers) = &self.consumers {
-            let seen = consumers.check_end()?;
+            let seen = consumers.check_end(&self.programs, world)?;
             self.count(|summary| summary.consumers = seen);
             return Ok(());
         }

@@ -26,8 +26,8 @@ enum Command {
     /// Runs seeds of ordinary life, in which days pass. Their numbers count from 4,000,000,000.
     #[command(subcommand)]
     Life(Seeds),
-    /// Runs seeds of consumers in groups. Their numbers count from 5,000,000,000, and from 1,000,000 on the groups are not
-    /// declared.
+    /// Runs seeds of consumers in groups. Their numbers count from 5,000,000,000. From 1,000,000 on the groups are not
+    /// declared, and from 2,000,000 on members and operators make mistakes.
     #[command(subcommand)]
     Consumers(Seeds),
     /// Runs one seed again, with what happened in it.

@@ -7,7 +7,7 @@ use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standst
 use crate::client::stored::has_stored_changes;
 use crate::fitness::{has_sick_nodes, has_wrong_clock};
 use crate::lapses::has_lapses;
-use crate::life::{FIRST_CONSUMER_SEED, has_consumers};
+use crate::life::{FIRST_CONSUMER_SEED, FIRST_MISTAKE_SEED, has_consumers, has_mistakes};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
@@ -19,6 +19,14 @@ fn finder(fault: Fault) -> (&'static str, u64) {
         Fault::LoanIdsChanged => ("QoS 2 arrives once", FIRST_CONSUMER_SEED + 2),
         Fault::SentLoansReturned => ("QoS 2 reaches one member", FIRST_CONSUMER_SEED + 4),
         Fault::GroupNewsLost => ("no member is idle", FIRST_CONSUMER_SEED + 28),
+        Fault::FinishedRowsStay => ("totals equal the rows", FIRST_MISTAKE_SEED),
+        Fault::BystandersSetAside => ("only culprits are set aside", FIRST_MISTAKE_SEED),
+        Fault::RefusedLoansReturned | Fault::RewindsRepeated => {
+            ("an answered message stays away", FIRST_MISTAKE_SEED)
+        }
+        Fault::DemotionsIgnored => ("a hung member holds nothing up", FIRST_MISTAKE_SEED),
+        Fault::JoinRulesUnreviewed => ("an excluded member gets nothing", FIRST_MISTAKE_SEED),
+        Fault::RewindsShort => ("a rewind repeats its messages", FIRST_MISTAKE_SEED),
         Fault::SubackUnannounced => ("UNSUBACK takes effect", 11),
         Fault::LeasesForgotten => ("acknowledged messages arrive", 51),
         Fault::LeasesNeverEnd => ("acknowledged messages arrive", 136),
@@ -74,10 +82,13 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         | Fault::LoanIdsChanged
         | Fault::SentLoansReturned
         | Fault::GroupNewsLost => has_consumers,
+        _ if has_mistakes(finder(fault).1) => has_mistakes,
         _ => is_narrow,
     };
     let (_, known) = finder(fault);
-    let base = if has_consumers(known) {
+    let base = if has_mistakes(known) {
+        FIRST_MISTAKE_SEED
+    } else if has_consumers(known) {
         FIRST_CONSUMER_SEED
     } else {
         0

@@ -65,6 +65,7 @@ pub(crate) struct Program {
     pub(crate) service: Service,
     pub(crate) retain: Retain,
     pub(crate) usage: Usage,
+    pub(crate) join_rules: bifrust_mqtt::JoinRules,
     pub(crate) server: Server,
     /// The sum of the jumps of time since the start of this process.
     pub(crate) skipped: Duration,
@@ -149,6 +150,7 @@ impl Program {
             dist: services.dist,
             retain: services.retain,
             usage: services.usage,
+            join_rules: services.join_rules,
             dict: services.dict,
             drain: services.drain,
             service,

@@ -21,6 +21,7 @@ export const OF_TENANT = [
   { name: "topics", title: "Retained topics", load: () => import("./pages/topics.js") },
   { name: "subscriptions", title: "Subscriptions", load: () => import("./pages/subscriptions.js") },
   { name: "groups", title: "Shared groups", load: () => import("./pages/groups.js") },
+  { name: "group", title: "Group", parent: "groups", load: () => import("./pages/group.js") },
   { name: "trace", title: "Trace", role: "operator", load: () => import("./pages/trace.js") },
   { name: "mqtt", title: "Topic explorer", load: () => import("./pages/mqtt.js") },
   { name: "users", title: "Users", load: () => import("./pages/users.js") },

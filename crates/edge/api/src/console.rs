@@ -52,6 +52,8 @@ const FILES: &[(&str, &str)] = files![
     "pages/client.js"
     "pages/clients.js"
     "pages/dashboard.js"
+    "pages/group.js"
+    "group/actions.js"
     "pages/groups.js"
     "pages/keys.js"
     "pages/mqtt.js"

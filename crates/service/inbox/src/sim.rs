@@ -23,6 +23,7 @@ use crate::store::{
     Target, WillFate,
 };
 
+pub use crate::store::group::audit::audit_groups;
 pub use service::Service;
 
 const TENANT: TenantNumber = TenantNumber(1);

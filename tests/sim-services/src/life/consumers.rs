@@ -2,6 +2,7 @@
 //! their rights. Three of four seeds also have the faults of simulated ranges. `consumers/record.rs` has the checks.
 
 mod link;
+mod mistakes;
 mod producer;
 mod record;
 mod worker;
@@ -20,6 +21,7 @@ use super::Environment;
 use super::tenants::{self, TENANTS, User};
 use crate::brokers::{Brokers, By};
 use crate::program::Program;
+use mistakes::Mistakes;
 use producer::Producer;
 use record::Record;
 use worker::Worker;
@@ -31,6 +33,9 @@ pub const FIRST_CONSUMER_SEED: u64 = 5_000_000_000;
 
 /// From this seed on, the groups are not declared. Worker 0 then never unsubscribes, so that they keep their queues.
 const FIRST_UNDECLARED_SEED: u64 = FIRST_CONSUMER_SEED + 1_000_000;
+
+/// From this seed on, members hang, crash and refuse messages, and an operator rewinds and purges the groups.
+pub(crate) const FIRST_MISTAKE_SEED: u64 = FIRST_CONSUMER_SEED + 2_000_000;
 
 /// The groups. Each has the topics whose second level is its index.
 const GROUPS: [&str; 2] = ["$share/w/site/0/+", "$oshare/w/site/1/+"];
@@ -50,6 +55,10 @@ pub(crate) fn has_consumers(seed: u64) -> bool {
     seed >= FIRST_CONSUMER_SEED
 }
 
+pub(crate) fn has_mistakes(seed: u64) -> bool {
+    (FIRST_MISTAKE_SEED..FIRST_MISTAKE_SEED + 1_000_000).contains(&seed)
+}
+
 /// Whether no node or link fails. Only then do clients see all that the broker has sent.
 fn is_calm(seed: u64) -> bool {
     seed.is_multiple_of(4)
@@ -63,8 +72,28 @@ pub(crate) fn plan(seed: u64) -> Plan {
     }
     plan.services = vec![Kind::Registry, Kind::Dist, Kind::Inbox, Kind::Retain];
     plan.scale = 10;
-    plan.end += DRAINING;
+    plan.end += DRAINING * if has_mistakes(seed) { 2 } else { 1 };
     plan
+}
+
+fn declaration(seed: u64, group: u8) -> Declaration {
+    let mut rng = fastrand::Rng::with_seed(seed ^ u64::from(group));
+    Declaration {
+        messages: 1_000_000,
+        bytes: 1 << 30,
+        refuses_publishers: false,
+        // Each producer has one topic in each group, so both orders have the same check.
+        order: match (group, rng.bool()) {
+            (ORDERED, true) => Order::Publisher,
+            (ORDERED, false) => Order::Topic,
+            _ => Order::None,
+        },
+        partitions: [1, 1, 2, 7][rng.usize(0..4)],
+        max_inflight: None,
+        max_returns: None,
+        is_automatic: false,
+        options: bifrust_inbox::GroupOptions::NONE,
+    }
 }
 
 /// How far the declaration of a group is.
@@ -84,6 +113,8 @@ pub(crate) struct Consumers {
     ready: BTreeSet<Running>,
     producers: Vec<Producer>,
     workers: Vec<Worker>,
+    /// Replaces the workers and their operator.
+    mistakes: Option<Mistakes>,
     record: Record,
 }
 
@@ -115,6 +146,8 @@ impl Consumers {
                     )
                 })
                 .collect(),
+            mistakes: has_mistakes(seed)
+                .then(|| Mistakes::new(seed, [0, 1].map(|group| declaration(seed, group)))),
             record: Record::new(is_calm(seed)),
         }
     }
@@ -129,6 +162,14 @@ impl Consumers {
         let serving = Vec::from_iter(running.filter(|it| self.ready.contains(&it.running)));
         let now = world.now();
         self.record.now = now;
+        if let Some(mistakes) = &mut self.mistakes {
+            let publishes =
+                mistakes.step(&serving, &mut self.record, world)? && now < world.plan().quiet;
+            return self
+                .producers
+                .iter_mut()
+                .try_for_each(|it| it.step(publishes, &serving, &mut self.record, world));
+        }
         // Workers subscribe first, so that they have to learn of the declarations.
         let has_queues = match self.seed {
             ..FIRST_UNDECLARED_SEED => {
@@ -184,31 +225,11 @@ impl Consumers {
             (program.inbox()).declare_group(
                 tenant.number,
                 filter,
-                self.declaration(group),
+                declaration(self.seed, group),
                 Box::new(declared),
             );
         }
         is_done
-    }
-
-    fn declaration(&self, group: u8) -> Declaration {
-        let mut rng = fastrand::Rng::with_seed(self.seed ^ u64::from(group));
-        Declaration {
-            messages: 1_000_000,
-            bytes: 1 << 30,
-            refuses_publishers: false,
-            // Each producer has one topic in each group, so both orders have the same check.
-            order: match (group, rng.bool()) {
-                (ORDERED, true) => Order::Publisher,
-                (ORDERED, false) => Order::Topic,
-                _ => Order::None,
-            },
-            partitions: [1, 1, 2, 7][rng.usize(0..4)],
-            max_inflight: None,
-            max_returns: None,
-            is_automatic: false,
-            options: bifrust_inbox::GroupOptions::NONE,
-        }
     }
 
     fn act(&mut self, world: &mut World) {
@@ -235,8 +256,15 @@ impl Consumers {
         self.record.summary.changed_rights += 1;
     }
 
-    pub(crate) fn check_end(&self) -> Result<ConsumerSummary, Broken> {
-        self.record.check_end()
+    pub(crate) fn check_end(
+        &self,
+        programs: &[Option<Program>],
+        world: &World,
+    ) -> Result<ConsumerSummary, Broken> {
+        match &self.mistakes {
+            Some(mistakes) => mistakes.check_end(programs, &self.record, world),
+            None => self.record.check_end(),
+        }
     }
 }
 

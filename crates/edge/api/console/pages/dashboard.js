@@ -139,6 +139,19 @@ function refusalCard(hour, labels) {
   );
 }
 
+/** @param {Schemas["DashboardBacklog"][]} backlogs */
+function backlogCard(backlogs) {
+  const rows = table(backlogs, [
+    ["Group", (it) => link(href(it.tenant, "group", { filter: it.filter }), name(it.filter)), "text"],
+    ["Tenant", (it) => name(it.tenant)],
+    ["Fullest partition", (it) => [meter(it.fill_percent / 100), `${it.fill_percent} %`]],
+    ["Waiting and lent", (it) => count(it.messages), "number"],
+    ["Oldest message", (it) => duration(it.oldest_age_seconds), "number"],
+    ["Connected members", (it) => count(it.connected_members), "number"],
+  ]);
+  return rows && card("Largest backlogs of groups", rows);
+}
+
 /** @param {Schemas["ExpiringCertificate"]} certificate */
 function userOf({ kind, tenant, nodes }) {
   if (!tenant) return nodes.map((id, at) => [at > 0 && ", ", nodeLabel(id)]);
@@ -195,6 +208,7 @@ function draw([dashboard, week]) {
       weekCard(week),
     ),
     nodeCard(dashboard),
+    backlogCard(dashboard.backlogs ?? []),
     columns(dropCard(hour, labels), certificateCard(dashboard)),
   ];
 }

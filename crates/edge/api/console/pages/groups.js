@@ -13,6 +13,7 @@ import {
   empty,
   header,
   incomplete,
+  link,
   muted,
   name,
   pager,
@@ -49,12 +50,23 @@ function groupCard(view, { filter, members, queued_messages: backlog }) {
   );
 }
 
-/** @param {Schemas["Group"][]} groups */
-function queuesCard(groups) {
+/**
+ * @param {View} view
+ * @param {Schemas["Group"][]} groups
+ */
+function queuesCard(view, groups) {
   return card(
     "Queues of groups",
     table(groups, [
-      ["Group", (it) => name(it.filter), "text"],
+      [
+        "Group",
+        (it) => [
+          link(view.href("group", { filter: it.filter }), name(it.filter)),
+          it.paused && [" ", badge("warning", "paused")],
+        ],
+        "text",
+      ],
+      ["Full", (it) => `${it.fill_percent ?? 0} %`, "number"],
       ["Declared", (it) => (it.declared ? "yes" : "no")],
       ["Waiting", (it) => count(it.waiting), "number"],
       ["Lent", (it) => count(it.lent), "number"],
@@ -92,7 +104,7 @@ export function render(view) {
     unlessTurnedOn(view, "shared_subscriptions"),
     live(view, REFRESH_SECONDS, load, ({ items, next, missing_nodes, queues }) => [
       incomplete(missing_nodes),
-      queues.length ? queuesCard(queues) : null,
+      queues.length ? queuesCard(view, queues) : null,
       items.length || queues.length ? items.map((it) => groupCard(view, it)) : card(null, nothing(next)),
       pager(view, "groups", next),
     ]),

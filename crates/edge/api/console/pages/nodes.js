@@ -2,6 +2,7 @@
 
 import { call, unlessMissing } from "../api.js";
 import { ask, button, toast } from "../controls.js";
+import { h } from "../dom.js";
 import { bytes, count, counted, duration, sentence, time } from "../format.js";
 import { live } from "../live.js";
 import { nodeLabel } from "../names.js";
@@ -20,6 +21,9 @@ const nameOf = ({ member, report }) => member?.name ?? report?.name ?? null;
 
 /** @param {Row} node */
 const label = (node) => nodeLabel(node.id, nameOf(node));
+
+/** A second line in a cell, which keeps the table narrow. @param {string | null | undefined} text */
+const below = (text) => text && h("div", {}, muted(text));
 
 /** Keeps the nodes of a sub-cluster together. @param {Row} node */
 const sortKey = (node) => `${node.member?.roles?.join("") ?? ""} ${nameOf(node) ?? ""}`;
@@ -57,7 +61,7 @@ const LINK_FAULTS = new Map([
 
 /** @param {Row} node */
 function fitness({ member, report }) {
-  if (!member || !report?.state) return "–";
+  if (!member || !report?.state) return null;
   const unfit = member.unfit ? badge("bad", member.unfit.replace("_", " ")) : badge("good", "fit");
   const link = member.link && [" ", badge("warning", LINK_FAULTS.get(member.link) ?? member.link)];
   return [unfit, link, member.differs.map((it) => [" ", badge("warning", `other ${it}`)])];
@@ -162,17 +166,20 @@ export function render(view) {
   const page = live(view, 3, load, ({ cluster, rows }) => {
     const states = rows.flatMap((it) => it.report?.state ?? []);
     const nodes = table(rows, [
-      ["Node", (it) => [label(it), " ", it.report?.is_this_node && badge("plain", "this node")]],
-      ["State", state],
-      ["Fitness", fitness],
-      ["Roles", (it) => it.member?.roles?.join(", ") ?? "–"],
+      [
+        "Node",
+        (it) => [label(it), " ", it.report?.is_this_node && badge("plain", "this node"), below(it.member?.address)],
+      ],
+      ["State", (it) => [state(it), " ", fitness(it)], "text"],
+      ["Roles", (it) => it.member?.roles?.join(", ") ?? "–", "text"],
       ["Zone", (it) => it.member?.zone ?? "–"],
-      ["Address", (it) => it.member?.address ?? "–"],
       ["Leads", (it) => (it.member?.ranges ? `${it.member.leads} of ${it.member.ranges}` : "–"), "number"],
       ["Connections", (it) => it.report?.state && count(it.report.state.connections), "number"],
       ["Memory", (it) => it.report?.state && bytes(it.report.state.memory_bytes ?? 0), "number"],
-      ["Version", (it) => it.report?.state?.version],
-      ["Started", (it) => it.report?.state && time(it.report.state.started_at)],
+      [
+        "Version",
+        ({ report }) => report?.state && [report.state.version, below(`started ${time(report.state.started_at)}`)],
+      ],
       ["Actions", (it) => view.may("operator") && action(it, page.refresh), "actions"],
     ]);
     return [

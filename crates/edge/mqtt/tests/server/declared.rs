@@ -1,6 +1,9 @@
 //! Declared groups, whose queue lends each message to a member that has room.
 
 mod automatic;
+mod failures;
+mod history;
+mod joining;
 mod lifetime;
 mod rights;
 mod sessions;
@@ -68,6 +71,30 @@ fn declared(filter: &str, declaration: Declaration) -> Node {
     declare(&node, filter, declaration);
     node
 }
+
+/// A node of a cluster that has finished its upgrade, with a declared group.
+fn safeguarded(filter: &str, declaration: Declaration) -> Node {
+    let node = Node::start().upgraded(&[]);
+    node.services.registry.set_cluster_version(bifrust_versions::GROUP_SAFEGUARDS);
+    declare(&node, filter, declaration);
+    node
+}
+
+/// The CONNECT of a client without a Receive Maximum.
+fn connect_with(version: Version, id: &str, is_persistent: bool) -> Connect {
+    match is_persistent {
+        true => staying(version, id),
+        false => Connect::new(version, id.to_owned()),
+    }
+}
+
+/// Each protocol version with a clean and a persistent session.
+const KINDS: [(Version, bool); 4] = [
+    (Version::V5, false),
+    (Version::V5, true),
+    (Version::V311, false),
+    (Version::V311, true),
+];
 
 fn size(node: &Node, filter: &str) -> GroupSize {
     node.pass(500);

@@ -4,6 +4,8 @@
 //! of its acknowledgement. All replicas must lend alike. The choice therefore depends only on the rows and the command,
 //! and a released rule can be changed only by a new command: see [`GroupCommand::has_safeguards`].
 
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod audit;
 mod blame;
 mod cache;
 mod command;

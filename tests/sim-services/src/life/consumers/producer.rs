@@ -73,7 +73,7 @@ impl Producer {
     fn publish(&mut self, link: &Link, record: &mut Record, world: &mut World) {
         let group = world.random().u8(0..2);
         let qos = [Qos::AtLeastOnce, Qos::ExactlyOnce][world.random().usize(0..2)];
-        let number = record.publish(self.number, group);
+        let number = record.publish(self.number, group, qos);
         world.report(format!(
             "producer {} publishes {number} to group {group}: {qos:?}",
             self.number

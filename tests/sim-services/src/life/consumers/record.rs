@@ -36,11 +36,15 @@ impl fmt::Display for Session {
 }
 
 #[derive(Default)]
-struct Message {
-    producer: u8,
-    group: u8,
-    published_at: Duration,
-    acknowledged_at: Option<Duration>,
+pub(super) struct Message {
+    pub(super) producer: u8,
+    pub(super) group: u8,
+    /// Whether it is published with QoS 2. Otherwise a repeated publish can store it twice.
+    pub(super) is_once: bool,
+    pub(super) published_at: Duration,
+    /// The earliest time that a node can have given it, in milliseconds.
+    pub(super) earliest_stamp_ms: u64,
+    pub(super) acknowledged_at: Option<Duration>,
     is_sent: bool,
     /// The session that has got it with QoS 2, and whether its worker has read it.
     owner: Option<(Session, bool)>,
@@ -54,7 +58,9 @@ pub(super) struct Record {
     pub(super) now: Duration,
     pub(super) summary: ConsumerSummary,
     is_calm: bool,
-    messages: Vec<Message>,
+    /// The time of the slowest node, in milliseconds.
+    pub(super) node_time_ms: u64,
+    pub(super) messages: Vec<Message>,
     /// The acknowledged messages of the `$share` group that no worker has got, with the time of their acknowledgement.
     waiting: BTreeMap<u32, Duration>,
     /// For each producer, when the newest delivered message of the ordered group was published.
@@ -70,11 +76,13 @@ impl Record {
         }
     }
 
-    pub(super) fn publish(&mut self, producer: u8, group: u8) -> u32 {
+    pub(super) fn publish(&mut self, producer: u8, group: u8, qos: Qos) -> u32 {
         self.messages.push(Message {
             producer,
             group,
             published_at: self.now,
+            is_once: qos == Qos::ExactlyOnce,
+            earliest_stamp_ms: self.node_time_ms,
             ..Message::default()
         });
         self.messages.len() as u32 - 1
@@ -215,6 +223,10 @@ pub struct ConsumerSummary {
     pub(super) repeats: u64,
     pub(super) new_ids: u64,
     pub(super) changed_rights: u64,
+    pub(super) set_aside: u64,
+    pub(super) timeouts: u64,
+    pub(super) rewinds: u64,
+    pub(super) purges: u64,
 }
 
 /// How often each scenario has occurred in many seeds of consumers.
@@ -234,6 +246,10 @@ impl ConsumerHistogram {
             ),
             ("new client ids", own.new_ids),
             ("changes of rights", own.changed_rights),
+            ("messages set aside", own.set_aside),
+            ("members that exceeded the time limit", own.timeouts),
+            ("rewinds", own.rewinds),
+            ("purges", own.purges),
             ("crashes", seen.crashes),
             ("splits of ranges", seen.splits),
         ]);

@@ -327,7 +327,7 @@ impl Worker {
     }
 }
 
-fn number_of(publish: &codec::Publish) -> u32 {
+pub(super) fn number_of(publish: &codec::Publish) -> u32 {
     published(&publish.payload)
         .expect("a producer has published it")
         .number

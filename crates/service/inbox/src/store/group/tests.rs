@@ -1,4 +1,8 @@
+mod failures;
+mod history;
+mod history_model;
 mod model;
+mod options;
 mod set_aside;
 
 use std::sync::Arc;
@@ -74,6 +78,55 @@ fn texts(loans: &[Loan]) -> Vec<&str> {
 }
 
 impl Partition {
+    fn with(options: GroupOptions) -> Self {
+        Self::declared(Declaration {
+            options,
+            ..DECLARATION
+        })
+    }
+
+    /// Publishes a message with QoS 1 and the current time.
+    fn publish_now(&mut self, text: &str, hash: u32, expiry_seconds: Option<u32>) {
+        let stamp = bifrust_model::Hlc::from_millis(self.now_ms);
+        self.insert(
+            Arc::new(Message {
+                stamp,
+                expiry_seconds,
+                ..Message::clone(&message(text, Qos::AtLeastOnce))
+            }),
+            hash,
+        );
+    }
+
+    /// Lets a new member finish all messages, and returns their texts.
+    fn drain(&mut self) -> Vec<String> {
+        let session = 1_000 + self.serial;
+        let (mut all, mut loans) = (Vec::new(), self.member(session, 8));
+        while !loans.is_empty() {
+            all.extend(texts(&loans).into_iter().map(str::to_owned));
+            loans = self.report(session, 8, done(&loans));
+            self.pass(0);
+            loans.extend(self.lent(session));
+        }
+        self.leave(session, true);
+        all
+    }
+
+    fn state(&self) -> Box<PartitionState> {
+        match self.replicas[0].query(Query::Group(GroupQuery::State {
+            key: key(),
+            counts_loans: true,
+        })) {
+            Answer::Group(GroupAnswer::State(Some(state))) => state,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Checks the totals, and returns the messages that are set aside.
+    fn audit(&self) -> Vec<crate::AsideMessage> {
+        audit::audit_groups(self.replicas[0].read()).unwrap()
+    }
+
     fn declared(declaration: Declaration) -> Self {
         let replicas = [(); 2].map(|()| Bed::new(Store::default()));
         let mut partition = Self {
@@ -256,13 +309,7 @@ impl Partition {
     }
 
     fn size(&self) -> GroupSize {
-        match self.replicas[0].query(Query::Group(GroupQuery::State {
-            key: key(),
-            counts_loans: true,
-        })) {
-            Answer::Group(GroupAnswer::State(Some(state))) => state.size,
-            other => panic!("{other:?}"),
-        }
+        self.state().size
     }
 }
 
@@ -368,36 +415,6 @@ fn a_repeated_qos_2_publish_and_a_repeated_will_are_stored_once() {
         }));
     }
     assert_eq!(partition.size().waiting, 2);
-}
-
-#[test]
-fn a_message_that_comes_back_too_often_is_set_aside_until_it_is_requeued() {
-    let mut partition = Partition::declared(Declaration {
-        max_returns: Some(2),
-        ..DECLARATION
-    });
-    partition.publish(&["poison"], Qos::AtLeastOnce);
-    for session in 1..=3 {
-        assert_eq!(texts(&partition.member(session, 1)), ["poison"]);
-        partition.leave(session, true);
-    }
-    assert_eq!(partition.member(4, 1), []);
-    assert_eq!(
-        (partition.size().set_aside, partition.size().oldest_ms),
-        (1, None)
-    );
-    let requeued = partition.apply(Action::Requeue {
-        from: 0,
-        before: u64::MAX,
-    });
-    assert_eq!(
-        requeued,
-        GroupReply::Counted {
-            messages: 1,
-            more: false
-        }
-    );
-    assert_eq!(texts(&partition.lent(4)), ["poison"]);
 }
 
 #[test]

@@ -1,12 +1,15 @@
-//! Which messages are set aside, and when they have to make room.
+//! Which messages a cluster of release 0.4.0 sets aside, and when they have to make room.
 
 use super::*;
 
 fn with_returns(max: u32) -> Partition {
-    Partition::declared(Declaration {
-        max_returns: Some(max),
-        ..DECLARATION
-    })
+    Partition {
+        has_safeguards: false,
+        ..Partition::declared(Declaration {
+            max_returns: Some(max),
+            ..DECLARATION
+        })
+    }
 }
 
 #[test]

@@ -1,0 +1,305 @@
+//! Members that hang, crash on one message, or answer with an error.
+
+use bifrust_inbox::AsideReason;
+use bifrust_mqtt_codec::Ack;
+
+use super::*;
+
+fn with_deliveries(deliveries: u32) -> Node {
+    safeguarded(
+        GROUP,
+        Declaration {
+            partitions: 8,
+            max_returns: Some(deliveries - 1),
+            ..DECLARATION
+        },
+    )
+}
+
+fn with_time_limit(filter: &str, declaration: Declaration) -> Node {
+    let options = GroupOptions {
+        ack_timeout_seconds: 5,
+        ..GroupOptions::NONE
+    };
+    safeguarded(
+        filter,
+        Declaration {
+            options,
+            ..declaration
+        },
+    )
+}
+
+fn set_aside(node: &Node, filter: &str) -> Vec<(u16, AsideReason)> {
+    node.pass(500);
+    let all = call(node, filter, |inbox, tenant, filter, done| {
+        inbox.set_aside(tenant, filter, (Default::default(), 100), done)
+    })
+    .unwrap()
+    .into_iter();
+    all.map(|it| {
+        (
+            str::from_utf8(&it.message.payload)
+                .unwrap()
+                .parse()
+                .unwrap(),
+            it.note.unwrap().reason,
+        )
+    })
+    .collect()
+}
+
+/// Reads without answering. Returns the number of messages, and the reason code if the broker has closed the connection.
+fn hang(client: &mut Client) -> (usize, Option<Option<ReasonCode>>) {
+    let (mut messages, mut reason) = (0, None);
+    loop {
+        match client.read_arrived() {
+            Ok(Some(Packet::Disconnect(disconnect))) => reason = Some(disconnect.reason),
+            Ok(Some(packet)) => messages += usize::from(matches!(packet, Packet::Publish(_))),
+            Ok(None) => return (messages, Some(reason)),
+            Err(_) => return (messages, None),
+        }
+    }
+}
+
+#[test]
+fn a_member_that_acknowledges_nothing_is_named_after_a_minute_also_in_an_undeclared_group() {
+    for (version, is_declared) in [(Version::V5, true), (Version::V311, false)] {
+        let node = safeguarded(
+            if is_declared { GROUP } else { "$share/other/x" },
+            DECLARATION,
+        );
+        let mut member = Member::join(&node, staying(version, "hung"), GROUP);
+        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=3);
+        let stalled = |ms| {
+            node.pass(ms);
+            let waits = node
+                .services
+                .diagnosis
+                .member_waits(|_, _, is_stalled| is_stalled);
+            Vec::from_iter(waits.iter().map(|it| it.client.to_string()))
+        };
+        assert_eq!([stalled(59_000), stalled(4_000)], [vec![], vec!["hung"]]);
+        member.work();
+        assert!(stalled(2_000).is_empty());
+    }
+}
+
+#[test]
+fn the_other_member_gets_the_topics_of_a_hung_one_in_order_although_it_reconnects_at_once() {
+    for (version, is_persistent) in KINDS {
+        let node = with_time_limit(
+            ORDERED,
+            Declaration {
+                order: Order::Topic,
+                partitions: 2,
+                ..DECLARATION
+            },
+        );
+        let join = || {
+            let mut client = node.connect(connect_with(version, "hung", is_persistent)).0;
+            client.send(&crate::client::subscribe(
+                ORDERED,
+                bifrust_mqtt_codec::SubscriptionOptions {
+                    qos: Qos::AtLeastOnce,
+                    ..Default::default()
+                },
+                None,
+            ));
+            client
+        };
+        let (mut hung, mut publisher) = (join(), node.client("p"));
+        let mut good = Member::join(&node, connect_with(version, "good", false), ORDERED);
+        let mut ends = Vec::new();
+        for round in 0..100 {
+            for topic in 0..12 {
+                let first = 1 + topic * 1_000 + round * 10;
+                publish(
+                    &mut publisher,
+                    &topic.to_string(),
+                    Qos::AtLeastOnce,
+                    first..=first + 9,
+                );
+                good.work();
+            }
+            node.pass(100);
+            good.work();
+            if let (_, Some(reason)) = hang(&mut hung) {
+                ends.push(reason);
+                hung = join();
+            }
+            assert!(
+                round != 70 || good.got.len() == 71 * 120,
+                "{} after 7 s",
+                good.got.len()
+            );
+        }
+        assert_eq!(
+            ends,
+            [(version == Version::V5).then_some(ReasonCode::QUOTA_EXCEEDED)]
+        );
+        assert_each_once([&good], 12_000);
+        for topic in 0..12 {
+            assert!(
+                good.got
+                    .iter()
+                    .filter(|it| (**it - 1) / 1_000 == topic)
+                    .is_sorted()
+            );
+        }
+    }
+}
+
+#[test]
+fn slow_jobs_in_a_wide_window_exceed_no_time_limit() {
+    let node = with_time_limit(
+        GROUP,
+        Declaration {
+            partitions: 4,
+            ..DECLARATION
+        },
+    );
+    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=40);
+    let mut members = [Member::join(&node, clean("slow", 128), GROUP)];
+    run_slow_jobs(&node, &mut members, 40);
+    assert_each_once(&members, 40);
+}
+
+#[test]
+fn orderly_restarts_set_nothing_aside() {
+    for (version, is_persistent) in KINDS {
+        let node = with_deliveries(3);
+        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=200);
+        for _ in 0..12 {
+            let mut member = Member::join(&node, connect_with(version, "w", is_persistent), GROUP);
+            node.pass(200);
+            member.read();
+            assert!(member.finish_one());
+            member.client.send(&goodbye());
+        }
+        assert_eq!(set_aside(&node, GROUP), []);
+    }
+}
+
+#[test]
+fn a_poison_message_is_set_aside_without_a_good_one() {
+    const POISON: [u16; 2] = [17, 60];
+    for ((version, is_persistent), parallel) in KINDS.into_iter().flat_map(|it| [(it, 1), (it, 16)])
+    {
+        let node = with_deliveries(3);
+        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=100);
+        let join = || Member::join(&node, connect_with(version, "w", is_persistent), GROUP);
+        let (mut member, mut crashes) = (join(), 0);
+        for _ in 0..400 {
+            node.pass(100);
+            member.read();
+            if member
+                .open
+                .iter()
+                .take(parallel)
+                .any(|it| POISON.contains(&number(it)))
+            {
+                member.client.close();
+                (member, crashes) = (join(), crashes + 1);
+            } else {
+                member.finish_one();
+            }
+        }
+        let mut aside = set_aside(&node, GROUP);
+        aside.sort_by_key(|it| it.0);
+        let case =
+            format!("{version:?}, persistent {is_persistent}, {parallel} jobs, {crashes} crashes");
+        assert_eq!(
+            aside,
+            POISON.map(|it| (it, AsideReason::ConnectionEnded)),
+            "{case}"
+        );
+        assert_eq!(size(&node, GROUP).messages(), 2, "{case}");
+        assert!(parallel > 1 || crashes == 6, "{case}");
+    }
+}
+
+#[test]
+fn refused_messages_are_deleted_or_wait_for_a_requeue() {
+    for sets_aside_refused in [false, true] {
+        let options = GroupOptions {
+            sets_aside_refused,
+            ..GroupOptions::NONE
+        };
+        let node = safeguarded(
+            GROUP,
+            Declaration {
+                partitions: 2,
+                options,
+                ..DECLARATION
+            },
+        );
+        let mut publisher = node.client("p");
+        publish(&mut publisher, "t", Qos::AtLeastOnce, 1..=450);
+        publish(&mut publisher, "t", Qos::ExactlyOnce, 451..=500);
+        let mut member = Member::join(&node, clean("w", 10), GROUP);
+        for _ in 0..200 {
+            node.pass(20);
+            member.read();
+            for publish in std::mem::take(&mut member.open) {
+                let ack = Ack {
+                    reason: ReasonCode::UNSPECIFIED_ERROR,
+                    ..ack(publish.packet_id.unwrap().get())
+                };
+                member.client.send(&if publish.qos == Qos::AtLeastOnce {
+                    Packet::Puback(ack)
+                } else {
+                    Packet::Pubrec(ack)
+                });
+            }
+        }
+        assert_each_once([&member], 500);
+        let kept = if sets_aside_refused { 500 } else { 0 };
+        assert_eq!(size(&node, GROUP).messages(), kept);
+        member.got.clear();
+        let requeued = call(&node, GROUP, |inbox, tenant, filter, done| {
+            inbox.requeue(tenant, filter, None, done)
+        });
+        work(&node, &mut [&mut member]);
+        assert_eq!(requeued, Ok(kept));
+        assert_each_once([&member], kept as u16);
+    }
+}
+
+#[test]
+fn qos_1_loans_do_not_wait_behind_a_qos_2_loan_of_a_member_without_its_right() {
+    let node = safeguarded(GROUP, DECLARATION);
+    let mut member = Member::join(&node, persistent("m", 0), GROUP);
+    let mut publisher = node.client("p");
+    publish(&mut publisher, "secret", Qos::ExactlyOnce, 1..=1);
+    publish(&mut publisher, "open", Qos::AtLeastOnce, 2..=101);
+    node.pass(200);
+    member.read();
+    assert_eq!(member.got.len(), 101);
+    member.client.close();
+    node.provider.set_unreadable(&[("m", "secret")]);
+    let _member = Member::connect(&node, persistent("m", 0));
+    let mut other = Member::join(&node, clean("other", 0), GROUP);
+    node.pass(2_000);
+    work(&node, &mut [&mut other]);
+    other.got.sort_unstable();
+    assert_eq!(other.got, Vec::from_iter(2..=101));
+}
+
+#[test]
+fn a_message_that_is_too_large_for_a_resumed_session_waits_for_another_member() {
+    let node = safeguarded(GROUP, DECLARATION);
+    let mut member = Member::join(&node, persistent("m", 4), GROUP);
+    node.client("p")
+        .publish_acked("t", Qos::AtLeastOnce, 1, &format!("{:0>500}", 1));
+    node.pass(200);
+    member.read();
+    member.client.close();
+    let mut small = persistent("m", 4);
+    small.properties.maximum_packet_size = std::num::NonZeroU32::new(100);
+    let _member = Member::connect(&node, small);
+    assert_eq!(size(&node, GROUP).withheld, 1);
+    let mut other = Member::join(&node, clean("other", 4), GROUP);
+    work(&node, &mut [&mut other]);
+    assert_eq!(other.got, [1]);
+}

@@ -1,0 +1,67 @@
+//! Rules that say who may join a group.
+
+use bifrust_mqtt::JoinRule;
+
+use super::*;
+
+fn allow(node: &Node, users: &[&str], min_qos: bifrust_model::Qos) {
+    let rule = JoinRule {
+        admits_all: users.is_empty(),
+        users: users.iter().map(|it| (*it).to_owned()).collect(),
+        roles: Vec::new(),
+        min_qos,
+    };
+    node.services
+        .join_rules
+        .set(&node.tenant.name, GROUP, Some(rule));
+}
+
+#[test]
+fn a_foreign_reader_and_a_member_with_qos_0_take_nothing() {
+    for ((version, is_persistent), users, qos) in KINDS.into_iter().flat_map(|it| {
+        [
+            (it, &["billing"][..], Qos::AtLeastOnce),
+            (it, &[], Qos::AtMostOnce),
+        ]
+    }) {
+        let node = safeguarded(GROUP, DECLARATION);
+        allow(&node, users, bifrust_model::Qos::AtLeastOnce);
+        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=200);
+        let mut reader = node
+            .connect(connect_with(version, "reader", is_persistent))
+            .0;
+        let refusal = if version == Version::V5 {
+            ReasonCode::NOT_AUTHORIZED
+        } else {
+            ReasonCode::UNSPECIFIED_ERROR
+        };
+        assert_eq!(reader.subscribe(GROUP, qos), refusal);
+        node.client("p").publish("t", Qos::AtMostOnce, 0, "0");
+        assert_eq!(size(&node, GROUP).waiting, 200);
+        reader.expect_nothing();
+        assert!(!reader.subscribe("$share/other/#", qos).is_error());
+    }
+}
+
+#[test]
+fn an_excluded_member_stops_within_two_seconds_and_goes_on_when_the_rule_is_removed() {
+    for ((version, is_persistent), declared) in KINDS
+        .into_iter()
+        .flat_map(|it| [(it, GROUP), (it, "$share/other/x")])
+    {
+        let node = safeguarded(declared, DECLARATION);
+        let mut member = Member::join(&node, connect_with(version, "m", is_persistent), GROUP);
+        allow(&node, &["billing"], bifrust_model::Qos::AtMostOnce);
+        node.pass(2_000);
+        let mut publisher = node.client("p");
+        publisher.publish("t", Qos::AtMostOnce, 0, "1");
+        publisher.publish("t", Qos::AtLeastOnce, 1, "2");
+        work(&node, &mut [&mut member]);
+        assert!(member.got.is_empty());
+        node.services.join_rules.set(&node.tenant.name, GROUP, None);
+        node.pass(2_000);
+        publisher.publish("t", Qos::AtLeastOnce, 2, "3");
+        work(&node, &mut [&mut member]);
+        assert_eq!(member.got.last(), Some(&3));
+    }
+}
