@@ -5,6 +5,9 @@
     jobs         16 members with a Receive Maximum of 1 share 100 jobs of 2 s
     late-jobs    as jobs, but 15 members join when the jobs are queued
     spread       as full-load on six nodes, measured after the cluster has had --settle seconds to divide the work
+    keep         stores and drains a backlog without and with --keep, and compares the costs
+    rewind       purges a backlog of --messages from 1,000 publishers, and measures the time of its rewind
+    periods      as full-load with --keep 20s; shows the size of the data after each of ten periods
 
 The other loads run on one node and on three. All messages have QoS 1. The script ends with exit code 1 if a message is
 lost or doubled, or a client is disconnected.
@@ -127,11 +130,75 @@ def jobs(early_members: int, trial: Trial) -> None:
     trial.add_losses(ledger)
 
 
+def group(trial: Trial, *words: str) -> dict[str, int]:
+    shown: dict[str, int] = json.loads(trial.run("group", words[0], GROUP, *words[1:], "--tenant", "a", "-o", "json"))
+    return shown
+
+
+def store(trial: Trial, devices: list[Client], ledger: Ledger, count: int) -> None:
+    end = len(ledger.sent_at) + count
+    while len(ledger.sent_at) < end or ledger.unanswered:
+        while len(ledger.sent_at) < end and len(ledger.sent_at) - ledger.acknowledged < UNDER_WAY:
+            ledger.publish(devices[len(ledger.sent_at) // BATCH % len(devices)], "jobs", BATCH)
+        trial.loop.turn()
+
+
+def keep(trial: Trial) -> None:
+    start(trial)
+    devices, costs = publishers(trial, PUBLISHERS), []
+    for seconds in ("0", "1h"):
+        group(trial, "declare", "--keep", seconds)
+        ledger = Ledger(256, os.urandom)
+        before = trial.cpu_seconds(), sum(trial.accounted("io", "write_bytes"))
+        store(trial, devices, ledger, trial.size(400_000, 500))
+        worker = Client(trial.loop, trial.port(0), f"member-{seconds}", [GROUP], ledger.take)
+        trial.loop.until_none(ledger.under_way, 15)
+        worker.leave()
+        # The history costs its deletion too.
+        group(trial, "declare", "--keep", "0")
+        trial.loop.wait(trial.size(10, 0))
+        costs.append((trial.cpu_seconds() - before[0], sum(trial.accounted("io", "write_bytes")) - before[1]))
+        trial.add_losses(ledger)
+    for name, without, kept in zip(("CPU time", "written bytes"), *costs, strict=True):
+        trial.results.add(f"{name} with a history, of those without", kept / max(without, 0.01), "times", 1.2)
+
+
+def rewind(trial: Trial) -> None:
+    start(trial)
+    count = trial.size(trial.options.messages, 500)
+    group(trial, "declare", "--keep", "1h", "--order", "publisher", "--max-messages", str(count), "--max-bytes", "9GB")
+    store(trial, publishers(trial, trial.size(1000, 5)), Ledger(64), count)
+    group(trial, "purge")
+    began = time.monotonic()
+    rewound = group(trial, "rewind", "--to", "start")["messages"]
+    trial.results.add(f"time of a rewind of {count} messages", time.monotonic() - began, "s", 5)
+    trial.results.add_lost("messages that do not wait again", 2 * count - rewound - group(trial, "show")["waiting"])
+
+
+def periods(trial: Trial) -> None:
+    start(trial)
+    seconds, ledger = trial.size(20, 1), Ledger(256, os.urandom)
+    group(trial, "declare", "--keep", f"{seconds}s")
+    trial.loop.connect_all(4, lambda index: member(trial, index, ledger.take), 4)
+    devices, began = publishers(trial, PUBLISHERS), time.monotonic()
+    for period in range(1, trial.size(10, 1) + 1):
+        for second in range(seconds):
+            store(trial, devices, ledger, trial.size(10_000, 100))
+            trial.loop.wait(max(0, began + (period - 1) * seconds + second + 1 - time.monotonic()))
+        files = [it.stat().st_blocks for it in trial.folder.rglob("*") if it.is_file()]
+        trial.results.note(f"data of a node after period {period}", sum(files) / 2048 / trial.node_count, "MiB")
+    trial.loop.until_none(ledger.under_way, 15)
+    trial.add_losses(ledger)
+
+
 LOADS = {
     "full-load": Load(full_load),
     "jobs": Load(partial(jobs, WORKERS)),
     "late-jobs": Load(partial(jobs, 1)),
     "spread": Load(full_load, (6,)),
+    "keep": Load(keep),
+    "rewind": Load(rewind),
+    "periods": Load(periods),
 }
 
 
@@ -140,6 +207,7 @@ def main() -> None:
     parser.add_argument("--only", default="full-load,jobs,late-jobs", help="comma-separated; default: %(default)s")
     parser.add_argument("--seconds", default=10.0, type=float, help="length of the full load")
     parser.add_argument("--settle", default=120.0, type=float, help="seconds of load before spread measures")
+    parser.add_argument("--messages", default=5_000_000, type=int, help="size of the backlog that is rewound")
     parser.add_argument("--declared", action="store_true", help="declare the group; not with the other build")
     options = command_line.parse(parser, seconds=0.5, settle=0.5)
     names = options.only.split(",")

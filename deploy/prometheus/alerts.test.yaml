@@ -202,6 +202,7 @@ tests:
       - {series: 'bifrust_group_fill_percent{job="mqtt", instance="a", tenant="acme", group="$share/w/a"}', values: 30+1x60}
       - {series: 'bifrust_group_expiry_percent{job="mqtt", instance="a", tenant="acme", group="$share/w/b"}', values: 30+1x60}
       - {series: 'bifrust_group_set_aside_messages{job="mqtt", instance="a", tenant="acme", group="$share/w/c"}', values: 0x20 1x39}
+      - {series: 'bifrust_group_stalled_members{job="mqtt", instance="a", tenant="acme", group="$share/w/d"}', values: 0x20 1x39}
     promql_expr_test:
       - {eval_time: 10m, expr: 'ALERTS{alertname=~"BifrustGroup.*", alertstate="firing"}', exp_samples: []}
       - eval_time: 55m
@@ -213,6 +214,9 @@ tests:
       - eval_time: 55m
         expr: 'sum by (group) (ALERTS{alertname="BifrustGroupSetAside", alertstate="firing"})'
         exp_samples: [{labels: '{group="$share/w/c"}', value: 1}]
+      - eval_time: 55m
+        expr: 'sum by (group) (ALERTS{alertname="BifrustGroupStalled", alertstate="firing"})'
+        exp_samples: [{labels: '{group="$share/w/d"}', value: 1}]
   # Stored messages of QoS 0 may be dropped.
   - interval: 1m
     input_series:

@@ -163,6 +163,13 @@ groups:
         annotations:
           summary: "The group {{ $labels.group }} of the tenant {{ $labels.tenant }} has set messages aside."
           description: Read them with `bifrust group set-aside`. Fix the consumer and run `bifrust group requeue`, or delete them with `bifrust group purge --set-aside`.
+      - alert: BifrustGroupStalled
+        expr: sum by (job, tenant, group) (max_over_time(bifrust_group_stalled_members[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member of the group {{ $labels.group }} of the tenant {{ $labels.tenant }} does not acknowledge its oldest message."
+          description: "`bifrust group show` names the member. Restart it, or set a time limit with `bifrust group declare --ack-timeout`."
       - alert: BifrustQueuesOverflow
         expr: |
           sum by (job) (rate(bifrust_inbox_overflowed_total{qos!="0"}[5m])) > 0

@@ -87,6 +87,8 @@ nav:
       - docs/integrating/sessions.md
       - docs/integrating/shared-subscriptions.md
       - docs/integrating/declared-groups.md
+      - docs/integrating/group-failures.md
+      - docs/integrating/group-rewind.md
       - docs/integrating/origin.md
       - docs/integrating/connect.md
       - docs/integrating/connect-postgresql.md

@@ -1,5 +1,7 @@
 //! An operator declares groups with the command line, and their queues outlive members, nodes and mistakes.
 
+mod safeguards;
+
 use std::fs;
 use std::ops::Range;
 use std::thread;

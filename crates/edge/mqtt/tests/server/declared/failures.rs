@@ -1,6 +1,6 @@
 //! Members that hang, crash on one message, or answer with an error.
 
-use bifrust_inbox::AsideReason;
+use bifrust_inbox::{AsidePosition, AsideReason};
 use bifrust_mqtt_codec::Ack;
 
 use super::*;
@@ -32,21 +32,24 @@ fn with_time_limit(filter: &str, declaration: Declaration) -> Node {
 
 fn set_aside(node: &Node, filter: &str) -> Vec<(u16, AsideReason)> {
     node.pass(500);
-    let all = call(node, filter, |inbox, tenant, filter, done| {
-        inbox.set_aside(tenant, filter, (Default::default(), 100), done)
-    })
-    .unwrap()
-    .into_iter();
-    all.map(|it| {
-        (
-            str::from_utf8(&it.message.payload)
-                .unwrap()
-                .parse()
-                .unwrap(),
-            it.note.unwrap().reason,
-        )
-    })
-    .collect()
+    let (mut all, mut from) = (Vec::new(), AsidePosition::default());
+    loop {
+        let page = call(node, filter, |inbox, tenant, filter, done| inbox.set_aside(tenant, filter, (from, 1), done));
+        let Some(aside) = page.unwrap().pop() else {
+            return all;
+        };
+        from = AsidePosition { number: aside.position.number + 1, ..aside.position };
+        all.push((str::from_utf8(&aside.message.payload).unwrap().parse().unwrap(), aside.note.unwrap().reason));
+    }
+}
+
+/// A member that subscribes only if its session is new.
+fn restart(node: &Node, version: Version, is_persistent: bool, is_first: bool) -> Member {
+    let connect = connect_with(version, "w", is_persistent);
+    match is_first || !is_persistent {
+        true => Member::join(node, connect, GROUP),
+        false => Member::connect(node, connect),
+    }
 }
 
 /// Reads without answering. Returns the number of messages, and the reason code if the broker has closed the connection.
@@ -170,8 +173,7 @@ fn orderly_restarts_set_nothing_aside() {
     for (version, is_persistent) in KINDS {
         let node = with_deliveries(3);
         publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=200);
-        for _ in 0..12 {
-            let mut member = Member::join(&node, connect_with(version, "w", is_persistent), GROUP);
+        for round in 0..12 { let mut member = restart(&node, version, is_persistent, round == 0);
             node.pass(200);
             member.read();
             assert!(member.finish_one());
@@ -188,8 +190,7 @@ fn a_poison_message_is_set_aside_without_a_good_one() {
     {
         let node = with_deliveries(3);
         publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=100);
-        let join = || Member::join(&node, connect_with(version, "w", is_persistent), GROUP);
-        let (mut member, mut crashes) = (join(), 0);
+        let (mut member, mut crashes) = (restart(&node, version, is_persistent, true), 0);
         for _ in 0..400 {
             node.pass(100);
             member.read();
@@ -200,7 +201,7 @@ fn a_poison_message_is_set_aside_without_a_good_one() {
                 .any(|it| POISON.contains(&number(it)))
             {
                 member.client.close();
-                (member, crashes) = (join(), crashes + 1);
+                (member, crashes) = (restart(&node, version, is_persistent, false), crashes + 1);
             } else {
                 member.finish_one();
             }
@@ -277,8 +278,11 @@ fn qos_1_loans_do_not_wait_behind_a_qos_2_loan_of_a_member_without_its_right() {
     member.read();
     assert_eq!(member.got.len(), 101);
     member.client.close();
-    node.provider.set_unreadable(&[("m", "secret")]);
-    let _member = Member::connect(&node, persistent("m", 0));
+    node.provider.forbid("#");
+    let member = Member::connect(&node, persistent("m", 0));
+    assert_eq!(size(&node, GROUP).withheld, 100);
+    member.client.close();
+    node.provider.allow("#");
     let mut other = Member::join(&node, clean("other", 0), GROUP);
     node.pass(2_000);
     work(&node, &mut [&mut other]);

@@ -37,28 +37,12 @@ fn only_a_failure_while_alone_sets_a_message_aside_until_it_is_requeued() {
         ..DECLARATION
     });
     partition.publish(&["poison", "a"], Qos::AtLeastOnce);
-    let loans = partition.member(1, 9);
+    partition.member(1, 9);
     partition.leave(1, true);
-    assert_eq!(
-        partition
-            .member(2, 9)
-            .iter()
-            .filter(|it| it.is_suspect)
-            .count(),
-        0
-    );
-    partition.fail(
-        2,
-        &[
-            Loan {
-                number: loans[1].number + 1,
-                ..loans[0].clone()
-            },
-            loans[1].clone(),
-        ],
-        false,
-    );
-    let loans = partition.member(3, 1);
+    let loans = partition.member(2, 9);
+    assert!(loans.iter().all(|it| !it.is_suspect));
+    partition.fail(2, &loans, false);
+let loans = partition.member(3, 1);
     assert_eq!(
         (texts(&loans), loans[0].is_suspect, partition.reasons()),
         (vec!["poison"], true, vec![])
