@@ -1,12 +1,12 @@
-# Builds the image from a clone. It needs only Git and Docker, also on macOS and Windows:
+# Builds the image from the source. It needs only Docker, also on macOS and Windows:
 #     docker build -t bifrust:0.5.0 .
 #     docker run -d -p 1883:1883 -v bifrust:/var/lib/bifrust -e BIFRUST_FIRST_USER=alice -e BIFRUST_FIRST_PASSWORD=s3cret bifrust:0.5.0
 # The build takes up to 40 CPU-minutes. The files in deploy/compose use the image under this name.
 #
-# The build reads the commit from the folder .git, so a linked worktree or a download of the source does not work.
+
 # In the unpacked archive of a release, use deploy/image/Dockerfile instead, which compiles nothing.
 FROM rust:1-slim-bookworm AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends git musl-dev
+RUN apt-get update && apt-get install --yes --no-install-recommends musl-dev
 WORKDIR /source
 COPY rust-toolchain.toml ./
 RUN rustup toolchain install --no-self-update && rustup target add "$(uname -m)-unknown-linux-musl"
@@ -30,6 +30,8 @@ COPY --from=build /archive/sbom.cdx.json /usr/share/doc/bifrust/sbom.cdx.json
 COPY --chown=10001:10001 --from=build /archive/deploy/image/data /var/lib/bifrust
 USER 10001:10001
 VOLUME ["/var/lib/bifrust"]
+# The data folder of a config that names none.
+ENV BIFRUST_VOLUME=/var/lib/bifrust
 EXPOSE 1883 8083 8091
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["/usr/bin/bifrust", "health"]
 ENTRYPOINT ["/usr/bin/bifrust"]

@@ -25,7 +25,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: .ci/release build "$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages
           path: target/packages
@@ -42,7 +42,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           name: packages
           path: target/packages

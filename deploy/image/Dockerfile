@@ -16,6 +16,8 @@ COPY sbom.cdx.json /usr/share/doc/bifrust/sbom.cdx.json
 COPY --chown=10001:10001 deploy/image/data /var/lib/bifrust
 USER 10001:10001
 VOLUME ["/var/lib/bifrust"]
+# The data folder of a config that names none.
+ENV BIFRUST_VOLUME=/var/lib/bifrust
 EXPOSE 1883 8083 8091
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["/usr/bin/bifrust", "health"]
 ENTRYPOINT ["/usr/bin/bifrust"]

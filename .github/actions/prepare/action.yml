@@ -7,7 +7,7 @@ runs:
     - run: chown -R root:root .
       shell: bash
     # Playwright does not run on the Node.js 18 of Debian 12.
-    - uses: actions/setup-node@v4
+    - uses: actions/setup-node@v6
       with:
         node-version: 20
     - uses: mamba-org/setup-micromamba@v2

@@ -1,7 +1,8 @@
 # Three nodes that are one broker. docs/getting-started/containers.md explains how to start them.
 #     BIFRUST_FIRST_PASSWORD=... BIFRUST_CLUSTER_KEY=... docker compose up -d --wait
-# In a clone, the first start builds the image if it is missing; `docker compose build` builds it again after a change.
+# The first start builds the image if it is missing; `docker compose build` builds it again after a change.
 # To use another image, set BIFRUST_IMAGE and add --no-build, so that a failed download does not start a build.
+# The names of the volumes depend on this name.
 name: bifrust-cluster
 
 x-node: &node
@@ -18,15 +19,17 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits:
-    # One file descriptor per connection.
-    nofile: 524288
+    # A core dump would have secrets from memory.
+    core: 0
 
 x-environment: &environment
   BIFRUST_FIRST_USER: ${BIFRUST_FIRST_USER:-first}
-  BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:?set the password of the first MQTT user}
+  BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:-}
+  # The names under which other containers may use the API.
+  BIFRUST__API__HOSTS: node1,node2,node3
   BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE: "true"
   BIFRUST__CLUSTER__BIND: 0.0.0.0:8092
-  BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:?set the secret of the cluster, for example from openssl rand -hex 32}
+  BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:-}
   BIFRUST__CLUSTER__SEEDS: node1:8092,node2:8092,node3:8092
   BIFRUST__CLUSTER__EXPECT: "3"
 

@@ -1,7 +1,8 @@
 # One node. Start it with: BIFRUST_FIRST_PASSWORD=... docker compose up -d --wait
 # docs/getting-started/containers.md explains the settings.
-# In a clone, the first start builds the image if it is missing; `docker compose build` builds it again after a change.
+# The first start builds the image if it is missing; `docker compose build` builds it again after a change.
 # To use another image, set BIFRUST_IMAGE and add --no-build, so that a failed download does not start a build.
+# The names of the volumes depend on this name.
 name: bifrust
 
 services:
@@ -11,7 +12,9 @@ services:
     restart: unless-stopped
     environment:
       BIFRUST_FIRST_USER: ${BIFRUST_FIRST_USER:-first}
-      BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:?set the password of the first MQTT user}
+      BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:-}
+      # The names under which other containers may use the API.
+      BIFRUST__API__HOSTS: bifrust
     ports:
       - 1883:1883
       - 8083:8083
@@ -30,8 +33,8 @@ services:
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     ulimits:
-      # One file descriptor per connection.
-      nofile: 524288
+      # A core dump would have secrets from memory.
+      core: 0
 
 volumes:
   data:

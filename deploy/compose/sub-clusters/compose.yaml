@@ -1,7 +1,8 @@
 # Three nodes that store the data, and two that serve clients. docs/getting-started/containers.md explains how to start them.
 #     BIFRUST_FIRST_PASSWORD=... BIFRUST_CLUSTER_KEY=... docker compose up -d --wait
-# In a clone, the first start builds the image if it is missing; `docker compose build` builds it again after a change.
+# The first start builds the image if it is missing; `docker compose build` builds it again after a change.
 # To use another image, set BIFRUST_IMAGE and add --no-build, so that a failed download does not start a build.
+# The names of the volumes depend on this name.
 name: bifrust-sub-clusters
 
 x-node: &node
@@ -18,15 +19,17 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits:
-    # One file descriptor per connection.
-    nofile: 524288
+    # A core dump would have secrets from memory.
+    core: 0
 
 x-environment: &environment
   BIFRUST_FIRST_USER: ${BIFRUST_FIRST_USER:-first}
-  BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:?set the password of the first MQTT user}
+  BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:-}
+  # The names under which other containers may use the API.
+  BIFRUST__API__HOSTS: mqtt1,mqtt2
   BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE: "true"
   BIFRUST__CLUSTER__BIND: 0.0.0.0:8092
-  BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:?set the secret of the cluster, for example from openssl rand -hex 32}
+  BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:-}
   BIFRUST__CLUSTER__SEEDS: store1:8092,store2:8092,store3:8092
 
 # These three nodes form the cluster. All others only join it, and so have no `expect`.
@@ -35,14 +38,10 @@ x-store-environment: &store-environment
   BIFRUST__CLUSTER__ROLES: store
   BIFRUST__CLUSTER__EXPECT: "3"
 
+# The volumes of these nodes have only their ids.
 x-mqtt-environment: &mqtt-environment
   <<: *environment
   BIFRUST__CLUSTER__ROLES: mqtt
-
-# These nodes store nothing, so they need no volume.
-x-mqtt-node: &mqtt-node
-  <<: *node
-  tmpfs: ["/var/lib/bifrust:uid=10001,gid=10001,mode=0700"]
 
 # No service depends on another one: new nodes become healthy only together.
 # The API has no TLS here and /metrics needs no key, so only this machine reaches it.
@@ -71,21 +70,25 @@ services:
       BIFRUST__CLUSTER__ADVERTISE: store3:8092
     volumes: ["data3:/var/lib/bifrust"]
   mqtt1:
-    <<: *mqtt-node
+    <<: *node
     hostname: mqtt1
     environment:
       <<: *mqtt-environment
       BIFRUST__CLUSTER__ADVERTISE: mqtt1:8092
     ports: ["1883:1883", "127.0.0.1:8091:8091"]
+    volumes: ["mqtt1:/var/lib/bifrust"]
   mqtt2:
-    <<: *mqtt-node
+    <<: *node
     hostname: mqtt2
     environment:
       <<: *mqtt-environment
       BIFRUST__CLUSTER__ADVERTISE: mqtt2:8092
     ports: ["1884:1883", "127.0.0.1:8191:8091"]
+    volumes: ["mqtt2:/var/lib/bifrust"]
 
 volumes:
   data1:
   data2:
   data3:
+  mqtt1:
+  mqtt2:

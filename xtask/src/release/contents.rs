@@ -10,14 +10,12 @@ use super::program::{BROKER, CONNECTOR, Program};
 use super::{Release, tools};
 
 /// The files of the repository that are shipped under their own paths, so that links between them hold.
-const SHIPPED: [&str; 7] = [
+const SHIPPED: [&str; 5] = [
     "LICENSE",
-    ":(glob)*.md",
     "docs",
     "tests/guarantees.md",
     "tests/reports",
     "deploy",
-    ":!deploy/debian",
 ];
 
 /// Shells, and the names under which they look for a completion script.
@@ -54,10 +52,8 @@ pub(super) fn gather(release: &Release<'_>, program: &Program, to: &Path) -> any
         let script = tools::output(program.command(&copy)?.args(["completion", shell]))?;
         tools::write(&to.join("completion").join(name), script)?;
     }
-    let mut git = tools::command("git");
-    git.args(["ls-files", "-z", "--"]).args(SHIPPED);
-    for name in tools::output(git.current_dir(release.root))?.split_terminator('\0') {
-        tools::copy(&release.root.join(name), &to.join(name))?;
+    for name in shipped(release.root)? {
+        tools::copy(&release.root.join(&name), &to.join(&name))?;
     }
     let debian = release.root.join("deploy/debian");
     tools::copy(&debian.join("bifrust.toml"), &to.join("bifrust.toml"))?;
@@ -67,6 +63,43 @@ pub(super) fn gather(release: &Release<'_>, program: &Program, to: &Path) -> any
     tools::write(&to.join("sbom.cdx.json"), format!("{sbom:#}\n"))?;
     tools::write(&to.join("licenses/crates.txt"), linked.licences(release)?)?;
     add_other_licences(program, &to.join("licenses"))
+}
+
+/// The files of [`SHIPPED`] and the pages at the top. In a clone, these are only the files that Git tracks.
+fn shipped(root: &Path) -> anyhow::Result<Vec<String>> {
+    let is_shipped = |name: &String| {
+        let is_page =
+            !name.contains('/') && Path::new(name).extension().is_some_and(|it| it == "md");
+        is_page
+            || SHIPPED.iter().any(|it| Path::new(name).starts_with(it))
+                && !name.starts_with("deploy/debian/")
+    };
+    let mut files = Vec::new();
+    if super::commit::is_clone(root) {
+        let listed = tools::output(
+            tools::command("git")
+                .args(["ls-files", "-z"])
+                .current_dir(root),
+        )?;
+        files.extend(listed.split_terminator('\0').map(str::to_owned));
+    } else {
+        let mut open = tools::list(root)?;
+        open.retain(|it| root.join(it).is_file() && !SHIPPED.contains(&it.as_str()));
+        open.extend(SHIPPED.map(str::to_owned));
+        while let Some(name) = open.pop() {
+            if root.join(&name).is_dir() {
+                // The file .env beside a compose file has secrets.
+                let inside = tools::list(&root.join(&name))?
+                    .into_iter()
+                    .filter(|it| it != ".env");
+                open.extend(inside.map(|it| format!("{name}/{it}")));
+            } else {
+                files.push(name);
+            }
+        }
+    }
+    files.retain(is_shipped);
+    Ok(files)
 }
 
 /// Adds what the Dockerfile copies and the repository does not have.
@@ -97,4 +130,33 @@ fn add_other_licences(program: &Program, to: &Path) -> anyhow::Result<()> {
         tools::write(&to.join("llvm-libunwind.txt"), both)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_download_ships_its_pages_and_no_secret() {
+        let root = tempfile::tempdir().unwrap();
+        let wanted = [
+            "LICENSE",
+            "README.md",
+            "deploy/a/b",
+            "docs/a.md",
+            "tests/guarantees.md",
+            "tests/reports/a",
+        ];
+        for name in wanted.iter().chain(&[
+            "Cargo.toml",
+            "crates/a.md",
+            "deploy/a/.env",
+            "deploy/debian/a",
+        ]) {
+            tools::write(&root.path().join(name), "").unwrap();
+        }
+        let mut found = shipped(root.path()).unwrap();
+        found.sort();
+        assert_eq!(found, wanted);
+    }
 }

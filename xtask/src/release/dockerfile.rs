@@ -39,6 +39,12 @@ impl Dockerfile {
         match line.split_once(' ').unwrap_or((line, "")) {
             ("FROM", "scratch") => {}
             ("COPY", words) => self.copies.push(copied(words)?),
+            ("ENV", variable) if variable.contains('=') && !variable.contains([' ', '$', '"']) => {
+                config["Env"]
+                    .as_array_mut()
+                    .into_iter()
+                    .for_each(|all| all.push(json!(variable)))
+            }
             ("USER", user) => config["User"] = json!(user),
             ("ENTRYPOINT", words) => config["Entrypoint"] = json!(list(words)?),
             ("CMD", words) => config["Cmd"] = json!(list(words)?),

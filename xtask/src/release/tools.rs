@@ -13,7 +13,6 @@ use super::commit::Commit;
 pub(super) const AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
 
 pub(super) fn need_for_packages() -> anyhow::Result<()> {
-    need("git", "git")?;
     need("tar", "tar")?;
     need("gzip", "gzip")?;
     need("sha256sum", "coreutils")?;

@@ -239,9 +239,10 @@ impl Nodes {
         let Some(links) = &self.0.links else {
             return Vec::new();
         };
-        let Ok((status, _)) = links.cluster.status().await else {
+        let Ok((mut status, _)) = links.cluster.status().await else {
             return Vec::new(); // This node has left its cluster and stops.
         };
+        crate::cluster::successors::forget_succeeded(&mut status);
         let mut members = status.members;
         members.retain(|member| {
             member.host.shares_data()

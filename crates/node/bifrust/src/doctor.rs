@@ -209,17 +209,21 @@ fn files(max: Option<u64>) -> Found {
     }
 }
 
-/// Whether another node accepts links. A name may stand for several nodes; one of them suffices.
+/// Whether another node accepts links. A name may stand for several nodes; one besides this node suffices.
 fn reach(seed: &str, own: SocketAddr) -> Found {
-    let addresses: Vec<SocketAddr> = match seed.to_socket_addrs() {
-        Ok(addresses) => addresses.collect(),
-        Err(error) => return Found::Warning(format!("{seed}: {error}")),
-    };
-    if addresses.contains(&own) {
+    match seed.to_socket_addrs() {
+        Ok(addresses) => reach_any(seed, &Vec::from_iter(addresses), own),
+        Err(error) => Found::Warning(format!("{seed}: {error}")),
+    }
+}
+
+fn reach_any(seed: &str, addresses: &[SocketAddr], own: SocketAddr) -> Found {
+    let others = Vec::from_iter(addresses.iter().copied().filter(|it| *it != own));
+    if others.is_empty() && !addresses.is_empty() {
         return Found::Ok(format!("{seed} is this node"));
     }
     let mut why = "the name has no address".to_owned();
-    for address in addresses {
+    for address in others {
         match TcpStream::connect_timeout(&address, REACH_WITHIN) {
             Ok(_) => return Found::Ok(format!("{seed} accepts connections")),
             Err(error) => why = error.to_string(),
@@ -233,6 +237,23 @@ fn reach(seed: &str, own: SocketAddr) -> Found {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_of_this_node_and_a_closed_one_is_a_warning() {
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [own, open, closed] = listeners.each_ref().map(|it| it.local_addr().unwrap());
+        let [_own, _open, last] = listeners;
+        drop(last);
+        assert!(matches!(reach_any("nodes", &[own], own), Found::Ok(_)));
+        assert!(matches!(
+            reach_any("nodes", &[own, closed], own),
+            Found::Warning(_)
+        ));
+        assert!(matches!(
+            reach_any("nodes", &[own, closed, open], own),
+            Found::Ok(_)
+        ));
+    }
 
     #[test]
     fn few_open_files_are_a_warning() {

@@ -75,7 +75,7 @@ pub(crate) struct Arguments {
     /// Let users do only what their topic rules or roles allow. Otherwise a user without rules may use all topics of its tenant
     #[arg(long)]
     deny_without_rules: bool,
-    /// Data folder of each node; the systemd service needs /var/lib/bifrust [default: data, beside the config]
+    /// Data folder of each node; the systemd service needs /var/lib/bifrust [default: data, beside the config; in the image, its volume]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

@@ -47,6 +47,7 @@ pub(crate) fn assemble(
         values,
         problems,
         warnings: Vec::new(),
+        advertised_name: None,
         is_like_mosquitto,
     };
     let config = assembly.config();
@@ -73,6 +74,9 @@ pub(crate) fn api_address(values: &Values) -> Option<SocketAddr> {
     values.address(keys::API_ADDRESS, (Ipv4Addr::LOCALHOST, API_PORT).into())
 }
 
+/// The variable in which the container image names its volume.
+const VOLUME: &str = "BIFRUST_VOLUME";
+
 pub(crate) struct Assembly<'a> {
     sources: &'a Sources,
     pub(crate) values: &'a Values,
@@ -80,13 +84,19 @@ pub(crate) struct Assembly<'a> {
     warnings: Vec<Problem>,
     /// The default of the three switches for clients that rely on Mosquitto's behaviour.
     is_like_mosquitto: bool,
+    /// The name in `cluster.advertise` with its address, once that is resolved.
+    advertised_name: Option<(crate::advertised_name::AdvertisedName, SocketAddr)>,
 }
 
 impl Assembly<'_> {
     fn config(&mut self) -> Config {
         let values = self.values;
         let is_dev = self.sources.flags.is_dev || self.sources.flags.is_dev_insecure;
-        let data = PathBuf::from(values.text_or(keys::DATA, || shown(&self.default_data())));
+        let default_data = match values.get(keys::DATA) {
+            Some(_) => PathBuf::new(),
+            None => self.default_data(),
+        };
+        let data = PathBuf::from(values.text_or(keys::DATA, || shown(&default_data)));
         let mut listeners = self.listeners(is_dev);
         if !self.has_role("mqtt") {
             listeners.clear();
@@ -256,8 +266,9 @@ impl Assembly<'_> {
         self.check_api_ports(config);
     }
 
-    /// Default data folder: the system's place for data if run by root, else below the home folder.
-    fn default_data(&self) -> PathBuf {
+    /// Default data folder: the volume of the container image, the system's place for data if run by root, or else below the
+    /// home folder.
+    fn default_data(&mut self) -> PathBuf {
         let variable = |name: &str| {
             self.sources
                 .environment
@@ -268,8 +279,27 @@ impl Assembly<'_> {
         let home = variable("XDG_DATA_HOME")
             .or_else(|| Some(variable("HOME")?.join(".local/share")))
             .filter(|_| !rustix::process::geteuid().is_root());
-        home.unwrap_or_else(|| PathBuf::from("/var/lib"))
-            .join("bifrust")
+        let usual = home
+            .unwrap_or_else(|| PathBuf::from("/var/lib"))
+            .join("bifrust");
+        let has_data = |folder: &Path| folder.join("manifest.json").exists();
+        match variable(VOLUME) {
+            // Release 0.4.0 has used this folder, which lies inside the volume.
+            Some(volume) if volume != usual && has_data(&usual) => {
+                if has_data(&volume) {
+                    let message = format!(
+                        "both {} and {} have the data of a broker, and this node uses the first; set data to the folder \
+                         that you want",
+                        usual.display(),
+                        volume.display()
+                    );
+                    self.warn(keys::DATA, message);
+                }
+                usual
+            }
+            Some(volume) => volume,
+            None => usual,
+        }
     }
 
     /// Default users file: beside the config file, or in the data folder if there is no config

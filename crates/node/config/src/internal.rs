@@ -9,6 +9,7 @@ use std::num::NonZeroUsize;
 use bifrust_model::TenantName;
 use bifrust_mqtt::Habits;
 
+pub use crate::advertised_name::{AdvertisedName, is_of_this_machine};
 pub use crate::assemble::chains::{ChainNames, MethodConfig};
 pub use crate::assemble::cluster::placement_of;
 use crate::assemble::options::METERING_DAYS;
@@ -211,4 +212,16 @@ pub fn host_tenants(listener: &crate::Listener) -> bifrust_mqtt::HostTenants {
 /// What tenants may set up alone; `None` if that is turned off.
 pub fn self_service(config: &Config) -> Option<&bifrust_objects::Config> {
     config.chains.options.self_service.as_ref()
+}
+
+/// The host name in `cluster.advertise`; `None` if the node advertises a fixed address.
+pub fn advertised_name(config: &Config) -> Option<AdvertisedName> {
+    let (name, address) = config.chains.options.advertised_name.clone()?;
+    // A program that embeds the broker may have replaced the address.
+    let cluster = config
+        .cluster
+        .as_ref()
+        .filter(|it| it.advertise == address)?;
+    // A node that listens on only this address could not serve another one.
+    (cluster.bind.ip() != address.ip()).then_some(name)
 }

@@ -11,6 +11,7 @@
 //!
 //! Programs that embed the broker use these items through `bifrust_node::config` and `bifrust_node::memory`.
 
+mod advertised_name;
 mod assemble;
 mod document;
 mod documented;

@@ -7,6 +7,7 @@
 //! TCP  <-> links
 //! ```
 
+mod address;
 mod files;
 mod greeting;
 mod identity;
@@ -105,6 +106,8 @@ pub(crate) struct Part {
 /// What the rest of the node provides to [`Part::start`].
 pub(crate) struct Around<'a> {
     pub(crate) node: NodeRef,
+    /// Set if the advertised address can change.
+    pub(crate) advertised_name: Option<bifrust_config::internal::AdvertisedName>,
     /// Its name and roles.
     pub(crate) profile: Profile,
     /// The data folder.
@@ -331,6 +334,9 @@ async fn open(
         Arc::new(surroundings),
     );
     links.lead_to(&cluster);
+    if let Some(name) = around.advertised_name {
+        runtime.spawn(address::follow(name, advertised, cluster.clone()));
+    }
     rpc.follow(cluster.landscape());
     rpc.take_cluster_messages(Messages(cluster.clone()));
     let when_ended = around.when_ended;

@@ -7,7 +7,7 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use bifrust_config::internal::credentials;
-use bifrust_providers::{PasswordAuth, hash_password};
+use bifrust_providers::{PasswordAuth, hash_password, is_password};
 use bifrust_registry::{Change, ChangeError, Item, Registry, Target, TenantState, User};
 
 use crate::config::FirstUser;
@@ -24,11 +24,18 @@ pub(crate) fn add(
     registry: &Registry,
     passwords: &PasswordAuth,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    if passwords.has_users() {
-        return Ok(());
-    }
     let (tenant, name, password) = credentials(first);
     let target = Target::user(tenant, name);
+    if passwords.has_users() {
+        let is_stored = |item| matches!(item, Item::User(user) if is_password(password.as_bytes(), &user.password_hash));
+        if !registry.get(&target).is_some_and(is_stored) {
+            tracing::warn!(
+                "BIFRUST_FIRST_USER and its password are not applied, because the broker has users already; to add the \
+                 {target} or to change its password, run `bifrust user add`"
+            );
+        }
+        return Ok(());
+    }
     let all_topics = registry
         .denies_without_rules()
         .then(|| vec!["#".to_owned()]);

@@ -184,6 +184,7 @@ impl RunningNode {
         let around = Around {
             node,
             profile,
+            advertised_name: bifrust_config::internal::advertised_name(config),
             folder: config.data.clone(),
             store,
             meters: meters.clone(),

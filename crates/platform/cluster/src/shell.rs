@@ -71,6 +71,7 @@ enum Mail {
     Version(u16),
     OlderHost(oneshot::Sender<Option<Host>>),
     Seeds(Vec<SocketAddr>),
+    Address(SocketAddr),
     Persisted(ClusterId, io::Result<()>),
 }
 
@@ -158,6 +159,12 @@ impl Cluster {
     /// Sets the cluster version, which must be on disk. Older programs are refused from then on.
     pub async fn set_version(&self, version: u16) -> Result<(), Gone> {
         let sent = self.mailbox.send(Mail::Version(version)).await;
+        sent.map_err(|_| Gone)
+    }
+
+    /// Changes the address at which other nodes reach this one, over UDP and TCP.
+    pub async fn set_address(&self, address: SocketAddr) -> Result<(), Gone> {
+        let sent = self.mailbox.send(Mail::Address(address)).await;
         sent.map_err(|_| Gone)
     }
 
@@ -284,6 +291,7 @@ impl Shell {
                 let _ = done.send(core.older_host(now));
             }
             Mail::Seeds(seeds) => core.handle_seeds(now, seeds),
+            Mail::Address(address) => core.handle_addresses(now, address, address, effects),
             Mail::Persisted(cluster, result) => {
                 result?;
                 core.handle_persisted(now, cluster, effects);

@@ -95,8 +95,7 @@ pub enum OpenError {
     /// This user may not write to the folder.
     #[error(
         "data folder: {path} cannot be written to: {source}; let the user that runs this program write to it, or choose \
-         another folder",
-        path = path.display()
+         another folder; that user has the id {user}", path = path.display(), user = rustix::process::geteuid().as_raw()
     )]
     ReadOnly {
         /// The file or folder.

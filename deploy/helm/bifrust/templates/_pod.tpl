@@ -34,12 +34,9 @@
         {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      annotations:
-        # Restarts the pods when the config changes.
-        checksum/config: {{ sha256sum .Values.config | quote }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       automountServiceAccountToken: false
       # Kubernetes would add a BIFRUST_* variable for each service, and the program reads variables with that prefix.
@@ -97,8 +94,10 @@
             - {name: BIFRUST__LISTEN__KEY, value: /run/bifrust/tls/tls.key}
             {{- end }}
             - {name: BIFRUST__API__ADDRESS, value: "{{ $any }}:8091"}
-            {{- $api := printf "%s-api" $name }}
-            {{- $hosts := list $api (printf "%s.%s" $api $namespace) (printf "%s.%s.svc" $api $namespace) (printf "%s.%s.svc.cluster.local" $api $namespace) }}
+            {{- $hosts := list }}
+            {{- range $api := list (printf "%s-api" $name) (printf "%s-api-ready" $name) }}
+            {{- $hosts = concat $hosts (list $api (printf "%s.%s" $api $namespace) (printf "%s.%s.svc" $api $namespace) (printf "%s.%s.svc.cluster.local" $api $namespace)) }}
+            {{- end }}
             - name: BIFRUST__API__HOSTS
               value: {{ concat $hosts .Values.api.hosts | join "," | quote }}
             {{- if .Values.api.tlsSecret }}
@@ -189,7 +188,7 @@
         {{- end }}
         - name: config
           configMap:
-            name: {{ $name }}
+            name: {{ include "bifrust.configName" (dict "name" $name "content" .Values.config) }}
             items: [{key: bifrust.toml, path: bifrust.toml}]
         {{- range $volume, $secret := $secrets }}
         {{- if $secret }}

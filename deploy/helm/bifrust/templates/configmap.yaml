@@ -1,11 +1,7 @@
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ include "bifrust.name" . }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "bifrust.labels" . | nindent 4 }}
-data:
-  bifrust.toml: {{ .Values.config | quote }}
-  # Kept out of the pod template, so that scaling restarts no pod. Only the first start of a cluster uses it.
-  # A node accepts at most 32.
-  expect: {{ min .Values.replicas 32 | quote }}
+{{- /* An update replaces the first pod of a StatefulSet last, so that pod has the oldest config. */ -}}
+{{- $pods := list -}}
+{{- range include "bifrust.groups" . | fromJsonArray }}{{ if .data }}{{ $pods = append $pods (printf "%s-0" .name) }}{{ end }}{{ end -}}
+{{- /* `expect` is not in the pod template, so that scaling restarts no pod. A node accepts at most 32. */ -}}
+{{- $data := dict "expect" (min .Values.replicas 32 | toString) -}}
+{{- $labels := include "bifrust.labels" . | fromYaml -}}
+{{ include "bifrust.configMaps" (dict "root" . "name" (include "bifrust.name" .) "key" "bifrust.toml" "content" .Values.config "labels" $labels "pods" $pods "data" $data) }}

@@ -4,14 +4,7 @@
 {{- $selector := dict "app.kubernetes.io/name" "bifrust-connect" "app.kubernetes.io/instance" .Release.Name -}}
 {{- $labels := merge (dict) $selector (include "bifrust.labels" . | fromYaml) -}}
 {{- $config := printf "%s\n[metrics]\naddress = \"%s:8093\"\n" .Values.connect.config (ternary "[::]" "0.0.0.0" .Values.ipv6) -}}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- toYaml $labels | nindent 4 }}
-data:
-  connect.toml: {{ $config | quote }}
+{{ include "bifrust.configMaps" (dict "root" . "name" $name "key" "connect.toml" "content" $config "labels" $labels "pods" (list (printf "%s-0" $name)) "data" dict) }}
 ---
 # The connector stores nothing. It is a StatefulSet because the name of a pod is part of the client ids of its sessions.
 apiVersion: apps/v1
@@ -29,8 +22,6 @@ spec:
   template:
     metadata:
       labels: {{- toYaml $selector | nindent 8 }}
-      annotations:
-        checksum/config: {{ sha256sum $config | quote }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -74,7 +65,7 @@ spec:
             {{- end }}
       volumes:
         - name: config
-          configMap: {name: {{ $name }}}
+          configMap: {name: {{ include "bifrust.configName" (dict "name" $name "content" $config) }}}
         {{- with .Values.connect.secret }}
         - name: secrets
           secret: {secretName: {{ quote . }}, defaultMode: 288}

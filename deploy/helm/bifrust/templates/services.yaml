@@ -37,6 +37,18 @@ spec:
   ports:
     - {name: api, port: 8091, targetPort: api}
 ---
+# The management API of the pods that are ready, for programs. The service above also keeps the pod of a dead machine.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-api-ready
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "bifrust.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "bifrust.selector" . | nindent 4 }}
+  ports:
+    - {name: api, port: 8091, targetPort: api}
+---
 # Nodes find each other under this name. They become ready only after that, so it lists pods that are not ready, too.
 # It leaves out pods without data, which may be many and come and go.
 apiVersion: v1

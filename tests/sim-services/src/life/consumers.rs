@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_dist::Order;
-use bifrust_inbox::Declaration;
-use bifrust_model::TopicFilter;
+use bifrust_dist::{Order, Then};
+use bifrust_inbox::{Declaration, GroupError, GroupState, Inbox};
+use bifrust_model::{TenantNumber, TopicFilter};
 use bifrust_sim_kv::{Broken, Kind, Operator, Plan, Running, World};
 use parking_lot::Mutex;
 
@@ -94,6 +94,40 @@ fn declaration(seed: u64, group: u8) -> Declaration {
         is_automatic: false,
         options: bifrust_inbox::GroupOptions::NONE,
     }
+}
+
+/// Declares a group. If its members have given it a queue already, the group keeps that queue's order and partitions.
+fn declare(
+    inbox: &Inbox,
+    tenant: TenantNumber,
+    filter: TopicFilter,
+    declaration: Declaration,
+    done: Then<Result<(), GroupError>>,
+) {
+    let (again, name) = (inbox.clone(), filter.clone());
+    let declared = move |result| {
+        if result != Err(GroupError::Conflict) {
+            return done(result);
+        }
+        let (inbox, filter) = (again.clone(), name.clone());
+        let read = move |state: Result<GroupState, _>| match state.map(|it| it.declaration) {
+            Ok(Declaration {
+                order, partitions, ..
+            }) => inbox.declare_group(
+                tenant,
+                filter,
+                Declaration {
+                    order,
+                    partitions,
+                    ..declaration
+                },
+                done,
+            ),
+            Err(error) => done(Err(error)),
+        };
+        again.group(tenant, name, Box::new(read));
+    };
+    inbox.declare_group(tenant, filter, declaration, Box::new(declared));
 }
 
 /// How far the declaration of a group is.
@@ -222,7 +256,8 @@ impl Consumers {
                 }
             };
             let filter = TopicFilter::new(GROUPS[usize::from(group)].into()).expect("a filter");
-            (program.inbox()).declare_group(
+            declare(
+                program.inbox(),
                 tenant.number,
                 filter,
                 declaration(self.seed, group),
@@ -261,6 +296,9 @@ impl Consumers {
         programs: &[Option<Program>],
         world: &World,
     ) -> Result<ConsumerSummary, Broken> {
+        if is_calm(self.seed) && self.record.messages.is_empty() {
+            return Err(("healing", "the groups never got their queues".into()));
+        }
         match &self.mistakes {
             Some(mistakes) => mistakes.check_end(programs, &self.record, world),
             None => self.record.check_end(),

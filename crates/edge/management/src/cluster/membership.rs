@@ -13,7 +13,8 @@ use crate::node_names::profile_of;
 /// The cluster without its health. This asks no other node.
 pub async fn membership(slot: &ClusterSlot) -> Result<Cluster, Error> {
     let cluster = slot.cluster()?;
-    let (status, _) = cluster.status().await.map_err(|_| LEFT_CLUSTER)?;
+    let (mut status, _) = cluster.status().await.map_err(|_| LEFT_CLUSTER)?;
+    super::successors::forget_succeeded(&mut status);
     let seen = cluster.landscape().load();
     let hosted = Hosted::of(&seen);
     let services = ServiceShares::of(&seen, &hosted);

@@ -75,7 +75,9 @@ fn declared(filter: &str, declaration: Declaration) -> Node {
 /// A node of a cluster that has finished its upgrade, with a declared group.
 fn safeguarded(filter: &str, declaration: Declaration) -> Node {
     let node = Node::start().upgraded(&[]);
-    node.services.registry.set_cluster_version(bifrust_versions::GROUP_SAFEGUARDS);
+    node.services
+        .registry
+        .set_cluster_version(bifrust_versions::GROUP_SAFEGUARDS);
     declare(&node, filter, declaration);
     node
 }

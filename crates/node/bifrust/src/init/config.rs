@@ -32,6 +32,12 @@ pub(super) fn text(
     key: &Path,
 ) -> anyhow::Result<String> {
     let data = arguments.data.as_deref().map(path::absolute).transpose()?;
+    // Only the volume of a container outlives it.
+    let data = data.or_else(|| {
+        std::env::var_os("BIFRUST_VOLUME")
+            .filter(|it| !it.is_empty())
+            .map(Into::into)
+    });
     let data = quoted(data.as_deref().unwrap_or_else(|| Path::new("data")))?;
     let (cert, key, host) = (quoted(cert)?, quoted(key)?, node.host);
     let (name, api) = (&host.name, host.api());

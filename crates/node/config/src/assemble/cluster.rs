@@ -1,6 +1,6 @@
 //! `[cluster]`: the addresses of this node and others, and how nodes authenticate.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use bifrust_cluster::ClusterKey;
 use bifrust_kv::Placement;
 use bifrust_rpc::Encryption;
 
+use crate::advertised_name::AdvertisedName;
 use crate::assemble::Assembly;
 use crate::keys;
 use crate::values::Value;
@@ -152,13 +153,7 @@ impl Assembly<'_> {
             return None;
         }
         let given = match self.values.text(keys::CLUSTER_ADVERTISE) {
-            Some(name) => {
-                let resolved = resolve(name, bind);
-                Some(
-                    (resolved.map_err(|message| self.tell(keys::CLUSTER_ADVERTISE, message)))
-                        .ok()?,
-                )
-            }
+            Some(name) => Some(self.resolve(name, bind)?),
             None => self.values.address_if_given(keys::CLUSTER_ADVERTISE),
         };
         let address = given.unwrap_or(bind);
@@ -174,6 +169,38 @@ impl Assembly<'_> {
             self.tell(key, message);
             return None;
         }
+        Some(address)
+    }
+
+    /// The address of `HOST:PORT` at which other nodes can reach a node that listens on `bind`. A container knows its host
+    /// name in advance, but gets a new address at each start.
+    fn resolve(&mut self, text: &str, bind: SocketAddr) -> Option<SocketAddr> {
+        let name = AdvertisedName {
+            name: text.to_owned(),
+            bind,
+        };
+        let found = name.resolve().map_err(|error| unresolved(text, &error));
+        let found = found
+            .map_err(|message| self.tell(keys::CLUSTER_ADVERTISE, message))
+            .ok()?;
+        let Some(&address) = found.first() else {
+            let message = format!(
+                "{text} has no address at which other nodes could reach {bind}; use an IP address"
+            );
+            self.tell(keys::CLUSTER_ADVERTISE, message);
+            return None;
+        };
+        if let Some(other) = found[1..]
+            .iter()
+            .find(|it| it.is_ipv4() == address.is_ipv4())
+        {
+            let message = format!(
+                "{text} has several addresses, such as {other}, and this node advertises {address}; if a node of another \
+                 cluster has the same name, give each cluster its own names and its own key"
+            );
+            self.warn(keys::CLUSTER_ADVERTISE, message);
+        }
+        self.advertised_name = Some((name, address));
         Some(address)
     }
 
@@ -200,7 +227,9 @@ impl Assembly<'_> {
         if self.has_problem(name) {
             return None;
         }
-        let (origin, secret) = match (self.values.text(name), self.values.text(file_name)) {
+        // A compose file passes a variable that is not set as an empty text.
+        let given = |key| self.values.text(key).filter(|it| !it.is_empty());
+        let (origin, secret) = match (given(name), given(file_name)) {
             (None, None) => return None,
             (Some(secret), None) => (name, Ok(secret.to_owned())),
             (None, Some(file)) => {
@@ -256,25 +285,6 @@ impl Assembly<'_> {
             }
         }
     }
-}
-
-/// The address of `HOST:PORT` at which other nodes can reach a node that listens on `bind`. A container knows its host
-/// name in advance, but gets a new address at each start.
-fn resolve(name: &str, bind: SocketAddr) -> Result<SocketAddr, String> {
-    let found = (name.to_socket_addrs()).map_err(|error| unresolved(name, &error))?;
-    // Debian gives the machine's own name a loopback address, which is useless to other machines.
-    let is_usable = |address: &SocketAddr| {
-        address.ip().is_loopback() == bind.ip().is_loopback()
-            && (bind.is_ipv6() || address.is_ipv4())
-    };
-    let usable = found.filter(is_usable);
-    usable
-        .min_by_key(|address| address.is_ipv4() != bind.is_ipv4())
-        .ok_or_else(|| {
-            format!(
-                "{name} has no address at which other nodes could reach {bind}; use an IP address"
-            )
-        })
 }
 
 fn unresolved(name: &str, error: &std::io::Error) -> String {

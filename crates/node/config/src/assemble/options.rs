@@ -6,6 +6,7 @@ use bifrust_mqtt::Habits;
 use bifrust_providers::SettingLayers;
 
 use crate::Listener;
+use crate::advertised_name::AdvertisedName;
 use crate::assemble::Assembly;
 use crate::assemble::chains::ListenerPlace;
 use crate::keys::{self, listener};
@@ -35,6 +36,8 @@ pub struct Options {
     pub(crate) closes_when_unavailable: bool,
     /// Whether any of the keys `limits.tcp_keep_alive_*` is set.
     pub(crate) has_own_probes: bool,
+    /// The name in `cluster.advertise`, and its address at the start.
+    pub(crate) advertised_name: Option<(AdvertisedName, SocketAddr)>,
     /// `cluster.name`.
     pub(crate) name: Option<String>,
     /// `cluster.zone`.
@@ -67,6 +70,7 @@ impl Assembly<'_> {
             .filter(|(_, habits)| *habits != Habits::default());
         Options {
             is_loaded: true,
+            advertised_name: self.advertised_name.clone(),
             has_own_probes: [
                 keys::LIMITS_TCP_KEEP_ALIVE_SECONDS,
                 keys::LIMITS_TCP_KEEP_ALIVE_INTERVAL_SECONDS,

@@ -14,7 +14,7 @@ const TCP_SECONDS_MAX: u64 = 32_767;
 keys! {
     /// The data folder and the standard ports.
     DATA_AND_PORTS:
-    DATA = "data", Path, "the data folder", default("/var/lib/bifrust for root, else ~/.local/share/bifrust");
+    DATA = "data", Path, "the data folder", default("/var/lib/bifrust for root and in the image, else ~/.local/share/bifrust");
     LISTEN_TCP = "listen.tcp", AddressOrOff, "MQTT over TCP";
     LISTEN_WS = "listen.ws", AddressOrOff, "MQTT over WebSocket";
     LISTEN_TLS = "listen.tls", AddressOrOff, "MQTT over TLS; off if left out", default("\"off\"");

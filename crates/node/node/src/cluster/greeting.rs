@@ -2,16 +2,26 @@
 //! both sides report why they do not belong to the same cluster. UDP packets from unknown nodes are
 //! only counted.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::Status;
 use bifrust_rpc::Rpc;
+use parking_lot::Mutex;
 use tokio::net::lookup_host;
 use tokio::task::JoinHandle;
 
 /// Time between two rounds, and before the first: most nodes find each other at once.
 const REST: Duration = Duration::from_secs(5);
+
+/// A node must answer on TCP for this long before UDP gets the blame. The membership resolves the seeds every 10 s, so it may
+/// not have tried a new address yet.
+const UDP_WITHIN: Duration = Duration::from_secs(12);
+
+/// Since when each address has answered on TCP, in all rounds.
+type Answering = BTreeMap<SocketAddr, Instant>;
 
 /// Maximum number of addresses tried for one seed name.
 const PER_NAME_MAX: usize = 8;
@@ -21,6 +31,7 @@ pub(super) struct Greeting {
     /// When this node lost sight of all others, or when the last round began.
     since: Option<Instant>,
     round: Option<JoinHandle<()>>,
+    answering: Arc<Mutex<Answering>>,
 }
 
 impl Greeting {
@@ -29,6 +40,7 @@ impl Greeting {
             seeds,
             since: None,
             round: None,
+            answering: Arc::default(),
         }
     }
 
@@ -36,6 +48,7 @@ impl Greeting {
     pub(super) fn look(&mut self, status: &Status, rpc: &Rpc) {
         if !status.members.is_empty() {
             self.since = None;
+            self.answering = Arc::default();
             return;
         }
         let since = *self.since.get_or_insert_with(Instant::now);
@@ -47,12 +60,18 @@ impl Greeting {
             return;
         }
         self.since = Some(Instant::now());
-        let round = greet(self.seeds.clone(), status.own.rpc, rpc.clone());
+        let round = greet(
+            self.seeds.clone(),
+            status.own.rpc,
+            rpc.clone(),
+            self.answering.clone(),
+        );
         self.round = Some(tokio::spawn(round));
     }
 }
 
-async fn greet(seeds: Vec<String>, own: SocketAddr, rpc: Rpc) {
+async fn greet(seeds: Vec<String>, own: SocketAddr, rpc: Rpc, answering: Arc<Mutex<Answering>>) {
+    let before = std::mem::take(&mut *answering.lock());
     for seed in seeds {
         let addresses = match lookup_host(&seed).await {
             Ok(addresses) => addresses
@@ -69,6 +88,11 @@ async fn greet(seeds: Vec<String>, own: SocketAddr, rpc: Rpc) {
             if let Ok(peer) = rpc.probe(address).await
                 && peer.cluster.is_some()
             {
+                let since = before.get(&address).copied().unwrap_or_else(Instant::now);
+                answering.lock().insert(address, since);
+                if since.elapsed() < UDP_WITHIN {
+                    continue;
+                }
                 tracing::warn!(
                     node = %peer.node.id,
                     %address,

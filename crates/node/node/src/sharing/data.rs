@@ -177,7 +177,8 @@ fn reason_to_wait(
     // `hosted.voters` covers only the ranges whose leaders have published their load, so these have to be enough too.
     if led.contains(&false) || hosted.led < led.len() {
         return Some(
-            "too few of the nodes that store the cluster's data can be reached; start the others and check \
+            "too few of the nodes that store the cluster's data can be reached; if this node reaches none, first check \
+             its own address and network; otherwise start the others and check \
              that TCP and UDP pass to their cluster port, or run `bifrust cluster recover` if they are lost for good"
                 .to_owned(),
         );

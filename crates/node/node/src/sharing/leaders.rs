@@ -80,7 +80,8 @@ fn report(leaderless: &[&str]) {
     };
     let services: Vec<_> = leaderless.iter().copied().map(service_word).collect();
     tracing::warn!(
-        "this node {state}: no range of the service {} has a leader; start the nodes that are down, or run \
+        "this node {state}: no range of the service {} has a leader; if this node reaches no other node, first check \
+         its own address and network; otherwise start the nodes that are down, or run \
          `bifrust cluster recover` if they are lost for good and a replica is left",
         services.join(" or ")
     );

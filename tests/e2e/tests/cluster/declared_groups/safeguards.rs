@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use bifrust_e2e::broker::bifrust;
 use bifrust_e2e::Filter;
+use bifrust_e2e::broker::bifrust;
 
 use super::*;
 
@@ -24,7 +24,10 @@ fn wait_for_text(broker: &Broker, args: &[&str], text: &str) {
         if stdout.contains(text) || stderr.contains(text) {
             return;
         }
-        assert!(Instant::now() < deadline, "{text} is not in {stdout}{stderr}");
+        assert!(
+            Instant::now() < deadline,
+            "{text} is not in {stdout}{stderr}"
+        );
         thread::sleep(Duration::from_millis(200));
     }
 }
@@ -32,17 +35,40 @@ fn wait_for_text(broker: &Broker, args: &[&str], text: &str) {
 #[test]
 fn a_rewind_undoes_a_purge_after_a_node_was_killed() {
     let mut broker = started(3);
-    group(&broker, &["declare", ORDERED, "--partitions", "2", "--keep", "1h"]);
+    group(
+        &broker,
+        &["declare", ORDERED, "--partitions", "2", "--keep", "1h"],
+    );
     publish(&broker, 0..20);
     assert_eq!(group(&broker, &["purge", ORDERED])["messages"], 20);
     publish(&broker, 20..30);
     broker.kill_and_restart(1, |_| ());
-    let too_early = cli(&broker, &["group", "rewind", ORDERED, "--to", "2h", "--tenant", "acme"]);
-    assert!(too_early.code != 0 && too_early.stderr.contains("history"), "{too_early:?}");
-    assert_eq!(group(&broker, &["rewind", ORDERED, "--to", "start", "--dry-run"])["messages"], 20);
-    assert_eq!(group(&broker, &["peek", ORDERED])[0]["message"]["payload_start"], "20");
-    assert_eq!(group(&broker, &["rewind", ORDERED, "--to", "start"])["messages"], 20);
-    let mut worker = member(&broker, 2, Connect::persistent(Version::V3, "worker"), ORDERED);
+    let too_early = cli(
+        &broker,
+        &["group", "rewind", ORDERED, "--to", "2h", "--tenant", "acme"],
+    );
+    assert!(
+        too_early.code != 0 && too_early.stderr.contains("history"),
+        "{too_early:?}"
+    );
+    assert_eq!(
+        group(&broker, &["rewind", ORDERED, "--to", "start", "--dry-run"])["messages"],
+        20
+    );
+    assert_eq!(
+        group(&broker, &["peek", ORDERED])[0]["message"]["payload_start"],
+        "20"
+    );
+    assert_eq!(
+        group(&broker, &["rewind", ORDERED, "--to", "start"])["messages"],
+        20
+    );
+    let mut worker = member(
+        &broker,
+        2,
+        Connect::persistent(Version::V3, "worker"),
+        ORDERED,
+    );
     assert_eq!(worker.receive_texts(30), texts(0..30));
     worker.expect_silence();
 }
@@ -50,13 +76,22 @@ fn a_rewind_undoes_a_purge_after_a_node_was_killed() {
 #[test]
 fn a_member_on_another_node_is_disconnected_at_the_time_limit() {
     let broker = started(3);
-    group(&broker, &["declare", JOBS, "--order", "topic", "--ack-timeout", "5s"]);
+    group(
+        &broker,
+        &["declare", JOBS, "--order", "topic", "--ack-timeout", "5s"],
+    );
     let mut hung = member(&broker, 1, Connect::v5("hung"), JOBS);
     publish(&broker, 0..1);
     hung.next_publish();
     let mut good = member(&broker, 2, Connect::persistent(Version::V3, "good"), JOBS);
-    let shown = done(&broker, &["client", "show", "hung", "--tenant", "acme", "-o", "json"]);
-    assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["in_flight_messages"], 1);
+    let shown = done(
+        &broker,
+        &["client", "show", "hung", "--tenant", "acme", "-o", "json"],
+    );
+    assert_eq!(
+        serde_json::from_str::<Value>(&shown).unwrap()["in_flight_messages"],
+        1
+    );
     hung.expect_disconnect(0x97);
     let mut hung = member(&broker, 0, Connect::v5("hung"), JOBS);
     publish(&broker, 1..20);
@@ -68,7 +103,10 @@ fn a_member_on_another_node_is_disconnected_at_the_time_limit() {
 fn a_join_rule_holds_on_all_nodes_and_outlasts_its_group() {
     let broker = started(3);
     group(&broker, &["declare", JOBS]);
-    group(&broker, &["allow", JOBS, "--user", "user", "--min-qos", "1"]);
+    group(
+        &broker,
+        &["allow", JOBS, "--user", "user", "--min-qos", "1"],
+    );
     group(&broker, &["delete", JOBS]);
     let code = |node, user: &str, qos| {
         let connect = Connect::v5("reader").user(format!("acme/{user}"));
@@ -76,7 +114,13 @@ fn a_join_rule_holds_on_all_nodes_and_outlasts_its_group() {
     };
     let wait_for_codes = |expected: [u8; 3]| {
         let deadline = Instant::now() + START_WITHIN;
-        while (0..3).any(|node| [code(node, "other", 1), code(node, "user", 0), code(node, "user", 1)] != expected) {
+        while (0..3).any(|node| {
+            [
+                code(node, "other", 1),
+                code(node, "user", 0),
+                code(node, "user", 1),
+            ] != expected
+        }) {
             assert!(Instant::now() < deadline, "the codes are not {expected:?}");
         }
     };
@@ -89,17 +133,47 @@ fn a_join_rule_holds_on_all_nodes_and_outlasts_its_group() {
 #[test]
 fn a_full_partition_and_a_mistyped_filter_get_warnings_and_the_node_stays_healthy() {
     let broker = started(1);
-    group(&broker, &["declare", JOBS, "--order", "topic", "--partitions", "16", "--max-messages", "160"]);
+    group(
+        &broker,
+        &[
+            "declare",
+            JOBS,
+            "--order",
+            "topic",
+            "--partitions",
+            "16",
+            "--max-messages",
+            "160",
+        ],
+    );
     publish(&broker, 0..50);
     let _mistyped = member(&broker, 0, Connect::v5("worker"), "$share/workers/jobs/+");
     let show = ["group", "show", JOBS, "--tenant", "acme"];
     wait_for_text(&broker, &show, "is full");
     wait_for_text(&broker, &show, "$share/workers/jobs/+");
-    wait_for_text(&broker, &["explain", "message", "--topic", "jobs/print", "--tenant", "acme"], "is full");
+    wait_for_text(
+        &broker,
+        &[
+            "explain",
+            "message",
+            "--to",
+            "worker",
+            "--topic",
+            "jobs/print",
+            "--tenant",
+            "acme",
+        ],
+        "is full",
+    );
     wait_for_text(&broker, &["status"], JOBS);
     assert_eq!(cli(&broker, &["status", "--check"]).code, 0);
-    let (metrics, deadline) = (|| broker.ask_api("GET", "/v1/tenants/acme/metrics"), Instant::now() + START_WITHIN);
-    while !metrics().contains(&format!(r#"bifrust_group_fill_percent{{tenant="acme",group="{JOBS}"}} 100"#)) {
+    let (metrics, deadline) = (
+        || broker.ask_api("GET", "/v1/tenants/acme/metrics"),
+        Instant::now() + START_WITHIN,
+    );
+    while !metrics().contains(&format!(
+        r#"bifrust_group_fill_percent{{tenant="acme",group="{JOBS}"}} 100"#
+    )) {
         assert!(Instant::now() < deadline, "{}", metrics());
         thread::sleep(Duration::from_millis(200));
     }
@@ -122,11 +196,23 @@ fn a_restore_that_is_interrupted_and_run_again_doubles_no_message() {
     group(&broker, &["delete", JOBS]);
     let restore = ["restore", "--from", &backup, "--tenant", "acme"];
     let mut first = Command::new(bifrust());
-    first.args(restore).args(["--api", &broker.api().to_string()]).env("HOME", broker.home());
-    let mut first = first.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    first
+        .args(restore)
+        .args(["--api", &broker.api().to_string()])
+        .env("HOME", broker.home());
+    let mut first = first
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     let waiting = || {
-        let shown = broker.ask_api("GET", "/v1/tenants/acme/groups/%24share%2Fworkers%2Fjobs%2F%23");
-        serde_json::from_str::<Value>(&shown).unwrap()["waiting"].as_u64().unwrap_or(0)
+        let shown = broker.ask_api(
+            "GET",
+            "/v1/tenants/acme/groups/%24share%2Fworkers%2Fjobs%2F%23",
+        );
+        serde_json::from_str::<Value>(&shown).unwrap()["waiting"]
+            .as_u64()
+            .unwrap_or(0)
     };
     while waiting() == 0 {
         assert!(first.try_wait().unwrap().is_none() || waiting() > 0);
@@ -141,14 +227,34 @@ fn a_restore_that_is_interrupted_and_run_again_doubles_no_message() {
 fn the_key_of_a_tenant_without_persistent_sessions_declares_no_queue() {
     let broker = started(1);
     group(&broker, &["declare", JOBS, "--max-messages", "100"]);
-    done(&broker, &["tenant", "set", "acme", "--setting", "ForceTransient=true"]);
-    let key = done(&broker, &["key", "create", "own", "--tenant", "acme", "--role", "admin"]);
+    done(
+        &broker,
+        &["tenant", "set", "acme", "--setting", "ForceTransient=true"],
+    );
+    let key = done(
+        &broker,
+        &[
+            "key", "create", "own", "--tenant", "acme", "--role", "admin",
+        ],
+    );
     let declare = |args: &[&str]| {
         let mut command = Command::new(bifrust());
-        command.args(["group", "declare"]).args(args).args(["--api", &broker.api().to_string()]);
-        bifrust_e2e::broker::run_command(command.env("BIFRUST_API_KEY", key.trim()).env("HOME", broker.home()), "")
+        command
+            .args(["group", "declare"])
+            .args(args)
+            .args(["--api", &broker.api().to_string()]);
+        bifrust_e2e::broker::run_command(
+            command
+                .env("BIFRUST_API_KEY", key.trim())
+                .env("HOME", broker.home()),
+            "",
+        )
     };
-    for args in [&[ORDERED][..], &[JOBS, "--max-messages", "200"], &[JOBS, "--keep", "1h"]] {
+    for args in [
+        &[ORDERED][..],
+        &[JOBS, "--max-messages", "200"],
+        &[JOBS, "--keep", "1h"],
+    ] {
         assert!(declare(args).stderr.contains("ForceTransient"), "{args:?}");
     }
     assert_eq!(declare(&[JOBS, "--max-deliveries", "3"]).code, 0);

@@ -151,7 +151,7 @@ fn the_manifests_are_valid_and_refer_to_each_other() {
     );
     let alone = json!({"replicas": 1, "firstUser": {"name": ""}, "tls": {"secret": "tls"}});
     let releases = [json!({}), alone, all_options()].map(|values| chart.render(&values));
-    assert_eq!(releases.each_ref().map(|it| it.0.len()), [8, 6, 7]);
+    assert_eq!(releases.each_ref().map(|it| it.0.len()), [10, 8, 9]);
 
     // Kubernetes itself has no schema of a PodMonitor.
     let objects = releases.iter().flat_map(|release| &release.0);
@@ -205,8 +205,12 @@ fn the_connector_has_pods_that_no_service_of_the_broker_selects() {
     let connect =
         json!({"config": "[source]\nurl = \"mqtt://mqtt-bifrust\"", "replicas": 2, "secret": "1"});
     let release = chart.render(&json!({"connect": connect, "podMonitor": {"enabled": true}}));
-    let [map, set, monitor] = ["ConfigMap", "StatefulSet", "PodMonitor"]
-        .map(|kind| release.get(kind, "mqtt-bifrust-connect"));
+    let [set, monitor] =
+        ["StatefulSet", "PodMonitor"].map(|kind| release.get(kind, "mqtt-bifrust-connect"));
+    let map = release.get(
+        "ConfigMap",
+        text(&set["spec"]["template"]["spec"]["volumes"][0]["configMap"]["name"]),
+    );
     let valid = chart.validate(&[map, set]);
     assert_eq!(valid.code, 0, "{valid:?}");
     assert!(
@@ -225,7 +229,11 @@ fn the_connector_has_pods_that_no_service_of_the_broker_selects() {
 fn the_api_is_reachable_while_no_pod_is_ready_and_clients_get_only_ready_pods() {
     let release = Chart::new().render(&json!({}));
     let lists_all = |name| release.get("Service", name)["spec"]["publishNotReadyAddresses"] == true;
-    assert!(lists_all("mqtt-bifrust-api") && !lists_all("mqtt-bifrust"));
+    assert!(
+        lists_all("mqtt-bifrust-api")
+            && !lists_all("mqtt-bifrust-api-ready")
+            && !lists_all("mqtt-bifrust")
+    );
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! Starts the services of the compose files as `docker compose config` resolves them.
 
+use std::fs::{self, File};
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use bifrust_e2e::broker::{Output, run_command};
 use bifrust_e2e::network::Network;
+use bifrust_e2e::page::Page;
 use bifrust_e2e::tools;
 use serde_json::Value;
 
@@ -52,6 +55,23 @@ impl Service {
     }
 }
 
+fn container_of(
+    spec: &Value,
+    network: &Network,
+    host: usize,
+    hosts: &[(IpAddr, String)],
+) -> Container {
+    let mut container = Container::new(network, host);
+    container.set_hosts(hosts);
+    for (name, value) in spec["environment"].as_object().expect("variables") {
+        container
+            .environment
+            .insert(name.clone(), text(value).to_owned());
+    }
+    container.mount_volume(text(&spec["volumes"][0]["target"]), user(), 0o700);
+    container
+}
+
 /// Starts a project on the hosts from 1 on; host 0 has the returned container, for clients.
 fn up(project: &str, network: &Network) -> (Container, Vec<Service>) {
     let output = resolve(project, &VARIABLES);
@@ -68,17 +88,7 @@ fn up(project: &str, network: &Network) -> (Container, Vec<Service>) {
             concat!("bifrust:", env!("CARGO_PKG_VERSION"))
         );
         assert!(spec["command"].is_null() && spec["entrypoint"].is_null());
-        let mut container = Container::new(network, host);
-        container.set_hosts(&hosts);
-        for (name, value) in spec["environment"].as_object().expect("variables") {
-            container
-                .environment
-                .insert(name.clone(), text(value).to_owned());
-        }
-        let options = format!(":uid={0},gid={0},mode=0700", user());
-        let in_memory = || text(&spec["tmpfs"][0]).strip_suffix(&options);
-        let folder = spec["volumes"][0]["target"].as_str().or_else(in_memory);
-        container.mount_volume(folder.expect("a data folder"), user(), 0o700);
+        let mut container = container_of(spec, network, host, &hosts);
         container.start();
         let spec = spec.clone();
         Service { spec, container }
@@ -88,21 +98,197 @@ fn up(project: &str, network: &Network) -> (Container, Vec<Service>) {
     (Container::new(network, 0), services)
 }
 
+/// Compose must resolve a file without the secrets, which `ps` and `stop` do not need. The node then asks for them.
 #[test]
-fn no_file_has_a_default_secret() {
-    for (project, given, missing) in [
-        ("single", 1, 0),
-        ("cluster", 1, 0),
-        ("cluster", 0, 1),
-        ("sub-clusters", 1, 0),
-        ("sub-clusters", 0, 1),
-    ] {
-        let output = resolve(project, &[VARIABLES[given]]);
-        assert!(
-            output.code != 0 && output.stderr.contains(VARIABLES[missing].0),
-            "{output:?}"
+fn no_file_has_a_default_secret_and_each_takes_secrets_from_files() {
+    let network = Network::new(1);
+    for project in ["single", "cluster", "sub-clusters"] {
+        let config: Value = serde_json::from_str(&resolve(project, &[]).stdout).expect("JSON");
+        let (name, spec) = config["services"]
+            .as_object()
+            .and_then(|it| it.iter().next())
+            .expect("a service");
+        assert!(spec["ulimits"]["nofile"].is_null());
+        let mut node = container_of(spec, &network, 0, &[(network.address(0), name.clone())]);
+        let refusal = node.run("config check /etc/bifrust/bifrust.toml").stderr;
+        assert!(refusal.contains("BIFRUST_FIRST_PASSWORD"), "{refusal}");
+        assert_eq!(
+            refusal.contains("shared secret"),
+            project != "single",
+            "{refusal}"
         );
+        node.write("/secret", VARIABLES[1].1.as_bytes());
+        let files = ["BIFRUST_FIRST_PASSWORD_FILE", "BIFRUST__CLUSTER__KEY_FILE"];
+        let needed = &files[..1 + usize::from(project != "single")];
+        node.environment.extend(
+            needed
+                .iter()
+                .map(|it| ((*it).to_owned(), "/secret".to_owned())),
+        );
+        node.output("config check /etc/bifrust/bifrust.toml");
     }
+}
+
+#[test]
+fn a_running_node_returns_with_its_new_address() {
+    let network = Network::new(4);
+    let (client, mut nodes) = up("cluster", &network);
+    let IpAddr::V4(old) = nodes[2].container.address else {
+        panic!("the network has IPv4")
+    };
+    nodes[2]
+        .container
+        .change_address(Ipv4Addr::from_bits(old.to_bits() + 30).into());
+    let hosts = Vec::from_iter(
+        nodes
+            .iter()
+            .map(|it| (it.container.address, text(&it.spec["hostname"]).to_owned())),
+    );
+    nodes.iter().for_each(|it| it.container.set_hosts(&hosts));
+    let new = format!("{}:8092", nodes[2].container.address);
+    nodes[0]
+        .container
+        .wait_until("the others know the address", |it| {
+            it.run("cluster status").stdout.contains(&new)
+        });
+    nodes[2]
+        .container
+        .wait_until("the cluster is healthy", |it| {
+            it.run("status --check").code == 0
+        });
+    client.output(&format!("pub {} -t t -m moved -q 1 -r", nodes[2].login()));
+
+    // A second project on the network has the same names.
+    let node = &nodes[2].container;
+    node.set_hosts(&[
+        (network.address(0), "node3".to_owned()),
+        (node.address, "node3".to_owned()),
+    ]);
+    let checked = node.run("config check /etc/bifrust/bifrust.toml");
+    let said = checked.stdout + &checked.stderr;
+    assert!(
+        said.contains("several addresses") && said.contains(&format!("advertises {new}")),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_mounted_config_without_a_data_folder_uses_the_volume_unless_an_earlier_release_has_not() {
+    const NESTED: &str = "/var/lib/bifrust/.local/share/bifrust";
+    let network = Network::new(2);
+    let (client, mut services) = up("single", &network);
+    let node = &mut services[0];
+    let restart = |node: &mut Service, data: &str| {
+        node.stop();
+        node.container.write(
+            "/etc/bifrust/bifrust.toml",
+            format!("{data}\n[listen]\ntcp = '0.0.0.0:1883'\n").as_bytes(),
+        );
+        node.container.start();
+        node.wait_healthy();
+    };
+    let (publish, read) = (
+        format!("pub {} -t t -q 1 -r -m", node.login()),
+        format!("sub {} -t t -C 1 -W 5", node.login()),
+    );
+    client.output(&format!("{publish} volume"));
+    restart(node, "");
+    assert_eq!(client.output(&read), "volume\n");
+    restart(node, &format!("data = '{NESTED}'"));
+    client.output(&format!("{publish} nested"));
+    restart(node, "");
+    assert_eq!(client.output(&read), "nested\n");
+    assert!(node.container.log().contains("have the data of a broker"));
+
+    node.container.mount_volume("/new", user(), 0o700);
+    node.container.output("init --to /new/etc --host localhost");
+    let written =
+        fs::read_to_string(node.container.path("/new/etc/bifrust.toml")).expect("a config");
+    assert!(
+        written.contains("\ndata = \"/var/lib/bifrust\"\n"),
+        "{written}"
+    );
+}
+
+#[test]
+fn the_documented_backup_restores_into_a_new_volume() {
+    let network = Network::new(2);
+    let (client, mut services) = up("single", &network);
+    let (node, backup) = (&mut services[0], client.path("monday.bifrust"));
+    client.output(&format!("pub {} -t t -m saved -q 1 -r", node.login()));
+    let script = Page::read("docs/getting-started/containers.md")
+        .section("Back up and restore")
+        .blocks("sh")
+        .concat();
+    for line in script
+        .lines()
+        .map(|it| it.split(" #").next().unwrap_or_default().trim())
+    {
+        let words = Vec::from_iter(line.split(' '));
+        let status = match &words[2..] {
+            ["exec", "-T", "bifrust", command @ .., ">", _] => node
+                .container
+                .command(command)
+                .stdout(File::create(&backup).expect("our own"))
+                .status(),
+            ["run", "--rm", "-T", "bifrust", command @ .., "<", _] => node
+                .container
+                .command(&["bifrust"])
+                .args(command)
+                .stdin(File::open(&backup).expect("a backup"))
+                .status(),
+            ["down", "--volumes"] => {
+                node.stop();
+                fs::remove_dir_all(node.container.path("/var/lib/bifrust")).expect("our own");
+                node.container
+                    .mount_volume("/var/lib/bifrust", user(), 0o700);
+                continue;
+            }
+            ["up", "-d", "--wait"] => {
+                node.container.start();
+                node.wait_healthy();
+                continue;
+            }
+            _ => panic!("{line}"),
+        };
+        assert!(status.expect("it starts").success(), "{line}");
+    }
+    assert_eq!(
+        client.output(&format!("sub {} -t t -C 1 -W 60", node.login())),
+        "saved\n"
+    );
+
+    // Another container uses the name of the service.
+    let key = node.container.output("key create admin --role admin");
+    client.write("key", key.as_bytes());
+    client.set_hosts(&[(node.container.address, "bifrust".to_owned())]);
+    client.output("user list --api http://bifrust:8091 --api-key-file /key");
+
+    node.stop();
+    node.container.mount_volume("/var/lib/bifrust", 0, 0o755);
+    fs::remove_file(node.container.path("/var/lib/bifrust/LOCK")).expect("our own");
+    let refused = node
+        .container
+        .run("start --config /etc/bifrust/bifrust.toml")
+        .stderr;
+    assert!(refused.contains(&user().to_string()), "{refused}");
+}
+
+#[test]
+fn the_documented_rolling_restart_ends_with_the_first_failure() {
+    let script = Page::read("docs/getting-started/containers.md")
+        .section("Restart a cluster")
+        .blocks("sh")
+        .concat();
+    let docker = "docker() { echo \"$*\"; [ \"$3\" != node2 ]; }";
+    let output = run_command(
+        tools::command("sh").args(["-c", &format!("{docker}\n{script}")]),
+        "",
+    );
+    assert!(
+        output.code != 0 && output.stdout.ends_with("node2 bifrust cluster drain\n"),
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -169,12 +355,12 @@ fn three_nodes_are_one_broker_with_one_first_user() {
 }
 
 #[test]
-fn nodes_without_volumes_serve_the_data_of_other_nodes() {
+fn nodes_for_clients_serve_the_data_of_other_nodes_and_leave_no_dead_member() {
     let network = Network::new(6);
-    let (client, nodes) = up("sub-clusters", &network);
+    let (client, mut nodes) = up("sub-clusters", &network);
     let (for_clients, stores): (Vec<_>, Vec<_>) = nodes
         .iter()
-        .partition(|node| node.spec["volumes"].is_null());
+        .partition(|node| node.spec["environment"]["BIFRUST__CLUSTER__ROLES"] == "mqtt");
     assert_eq!((for_clients.len(), stores.len()), (2, 3));
     let [first, second] = [0, 1].map(|at| for_clients[at].login());
     client.output(&format!("pub {first} -t t -m stored -q 1 -r"));
@@ -184,4 +370,29 @@ fn nodes_without_volumes_serve_the_data_of_other_nodes() {
     );
     let at_store = format!("-h {} -u first -P s3cret", stores[0].container.address);
     assert_ne!(client.run(&format!("pub {at_store} -t t -m no")).code, 0);
+
+    let node = &mut nodes[0];
+    node.container
+        .environment
+        .insert("BIFRUST__CLUSTER__NAME".to_owned(), "mqtt1".to_owned());
+    for is_killed in [false, true] {
+        if is_killed {
+            node.container.kill();
+            fs::remove_dir_all(node.container.path("/var/lib/bifrust")).expect("our own");
+            node.container
+                .mount_volume("/var/lib/bifrust", user(), 0o700);
+        } else {
+            node.stop();
+        }
+        node.container.start();
+        node.wait_healthy();
+    }
+    nodes[1]
+        .container
+        .wait_until("the dead member is forgotten", |it| {
+            ["status", "client list --tenant default"]
+                .iter()
+                .all(|command| it.run(command).code == 0)
+                && it.output("cluster status").matches("mqtt1").count() == 1
+        });
 }

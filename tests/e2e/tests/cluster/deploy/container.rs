@@ -118,12 +118,49 @@ impl Container {
         (self.namespace, self.address) = (network.namespace(host), network.address(host));
     }
 
+    /// Gives the running container another address in its network.
+    pub(crate) fn change_address(&mut self, new: IpAddr) {
+        let ip = |words: &[&str]| {
+            output_of(
+                tools::command("ip")
+                    .args(["-n", &self.namespace])
+                    .args(words),
+                "",
+            )
+        };
+        let shown = ip(&["-brief", "address", "show", "to", &self.address.to_string()]);
+        let words = Vec::from_iter(shown.split_whitespace());
+        let (device, old) = (words[0].split('@').next().expect("a name"), words[2]);
+        ip(&["address", "delete", old, "dev", device]);
+        ip(&[
+            "address",
+            "add",
+            &old.replace(&self.address.to_string(), &new.to_string()),
+            "dev",
+            device,
+        ]);
+        self.address = new;
+    }
+
     /// A command that runs inside.
     pub(crate) fn command(&self, words: &[impl AsRef<str>]) -> Command {
         let mut command = tools::command("ip");
-        command.env_clear().envs(&self.environment);
+        // An engine takes the home folder from the image's file passwd.
+        command
+            .env_clear()
+            .env("HOME", "/var/lib/bifrust")
+            .envs(of_image("ENV").split_once('='));
+        command.envs(&self.environment);
         command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
-        command.args(["netns", "exec", &self.namespace, "unshare", "--mount-proc"]);
+        // Many machines have a low hard limit of open files.
+        command.args([
+            "netns",
+            "exec",
+            &self.namespace,
+            "prlimit",
+            "--nofile=1024:20000",
+        ]);
+        command.args(["unshare", "--mount-proc"]);
         command.arg("--root").arg(self.root.path());
         command.args(["--setuid", "--setgid"].map(|flag| format!("{flag}={}", user())));
         command.args(words.iter().map(AsRef::as_ref));

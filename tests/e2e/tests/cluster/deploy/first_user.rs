@@ -37,6 +37,7 @@ fn the_first_user_is_added_once_and_keeps_a_later_password() {
     broker.connect(&login("acme/alice", "two"));
     let log = broker.log();
     assert_eq!(log.matches("added the first user acme/alice").count(), 1);
+    assert_eq!(log.matches("its password are not applied").count(), 1);
     assert!(
         !log.contains("s3cret") && !log.contains("no user yet"),
         "{log}"

@@ -1,6 +1,8 @@
 //! Upgrades of the chart stop no two pods at once, and keep volumes and secrets. A stand-in for the Kubernetes API
 //! answers Helm's `lookup` with the installed objects.
 
+mod configs;
+
 use std::fs;
 
 use bifrust_e2e::broker::Output;

@@ -34,12 +34,23 @@ fn set_aside(node: &Node, filter: &str) -> Vec<(u16, AsideReason)> {
     node.pass(500);
     let (mut all, mut from) = (Vec::new(), AsidePosition::default());
     loop {
-        let page = call(node, filter, |inbox, tenant, filter, done| inbox.set_aside(tenant, filter, (from, 1), done));
+        let page = call(node, filter, |inbox, tenant, filter, done| {
+            inbox.set_aside(tenant, filter, (from, 1), done)
+        });
         let Some(aside) = page.unwrap().pop() else {
             return all;
         };
-        from = AsidePosition { number: aside.position.number + 1, ..aside.position };
-        all.push((str::from_utf8(&aside.message.payload).unwrap().parse().unwrap(), aside.note.unwrap().reason));
+        from = AsidePosition {
+            number: aside.position.number + 1,
+            ..aside.position
+        };
+        all.push((
+            str::from_utf8(&aside.message.payload)
+                .unwrap()
+                .parse()
+                .unwrap(),
+            aside.note.unwrap().reason,
+        ));
     }
 }
 
@@ -173,7 +184,8 @@ fn orderly_restarts_set_nothing_aside() {
     for (version, is_persistent) in KINDS {
         let node = with_deliveries(3);
         publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=200);
-        for round in 0..12 { let mut member = restart(&node, version, is_persistent, round == 0);
+        for round in 0..12 {
+            let mut member = restart(&node, version, is_persistent, round == 0);
             node.pass(200);
             member.read();
             assert!(member.finish_one());

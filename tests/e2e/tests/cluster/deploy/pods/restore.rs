@@ -38,6 +38,14 @@ fn run_restore_pod(page: &Manifests, backup: File, release: &Release<'_>) {
     assert_eq!(pod["securityContext"]["fsGroup"], user());
 
     let spec = &pod["containers"][0];
+    // The security level `restricted` demands what the chart's own pods have.
+    for field in ["runAsNonRoot", "seccompProfile"] {
+        assert_eq!(
+            pod["securityContext"][field],
+            set["template"]["spec"]["securityContext"][field]
+        );
+    }
+    assert_eq!(spec["securityContext"], release.spec(0)["securityContext"]);
     let mut container = Container::new(release.network, 0);
     for variable in items(&spec["env"]) {
         let (name, value) = (text(&variable["name"]), text(&variable["value"]));

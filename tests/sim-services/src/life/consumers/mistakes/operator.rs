@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::ACK_TIMEOUT;
 use super::ledger::{Ledger, Rewind};
 use super::member::{Member, Role};
-use crate::life::consumers::GROUPS;
+use crate::life::consumers::{GROUPS, declare};
 use crate::life::tenants::TENANTS;
 use crate::program::Program;
 
@@ -296,7 +296,8 @@ impl Group {
             *known = known.or(result);
         };
         match request {
-            Request::Declare(declaration) => inbox.declare_group(
+            Request::Declare(declaration) => declare(
+                inbox,
                 tenant,
                 filter,
                 declaration,

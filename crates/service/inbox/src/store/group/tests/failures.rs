@@ -42,7 +42,7 @@ fn only_a_failure_while_alone_sets_a_message_aside_until_it_is_requeued() {
     let loans = partition.member(2, 9);
     assert!(loans.iter().all(|it| !it.is_suspect));
     partition.fail(2, &loans, false);
-let loans = partition.member(3, 1);
+    let loans = partition.member(3, 1);
     assert_eq!(
         (texts(&loans), loans[0].is_suspect, partition.reasons()),
         (vec!["poison"], true, vec![])
