@@ -104,7 +104,7 @@ impl Assembly<'_> {
         let advertised = self.advertised_listeners(&listeners);
         let machine = Machine::of_process();
         let threads = size(values.number(keys::AUTH_THREADS, machine.hashing_threads()));
-        let chains = self.chains(&listeners, threads);
+        let mut chains = self.chains(&listeners, threads);
         if !is_dev {
             self.warn_of_plain_passwords(&listeners, &chains);
         }
@@ -113,6 +113,8 @@ impl Assembly<'_> {
         let shards = size(values.number(keys::LIMITS_SHARDS, machine.shards(limit)));
         let memory = self.memory(limit, shards);
         let SettingLayers { all, named } = chains.options.settings.clone();
+        let cluster = self.cluster();
+        chains.options.advertised_name = self.advertised_name.take();
         let config = Config {
             listeners,
             advertised,
@@ -120,7 +122,7 @@ impl Assembly<'_> {
             api: api_address(values),
             api_access: self.api_access(is_dev),
             api_tls: self.api_tls(),
-            cluster: self.cluster(),
+            cluster,
             log: Log {
                 format: match &*values.text_or(keys::LOG_FORMAT, || "text".to_owned()) {
                     "json" => LogFormat::Json,

@@ -137,7 +137,10 @@ impl Client<'_, Connected> {
                 .as_ref()
                 .map_or(0..0, |it| it.first_unsent()..it.end()),
             is_dormant: &|filter| self.state.is_dormant(filter),
-            rights: rights_of(self.state, version),
+            rights: rights_of(
+                self.state,
+                version + (u64::from(shares.seats.join_rule_changes) << 32),
+            ),
             holds_outcomes,
             awaits_memory,
             is_memory_short,

@@ -3,6 +3,8 @@
 //! A message is sent if it matches a subscription that is still permitted, and held if it matches a dormant one. Otherwise
 //! its topic is checked like a filter. That alone would not do: a provider may permit `a/+` and know nothing of `a/b`.
 
+use std::collections::BTreeSet;
+
 use bifrust_model::{Topic, TopicFilter};
 use smallvec::SmallVec;
 
@@ -11,10 +13,11 @@ use crate::subscriptions::trie::Trie;
 
 #[derive(Default)]
 pub(crate) struct Recheck {
-    /// Permitted filters that are not in `trie` yet. Most sessions have no message to check.
     permitted: Vec<TopicFilter>,
+    /// The number of permitted filters that are in `trie`. Most sessions have no message to check.
+    indexed: usize,
     /// Filters that were taken away. A SUBSCRIBE under earlier rules may have permitted them.
-    taken: Vec<TopicFilter>,
+    taken: BTreeSet<TopicFilter>,
     trie: Trie,
     bytes: usize,
     /// The answers of providers and of the inbox service for which all messages wait.
@@ -51,15 +54,31 @@ impl Recheck {
 
     /// Whether a permitted subscription matches the topic, and the steps that it took to find out.
     pub(crate) fn covers(&mut self, topic: &Topic) -> (bool, usize) {
-        for filter in std::mem::take(&mut self.permitted) {
+        // A shared filter and an ordinary one can have the same entry in the trie, and different rights.
+        if !self.taken.is_empty() {
+            let taken = std::mem::take(&mut self.taken);
+            self.permitted.retain(|it| !taken.contains(it));
+            (self.trie, self.indexed) = Default::default();
+        }
+        for filter in &self.permitted[self.indexed..] {
             self.trie.insert(filter.plain(), 0);
         }
-        for filter in std::mem::take(&mut self.taken) {
-            self.trie.remove(filter.plain());
-        }
+        self.indexed = self.permitted.len();
         let mut found = SmallVec::new();
         let steps = self.trie.find(topic.as_str(), &mut found);
         (!found.is_empty(), steps)
+    }
+
+    /// Whether a permitted shared subscription matches the topic, and the steps that it took to find out.
+    pub(crate) fn covers_as_member(&self, topic: &Topic) -> (bool, usize) {
+        let mut shared = self
+            .permitted
+            .iter()
+            .filter(|it| it.is_shared() && !self.taken.contains(*it));
+        (
+            shared.any(|it| it.matches(topic.as_str())),
+            self.permitted.len(),
+        )
     }
 
     /// Estimated memory in bytes.

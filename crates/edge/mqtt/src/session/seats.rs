@@ -55,6 +55,8 @@ pub(crate) struct Seats {
     sent: u32,
     /// Whether the client has answered any loan.
     has_acknowledged: bool,
+    /// How often the join rules of the tenant have changed. Messages that were withheld may be allowed after each time.
+    pub(crate) join_rule_changes: u16,
     /// False if no loan was a suspect, which saves the search for one.
     has_had_suspect: bool,
     /// When the timer of the groups' [clocks](clock) was set, while it runs.
@@ -130,6 +132,7 @@ impl Seats {
             sent: 0,
             has_acknowledged: false,
             has_had_suspect: false,
+            join_rule_changes: 0,
             clocks_since_ms: None,
             paused: VecDeque::new(),
             is_starved: false,

@@ -70,7 +70,7 @@ impl Assembly<'_> {
             .filter(|(_, habits)| *habits != Habits::default());
         Options {
             is_loaded: true,
-            advertised_name: self.advertised_name.clone(),
+            advertised_name: None,
             has_own_probes: [
                 keys::LIMITS_TCP_KEEP_ALIVE_SECONDS,
                 keys::LIMITS_TCP_KEEP_ALIVE_INTERVAL_SECONDS,

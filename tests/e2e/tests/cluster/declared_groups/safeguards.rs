@@ -100,18 +100,20 @@ fn a_member_on_another_node_is_disconnected_at_the_time_limit() {
 }
 
 #[test]
-fn a_join_rule_holds_on_all_nodes_and_outlasts_its_group() {
-    let broker = started(3);
+fn a_join_rule_holds_on_all_nodes_and_outlasts_its_group_and_a_restart() {
+    let mut broker = started(3);
     group(&broker, &["declare", JOBS]);
     group(
         &broker,
         &["allow", JOBS, "--user", "user", "--min-qos", "1"],
     );
     group(&broker, &["delete", JOBS]);
+    broker.kill_and_restart(1, |_| ());
     let code = |node, user: &str, qos| {
         let connect = Connect::v5("reader").user(format!("acme/{user}"));
         Client::connect(broker.tcp_of(node), &connect).subscribe_all(&[Filter::new(JOBS, qos)])[0]
     };
+    assert_eq!(code(1, "other", 1), 0x87);
     let wait_for_codes = |expected: [u8; 3]| {
         let deadline = Instant::now() + START_WITHIN;
         while (0..3).any(|node| {
@@ -219,7 +221,12 @@ fn a_restore_that_is_interrupted_and_run_again_doubles_no_message() {
     }
     first.kill().unwrap();
     first.wait().unwrap();
-    done(&broker, &restore);
+    // The node waits for the interrupted command before it accepts another one.
+    let deadline = Instant::now() + START_WITHIN;
+    while cli(&broker, &restore).code != 0 {
+        assert!(Instant::now() < deadline, "{:?}", cli(&broker, &restore));
+        thread::sleep(Duration::from_millis(500));
+    }
     assert_eq!(waiting(), MESSAGES);
 }
 

@@ -1,6 +1,6 @@
 //! Holds the queued messages of a persistent session's dormant subscriptions, and releases them.
 
-use bifrust_inbox::{Delivery, InboxError};
+use bifrust_inbox::{Delivery, InboxError, Source};
 use bifrust_model::Topic;
 
 use crate::client::subscribe::review::review_failed;
@@ -14,12 +14,20 @@ use crate::session::scans::Scans;
 impl Client<'_, Connected> {
     /// Whether a dormant subscription matches the topic, and no permitted one does.
     pub(super) fn is_dormant_topic(&mut self, topic: &Topic) -> bool {
+        self.is_dormant_for(topic, Source::Published)
+    }
+
+    /// The message of a group needs a permitted shared subscription, because a join rule forbids only that one.
+    fn is_dormant_for(&mut self, topic: &Topic, source: Source) -> bool {
         let Some(dormancy) = self.state.dormancy_mut() else {
             return false;
         };
         let (is_dormant, steps) = dormancy.covers(topic);
         let recheck = self.state.recheck().filter(|_| is_dormant);
-        let (is_permitted, more) = recheck.map_or((false, 0), |it| it.covers(topic));
+        let (is_permitted, more) = recheck.map_or((false, 0), |it| match source {
+            Source::Group => it.covers_as_member(topic),
+            Source::Published | Source::Retained => it.covers(topic),
+        });
         self.cx.work += MATCH_WORK * (steps + more) as u64;
         is_dormant && !is_permitted
     }
@@ -27,7 +35,7 @@ impl Client<'_, Connected> {
     /// Drops a QoS 0 message of a dormant subscription, which has no place in the queue. Returns whether it did.
     pub(super) fn drops_unqueued(&mut self, delivery: &Delivery) -> bool {
         let topic = &delivery.message.topic;
-        let is_dropped = self.is_dormant_topic(topic) && !self.state.awaits_review();
+        let is_dropped = self.is_dormant_for(topic, delivery.source) && !self.state.awaits_review();
         if is_dropped {
             let why = "the message had QoS 0, and its subscription is dormant";
             self.cx

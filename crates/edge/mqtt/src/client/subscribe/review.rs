@@ -48,7 +48,12 @@ impl Client<'_, Connected> {
         if let (Review::NewRules, Some(last_topic)) = (&review, &mut self.state.last_topic) {
             last_topic.access = (0, 0);
         }
-        if self.state.has_acl && self.state.seats().is_some_and(|seats| !seats.is_idle()) {
+        if let Some(seats) = self.state.seats_mut().filter(|_| has_new_join_rule) {
+            seats.join_rule_changes = seats.join_rule_changes.wrapping_add(1);
+        }
+        if (self.state.has_acl || has_new_join_rule)
+            && self.state.seats().is_some_and(|seats| !seats.is_idle())
+        {
             // The groups have to learn that the client may now be allowed their withheld messages.
             self.mark_dirty();
         }

@@ -281,25 +281,30 @@ fn refused_messages_are_deleted_or_wait_for_a_requeue() {
 
 #[test]
 fn qos_1_loans_do_not_wait_behind_a_qos_2_loan_of_a_member_without_its_right() {
-    let node = safeguarded(GROUP, DECLARATION);
-    let mut member = Member::join(&node, persistent("m", 0), GROUP);
-    let mut publisher = node.client("p");
-    publish(&mut publisher, "secret", Qos::ExactlyOnce, 1..=1);
-    publish(&mut publisher, "open", Qos::AtLeastOnce, 2..=101);
-    node.pass(200);
-    member.read();
-    assert_eq!(member.got.len(), 101);
-    member.client.close();
-    node.provider.forbid("#");
-    let member = Member::connect(&node, persistent("m", 0));
-    assert_eq!(size(&node, GROUP).withheld, 100);
-    member.client.close();
-    node.provider.allow("#");
-    let mut other = Member::join(&node, clean("other", 0), GROUP);
-    node.pass(2_000);
-    work(&node, &mut [&mut other]);
-    other.got.sort_unstable();
-    assert_eq!(other.got, Vec::from_iter(2..=101));
+    for has_left in [true, false] {
+        let node = safeguarded(GROUP, DECLARATION);
+        let mut member = Member::join(&node, persistent("m", 0), GROUP);
+        let mut publisher = node.client("p");
+        publish(&mut publisher, "secret", Qos::ExactlyOnce, 1..=1);
+        publish(&mut publisher, "open", Qos::AtLeastOnce, 2..=101);
+        node.pass(200);
+        member.read();
+        assert_eq!(member.got.len(), 101);
+        if has_left {
+            member.client.send(&unsubscribe(GROUP));
+            node.provider.forbid("secret");
+        } else {
+            member.client.subscribe(GROUP, Qos::AtLeastOnce);
+            super::joining::allow(&node, &[], bifrust_model::Qos::ExactlyOnce);
+        }
+        member.client.close();
+        let _member = Member::connect(&node, persistent("m", 0));
+        let mut other = Member::join(&node, clean("other", 0), GROUP);
+        node.pass(12_000);
+        work(&node, &mut [&mut other]);
+        other.got.sort_unstable();
+        assert_eq!(other.got, Vec::from_iter(2..=101), "has left: {has_left}");
+    }
 }
 
 #[test]

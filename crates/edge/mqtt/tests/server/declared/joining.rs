@@ -4,7 +4,7 @@ use bifrust_mqtt::JoinRule;
 
 use super::*;
 
-fn allow(node: &Node, users: &[&str], min_qos: bifrust_model::Qos) {
+pub(super) fn allow(node: &Node, users: &[&str], min_qos: bifrust_model::Qos) {
     let rule = JoinRule {
         admits_all: users.is_empty(),
         users: users.iter().map(|it| (*it).to_owned()).collect(),
@@ -64,4 +64,36 @@ fn an_excluded_member_stops_within_two_seconds_and_goes_on_when_the_rule_is_remo
         work(&node, &mut [&mut member]);
         assert_eq!(member.got.last(), Some(&3));
     }
+}
+
+#[test]
+fn an_excluded_member_keeps_its_own_subscription_with_the_same_filter() {
+    for (version, is_persistent) in KINDS {
+        let node = safeguarded(GROUP, DECLARATION);
+        let mut member = Member::join(&node, connect_with(version, "m", is_persistent), GROUP);
+        member.client.subscribe("#", Qos::AtLeastOnce);
+        allow(&node, &["billing"], bifrust_model::Qos::AtMostOnce);
+        node.pass(2_000);
+        let mut publisher = node.client("p");
+        publisher.publish("t", Qos::AtMostOnce, 0, "1");
+        publisher.publish("t", Qos::AtLeastOnce, 1, "2");
+        work(&node, &mut [&mut member]);
+        assert_eq!(member.got, [1, 2]);
+    }
+}
+
+#[test]
+fn a_backlog_that_a_rule_has_withheld_arrives_when_the_rule_is_removed() {
+    let node = safeguarded("$share/other/x", DECLARATION);
+    let mut member = Member::join(&node, persistent("m", 1), GROUP);
+    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=10);
+    member.client.send(&unsubscribe(GROUP));
+    allow(&node, &["billing"], bifrust_model::Qos::AtMostOnce);
+    node.pass(2_000);
+    work(&node, &mut [&mut member]);
+    assert_eq!(member.got, [1]);
+    node.services.join_rules.set(&node.tenant.name, GROUP, None);
+    node.pass(2_000);
+    work(&node, &mut [&mut member]);
+    assert_each_once([&member], 10);
 }

@@ -11,6 +11,7 @@ impl Partition {
             is_alone: loans.len() == 1,
         });
         let leave = Leave {
+            recall_from: loans.last().map(|it| it.number + 1),
             ends_session: true,
             failure: Some(Failure {
                 has_timed_out,
