@@ -72,7 +72,11 @@ pub(crate) fn plan(seed: u64) -> Plan {
     }
     plan.services = vec![Kind::Registry, Kind::Dist, Kind::Inbox, Kind::Retain];
     plan.scale = 10;
-    plan.end += DRAINING * if has_mistakes(seed) { 2 } else { 1 };
+    plan.end += DRAINING;
+    if has_mistakes(seed) {
+        // Timers send commands at whole seconds, which followers apply a moment after their leader.
+        plan.end += DRAINING + Duration::from_millis(500);
+    }
     plan
 }
 

@@ -222,7 +222,7 @@ impl Work<'_, '_> {
 
     /// Puts an entry of an ordinary lane back, before those that were never lent.
     pub(super) fn put_back(&mut self, id: EntryId, row: ReturnedRow) {
-        if self.queue.has_copy(id) {
+        if self.queue.waits_again(id) {
             return self.queue.subtract(1, row.bytes.into());
         }
         self.queue.open_entry(id, row.bytes);

@@ -286,12 +286,13 @@ impl Queue {
         }
     }
 
-    /// Whether a rewind has made a copy of an entry that is no longer lent, and that copy waits or is lent.
-    pub(super) fn has_copy(&self, id: EntryId) -> bool {
+    /// Whether a rewind has made a copy of an entry that is no longer lent, and that copy waits. A copy that is lent does not
+    /// count, because its member may have got it before the rewind.
+    pub(super) fn waits_again(&self, id: EntryId) -> bool {
         self.has_history
             && self.lanes.get(&id.lane).is_some_and(|lane| {
                 lane.row.history().is_some()
-                    && (id.number >= lane.row.first || lane.ledger.is_open(id.number))
+                    && (id.number >= lane.row.first || lane.returned.contains_key(&id.number))
             })
     }
 
@@ -299,7 +300,13 @@ impl Queue {
     #[inline]
     pub(super) fn needs_row(&self, id: EntryId) -> bool {
         let kept = || self.lanes.get(&id.lane)?.row.history()?.kept;
-        self.has_history && (kept().is_some_and(|it| it.number <= id.number) || self.has_copy(id))
+        self.has_history
+            && (kept().is_some_and(|it| it.number <= id.number)
+                || self.waits_again(id)
+                || self
+                    .lanes
+                    .get(&id.lane)
+                    .is_some_and(|it| it.ledger.is_open(id.number)))
     }
 
     /// Gives the lanes that were just read their amounts, which the head has already.

@@ -143,7 +143,11 @@ impl Operator {
 
     /// Does for each process what its thread for the registry does.
     fn set_join_rules(&mut self, serving: &[&Program], ledger: &mut Ledger, world: &mut World) {
-        if world.random().u16(0..400) == 0 {
+        let changes = match world.now() < world.plan().quiet {
+            true => world.random().u16(0..400) == 0,
+            false => ledger.excluded_since.is_some(),
+        };
+        if changes {
             ledger.excluded_since = ledger.excluded_since.xor(Some(world.now()));
             world.report(format!(
                 "the clean member is excluded since {:?}",

@@ -185,3 +185,15 @@ fn a_rewind_reads_a_few_rows_of_a_long_lane() {
     let reads = partition.replicas[0].take_reads();
     assert!(reads.searches <= 30 && reads.scanned <= 30, "{reads:?}");
 }
+
+#[test]
+fn a_message_that_is_lent_during_a_rewind_comes_again_although_its_copy_was_given_back() {
+    let mut partition = Partition::with(KEEPING);
+    partition.publish_slowly("a");
+    let loans = partition.member(1, 1);
+    partition.rewind(0, 5);
+    assert_eq!(texts(&partition.member(2, 1)), ["a"]);
+    partition.leave(2, true);
+    partition.report(1, 0, done(&loans));
+    assert_eq!(partition.drain(), ["a"]);
+}
