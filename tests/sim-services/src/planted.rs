@@ -20,12 +20,12 @@ fn finder(fault: Fault) -> (&'static str, u64) {
         Fault::SentLoansReturned => ("QoS 2 reaches one member", FIRST_CONSUMER_SEED + 4),
         Fault::GroupNewsLost => ("no member is idle", FIRST_CONSUMER_SEED + 28),
         Fault::FinishedRowsStay => ("totals equal the rows", FIRST_MISTAKE_SEED),
-        Fault::BystandersSetAside => ("only culprits are set aside", FIRST_MISTAKE_SEED),
+        Fault::BystandersSetAside => ("only culprits are set aside", FIRST_MISTAKE_SEED + 3),
         Fault::RefusedLoansReturned | Fault::RewindsRepeated => {
             ("an answered message stays away", FIRST_MISTAKE_SEED)
         }
         Fault::DemotionsIgnored => ("a hung member holds nothing up", FIRST_MISTAKE_SEED),
-        Fault::JoinRulesUnreviewed => ("an excluded member gets nothing", FIRST_MISTAKE_SEED),
+        Fault::JoinRulesUnreviewed => ("an excluded member gets nothing", FIRST_MISTAKE_SEED + 8),
         Fault::RewindsShort => ("a rewind repeats its messages", FIRST_MISTAKE_SEED),
         Fault::SubackUnannounced => ("UNSUBACK takes effect", 11),
         Fault::LeasesForgotten => ("acknowledged messages arrive", 51),

@@ -166,7 +166,7 @@ pub enum Fault {
     DemotionsIgnored,
     /// The join rules of groups are not applied to connected members.
     JoinRulesUnreviewed,
-    /// A rewind leaves out the first message of each lane.
+    /// A rewind leaves out the messages of its first half second.
     RewindsShort,
     /// A repeated rewind is carried out again.
     RewindsRepeated,

@@ -174,3 +174,38 @@ fn qos_2_loans_that_return_to_their_queue_are_found() {
 fn members_that_miss_the_declaration_of_their_group_are_found() {
     assert!(is_found(Fault::GroupNewsLost));
 }
+
+#[test]
+fn rows_that_outlast_their_message_in_a_group_are_found() {
+    assert!(is_found(Fault::FinishedRowsStay));
+}
+
+#[test]
+fn good_messages_that_are_set_aside_are_found() {
+    assert!(is_found(Fault::BystandersSetAside));
+}
+
+#[test]
+fn refused_messages_that_come_again_are_found() {
+    assert!(is_found(Fault::RefusedLoansReturned));
+}
+
+#[test]
+fn hung_members_that_get_their_lanes_back_are_found() {
+    assert!(is_found(Fault::DemotionsIgnored));
+}
+
+#[test]
+fn excluded_members_that_keep_getting_messages_are_found() {
+    assert!(is_found(Fault::JoinRulesUnreviewed));
+}
+
+#[test]
+fn rewinds_that_leave_messages_out_are_found() {
+    assert!(is_found(Fault::RewindsShort));
+}
+
+#[test]
+fn rewinds_that_are_carried_out_twice_are_found() {
+    assert!(is_found(Fault::RewindsRepeated));
+}

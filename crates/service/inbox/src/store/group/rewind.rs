@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 
+use bifrust_model::Hlc;
 use bifrust_planted::{planted, ranges::Fault};
 
 use super::{Amount, Checkpoint, GroupReply, Position, RewindProgress, Trim, Work};
@@ -10,12 +11,16 @@ use crate::schema::{EntryId, GROUP};
 use crate::store::head::readable;
 use crate::store::wire::Row;
 
+/// No request is under way for this long. If the last rewind is further ahead, a wrong clock has stamped it.
+const LATE_MAX_MS: u64 = 300_000;
+
 impl Work<'_, '_> {
     pub(super) fn rewind(&mut self, to_ms: u64, stamp: u64) -> GroupReply {
         let last = self.queue.head.history.rewind;
-        let is_new = stamp > last.stamp || planted(Fault::RewindsRepeated);
+        let is_after_wrong_clock = Hlc(last.stamp).millis() > Hlc(stamp).millis() + LATE_MAX_MS;
+        let is_new = stamp > last.stamp || is_after_wrong_clock || planted(Fault::RewindsRepeated);
         if !self.queue.head.keeps_history()
-            || stamp < last.stamp
+            || !is_new && stamp < last.stamp
             || is_new && last.next_lane.is_some()
         {
             return GroupReply::Refused;

@@ -8,6 +8,7 @@ mod set_aside;
 use std::sync::Arc;
 
 use bifrust_dist::{Order, RoutingKey};
+use bifrust_kv::Wire as _;
 use bifrust_kv::testing::Bed;
 use bifrust_model::{ClientId, Message, Qos, SubscriptionOptions, TenantNumber, TopicFilter};
 
@@ -158,6 +159,7 @@ impl Partition {
             has_safeguards: self.has_safeguards,
         }));
         self.log.push(command.clone());
+        assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
         self.replicas[1].reopen();
         let [one, other] = self.replicas.each_mut().map(|bed| {
             let (reply, mut effects) = bed.apply(command.clone());

@@ -197,3 +197,20 @@ fn a_message_that_is_lent_during_a_rewind_comes_again_although_its_copy_was_give
     partition.report(1, 0, done(&loans));
     assert_eq!(partition.drain(), ["a"]);
 }
+
+#[test]
+fn a_late_rewind_is_refused_and_one_after_a_wrong_clock_is_not() {
+    let mut partition = Partition::with(KEEPING);
+    partition.publish_slowly("a");
+    let stamp = |seconds: u64| bifrust_model::Hlc::from_millis(seconds * 1_000).0;
+    partition.rewind(0, stamp(86_400));
+    partition.drain();
+    assert_eq!(
+        partition.apply(Action::Rewind {
+            to_ms: 0,
+            stamp: stamp(86_399)
+        }),
+        GroupReply::Refused
+    );
+    assert_eq!(partition.rewind(0, stamp(10)), 1);
+}
