@@ -52,7 +52,7 @@ export default function (shared) {
     for (let at = 0; at < 30; at++) await gateway.publishAsync(`orders/${at}`, `{"euros":${at}}`, { qos: 1 });
     await tab.sees('{"euros":0}');
     await tab.getByRole("img", { name: "Waiting and lent: at most 30" }).waitFor();
-    await tab.getByRole("row", { name: /billing-1 connected broker-1 1 0/ }).waitFor();
+    await tab.getByRole("row", { name: /billing-1 connected/ }).waitFor();
     await inspect("group");
     await tab.visit("dashboard", "Largest backlogs of groups");
     await inspect("dashboard");

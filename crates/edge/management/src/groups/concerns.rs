@@ -91,7 +91,11 @@ pub async fn concerns(
         all.push(Concern::warning(
             "group_holds_back",
             text,
-            "Check the members' topic rules, and run `bifrust group set-aside`.",
+            match (size.withheld, size.set_aside) {
+                (0, _) => "Read them with `bifrust group set-aside`.",
+                (_, 0) => "Check the members' topic rules and their Maximum Packet Size.",
+                _ => "Check the members' topic rules, and run `bifrust group set-aside`.",
+            },
         ));
     }
     all
