@@ -112,12 +112,22 @@ fn fullness(group: &str, state: &GroupState) -> Option<Concern> {
         size,
         limits,
     } = fullest;
+    let declared = state
+        .declaration
+        .messages
+        .div_ceil(state.partitions.len() as u64);
+    let is_raised = state.history.is_some() && limits.0 > declared;
     let fill = format!(
-        "{} of {} messages, {} of {} bytes",
+        "{} of {} messages, {} of {} bytes{}",
         size.messages(),
         limits.0,
         size.bytes,
-        limits.1
+        limits.1,
+        if is_raised {
+            ", with the room of rewound messages"
+        } else {
+            ""
+        }
     );
     let (name, mut advice) = match state.partitions.len() {
         1 => (format!("The queue of the {group}"), IF_FULL),

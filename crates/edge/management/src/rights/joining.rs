@@ -64,6 +64,14 @@ impl RuleChanges {
         })
     }
 
+    /// The users that only the rules after the changes name.
+    pub(super) fn added_users(&self) -> impl Iterator<Item = &String> {
+        self.0.values().flat_map(|[before, after]| {
+            let users = after.iter().flat_map(|it| &it.users);
+            users.filter(move |name| before.as_ref().is_none_or(|it| !it.users.contains(*name)))
+        })
+    }
+
     /// A sentence for each rule that changes. It also covers the clients that have no user in the registry.
     pub(super) fn sentences(&self, tenant: &TenantName) -> impl Iterator<Item = String> {
         let changed = self.0.iter().filter(|(_, [before, after])| before != after);

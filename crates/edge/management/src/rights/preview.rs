@@ -103,6 +103,17 @@ impl Preview {
         let lines = self.joining.len();
         self.joining
             .extend(comparison.join_rules.sentences(comparison.tenant()));
+        let unknown = comparison
+            .join_rules
+            .added_users()
+            .filter(|name| !comparison.subjects(name)[1].exists());
+        self.gaps.extend(crate::groups::listed(unknown.cloned()).map(|names| {
+    format!(
+        "the join rule names users that {} does not have: {names}. Write a name without its tenant. Ignore this if \
+         they log in with a token, a certificate or a directory",
+        comparison.tenant()
+    )
+}));
         // A rule also applies to the QoS of subscriptions, and to clients without a user.
         let mut hits_clients = self.joining.len() > lines;
         let mut joiners = BTreeMap::<_, Vec<_>>::new();

@@ -20,6 +20,16 @@ pub(crate) struct Preview {
 }
 
 impl Preview {
+    /// Prints the warnings of a change, unless [`Self::permits`] shows them. A failure is left to the change itself.
+    pub(crate) fn warn_unasked(
+        &self,
+        effect: impl FnOnce() -> anyhow::Result<Answer<RightsEffect>>,
+    ) {
+        if !self.dry_run && !self.confirm.is_needed() {
+            effect().iter().for_each(|it| warn(it));
+        }
+    }
+
     /// Whether the change should be made. `effect` asks the node, and is called only for a dry run or a terminal.
     pub(crate) fn permits(
         &self,

@@ -20,17 +20,31 @@ pub(crate) fn decode_message(bytes: Bytes) -> Result<Arc<Message>, RecordError> 
 }
 
 /// Length of the encoded message in bytes.
+#[inline]
 pub(crate) fn message_len(message: &Message) -> usize {
-    let fixed = 1 + 1 + size_of::<Hlc>(); // version, flags, stamp
-    let expiry = message.expiry_seconds;
-    let expiry = expiry.map_or(0, |seconds| varint_len(seconds.into()));
+    /// The version, the flags, the stamp, and the first byte of three lengths.
+    const FIXED: usize = 1 + 1 + size_of::<Hlc>() + 3;
     let lens = [
         message.topic.as_str().len(),
         message.publisher.as_str().len(),
         message.properties.len(),
     ];
-    let fields: usize = lens.iter().map(|len| varint_len(*len as u64) + len).sum();
-    fixed + expiry + fields + message.payload.len()
+    // Lengths of what is in memory cannot overflow, and a message on its way is measured a dozen times.
+    let short = lens.into_iter().fold(
+        message.payload.len().wrapping_add(FIXED),
+        usize::wrapping_add,
+    );
+    if (lens[0] | lens[1] | lens[2]) < 0x80 && message.expiry_seconds.is_none() {
+        return short;
+    }
+    short + further_len(lens, message.expiry_seconds)
+}
+
+/// The bytes of the expiry, and of lengths that need more than one.
+#[inline(never)]
+fn further_len(lens: [usize; 3], expiry_seconds: Option<u32>) -> usize {
+    let of_lengths: usize = lens.iter().map(|len| varint_len(*len as u64) - 1).sum();
+    of_lengths + expiry_seconds.map_or(0, |seconds| varint_len(seconds.into()))
 }
 
 /// Appends the encoded message. It has no end of its own, because the payload is the last field.

@@ -24,6 +24,9 @@ pub(crate) fn put_varint(out: &mut BytesMut, value: u64) {
 }
 
 fn put_long_varint(out: &mut BytesMut, mut value: u64) {
+    if value < 0x4000 {
+        return out.extend_from_slice(&[value as u8 | 0x80, (value >> 7) as u8]);
+    }
     let mut bytes = [0; VARINT_MAX];
     let mut len = 0;
     for byte in &mut bytes {
@@ -50,7 +53,9 @@ pub(crate) fn varint_len(value: u64) -> usize {
 /// Appends the length and then the bytes.
 pub(crate) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
+    if !bytes.is_empty() {
+        out.extend_from_slice(bytes);
+    }
 }
 
 /// Reads fields from the start of a record. Returned bytes share the record's memory.

@@ -103,6 +103,23 @@ fn a_member_on_another_node_is_disconnected_at_the_time_limit() {
 fn a_join_rule_holds_on_all_nodes_and_outlasts_its_group_and_a_restart() {
     let mut broker = started(3);
     group(&broker, &["declare", JOBS]);
+    let warned = cli(
+        &broker,
+        &[
+            "group",
+            "allow",
+            JOBS,
+            "--user",
+            "acme/user",
+            "--tenant",
+            "acme",
+        ],
+    )
+    .stderr;
+    assert!(
+        warned.contains("users that acme does not have: acme/user"),
+        "{warned}"
+    );
     group(
         &broker,
         &["allow", JOBS, "--user", "user", "--min-qos", "1"],
@@ -266,4 +283,24 @@ fn the_key_of_a_tenant_without_persistent_sessions_declares_no_queue() {
     }
     assert_eq!(declare(&[JOBS, "--max-deliveries", "3"]).code, 0);
     assert_eq!(group(&broker, &["declare", ORDERED])["declared"], true);
+}
+
+#[test]
+fn a_purge_says_if_the_history_cannot_hold_the_messages() {
+    let broker = started(1);
+    let purge = || {
+        cli(
+            &broker,
+            &["group", "purge", JOBS, "--yes", "--tenant", "acme"],
+        )
+        .stderr
+    };
+    group(
+        &broker,
+        &["declare", JOBS, "--keep", "1h", "--keep-bytes", "500"],
+    );
+    publish(&broker, 0..2);
+    assert!(purge().contains("brings back the messages from"));
+    publish(&broker, 0..100);
+    assert!(purge().contains("only the newest messages"));
 }

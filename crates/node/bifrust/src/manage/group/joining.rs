@@ -94,6 +94,9 @@ impl Groups<'_> {
             }),
         };
         let effect = || client.send(Method::POST, &format!("{path}/preview"), &[], &fields);
+        if !allow.user.is_empty() {
+            allow.preview.warn_unasked(effect);
+        }
         if !allow
             .preview
             .permits(self.output, "Change who may join?", effect)?

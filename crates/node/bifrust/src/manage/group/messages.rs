@@ -111,11 +111,46 @@ impl Purge {
             .as_ref()
             .filter(|_| self.forget)
             .map(|it| format!(", and its history of {}", counted(it.messages)));
+        let undo = self.undo(group).map(|it| format!(" ({it})"));
         format!(
             "Delete {messages} of {}{}?",
             group.filter,
-            history.unwrap_or_default()
+            history.or(undo).unwrap_or_default()
         )
+    }
+
+    /// What a rewind can bring back after the purge. `group` is from before it.
+    fn undo(&self, group: &Group) -> Option<String> {
+        let history = group
+            .history
+            .as_ref()
+            .filter(|_| !self.forget && !self.set_aside)?;
+        let parts = group.partitions.len().max(1) as u64;
+        let fullest = group
+            .partitions
+            .iter()
+            .map(|it| it.bytes)
+            .max()
+            .unwrap_or(group.bytes);
+        let history_age = humantime::parse_rfc3339(&history.since)
+            .ok()
+            .and_then(|it| it.elapsed().ok());
+        Some(if fullest > history.max_bytes / parts {
+            format!(
+                "a rewind brings back only the newest messages, because --keep-bytes allows {} bytes for each partition",
+                history.max_bytes / parts
+            )
+        } else if history_age.is_some_and(|it| it.as_secs() + 1 < group.oldest_age_seconds) {
+            format!(
+                "a rewind brings back only the messages from {} on, when the history begins",
+                history.since
+            )
+        } else {
+            format!(
+                "`bifrust group rewind` brings back the messages from {} on",
+                history.since
+            )
+        })
     }
 }
 
@@ -212,6 +247,8 @@ impl Groups<'_> {
     pub(super) fn purge(&self, purge: &Purge) -> anyhow::Result<()> {
         let group = &purge.group;
         self.ask(&purge.confirm, group, |it| purge.question(it))?;
+        // Without the group, the purge has the better error.
+        let undo = self.get(group).ok().and_then(|it| purge.undo(&it));
         let (operation, query) = match &purge.before {
             Some(time) => ("/purge-before", ("time", Some(time.as_str()))),
             None => ("/purge", ("set_aside", purge.set_aside.then_some("true"))),
@@ -230,18 +267,13 @@ impl Groups<'_> {
         if let Some(after) = self.get(group).ok().filter(|_| !purge.set_aside) {
             note_rest(&after, purge);
         }
+        undo.into_iter().for_each(|it| eprintln!("{it}"));
         Ok(())
     }
 }
 
 /// Says what a purge has left.
 fn note_rest(group: &Group, purge: &Purge) {
-    if let Some(history) = group.history.as_ref().filter(|_| !purge.forget) {
-        eprintln!(
-            "the history has the messages that were published from {} on; `bifrust group rewind` brings them back",
-            history.since
-        );
-    }
     if group.lent > 0 && purge.before.is_none() {
         eprintln!(
             "not deleted: {} lent to members. To delete lent messages, stop the consumers, run `bifrust client kick ID \

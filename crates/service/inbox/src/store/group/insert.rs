@@ -120,11 +120,15 @@ impl Work<'_, '_> {
                 self.discard(&found, Cause::Displaced);
             }
         }
+        // A rewound message takes its room along, so dropping until the new one fits could drop all of them.
+        let mut freed = 0;
         while self.queue.declaration().options.drops_oldest
             && !self.fits(bytes)
+            && freed < bytes.max(1)
             && self.budget > 0
             && let Some(found) = self.lane_to_shorten(lane).and_then(|it| self.peek(it))
         {
+            freed += u64::from(size_of(&found.value.message));
             self.discard(&found, Cause::Oldest);
         }
         // If the budget has ended first, the next inserts displace the rest.

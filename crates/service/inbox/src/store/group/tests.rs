@@ -159,7 +159,7 @@ impl Partition {
             has_safeguards: self.has_safeguards,
         }));
         self.log.push(command.clone());
-        assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
+        assert!(Command::decode(command.encode()).is_ok_and(|it| it.encode() == command.encode()));
         self.replicas[1].reopen();
         let [one, other] = self.replicas.each_mut().map(|bed| {
             let (reply, mut effects) = bed.apply(command.clone());

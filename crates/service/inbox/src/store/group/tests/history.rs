@@ -214,3 +214,23 @@ fn a_late_rewind_is_refused_and_one_after_a_wrong_clock_is_not() {
     );
     assert_eq!(partition.rewind(0, stamp(10)), 1);
 }
+
+#[test]
+fn an_overflow_drops_as_many_rewound_messages_as_it_adds() {
+    let options = GroupOptions {
+        drops_oldest: true,
+        ..KEEPING
+    };
+    let mut partition = Partition::declared(Declaration {
+        messages: 3,
+        options,
+        ..DECLARATION
+    });
+    for texts in ["abc", "def"] {
+        partition.publish_slowly(texts);
+        partition.drain();
+    }
+    partition.rewind(0, 5);
+    partition.publish_slowly("ghijk");
+    assert_eq!(partition.drain().concat(), "cdefghijk");
+}
