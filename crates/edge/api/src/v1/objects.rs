@@ -283,7 +283,7 @@ operations! {
 
 /// Show which users would gain or lose a group by a change of its join rule
 ///
-/// Changes nothing. The body is that of the change. With null for all fields, the effect is that of deleting the rule.
+/// Changes nothing. Send the body of the change. Null for all fields previews the deletion of the rule.
 #[utoipa::path(post, path = "/v1/tenants/{tenant}/join-rules/{name}/preview", tag = "objects", security(("key" = ["admin"])),
     params(("name" = String, Path, description = "The group's filter, percent-encoded.", example = "$share/workers/jobs/#")),
     request_body = JoinRuleFields, responses((status = 200, description = "The effect", body = RightsEffect)))]

@@ -42,7 +42,7 @@ keys! {
     CLUSTER_BIND = "cluster.bind", AddressOrOff,
         "the address for other nodes of the cluster, on UDP and TCP; off if left out";
     CLUSTER_ADVERTISE = "cluster.advertise", Node,
-        "the address that other nodes use for this one, if it differs; a host name is resolved at the start",
+        "the address that other nodes use for this one, if it differs; the node follows a host name whose address changes",
         default("as cluster.bind");
     CLUSTER_KEY = "cluster.key", Secret, "the secret that all nodes of the cluster share";
     CLUSTER_KEY_FILE = "cluster.key_file", Path, "a file that holds the cluster key";
