@@ -122,13 +122,24 @@ impl Work<'_, '_> {
     }
 
     pub(super) fn trim(&mut self, trim: Trim) -> GroupReply {
+        // A node that has just started does not know the time yet.
+        let now_ms = match self.now_ms {
+            0 => self
+                .queue
+                .lanes
+                .values()
+                .filter_map(|it| Some(it.row.history()?.newest_ms + 1))
+                .max()
+                .unwrap_or(0),
+            now_ms => now_ms,
+        };
         let head = &mut self.queue.head;
         let rewind = head.history.rewind;
         if !head.keeps_history() || rewind.stamp != trim.rewind || rewind.next_lane.is_some() {
             return GroupReply::Refused;
         }
         // Before the first lane is cut, because the others may follow in later commands.
-        let since_ms = trim.before_ms.min(self.now_ms);
+        let since_ms = trim.before_ms.min(now_ms);
         if since_ms > head.history.since_ms {
             (head.history.since_ms, head.history.cut_by) = (since_ms, Some(trim.cause));
         }

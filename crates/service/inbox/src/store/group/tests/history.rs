@@ -234,3 +234,13 @@ fn an_overflow_drops_as_many_rewound_messages_as_it_adds() {
     partition.publish_slowly("ghijk");
     assert_eq!(partition.drain().concat(), "cdefghijk");
 }
+
+#[test]
+fn a_node_without_a_time_records_where_a_deleted_history_ends() {
+    let mut partition = Partition::with(KEEPING);
+    partition.publish_slowly("ab");
+    partition.drain();
+    partition.now_ms = 0;
+    partition.trim(u64::MAX);
+    assert_eq!(partition.state().head.history.since_ms, 4_001);
+}
