@@ -11,7 +11,7 @@ use crate::schema::{EntryId, GROUP};
 use crate::store::head::readable;
 use crate::store::wire::Row;
 
-/// No request is under way for this long. If the last rewind is further ahead, a wrong clock has stamped it.
+/// No request is under way for this long. A time that is further ahead comes from a wrong clock.
 const LATE_MAX_MS: u64 = 300_000;
 
 impl Work<'_, '_> {
@@ -122,17 +122,14 @@ impl Work<'_, '_> {
     }
 
     pub(super) fn trim(&mut self, trim: Trim) -> GroupReply {
-        // A node that has just started does not know the time yet.
-        let now_ms = match self.now_ms {
-            0 => self
-                .queue
-                .lanes
-                .values()
-                .filter_map(|it| Some(it.row.history()?.newest_ms + 1))
-                .max()
-                .unwrap_or(0),
-            now_ms => now_ms,
-        };
+        // The lanes can have messages that are newer than the command, whose time is 0 if its node has just started.
+        let newest_ms = self
+            .queue
+            .lanes
+            .values()
+            .filter_map(|it| Some(it.row.history()?.newest_ms + 1));
+        let is_plausible = |ms: &u64| self.now_ms == 0 || *ms < self.now_ms + LATE_MAX_MS;
+        let now_ms = newest_ms.filter(is_plausible).fold(self.now_ms, u64::max);
         let head = &mut self.queue.head;
         let rewind = head.history.rewind;
         if !head.keeps_history() || rewind.stamp != trim.rewind || rewind.next_lane.is_some() {

@@ -128,6 +128,12 @@ impl Operator {
                 group.result = Arc::default();
                 group.request = group.follow(number, (request, result), ledger, world.now());
             }
+            // A group refuses a rewind whose node has a slower clock than the node of the previous one.
+            if let Some((Request::Rewind { index, .. }, _)) = group.request
+                && ledger.rewinds[index].began_at + 5 * PATIENCE < world.now()
+            {
+                (group.request, group.result) = (None, Arc::default());
+            }
             if group.request.is_none() {
                 group.request = group
                     .choose(number, program, ledger, world)

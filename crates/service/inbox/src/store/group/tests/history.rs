@@ -236,11 +236,13 @@ fn an_overflow_drops_as_many_rewound_messages_as_it_adds() {
 }
 
 #[test]
-fn a_node_without_a_time_records_where_a_deleted_history_ends() {
-    let mut partition = Partition::with(KEEPING);
-    partition.publish_slowly("ab");
-    partition.drain();
-    partition.now_ms = 0;
-    partition.trim(u64::MAX);
-    assert_eq!(partition.state().head.history.since_ms, 4_001);
+fn a_late_command_and_one_without_a_time_record_where_a_deleted_history_ends() {
+    for now_ms in [0, 3_500] {
+        let mut partition = Partition::with(KEEPING);
+        partition.publish_slowly("ab");
+        partition.drain();
+        partition.now_ms = now_ms;
+        partition.trim(u64::MAX);
+        assert_eq!(partition.state().head.history.since_ms, 4_001);
+    }
 }
