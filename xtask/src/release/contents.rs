@@ -143,7 +143,7 @@ mod tests {
             "LICENSE",
             "README.md",
             "deploy/a/b",
-            "docs/a.md",
+            "docs/a.png",
             "tests/guarantees.md",
             "tests/reports/a",
         ];

@@ -14,5 +14,3 @@ pub mod service_shares;
 pub mod slot;
 pub mod split;
 pub mod survey;
-
-pub(crate) mod successors;

@@ -33,4 +33,5 @@ pub mod outage;
 pub mod parse;
 pub mod registry;
 pub mod rights;
+mod successors;
 pub mod users;

@@ -242,7 +242,7 @@ impl Nodes {
         let Ok((mut status, _)) = links.cluster.status().await else {
             return Vec::new(); // This node has left its cluster and stops.
         };
-        crate::cluster::successors::forget_succeeded(&mut status);
+        crate::successors::forget_succeeded(&mut status);
         let mut members = status.members;
         members.retain(|member| {
             member.host.shares_data()

@@ -14,7 +14,7 @@ use crate::node_names::profile_of;
 pub async fn membership(slot: &ClusterSlot) -> Result<Cluster, Error> {
     let cluster = slot.cluster()?;
     let (mut status, _) = cluster.status().await.map_err(|_| LEFT_CLUSTER)?;
-    super::successors::forget_succeeded(&mut status);
+    crate::successors::forget_succeeded(&mut status);
     let seen = cluster.landscape().load();
     let hosted = Hosted::of(&seen);
     let services = ServiceShares::of(&seen, &hosted);
