@@ -38,6 +38,8 @@ struct Fate {
 pub(super) struct Rewind {
     pub(super) group: u8,
     pub(super) began_at: Duration,
+    /// A repeated request can take effect until then.
+    pub(super) ended_at: Option<Duration>,
     /// Set once it is confirmed: the time from which the group had all messages.
     pub(super) from_ms: Option<u64>,
 }
@@ -87,7 +89,7 @@ impl Ledger {
         if fate.answers.len()
             > rewinds
                 .iter()
-                .filter(|it| it.began_at >= message.published_at)
+                .filter(|it| it.ended_at.is_none_or(|at| at >= message.published_at))
                 .count()
         {
             return Err((

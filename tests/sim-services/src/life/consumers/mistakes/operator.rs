@@ -224,6 +224,7 @@ impl Group {
                 ledger.rewinds.push(Rewind {
                     group,
                     began_at: now,
+                    ended_at: None,
                     from_ms: None,
                 });
                 Some(Request::Rewind {
