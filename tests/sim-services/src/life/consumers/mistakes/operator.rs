@@ -263,6 +263,7 @@ impl Group {
                 to_ms,
                 stamp,
             } => {
+                ledger.rewinds[index].ended_at = Some(now);
                 return Some((
                     Request::Inspect {
                         index,
