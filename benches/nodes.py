@@ -99,6 +99,7 @@ def started(
     more: str = "",
     is_cluster: bool = False,
     environment: dict[str, str] | None = None,
+    cluster_keys: str = "",
 ) -> Iterator[list[compare.Broker]]:
     """Nodes that are ready and have all replicas. Several form a cluster; a single one only with `is_cluster`."""
     ports = [compare.free_port() for _ in range(count)]
@@ -106,8 +107,8 @@ def started(
     try:
         for number, port in enumerate(ports):
             cluster = CLUSTER.format(port=port, first=ports[0], nodes=count) if is_cluster or count > 1 else ""
-            name = f"node-{number}"
-            processes[name] = compare.launch_bifrust(program, folder, name, is_dev, more + cluster, environment)
+            name, config = f"node-{number}", more + cluster + cluster_keys
+            processes[name] = compare.launch_bifrust(program, folder, name, is_dev, config, environment)
         nodes = [compare.wait_until_ready(process, folder, name) for name, process in processes.items()]
         if count >= peer_clusters.REPLICAS:
             peer_clusters.wait_until(

@@ -197,6 +197,9 @@ def runs_of(script: str, program: str) -> list[Run]:
         case "groups.py":
             lines = ["CPU time of a message | POSITIVE us", *["until the last job is done | POSITIVE s"] * 2]
             return [Run(lines, ["--declared", "--nodes", "1"])]
+        case "large.py":
+            rows = [f"| {load} | {count} | POSITIVE | {SPREAD} |" for load in ("stored", "live") for count in (1, 3)]
+            return [Run(rows)]
         case "growth.py":
             return [Run(["the busiest node | POSITIVE %", "refused, not answered or lost | 0 messages"])]
         case "import_users.py":

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use bifrust_mqtt_codec::{Qos, Version};
 use clap::{Args, ValueEnum};
 
-use super::payload;
+use super::payload::{self, Content};
 use crate::endpoint::{Endpoint, Route};
 
 /// What kind of load.
@@ -86,6 +86,9 @@ pub(crate) struct Arguments {
     /// Bytes of each payload, at least 20
     #[arg(short, long, default_value_t = 64)]
     pub(crate) size: usize,
+    /// What payloads contain after their first 20 bytes. The broker compresses what it stores
+    #[arg(long, value_enum, default_value = "repeated")]
+    pub(crate) content: Content,
     /// Messages published and not yet received by all, over all publishers
     #[arg(short, long, default_value_t = 1000)]
     pub(crate) window: usize,

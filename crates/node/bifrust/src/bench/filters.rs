@@ -189,7 +189,7 @@ impl Run<'_> {
             sequence,
             sent_ns: nanos_since(self.start),
         };
-        let payload = stamp.payload(arguments.size);
+        let payload = stamp.payload(arguments.size, arguments.content);
         (self.publisher).push_publish(&topic, &payload, arguments.qos, false)?;
         self.publisher.flush().await?;
         let subscriber = &self.subscribers[client];

@@ -362,7 +362,7 @@ async fn publisher(
                     sequence,
                     sent_ns,
                 };
-                let payload = stamp.payload(arguments.size);
+                let payload = stamp.payload(arguments.size, arguments.content);
                 link.push_publish(&topic, &payload, arguments.qos, false)?;
                 unacknowledged += usize::from(arguments.qos != Qos::AtMostOnce);
                 me.sent.set(sequence + 1);

@@ -121,7 +121,7 @@ async fn store(
                 sequence,
                 sent_ns: nanos_since(start),
             };
-            let payload = stamp.payload(arguments.size);
+            let payload = stamp.payload(arguments.size, arguments.content);
             link.push_publish(&topic, &payload, arguments.qos, retain == Retain::Yes)?;
             if arguments.qos == Qos::AtMostOnce {
                 progress.add(1);
