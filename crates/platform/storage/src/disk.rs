@@ -133,7 +133,7 @@ fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(
 
 struct Disk {
     /// The first two fields, so that their threads release the engine before the engine is closed.
-    _compactions: Compactions,
+    compactions: Compactions,
     trickle: Arc<Trickle>,
     turns: Arc<Turns>,
     compactor: Compactor,
@@ -177,6 +177,8 @@ struct Table {
     /// Whether two levels may be merged as a whole, which writes tables of 64 MB. The leveled strategy could never compact
     /// such tables in a keyspace of small ones, and the long keys of a scanned keyspace would need too much memory.
     may_merge_levels: bool,
+    /// Number of scans since the compactions have last reset it.
+    scans: Arc<AtomicU64>,
     /// Bytes of all memtables that were sealed since the start.
     sealed_bytes: AtomicU64,
     /// Shared by all keyspaces.
@@ -208,6 +210,12 @@ impl Tables {
 
     fn rows(&self, ks: Keyspace) -> Result<&fjall::Keyspace, StorageError> {
         self.find(ks).map(|table| &table.rows)
+    }
+
+    fn rows_to_scan(&self, ks: Keyspace) -> Result<&fjall::Keyspace, StorageError> {
+        let table = self.find(ks)?;
+        table.scans.fetch_add(1, Ordering::Relaxed);
+        Ok(&table.rows)
     }
 
     fn tombstones(&self, ks: Keyspace) -> u64 {
@@ -258,6 +266,7 @@ impl Disk {
                     turns: turns.clone(),
                     repair: Mutex::default(),
                     may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
+                    scans: Arc::default(),
                     sealed_bytes: AtomicU64::new(0),
                     retired: retired.clone(),
                     pins: Pins::default(),
@@ -275,7 +284,7 @@ impl Disk {
         let trickle = Arc::new(trickle.map_err(io_error)?);
         let compactions = Compactions::start(&db, &tables, &turns, &trickle, config);
         Ok(Self {
-            _compactions: compactions.map_err(io_error)?,
+            compactions: compactions.map_err(io_error)?,
             trickle,
             turns,
             compactor: config.compactor,
@@ -434,7 +443,7 @@ impl Read for Disk {
         end: Bound<&[u8]>,
         direction: Direction,
     ) -> Rows<'a> {
-        let table = match self.tables.rows(ks) {
+        let table = match self.tables.rows_to_scan(ks) {
             Ok(table) => table,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
@@ -579,6 +588,14 @@ impl Engine for Disk {
             self.reclaiming.run(self, room / 2, now)
         };
         tidy().inspect_err(|_| self.tables.suspicion.raise())
+    }
+
+    fn note_spare_bytes(&self, bytes: u64) {
+        self.compactions.note_spare_bytes(bytes);
+    }
+
+    fn stop_compactions(&self) {
+        self.compactions.stop();
     }
 
     fn missing_repair_bytes(&self) -> u64 {

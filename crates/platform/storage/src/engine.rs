@@ -120,6 +120,12 @@ pub trait Engine: Read {
         Ok(())
     }
 
+    /// Tells the engine how many free bytes of the disk its compactions may count on.
+    fn note_spare_bytes(&self, _bytes: u64) {}
+
+    /// Waits for the running compactions, which may take minutes, and begins no more.
+    fn stop_compactions(&self) {}
+
     /// See [`Store::missing_repair_bytes`](crate::Store::missing_repair_bytes). Never waits for the disk.
     fn missing_repair_bytes(&self) -> u64 {
         0

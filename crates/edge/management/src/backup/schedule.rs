@@ -2,7 +2,7 @@
 //!
 //! The target says whether a backup is due, because the names there contain the time and the cluster. So the schedule
 //! survives the loss of any node, and needs no replicated state. When a scheduled time has passed, each node takes its
-//! [turn](turns), lists the target, and makes the backup unless it is there.
+//! turn, lists the target, and makes the backup unless it is there.
 
 mod attempt;
 mod turns;

@@ -36,7 +36,10 @@ thread_local! {
 
 impl Cycle {
     const fn new() -> Self {
-        Self { bytes: OnceCell::new(), position: Cell::new(0) }
+        Self {
+            bytes: OnceCell::new(),
+            position: Cell::new(0),
+        }
     }
 
     /// Fills `payload` up to `size`, and continues where the previous payload ended.
@@ -63,7 +66,9 @@ fn readings() -> Vec<u8> {
     while text.len() < CYCLE_BYTES {
         time += random.u64(..1000);
         let (sensor, value) = (random.u8(..), random.f32() * 100.0);
-        text += &format!(r#"{{"time":{time},"sensor":"line-1/{sensor}","value":{value:.2},"unit":"°C"}},"#);
+        text += &format!(
+            r#"{{"time":{time},"sensor":"line-1/{sensor}","value":{value:.2},"unit":"°C"}},"#
+        );
     }
     text.into_bytes()
 }
@@ -87,10 +92,10 @@ impl Stamp {
         bytes.put_u64(self.sequence);
         bytes.put_u64(self.sent_ns);
         match content {
-Content::Repeated => bytes.resize(size.max(BYTES_MIN), b'x'),
-Content::Json => JSON.with(|it| it.fill(&mut bytes, size, readings)),
-Content::Random => RANDOM.with(|it| it.fill(&mut bytes, size, random_bytes)),
-}
+            Content::Repeated => bytes.resize(size.max(BYTES_MIN), b'x'),
+            Content::Json => JSON.with(|it| it.fill(&mut bytes, size, readings)),
+            Content::Random => RANDOM.with(|it| it.fill(&mut bytes, size, random_bytes)),
+        }
         bytes.freeze()
     }
 
@@ -138,7 +143,11 @@ mod tests {
 
     #[test]
     fn generated_payloads_have_their_size_and_differ() {
-        let stamp = Stamp { publisher: 0, sequence: 0, sent_ns: 0 };
+        let stamp = Stamp {
+            publisher: 0,
+            sequence: 0,
+            sent_ns: 0,
+        };
         for content in [Content::Json, Content::Random] {
             for size in [64, 3 * CYCLE_BYTES + 1] {
                 let [first, second] = [(); 2].map(|()| stamp.payload(size, content));

@@ -117,7 +117,7 @@ impl Wire {
             while let Some(first) = out.front() {
                 let written = match out.len() {
                     1 => self.stream.try_write(first)?,
-                    _ => write_several(&self.stream, out)?,
+                    _ => write_several(out, |slices| self.stream.try_write_vectored(slices))?,
                 };
                 advance(out, written)?;
             }
@@ -133,13 +133,9 @@ impl Wire {
             if out.is_empty() || tls.is_handshaking() {
                 return Ok(());
             }
-            while let Some(bytes) = out.front() {
-                let taken = tls.writer().write(bytes)?;
-                if taken == 0 {
-                    break; // the TLS buffer is full
-                }
-                advance(out, taken)?;
-            }
+            // Together, so that the head of a frame shares a TLS record with its payload.
+            let taken = write_several(out, |slices| tls.writer().write_vectored(slices))?;
+            advance(out, taken)?;
         }
     }
 
@@ -178,14 +174,17 @@ fn poll_fill(
     }))
 }
 
-fn write_several(stream: &TcpStream, out: &VecDeque<Bytes>) -> io::Result<usize> {
+fn write_several(
+    out: &VecDeque<Bytes>,
+    write: impl FnOnce(&[IoSlice<'_>]) -> io::Result<usize>,
+) -> io::Result<usize> {
     let mut slices = [IoSlice::new(&[]); SLICES_MAX];
     let mut used = 0;
     for (slice, bytes) in slices.iter_mut().zip(out) {
         *slice = IoSlice::new(bytes);
         used += 1;
     }
-    stream.try_write_vectored(&slices[..used])
+    write(&slices[..used])
 }
 
 fn advance(out: &mut VecDeque<Bytes>, mut written: usize) -> io::Result<()> {
@@ -208,6 +207,11 @@ struct Socket<'a>(&'a TcpStream);
 impl Write for Socket<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
+    }
+
+    /// Without this, each TLS record would cost a system call.
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(records)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -5,6 +5,8 @@
 //! the engine gets [options under which it only flushes](super::stored_options), and the threads of this module run its
 //! leveled strategy. Other modules compact a keyspace only in a [turn](turns).
 //!
+//! A large keyspace of messages is compacted as a [stack] instead, as long as the disk has room for its long merges.
+//!
 //! Flushes go on during a long compaction, and the engine halts writes when 30 of them wait. Another thread therefore
 //! merges [whole levels](stack) above the running compaction. A whole level has no gap that a table could be moved into.
 
@@ -14,33 +16,39 @@ mod turns;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bifrust_threads::{Stop, Thread};
 use fjall::{AbstractTree as _, Database, SeqNo};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
-use self::stack::Step;
+pub(super) use self::stack::SCANNED_FLUSHES_MIN;
+use self::stack::{Flushes, Step};
 pub(super) use self::turns::Turns;
-use self::turns::{Debt, Task};
+use self::turns::{Debt, Strategy, Task};
 use super::{
-    Disk, Table, Tables, checksums::Suspicion, overlaps, snapshots, stalls, stored_options,
-    trickle::Trickle,
+    Disk, Table, Tables, checksums::Suspicion, overlaps, reclaim, snapshots, stalls,
+    stored_options, trickle::Trickle,
 };
 use crate::{Compactor, FjallConfig};
 
 /// Time between two checks of a running flush, whose end the engine does not report.
 const FLUSH_POLL: Duration = Duration::from_millis(10);
 
+/// A keyspace is a stack only while the spare space of the disk is this many times its size. One merge can rewrite nearly
+/// all of it, and new rows need room meanwhile.
+const STACK_ROOM: u64 = 2;
+
 /// The threads that compact. Dropping them waits for their running compactions.
 pub(super) struct Compactions {
     threads: Vec<Thread>,
+    spare_bytes: Arc<AtomicU64>,
 }
 
 impl Drop for Compactions {
     fn drop(&mut self) {
-        // Otherwise the later threads would begin compactions while the first one is joined.
-        self.threads.iter().for_each(Thread::request_stop);
+        self.stop();
     }
 }
 
@@ -52,6 +60,8 @@ struct Scheduler {
     trickle: Arc<Trickle>,
     suspicion: Arc<Suspicion>,
     compactor: Compactor,
+    /// Free bytes of the disk above the floor at which writes stop.
+    spare_bytes: Arc<AtomicU64>,
 }
 
 /// The tables of a keyspace.
@@ -59,6 +69,7 @@ struct Tree {
     rows: fjall::Keyspace,
     leveled: Arc<dyn CompactionStrategy + Send + Sync>,
     may_merge_levels: bool,
+    scans: Arc<AtomicU64>,
 }
 
 impl Compactions {
@@ -75,6 +86,7 @@ impl Compactions {
                 rows: table.rows.clone(),
                 leveled: Arc::new(Leveled::default().with_table_target_size(table_bytes)),
                 may_merge_levels: table.may_merge_levels,
+                scans: table.scans.clone(),
             }
         });
         let scheduler = Arc::new(Scheduler {
@@ -84,6 +96,7 @@ impl Compactions {
             trickle: trickle.clone(),
             suspicion: tables.suspicion.clone(),
             compactor: config.compactor,
+            spare_bytes: Arc::default(),
         });
         let start = |waiting_min| {
             let (scheduler, turns) = (scheduler.clone(), turns.clone());
@@ -98,7 +111,19 @@ impl Compactions {
         let limits = std::iter::repeat_n(0, regular).chain([stalls::BEHIND_FROM]);
         Ok(Self {
             threads: limits.map(start).collect::<io::Result<_>>()?,
+            spare_bytes: scheduler.spare_bytes.clone(),
         })
+    }
+
+    pub(super) fn note_spare_bytes(&self, bytes: u64) {
+        self.spare_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Waits for the running compactions, and begins no more.
+    pub(super) fn stop(&self) {
+        // Otherwise the later threads would begin compactions while the first one is joined.
+        self.threads.iter().for_each(Thread::request_stop);
+        self.threads.iter().for_each(Thread::join);
     }
 }
 
@@ -112,14 +137,22 @@ impl Scheduler {
             }
             // First, so that the debts include each flush that has ended.
             let is_flushing = (self.trees.iter()).any(|tree| tree.rows.sealed_memtable_count() > 0);
-            let debts: Vec<_> = self.trees.iter().map(Tree::debt).collect();
+            let debts: Vec<_> = self.trees.iter().map(|tree| self.debt(tree)).collect();
             let Some(turn) = self.turns.take_due(&debts, waiting_min) else {
                 self.turns.wait(wakes, is_flushing.then_some(FLUSH_POLL));
                 continue;
             };
             let tree = &self.trees[turn.keyspace];
-            let compact = || self.compact(tree, turn.task);
-            let compact = || self.trickle.while_compacting(compact);
+            let compact = || {
+                let replaced = tree.replaced_by(turn.task);
+                self.trickle
+                    .while_compacting(|| self.compact(tree, turn.task))?;
+                drop(turn);
+                reclaim::delete_slowly(&self.db, &tree.rows, replaced, || {
+                    let mut versions = tree.rows.tree.get_version_history_lock();
+                    versions.maintenance(tree.rows.path(), snapshots::watermark(&self.db))
+                })
+            };
             // Damaged tables can make the engine panic. A repetition would only leave more unfinished tables.
             match catch_unwind(AssertUnwindSafe(compact)) {
                 Ok(Ok(())) => {}
@@ -129,10 +162,21 @@ impl Scheduler {
         }
     }
 
+    fn debt(&self, tree: &Tree) -> Debt {
+        let stack_bytes_max = match self.compactor {
+            Compactor::Node => self.spare_bytes.load(Ordering::Relaxed) / STACK_ROOM,
+            Compactor::Engine => 0,
+        };
+        tree.debt(stack_bytes_max)
+    }
+
     fn compact(&self, tree: &Tree, task: Task) -> lsm_tree::Result<()> {
-        let (watermark, before) = (snapshots::watermark(&self.db), tree.debt());
+        let (watermark, before) = (snapshots::watermark(&self.db), self.debt(tree));
         let overlapping = overlaps::first_level(&tree.rows);
         match (task, overlapping) {
+            // Another compaction may have ended between the choice of the step and this turn.
+            (Task::Stack(step), _) if before.strategy != Strategy::Stack(Some(step)) => {}
+            (Task::Stack(step), _) => tree.take_step(step, watermark)?,
             // The engine's own compactions may be using any other level.
             (Task::Beside { .. }, _) if self.compactor == Compactor::Engine => {
                 tree.merge_above(turns::ONLY_FLUSHES, watermark)?;
@@ -150,7 +194,7 @@ impl Scheduler {
             (Task::Leveled, _) => {
                 tree.rows.tree.compact(tree.leveled.clone(), watermark)?;
                 // The strategy does nothing while it cannot shrink the level that is furthest above its size.
-                let after = tree.debt();
+                let after = self.debt(tree);
                 if after.version == before.version && after.needs_whole_levels {
                     tree.merge_above(turns::ONLY_FLUSHES, watermark)?;
                 }
@@ -162,13 +206,32 @@ impl Scheduler {
 }
 
 impl Tree {
-    fn debt(&self) -> Debt {
+    /// The keyspace is a stack if it is large, but has at most `stack_bytes_max`.
+    fn debt(&self, stack_bytes_max: u64) -> Debt {
         // In this order, a flush that counts is in the version. Memtables have consecutive ids.
         let sealed = self.rows.tree.active_memtable().id();
         let flushes = sealed.saturating_sub(self.rows.sealed_memtable_count() as u64);
         let version = self.rows.tree.current_version();
         let waiting = stalls::waiting_flushes(&self.rows);
+        let sizes: Vec<_> = version.iter_levels().map(|level| level.size()).collect();
+        let is_stack = self.may_merge_levels
+            && (reclaim::LARGE_BYTES..=stack_bytes_max).contains(&sizes.iter().sum())
+            && overlaps::first_level(&self.rows).is_none();
+        let strategy = if is_stack {
+            let tables = version.l0().iter().flat_map(|run| run.iter());
+            let rows = tables.map(|it| it.metadata.item_count - it.tombstone_count());
+            let flushes = Flushes {
+                count: waiting,
+                bytes: sizes[0],
+                rows: rows.sum(),
+                scans: self.scans.load(Ordering::Relaxed),
+            };
+            Strategy::Stack(stack::due_step(&sizes, flushes))
+        } else {
+            Strategy::Leveled
+        };
         Debt {
+            strategy,
             version: version.id(),
             waiting,
             flushes,
@@ -182,11 +245,30 @@ impl Tree {
         let free = (version.iter_levels()).take(levels.max(turns::ONLY_FLUSHES).into());
         let sizes: Vec<_> = free.map(|level| level.size()).collect();
         drop(version);
-        let strategy: Arc<dyn CompactionStrategy> = match stack::next_step(&sizes) {
+        self.take_step(stack::next_step(&sizes), watermark)
+    }
+
+    fn take_step(&self, step: Step, watermark: SeqNo) -> lsm_tree::Result<()> {
+        let strategy: Arc<dyn CompactionStrategy> = match step {
             Step::Move(upper) => Arc::new(MoveDown(upper, upper + 1)),
             Step::Merge(upper) => Arc::new(PullDown(upper, upper + 1)),
         };
-        self.rows.tree.compact(strategy, watermark)
+        self.rows.tree.compact(strategy, watermark)?;
+        if step.upper() == 0 {
+            self.scans.store(0, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// The tables that a long merge will replace.
+    fn replaced_by(&self, task: Task) -> Vec<lsm_tree::Table> {
+        let Task::Stack(Step::Merge(upper)) = task else {
+            return Vec::new();
+        };
+        let version = self.rows.tree.current_version();
+        let levels = version.iter_levels().skip(upper.into()).take(2);
+        let runs = levels.flat_map(|level| level.iter());
+        runs.flat_map(|run| run.iter()).cloned().collect()
     }
 }
 

@@ -42,7 +42,7 @@ const MARKER_BYTES: u64 = 7 * KEY_BYTES_MAX as u64;
 const ESTIMATE_ERROR: u64 = 4;
 
 /// The compaction of a keyspace from this size on waits for the engine's threads before, and for readers afterwards.
-const LARGE_BYTES: u64 = 128 << 20;
+pub(super) const LARGE_BYTES: u64 = 128 << 20;
 const WAIT_POLL: Duration = Duration::from_millis(50);
 const WAIT_POLLS: usize = 20;
 
@@ -262,19 +262,32 @@ pub(super) fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageErr
     delete_replaced(disk, table, replaced)
 }
 
-/// Deletes the tables that a compaction has replaced. The last owner of a table deletes its file, and the engine would
-/// do so under the lock that reads and writes need.
+/// Deletes the tables that a compaction has replaced.
 pub(super) fn delete_replaced(
     disk: &Disk,
     table: &Table,
     replaced: Vec<lsm_tree::Table>,
 ) -> Result<(), StorageError> {
+    delete_slowly(&disk.db, &table.rows, replaced, || drop_old_tables(disk))
+}
+
+/// The last owner of a table deletes its file, and the engine would do so under the lock that reads and writes need. So
+/// this function holds the `replaced` tables until `release` has made the engine let go of them.
+pub(super) fn delete_slowly<E>(
+    db: &fjall::Database,
+    rows: &fjall::Keyspace,
+    replaced: Vec<lsm_tree::Table>,
+    release: impl Fn() -> Result<(), E>,
+) -> Result<(), E> {
+    if replaced.is_empty() {
+        return Ok(());
+    }
     let polls = wait_polls(replaced.iter().map(|it| it.metadata.file_size).sum());
-    drop_old_tables(disk)?;
-    for _ in (0..polls).take_while(|_| table.rows.tree.version_free_list_len() > 0) {
+    release()?;
+    for _ in (0..polls).take_while(|_| rows.tree.version_free_list_len() > 0) {
         thread::sleep(WAIT_POLL);
-        update_watermark(&disk.db);
-        drop_old_tables(disk)?;
+        update_watermark(db);
+        release()?;
     }
     for old in replaced {
         thread::sleep(Duration::from_millis(

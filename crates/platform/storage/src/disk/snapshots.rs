@@ -95,7 +95,7 @@ impl Read for DiskSnapshot {
     ) -> Rows<'a> {
         let bounds = clamp_bounds(start, end);
         let found = match self {
-            Self::Attached(snapshot, tables) => tables.rows(ks).map(|table| {
+            Self::Attached(snapshot, tables) => tables.rows_to_scan(ks).map(|table| {
                 let found = snapshot.range::<&[u8], _>(table, bounds?);
                 Some(rows(found, direction, tables.clone()))
             }),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use fjall::AbstractTree as _;
 
-use super::Disk;
+use super::{Disk, compactions::SCANNED_FLUSHES_MIN};
 
 /// Waiting flushes from which a keyspace is behind.
 pub(super) const BEHIND_FROM: usize = 12;
@@ -38,11 +38,12 @@ pub(super) struct Stalls {
 }
 
 impl Stalls {
-    /// Notes whether a keyspace is behind.
+    /// Notes whether a keyspace is behind, and wakes the compactions for flushes that may have become due meanwhile.
     pub(super) fn check(&self, disk: &Disk) {
-        let is_behind = most_waiting(disk) >= BEHIND_FROM;
-        self.is_behind.store(is_behind, Ordering::Relaxed);
-        if is_behind {
+        let waiting = most_waiting(disk);
+        self.is_behind
+            .store(waiting >= BEHIND_FROM, Ordering::Relaxed);
+        if waiting >= SCANNED_FLUSHES_MIN {
             disk.turns.wake();
         }
     }

@@ -73,9 +73,14 @@ impl Writer {
 
     pub(super) fn run(mut self) {
         while self.round() {}
-        if let Some(maintenance) = self.maintenance.take() {
-            abandoned::join_or_abandon(maintenance);
+        let maintenance = self.maintenance.take();
+        if self.floor.is_some() {
+            self.start_maintenance("storage-stop", |engine| {
+                engine.stop_compactions();
+                Ok(())
+            });
         }
+        abandoned::join_or_abandon([maintenance, self.maintenance.take()].into_iter().flatten());
     }
 
     /// Runs one round. Returns false after the last one.
@@ -181,6 +186,7 @@ impl Writer {
         let floor = watch.floor.bytes(space.total);
         let spare = space.free.saturating_sub(floor);
         self.inner.spare_bytes.store(spare, Ordering::Relaxed);
+        self.inner.engine.note_spare_bytes(spare);
         let admits = space.free >= floor;
         if self.inner.admits.swap(admits, Ordering::Relaxed) != admits {
             report(admits, space.free);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
+use super::stack::Step;
 use crate::disk::stalls::BEHIND_FROM;
 
 /// The free levels beside a compaction whose levels are unknown. Merging level 0 into level 1 is safe beside any
@@ -42,7 +43,7 @@ struct Running {
     flushes: Option<u64>,
     steps_left: u64,
     /// The versions that the two kinds of task have last looked at. A task that has changed nothing is not repeated.
-    leveled_version: Option<u64>,
+    main_version: Option<u64>,
     beside_version: Option<u64>,
 }
 
@@ -57,12 +58,23 @@ pub(super) struct Debt {
     pub(super) flushes: u64,
     /// Whether so many flushes wait that they are merged as a whole level.
     pub(super) needs_whole_levels: bool,
+    pub(super) strategy: Strategy,
+}
+
+/// How a keyspace is compacted at present.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Strategy {
+    Leveled,
+    /// As a [stack](super::stack), with the step that is due.
+    Stack(Option<Step>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
     /// One step of the leveled strategy, as the main compaction.
     Leveled,
+    /// One step of the [stack](super::stack), as the main compaction.
+    Stack(Step),
     /// One merge of whole levels above the main compaction.
     Beside { free_levels: u8 },
 }
@@ -83,7 +95,7 @@ impl Running {
         let seen = self.flushes.unwrap_or(debt.flushes);
         self.flushes = Some(seen.max(debt.flushes));
         self.steps_left += STEPS_PER_FLUSH * debt.flushes.saturating_sub(seen);
-        if self.is_idle() && self.leveled_version == Some(debt.version) {
+        if self.is_idle() && self.main_version == Some(debt.version) {
             self.steps_left = 0;
         }
     }
@@ -94,8 +106,11 @@ impl Running {
         }
         let Some(free_levels) = self.main else {
             let is_allowed = self.steps_left > 0 || debt.waiting >= BEHIND_FROM;
-            let is_due = is_allowed && self.leveled_version != Some(debt.version);
-            return is_due.then_some(Task::Leveled);
+            let task = match debt.strategy {
+                Strategy::Leveled => is_allowed.then_some(Task::Leveled),
+                Strategy::Stack(step) => step.map(Task::Stack),
+            };
+            return task.filter(|_| self.main_version != Some(debt.version));
         };
         let is_due = debt.needs_whole_levels
             && free_levels >= ONLY_FLUSHES
@@ -146,11 +161,18 @@ impl Turns {
         let (keyspace, running, version, task) = due.min_by_key(|it| it.1.last_turn)?;
         state.turns += 1;
         running.last_turn = state.turns;
-        if task == Task::Leveled {
-            running.steps_left = running.steps_left.saturating_sub(1);
-            (running.main, running.leveled_version) = (Some(ONLY_FLUSHES), Some(version));
-        } else {
-            (running.has_merge_beside, running.beside_version) = (true, Some(version));
+        match task {
+            Task::Leveled => {
+                running.steps_left = running.steps_left.saturating_sub(1);
+                (running.main, running.main_version) = (Some(ONLY_FLUSHES), Some(version));
+            }
+            Task::Stack(step) => {
+                running.steps_left = 0;
+                (running.main, running.main_version) = (Some(step.upper()), Some(version));
+            }
+            Task::Beside { .. } => {
+                (running.has_merge_beside, running.beside_version) = (true, Some(version));
+            }
         }
         Some(Turn {
             turns: self,
@@ -182,7 +204,7 @@ impl Drop for Turn<'_> {
         let mut state = self.turns.state.lock();
         let running = &mut state.keyspaces[self.keyspace];
         match self.task {
-            Task::Leveled => running.main = None,
+            Task::Leveled | Task::Stack(_) => running.main = None,
             Task::Beside { .. } => running.has_merge_beside = false,
         }
         drop(state);
@@ -200,6 +222,7 @@ mod tests {
             waiting,
             flushes: version,
             needs_whole_levels: waiting >= 14,
+            strategy: Strategy::Leveled,
         }
     }
 
@@ -224,6 +247,25 @@ mod tests {
             let expected = is_merged_beside.then_some(Task::Beside { free_levels });
             assert_eq!(due(7, 20).map(|it| it.task), expected);
         }
+    }
+
+    #[test]
+    fn a_step_of_the_stack_leaves_the_levels_above_it_free() {
+        let turns = Turns::new(1);
+        let due = |version, step| {
+            let strategy = Strategy::Stack(step);
+            turns.take_due(
+                &[Debt {
+                    strategy,
+                    ..debt(version, 14)
+                }],
+                0,
+            )
+        };
+        assert!(due(1, None).is_none());
+        let _main = due(2, Some(Step::Merge(4))).unwrap();
+        let beside = due(3, Some(Step::Merge(4))).unwrap();
+        assert_eq!(beside.task, Task::Beside { free_levels: 4 });
     }
 
     #[test]
