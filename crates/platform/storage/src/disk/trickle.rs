@@ -21,7 +21,7 @@ use std::{
 };
 
 use bifrust_threads::{Stop, Thread};
-use fjall::{Database, Keyspace};
+use fjall::{AbstractTree as _, Database, Keyspace};
 
 use self::{removed::Removable, tables::Tables};
 use super::{mark::MarkFile, numbered::Numbered, retired::Retired};
@@ -146,8 +146,9 @@ impl Files {
         let check = journals.map(|numbers| self.removable_journals.check(&self.journals, &numbers));
         let mut are_shrinking = check.unwrap_or_else(log_failure);
         if with_tables {
-            for tables in &mut self.tables {
-                are_shrinking |= tables.check(Instant::now()).unwrap_or_else(log_failure);
+            for (tables, rows) in self.tables.iter_mut().zip(&self.keyspaces) {
+                let check = tables.check(Instant::now(), rows.tree.next_table_id());
+                are_shrinking |= check.unwrap_or_else(log_failure);
             }
         }
         are_shrinking

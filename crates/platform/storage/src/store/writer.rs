@@ -74,12 +74,10 @@ impl Writer {
     pub(super) fn run(mut self) {
         while self.round() {}
         let maintenance = self.maintenance.take();
-        if self.floor.is_some() {
-            self.start_maintenance("storage-stop", |engine| {
+        self.start_maintenance("storage-stop", |engine| {
                 engine.stop_compactions();
                 Ok(())
             });
-        }
         abandoned::join_or_abandon([maintenance, self.maintenance.take()].into_iter().flatten());
     }
 

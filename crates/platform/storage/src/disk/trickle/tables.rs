@@ -12,12 +12,18 @@ const CHECKS_WITHOUT_GROWTH: u8 = 10;
 /// however long the queues are.
 const LISTING_GAP: Duration = Duration::from_micros(50);
 
+/// Time between two listings of a folder in which the engine has begun no table. Only removals happen there.
+const QUIET_LISTING_GAP: Duration = Duration::from_millis(200);
+
 /// The tables of a keyspace.
 pub(super) struct Tables {
     files: Numbered,
     /// The numbers of the tables at the last listing.
     numbers: Vec<u64>,
     listed_at: Option<Instant>,
+    /// The engine's number for its next table at the last listing, and at the listing before that.
+    next_number: u64,
+    settled: u64,
     /// The highest number seen so far.
     newest: Option<u64>,
     /// Tables that are being written or were completed recently.
@@ -40,17 +46,25 @@ impl Tables {
             newest: files.numbers()?.last().copied(),
             numbers: Vec::new(),
             listed_at: None,
+next_number: 0,
+settled: 0,
             growing: Vec::new(),
             removable: Removable::default(),
             files,
         })
     }
 
-    /// Starts to write new data to disk. Returns whether removed tables still have space to free.
-    pub(super) fn check(&mut self, now: Instant) -> io::Result<bool> {
-        let gap = LISTING_GAP.mul_f64(self.numbers.len() as f64);
+    /// Starts to write new data to disk. `next_number` is the number that the engine will give its next table. Returns
+    /// whether removed tables still have space to free.
+    pub(super) fn check(&mut self, now: Instant, next_number: u64) -> io::Result<bool> {
+        let mut gap = LISTING_GAP.mul_f64(self.numbers.len() as f64);
+        if next_number <= self.settled {
+            gap = gap.max(QUIET_LISTING_GAP);
+        }
         if self.listed_at.is_none_or(|before| now >= before + gap) {
             (self.numbers, self.listed_at) = (self.files.numbers()?, Some(now));
+            // The engine takes a number before it creates the file, so one listing may come too early.
+            self.settled = std::mem::replace(&mut self.next_number, next_number);
         }
         let numbers = &self.numbers;
         let is_old = |number: &u64| self.newest.is_some_and(|newest| *number <= newest);
@@ -94,6 +108,7 @@ mod tests {
     use std::{
         fs::{self, OpenOptions},
         io::Write as _,
+sync::atomic::{AtomicU64, Ordering},
     };
 
     use super::*;
@@ -102,6 +117,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("tables")).unwrap();
         folder
+    }
+
+    /// As if the engine began a table between any two checks.
+    fn next_number() -> u64 {
+        static NUMBER: AtomicU64 = AtomicU64::new(1);
+        NUMBER.fetch_add(1, Ordering::Relaxed)
     }
 
     fn clock() -> impl FnMut() -> Instant {
@@ -118,12 +139,30 @@ mod tests {
         let path = |number| Numbered::tables(folder.path()).path(number);
         (0..1_000).for_each(|number| fs::write(path(number), "").unwrap());
         let (mut tables, mut next_check) = (Tables::of(folder.path()).unwrap(), clock());
-        tables.check(next_check()).unwrap();
+        tables.check(next_check(), next_number()).unwrap();
         fs::write(path(1_000), "new").unwrap();
         for expected in [0, 0, 0, 0, 1] {
-            tables.check(next_check()).unwrap();
+            tables.check(next_check(), next_number()).unwrap();
             assert_eq!(tables.growing.len(), expected);
         }
+    }
+
+    #[test]
+    fn a_folder_without_new_tables_is_listed_seldom() {
+        let folder = keyspace();
+        let path = |number| Numbered::tables(folder.path()).path(number);
+        fs::write(path(0), "old").unwrap();
+        let (mut tables, mut next_check) = (Tables::of(folder.path()).unwrap(), clock());
+        let mut numbers = |checks, next_number| {
+            (0..checks).for_each(|_| _ = tables.check(next_check(), next_number).unwrap());
+            tables.numbers.clone()
+        };
+        assert_eq!(numbers(2, 1), [0]);
+        fs::remove_file(path(0)).unwrap();
+        assert_eq!(numbers(19, 1), [0]);
+        assert!(numbers(1, 1).is_empty() && numbers(1, 2).is_empty());
+        fs::write(path(1), "new").unwrap();
+        assert_eq!(numbers(1, 2), [1]);
     }
 
     #[test]
@@ -139,22 +178,22 @@ mod tests {
         fs::write(path(7), "old").unwrap();
         let mut tables = Tables::of(folder.path()).unwrap();
         let mut next_check = clock();
-        tables.check(next_check()).unwrap();
+        tables.check(next_check(), next_number()).unwrap();
         assert_eq!(sent(&tables), []);
         fs::write(path(9), "new").unwrap();
         fs::write(path(10), "").unwrap();
-        tables.check(next_check()).unwrap();
+        tables.check(next_check(), next_number()).unwrap();
         assert_eq!(sent(&tables), [(9, 3), (10, 0)]);
         let mut file = OpenOptions::new().append(true).open(path(9)).unwrap();
         file.write_all(b"er").unwrap();
-        tables.check(next_check()).unwrap();
+        tables.check(next_check(), next_number()).unwrap();
         assert_eq!(sent(&tables), [(9, 5), (10, 0)]);
         for _ in 0..CHECKS_WITHOUT_GROWTH {
-            tables.check(next_check()).unwrap();
+            tables.check(next_check(), next_number()).unwrap();
         }
         assert_eq!(sent(&tables), [(10, 0)]);
         fs::remove_file(path(10)).unwrap();
-        tables.check(next_check()).unwrap();
+        tables.check(next_check(), next_number()).unwrap();
         assert_eq!(sent(&tables), []);
     }
 
@@ -164,7 +203,7 @@ mod tests {
         let mut tables = Tables::of(folder.path()).unwrap();
         let mut next_check = clock();
         fs::write(folder.path().join("tables/0"), "first").unwrap();
-        tables.check(next_check()).unwrap();
+        tables.check(next_check(), next_number()).unwrap();
         assert_eq!(tables.growing[0].sent, 5);
     }
 }
