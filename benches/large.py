@@ -2,7 +2,7 @@
 """What do large messages cost?
 
     stored  QoS 1 messages are stored for absent sessions, and then drained. The CPU time and the written bytes include
-            the compactions that follow, until the nodes are idle again.
+            the compactions that follow, until the nodes have given the disk space back.
     live    QoS 1 messages go from one node to transient subscribers on another node.
 
 Nodes talk to each other with TLS. With --against, the two programs take turns, each time on new nodes, and --program
@@ -14,6 +14,7 @@ makes the load for both. The script prints the medians, and ends with exit code 
 """
 
 import argparse
+import contextlib
 import dataclasses
 import itertools
 import pathlib
@@ -28,8 +29,8 @@ import nodes
 from rig import field
 
 SIZES = {"stored": [2_000, 16_384], "live": [128 << 10]}
-# Nodes are idle if they use less than this part of a core for so many seconds.
-IDLE_SHARE, IDLE_SECONDS = 0.08, 3.0
+# A node has given the space back if its tables have fewer bytes. The script fails if that takes longer.
+LEFT_BYTES, RECLAIM_SECONDS = 256 << 20, 600
 # The bytes of all messages that are under way.
 WINDOW_BYTES = 8 << 20
 
@@ -62,12 +63,21 @@ def written_bytes(brokers: list[compare.Broker]) -> float:
     return statistics.mean(field(text, "\nwrite_bytes") for text in counters)
 
 
-def wait_until_idle(brokers: list[compare.Broker]) -> None:
-    while True:
-        before = cpu_seconds(brokers)
-        time.sleep(IDLE_SECONDS)
-        if cpu_seconds(brokers) - before < IDLE_SHARE * IDLE_SECONDS * len(brokers):
-            return
+def table_bytes(data: pathlib.Path) -> int:
+    total = 0
+    for table in data.glob("engine/keyspaces/*/tables/*"):
+        # The node deletes tables meanwhile.
+        with contextlib.suppress(FileNotFoundError):
+            total += table.stat().st_size
+    return total
+
+
+def wait_for_space(folder: pathlib.Path) -> None:
+    deadline = time.monotonic() + RECLAIM_SECONDS
+    while max(table_bytes(data) for data in folder.iterdir() if data.is_dir()) > LEFT_BYTES:
+        if time.monotonic() > deadline:
+            sys.exit(f"the space of delivered messages has not returned within {RECLAIM_SECONDS} s")
+        time.sleep(0.5)
 
 
 def measure(options: argparse.Namespace, program: pathlib.Path, case: Case) -> Cost:
@@ -89,8 +99,8 @@ def measure(options: argparse.Namespace, program: pathlib.Path, case: Case) -> C
         report = compare.run(options.program, brokers[0], load.split(), "large", "5", timeout=3600)
         if wrong := sum(phase["lost"] + phase["duplicates"] for phase in report.values()):
             sys.exit(f"{case}: {wrong} messages were lost or doubled")
-        if is_stored and not options.short:
-            wait_until_idle(brokers)
+        if is_stored:
+            wait_for_space(pathlib.Path(folder))
         cpu, written = cpu_seconds(brokers) - cpu_before, written_bytes(brokers) - written_before
     return Cost(cpu / payload_bytes * 1e9, written / payload_bytes)
 

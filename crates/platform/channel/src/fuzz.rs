@@ -37,8 +37,8 @@ pub fn check_batch(bytes: &[u8]) {
 
 /// Checks that live publishes are the same after writing and reading.
 pub fn check_publishes(bytes: &[u8]) {
-    let read = |bytes| -> Vec<_> { publishes::read(bytes).map_while(Result::ok).collect() };
-    let messages = read(bytes);
+    let read = |bytes: &Bytes| -> Vec<_> { publishes::read(bytes).map_while(Result::ok).collect() };
+    let messages = read(&Bytes::copy_from_slice(bytes));
     let mut turn = Batch::default();
     for publish in &messages {
         turn.add(
@@ -49,7 +49,7 @@ pub fn check_publishes(bytes: &[u8]) {
         );
     }
     let bodies: Vec<_> = turn.take().map(|packed| packed.parcel.body).collect();
-    let again: Vec<_> = bodies.iter().flat_map(|body| read(body)).collect();
+    let again: Vec<_> = bodies.iter().flat_map(read).collect();
     assert_eq!(again, messages);
     let written: BytesMut = bodies.iter().flatten().copied().collect();
     // Equal publishers that follow each other are written once.

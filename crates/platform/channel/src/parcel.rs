@@ -22,6 +22,9 @@ pub struct Parcel {
 /// Memory that a waiting parcel needs in addition to its body, in bytes.
 const PARCEL_BYTES: usize = 256;
 
+/// A parcel with more bytes gets a batch of its own. Neither the sender nor the receiver then has to copy it.
+pub(crate) const LARGE_BYTES: usize = 64 << 10;
+
 impl Parcel {
     /// Bytes that count against limits.
     pub(crate) fn cost(&self) -> usize {

@@ -188,6 +188,8 @@ struct Table {
     keeps_journals: AtomicBool,
     /// Size from which a compaction begins another table.
     table_bytes: u64,
+    /// The bytes without garbage at the last estimate.
+    kept_bytes: AtomicU64,
     /// The state in which the keyspace last had too little garbage for a policy.
     found_tidy: Mutex<Option<(Fingerprint, Policy)>>,
 }
@@ -272,6 +274,7 @@ impl Disk {
                     pins: Pins::default(),
                     keeps_journals: AtomicBool::new(false),
                     table_bytes: table_bytes(keyspace, config),
+                    kept_bytes: AtomicU64::new(0),
                     found_tidy: Mutex::default(),
                 }
             });

@@ -6,28 +6,31 @@ use bytes::Bytes;
 use bytestring::ByteString;
 
 use super::{HAS_EXPIRY, HAS_KEY, HAS_PROPERTIES, HAS_PUBLISHER, Key, Publish, RETAIN, UNUSED};
+use crate::parcel::LARGE_BYTES;
 use crate::wire::Malformed;
 
 /// The messages of a parcel, up to the first that cannot be read.
 ///
 /// Each message has memory of its own, because one that waits for a slow subscriber must not keep the whole
-/// batch in memory.
+/// batch in memory. Only a large message that is nearly all of its batch stays where it is.
 #[derive(Clone, Debug)]
 pub struct Publishes<'a> {
+    body: &'a Bytes,
     rest: &'a [u8],
     publisher: Option<ClientId>,
 }
 
 /// Reads the body of a parcel.
-pub fn read(body: &[u8]) -> Publishes<'_> {
+pub fn read(body: &Bytes) -> Publishes<'_> {
     Publishes {
+        body,
         rest: body,
         publisher: None,
     }
 }
 
 /// The topics of a parcel's messages of QoS 1 and 2. Unlike [`read`], this copies nothing.
-pub(crate) fn topics_with_qos(body: &[u8]) -> impl Iterator<Item = Result<&str, Malformed>> {
+pub(crate) fn topics_with_qos(body: &Bytes) -> impl Iterator<Item = Result<&str, Malformed>> {
     let mut publishes = read(body);
     std::iter::from_fn(move || {
         while !publishes.rest.is_empty() {
@@ -128,7 +131,12 @@ impl<'a> Publishes<'a> {
         if let Some(publisher) = fields.publisher {
             self.publisher = Some(ClientId::new(std::str::from_utf8(publisher).ok()?).ok()?);
         }
-        let mut rest = Bytes::copy_from_slice(fields.texts);
+        let len = fields.texts.len();
+        let mut rest = if len > LARGE_BYTES && self.body.len() - len < len / 8 {
+            self.body.slice_ref(fields.texts)
+        } else {
+            Bytes::copy_from_slice(fields.texts)
+        };
         let topic = ByteString::try_from(rest.split_to(fields.topic_len)).ok()?;
         let properties = match fields.properties_len {
             0 => Bytes::new(),

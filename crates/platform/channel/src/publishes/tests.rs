@@ -1,10 +1,10 @@
 //! Round trips of live publishes.
 
 use bifrust_model::{ClientId, Hlc, Message, Qos, TenantNumber, Topic};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
-use super::{Batch, PARCEL_BYTES, Packed, Publish, read};
+use super::{Batch, PARCEL_BYTES, Packed, Plain, Publish, Writer, read};
 
 fn messages() -> impl Strategy<Value = (TenantNumber, Publish)> {
     let payload = prop_oneof![0..100_usize, Just(PARCEL_BYTES)];
@@ -40,6 +40,31 @@ fn messages() -> impl Strategy<Value = (TenantNumber, Publish)> {
             )
         },
     )
+}
+
+#[test]
+fn only_a_large_message_that_fills_its_parcel_shares_its_memory() {
+    let shared = |sizes: &[usize]| {
+        let mut writer = Writer::behind(TenantNumber(1), BytesMut::new());
+        for size in sizes {
+            let plain = Plain {
+                stamp: Hlc(1),
+                publisher: &ClientId::new("a").unwrap(),
+                topic: "t",
+                payload: &vec![7; *size],
+            };
+            writer.begin(0, 1, &plain, 0);
+            writer.end(&plain, &[]);
+        }
+        let body = writer.finish().parcel.body;
+        let payloads = read(&body).map(|it| it.unwrap().message.payload);
+        payloads
+            .map(|it| body.as_ptr_range().contains(&it.as_ptr()))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(shared(&[1_000]), [false]);
+    assert_eq!(shared(&[1_000, 100_000]), [false, true]);
+    assert_eq!(shared(&[30_000, 100_000]), [false, false]);
 }
 
 proptest! {
@@ -85,7 +110,8 @@ fn parcels_that_were_cut_are_malformed() {
     turn.add(TenantNumber(1), 1, &message, Some((1, 2, 3)));
     let parcel = turn.take().next().unwrap().parcel;
     for len in 1..parcel.body.len() {
-        let mut messages = read(&parcel.body[..len]);
+        let cut = parcel.body.slice(..len);
+        let mut messages = read(&cut);
         assert!(messages.next().unwrap().is_err(), "{len}");
         assert!(messages.next().is_none());
     }

@@ -5,7 +5,7 @@ use bifrust_fair_queue::{Admission, FairQueue, Weights};
 use bifrust_model::TenantNumber;
 use bytes::Bytes;
 
-use crate::parcel::{Done, Open, Outcome};
+use crate::parcel::{Done, LARGE_BYTES, Open, Outcome};
 use crate::terms::Terms;
 use crate::wire::PARCELS_MAX;
 
@@ -92,15 +92,22 @@ impl<W> Queue<W> {
         let mut bytes = 0;
         while bytes < terms.batch_bytes && load.open.len() < PARCELS_MAX {
             let admits = |tenant: &_| self.admission.admits(*tenant, window);
+            let is_large = |it: &Queued<W>| it.body.len() > LARGE_BYTES;
+            if !load.open.is_empty() && self.parcels.peek_if(admits).is_some_and(is_large) {
+                break;
+            }
             let Some(mut queued) = self.parcels.pop_if(admits) else {
                 break;
             };
-            let cost = queued.open.charge.bytes();
+            let (cost, is_alone) = (queued.open.charge.bytes(), is_large(&queued));
             queued.open.admitted = self.admission.begin(TenantNumber(queued.tenant), cost);
             bytes += cost;
             load.tenants.push(queued.tenant);
             load.bodies.push(queued.body);
             load.open.push(queued.open);
+            if is_alone {
+                break;
+            }
         }
         if self.is_empty() {
             self.oldest_ms = u64::MAX;
@@ -208,6 +215,24 @@ mod tests {
         assert!(place(100) == 17 && place(101) > 17, "{order:?}");
         assert_eq!(order.len(), 43);
         assert_eq!(memory.used(), 0);
+    }
+
+    #[test]
+    fn a_large_parcel_has_a_batch_of_its_own() {
+        let (mut queue, memory) = (Queue::new(Weights::default()), Memory::new(1 << 30));
+        for (waiter, bytes) in (0..).zip([1, LARGE_BYTES, LARGE_BYTES + 1, LARGE_BYTES + 1, 1, 1]) {
+            let charge = memory.take(bytes, 0).unwrap();
+            let open = Open {
+                admitted: Default::default(),
+                waiter,
+                messages: 1,
+                charge,
+                waits: false,
+            };
+            queue.push(0, 1, vec![0; bytes].into(), open);
+        }
+        let batches = [(); 4].map(|()| queue.load(&Terms::PUBLISHES).open.len());
+        assert_eq!(batches, [2, 1, 1, 2]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decoding of frames. Payloads of one-way messages and `Part` frames are slices of the read
-//! buffer, because there may be very many of them. Other messages are copied, because they may live
-//! longer than the buffer.
+//! buffer, because there may be very many of them. So is the first frame of a message in several frames,
+//! which the link copies at once. Other messages are copied, because they may live longer than the buffer.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -41,16 +41,20 @@ pub fn read(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let mut fields = [0; FIELDS_MAX];
         let fields = &mut fields[..head.kind.fixed()];
         fields.copy_from_slice(&frame[..fields.len()]);
-        let rest = match head.kind {
-            Kind::OneWay | Kind::Part => {
-                buffer.advance(HEAD + fixed);
-                buffer.split_to(whole - HEAD - fixed).freeze()
-            }
-            _ => {
-                let rest = Bytes::copy_from_slice(&frame[fixed..]);
-                buffer.advance(whole);
-                rest
-            }
+        let is_slice = match head.kind {
+            Kind::OneWay | Kind::Part => true,
+            // The last field is the length of the whole payload.
+            Kind::Request | Kind::Answer => (fields.last_chunk())
+                .is_some_and(|total| u32::from_le_bytes(*total) as usize > PAYLOAD_MAX),
+            _ => false,
+        };
+        let rest = if is_slice {
+            buffer.advance(HEAD + fixed);
+            buffer.split_to(whole - HEAD - fixed).freeze()
+        } else {
+            let rest = Bytes::copy_from_slice(&frame[fixed..]);
+            buffer.advance(whole);
+            rest
         };
         let frame = read_body(&head, fields, rest)?;
         check(&head, &frame)?;

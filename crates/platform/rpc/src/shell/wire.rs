@@ -15,10 +15,13 @@ use tokio::net::TcpStream;
 const SLICES_MAX: usize = 32;
 
 /// Bytes that TLS may encrypt before the socket takes them.
-const TLS_BUFFER_MAX: usize = 64 << 10;
+const TLS_BUFFER_MAX: usize = 256 << 10;
 
 /// Bytes reserved for a read.
 const READ_BYTES: usize = 64 << 10;
+
+/// Bytes reserved for a read with TLS. Unlike a plain read buffer, this one is never kept by a received message.
+const ENCRYPTED_READ_BYTES: usize = 256 << 10;
 
 pub(super) struct Wire {
     stream: TcpStream,
@@ -65,9 +68,14 @@ impl Wire {
         input: &mut BytesMut,
     ) -> Poll<io::Result<Read>> {
         let Some(tls) = &mut self.tls else {
-            return poll_fill(&mut self.stream, context, input);
+            return poll_fill(&mut self.stream, context, input, READ_BYTES);
         };
-        let read = ready!(poll_fill(&mut self.stream, context, &mut self.encrypted))?;
+        let read = ready!(poll_fill(
+            &mut self.stream,
+            context,
+            &mut self.encrypted,
+            ENCRYPTED_READ_BYTES
+        ))?;
         let before = input.len();
         let mut encrypted = &self.encrypted[..];
         let mut is_open = read != Read::End;
@@ -157,13 +165,14 @@ fn poll_fill(
     stream: &mut TcpStream,
     context: &mut Context<'_>,
     buffer: &mut BytesMut,
+    bytes: usize,
 ) -> Poll<io::Result<Read>> {
     if buffer.is_empty() {
-        let _ = buffer.try_reclaim(READ_BYTES); // faster: recently used memory is in the CPU cache
+        let _ = buffer.try_reclaim(bytes); // faster: recently used memory is in the CPU cache
     }
-    if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+    if buffer.capacity() - buffer.len() < bytes / 4 {
         ready!(stream.poll_read_ready(context))?; // an idle link has no buffer
-        buffer.reserve(READ_BYTES);
+        buffer.reserve(bytes);
     }
     let room = buffer.capacity() - buffer.len();
     let n = ready!(pin!(stream.read_buf(buffer)).poll(context))?;

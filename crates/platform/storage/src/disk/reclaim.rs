@@ -14,6 +14,7 @@ mod policy;
 mod schedule;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{iter, thread};
 
@@ -154,6 +155,10 @@ impl Pass<'_> {
     fn compact(&mut self, table: &Table, flush_gap: Duration) -> Result<(), StorageError> {
         let (rows, examined) = (&table.rows, fingerprint(table));
         let garbage = Garbage::estimate(table, self.horizon).map_err(tree_error)?;
+        let kept_before = table.kept_bytes.swap(garbage.kept(), Ordering::Relaxed);
+        if self.policy.awaits_delivery(garbage, kept_before) {
+            return Ok(());
+        }
         let is_by_level = self.policy != Policy::NearlyFull && levels::suits(table);
         let may_lock = self.policy.compacts(garbage, flush_gap);
         if !(may_lock || is_by_level && self.policy.compacts_under_any_load(garbage)) {

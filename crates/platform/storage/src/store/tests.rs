@@ -39,7 +39,7 @@ fn row(n: u64) -> WriteBatch {
 struct Reluctant {
     inner: Box<dyn Engine>,
     sync: Mutex<mpsc::Receiver<Result<(), StorageError>>>,
-    /// Ends the first call of `reclaim`.
+    /// Ends the first call of `reclaim` or `stop_compactions`.
     compaction: Mutex<Option<mpsc::Receiver<()>>>,
 }
 
@@ -83,6 +83,10 @@ impl Engine for Reluctant {
             std::thread::sleep(Duration::from_millis(100));
         }
         Ok(())
+    }
+
+    fn stop_compactions(&self) {
+        self.reclaim(0).unwrap();
     }
 
     fn disk_bytes(&self) -> u64 {

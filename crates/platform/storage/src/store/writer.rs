@@ -75,9 +75,9 @@ impl Writer {
         while self.round() {}
         let maintenance = self.maintenance.take();
         self.start_maintenance("storage-stop", |engine| {
-                engine.stop_compactions();
-                Ok(())
-            });
+            engine.stop_compactions();
+            Ok(())
+        });
         abandoned::join_or_abandon([maintenance, self.maintenance.take()].into_iter().flatten());
     }
 

@@ -12,8 +12,9 @@ const BATCH_FLUSHES: usize = BEHIND_FROM;
 /// Fewest flushes that are merged because they slow down scans.
 pub(in crate::disk) const SCANNED_FLUSHES_MIN: usize = 4;
 
-/// Waiting flushes from which a level is freed for the next batch, so that the batch need not wait for that merge.
-const PREPARE_FROM: usize = 2;
+/// Bytes in level 0 from which a level is freed for the next batch, so that the batch need not wait for that merge. The
+/// tombstones of a backlog that is being delivered stay below that for long.
+const PREPARE_BYTES: u64 = 64 << 20;
 
 /// A merge costs about as much as reading its bytes this many times.
 const READS_PER_MERGE: u64 = 3;
@@ -66,10 +67,9 @@ pub(super) fn due_step(sizes: &[u64], flushes: Flushes) -> Option<Step> {
         Some(step) => step,
         None => Step::Merge(cheapest_merge(sizes, 1)),
     };
-    let is_due = match step {
-        Step::Merge(0) => flushes.count >= BATCH_FLUSHES || flushes.burden_scans(),
-        _ => flushes.count >= PREPARE_FROM,
-    };
+    let is_due = flushes.count >= BATCH_FLUSHES
+        || flushes.burden_scans()
+        || step != Step::Merge(0) && flushes.bytes >= PREPARE_BYTES;
     is_due.then_some(step)
 }
 

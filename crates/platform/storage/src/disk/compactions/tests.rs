@@ -111,6 +111,50 @@ fn the_compactions_of_the_engine_leave_overlapping_tables() {
     assert!((0..10).any(|_| fill_and_drain_queues(Compactor::Engine).0));
 }
 
+#[test]
+fn a_large_queue_is_a_stack_while_the_disk_has_room_and_keeps_its_rows() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = open(folder.path(), Compactor::Node, true);
+    let table = &disk.tables.all[0];
+    let noise = (0_u64..1 << 17).map(|n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()));
+    let large = Bytes::from_iter(noise.flat_map(u64::to_le_bytes));
+    let mut kept = BTreeSet::new();
+    // Returns the flushes that wait afterwards. The first and the last queue make all flushes overlap.
+    let mut flush = |round: u64, rows: u64, value: Bytes, waiting_max: usize| {
+        let mut batch = WriteBatch::new();
+        for queue in (0..rows as usize).chain([999]) {
+            batch.put(ROWS, key(queue, round), value.clone());
+            kept.insert(key(queue, round));
+        }
+        if round > 1 {
+            batch.delete(ROWS, key(0, round / 2));
+            kept.remove(&key(0, round / 2));
+        }
+        disk.write(batch).unwrap();
+        while !table.flush().unwrap() {}
+        wait_until(|| stalls::waiting_flushes(&table.rows) <= waiting_max);
+        assert_eq!(overlaps::first_level(&table.rows), None);
+        stalls::waiting_flushes(&table.rows)
+    };
+    disk.note_spare_bytes(u64::MAX);
+    flush(0, 140, large, 1);
+    let waiting: Vec<_> = (1..=120)
+        .map(|round| flush(round, 2, "x".into(), 11))
+        .collect();
+    assert_eq!(
+        waiting.iter().filter(|it| **it == 11).count(),
+        10,
+        "{waiting:?}"
+    );
+    let version = table.rows.tree.current_version();
+    assert!(version.iter_levels().skip(1).all(|it| it.run_count() == 1));
+
+    disk.note_spare_bytes(200 << 20);
+    (121..140).for_each(|round| _ = flush(round, 2, "x".into(), 3));
+    assert_eq!(keys(&disk), kept);
+    disk.check().unwrap();
+}
+
 /// Gives the last level a table with the rows 4 and 5, and one that spans it.
 fn open_with_overlap(folder: &Path, has_messages: bool) -> Disk {
     let disk = open(folder, Compactor::Engine, has_messages);

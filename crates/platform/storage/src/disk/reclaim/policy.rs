@@ -28,6 +28,10 @@ const WRITE_SPEED: u64 = 64 * MIB;
 /// compaction costs less than the flushes that wrote the garbage. The engine would leave it in its last level.
 const URGENT_BYTES: u64 = 256 * MIB;
 
+/// A compaction waits for a delivery that will end within this many periods, instead of copying rows that are about to
+/// be deleted.
+const DELIVERY_PERIODS: u64 = 8;
+
 /// Flushes of a keyspace that may pile up during its compaction, or twice as many if that is urgent. Writes are
 /// [delayed](super::super::stalls) from 20.
 const FLUSHES_MEANWHILE_MAX: u32 = 5;
@@ -111,6 +115,13 @@ impl Policy {
         (is_urgent || is_worthwhile) && Duration::from_secs(seconds(garbage)) / flushes <= flush_gap
     }
 
+    /// Whether the rows that a compaction would copy are being deleted quickly. They had `kept_before` bytes a period ago.
+    pub(super) fn awaits_delivery(self, garbage: Garbage, kept_before: u64) -> bool {
+        let deleted = kept_before.saturating_sub(garbage.kept());
+        self != Self::NearlyFull
+            && (CHEAP_COPY_BYTES..=deleted * DELIVERY_PERIODS).contains(&garbage.kept())
+    }
+
     /// Whether to compact a keyspace whose flushes need not wait for the compaction.
     pub(super) fn compacts_under_any_load(self, garbage: Garbage) -> bool {
         is_urgent(garbage) && self.compacts(garbage, Duration::MAX)
@@ -144,6 +155,24 @@ mod tests {
             is_copying: false,
             is_paused: false,
         }
+    }
+
+    #[test]
+    fn a_compaction_waits_for_the_end_of_a_fast_delivery() {
+        let waits = |policy: Policy, before_mib, kept_mib| {
+            let (total, free) = (10_000 * MIB, (10_000 - kept_mib) * MIB);
+            policy.awaits_delivery(
+                Garbage {
+                    free,
+                    held: 0,
+                    total,
+                },
+                before_mib * MIB,
+            )
+        };
+        assert!(waits(healthy(0), 2_500, 2_000));
+        assert!(!waits(healthy(0), 2_100, 2_000) && !waits(healthy(0), 2_000, 2_000));
+        assert!(!waits(healthy(0), 2_500, 10) && !waits(Policy::NearlyFull, 2_500, 2_000));
     }
 
     #[test]

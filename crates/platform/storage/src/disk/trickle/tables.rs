@@ -46,8 +46,8 @@ impl Tables {
             newest: files.numbers()?.last().copied(),
             numbers: Vec::new(),
             listed_at: None,
-next_number: 0,
-settled: 0,
+            next_number: 0,
+            settled: 0,
             growing: Vec::new(),
             removable: Removable::default(),
             files,
@@ -108,7 +108,7 @@ mod tests {
     use std::{
         fs::{self, OpenOptions},
         io::Write as _,
-sync::atomic::{AtomicU64, Ordering},
+        sync::atomic::{AtomicU64, Ordering},
     };
 
     use super::*;

@@ -138,6 +138,11 @@ fn standard_free_space_limit_is_a_share_with_bounds() {
 
 #[test]
 fn a_stop_does_not_wait_for_a_long_compaction_but_the_next_start_does() {
+    // Space is freed only below the floor. Above it, the compaction is one of the engine's regular ones.
+    [0, 1].into_iter().for_each(stop_during_a_compaction);
+}
+
+fn stop_during_a_compaction(free: u64) {
     let folder = tempfile::tempdir().unwrap();
     let (end, compaction) = mpsc::channel();
     let engine = Reluctant {
@@ -149,8 +154,8 @@ fn a_stop_does_not_wait_for_a_long_compaction_but_the_next_start_does() {
         _lock: Some(crate::folder::lock(folder.path()).unwrap()),
         ..Inner::new(Box::new(engine), 1 << 20, no_fatal())
     };
-    let full = Box::new(|| Ok(Space { total: 1, free: 0 }));
-    let floor = Some(FloorWatch::new(full, FreeSpaceFloor::Bytes(1)));
+    let probe = Box::new(move || Ok(Space { total: 1, free }));
+    let floor = Some(FloorWatch::new(probe, FreeSpaceFloor::Bytes(1)));
     drop(Store::start(inner, Manifest::ephemeral(), None, Duration::ZERO, floor).unwrap());
     end.send(()).expect("the compaction is still running");
     Store::open(config(folder.path()), &[ROWS]).unwrap();
