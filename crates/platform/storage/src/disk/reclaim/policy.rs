@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_compaction_waits_for_the_end_of_a_fast_delivery() {
-        let waits = |policy: Policy, before_mib, kept_mib| {
+        let waits = |policy: Policy, before_mib: u64, kept_mib: u64| {
             let (total, free) = (10_000 * MIB, (10_000 - kept_mib) * MIB);
             policy.awaits_delivery(
                 Garbage {
