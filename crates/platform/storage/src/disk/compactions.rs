@@ -36,8 +36,8 @@ use crate::{Compactor, FjallConfig};
 /// Time between two checks of a running flush, whose end the engine does not report.
 const FLUSH_POLL: Duration = Duration::from_millis(10);
 
-/// A keyspace is a stack only while the spare space of the disk is this many times its size. One merge can rewrite nearly
-/// all of it, and new rows need room meanwhile.
+/// Keyspaces are stacks only while the spare space of the disk is this many times their total size. Their merges can
+/// rewrite nearly all of them at once, and new rows need room meanwhile.
 const STACK_ROOM: u64 = 2;
 
 /// The threads that compact. Dropping them waits for their running compactions.
@@ -137,7 +137,8 @@ impl Scheduler {
             }
             // First, so that the debts include each flush that has ended.
             let is_flushing = (self.trees.iter()).any(|tree| tree.rows.sealed_memtable_count() > 0);
-            let debts: Vec<_> = self.trees.iter().map(|tree| self.debt(tree)).collect();
+            let may_stack = self.may_stack();
+            let debts: Vec<_> = self.trees.iter().map(|tree| tree.debt(may_stack)).collect();
             let Some(turn) = self.turns.take_due(&debts, waiting_min) else {
                 self.turns.wait(wakes, is_flushing.then_some(FLUSH_POLL));
                 continue;
@@ -162,16 +163,15 @@ impl Scheduler {
         }
     }
 
-    fn debt(&self, tree: &Tree) -> Debt {
-        let stack_bytes_max = match self.compactor {
-            Compactor::Node => self.spare_bytes.load(Ordering::Relaxed) / STACK_ROOM,
-            Compactor::Engine => 0,
-        };
-        tree.debt(stack_bytes_max)
+    fn may_stack(&self) -> bool {
+        let trees = self.trees.iter().filter(|tree| tree.may_merge_levels);
+        let bytes: u64 = trees.map(|tree| tree.rows.disk_space()).sum();
+        self.compactor == Compactor::Node
+            && bytes <= self.spare_bytes.load(Ordering::Relaxed) / STACK_ROOM
     }
 
     fn compact(&self, tree: &Tree, task: Task) -> lsm_tree::Result<()> {
-        let (watermark, before) = (snapshots::watermark(&self.db), self.debt(tree));
+        let (watermark, before) = (snapshots::watermark(&self.db), tree.debt(self.may_stack()));
         let overlapping = overlaps::first_level(&tree.rows);
         match (task, overlapping) {
             // Another compaction may have ended between the choice of the step and this turn.
@@ -194,7 +194,7 @@ impl Scheduler {
             (Task::Leveled, _) => {
                 tree.rows.tree.compact(tree.leveled.clone(), watermark)?;
                 // The strategy does nothing while it cannot shrink the level that is furthest above its size.
-                let after = self.debt(tree);
+                let after = tree.debt(false);
                 if after.version == before.version && after.needs_whole_levels {
                     tree.merge_above(turns::ONLY_FLUSHES, watermark)?;
                 }
@@ -206,24 +206,24 @@ impl Scheduler {
 }
 
 impl Tree {
-    /// The keyspace is a stack if it is large, but has at most `stack_bytes_max`.
-    fn debt(&self, stack_bytes_max: u64) -> Debt {
+    fn debt(&self, may_stack: bool) -> Debt {
         // In this order, a flush that counts is in the version. Memtables have consecutive ids.
         let sealed = self.rows.tree.active_memtable().id();
         let flushes = sealed.saturating_sub(self.rows.sealed_memtable_count() as u64);
         let version = self.rows.tree.current_version();
         let waiting = stalls::waiting_flushes(&self.rows);
         let sizes: Vec<_> = version.iter_levels().map(|level| level.size()).collect();
-        let is_stack = self.may_merge_levels
-            && (reclaim::LARGE_BYTES..=stack_bytes_max).contains(&sizes.iter().sum())
+        let is_stack = may_stack
+            && self.may_merge_levels
+            && sizes.iter().sum::<u64>() >= reclaim::LARGE_BYTES
             && overlaps::first_level(&self.rows).is_none();
         let strategy = if is_stack {
             let tables = version.l0().iter().flat_map(|run| run.iter());
-            let rows = tables.map(|it| it.metadata.item_count - it.tombstone_count());
+
             let flushes = Flushes {
                 count: waiting,
                 bytes: sizes[0],
-                rows: rows.sum(),
+                rows: tables.map(|it| it.metadata.item_count).sum(),
                 scans: self.scans.load(Ordering::Relaxed),
             };
             Strategy::Stack(stack::due_step(&sizes, flushes))

@@ -43,6 +43,7 @@ const MARKER_BYTES: u64 = 7 * KEY_BYTES_MAX as u64;
 const ESTIMATE_ERROR: u64 = 4;
 
 /// The compaction of a keyspace from this size on waits for the engine's threads before, and for readers afterwards.
+/// A keyspace of messages becomes a [stack](super::compactions) at this size too.
 pub(super) const LARGE_BYTES: u64 = 128 << 20;
 const WAIT_POLL: Duration = Duration::from_millis(50);
 const WAIT_POLLS: usize = 20;

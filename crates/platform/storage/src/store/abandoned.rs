@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bifrust_threads::Thread;
 use parking_lot::{Mutex, MutexGuard};
@@ -23,15 +23,11 @@ fn threads() -> MutexGuard<'static, Vec<Arc<Thread>>> {
     threads
 }
 
-/// Joins the maintenance threads that end soon.
-pub(super) fn join_or_abandon(maintenance: impl Iterator<Item = Thread>) {
-    let deadline = Instant::now() + STOP_WAIT;
-    let is_running =
-        |it: &Thread| !it.finishes_within(deadline.saturating_duration_since(Instant::now()));
-    let running: Vec<_> = maintenance.filter(is_running).map(Arc::new).collect();
-    if !running.is_empty() {
+/// Joins a maintenance thread if it ends soon.
+pub(super) fn join_or_abandon(maintenance: Thread) {
+    if !maintenance.finishes_within(STOP_WAIT) {
         tracing::info!("stopping without waiting for a compaction; no data is lost");
-        threads().extend(running);
+        threads().push(Arc::new(maintenance));
     }
 }
 

@@ -73,12 +73,16 @@ impl Writer {
 
     pub(super) fn run(mut self) {
         while self.round() {}
-        let maintenance = self.maintenance.take();
-        self.start_maintenance("storage-stop", |engine| {
+        let running = self.maintenance.take();
+        self.start_maintenance("storage-stop", move |engine| {
+            // In this order, because the writes of the maintenance may wait for compactions.
+            drop(running);
             engine.stop_compactions();
             Ok(())
         });
-        abandoned::join_or_abandon([maintenance, self.maintenance.take()].into_iter().flatten());
+        if let Some(stop) = self.maintenance.take() {
+            abandoned::join_or_abandon(stop);
+        }
     }
 
     /// Runs one round. Returns false after the last one.

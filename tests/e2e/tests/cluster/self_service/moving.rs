@@ -8,8 +8,6 @@ use serde_json::json;
 use super::{Admin, KEY, LOOPBACK, NO_HOST, SECRET, Service, issue, token};
 use crate::registry::{BANNED, fails, login, run, until};
 
-const SESSIONS: usize = 1000;
-
 /// In all names and messages of the other tenants.
 const FOREIGN: &str = "foreign";
 
@@ -50,11 +48,22 @@ fn furnish(service: &Service, name: &str, authority: &Authority) -> Admin {
 
 #[test]
 fn devices_find_their_queues_in_another_cluster_and_the_file_has_no_other_tenant() {
+    move_tenant(150);
+}
+
+mod full {
+    #[test]
+    fn a_thousand_devices_find_their_queues_in_another_cluster() {
+        super::move_tenant(1000);
+    }
+}
+
+fn move_tenant(sessions: usize) {
     let session = |name: &str, number| Connect::persistent(Version::V5, format!("{name}-{number}"));
     let old = Service::start(3);
     nodes::wait_for_voters(&old.broker);
     let [_, (acme, devices), _] =
-        [("foreign1", 100), ("acme", SESSIONS), ("foreign2", 100)].map(|(name, count)| {
+        [("foreign1", 100), ("acme", sessions), ("foreign2", 100)].map(|(name, count)| {
             let authority = Authority::new(name);
             let admin = furnish(&old, name, &authority);
             let devices = Vec::from_iter(
@@ -114,7 +123,7 @@ fn devices_find_their_queues_in_another_cluster_and_the_file_has_no_other_tenant
     until("all nodes accept the tenant", || {
         (0..3).all(|node| new.connect(node, "acme.own.test", None, &by_token).is_ok())
     });
-    for_each(SESSIONS, |number| {
+    for_each(sessions, |number| {
         let mut client = new
             .connect(
                 number % 3,

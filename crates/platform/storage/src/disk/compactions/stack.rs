@@ -22,8 +22,9 @@ const READS_PER_MERGE: u64 = 3;
 /// The engine's size of a block of rows.
 const BLOCK_BYTES: u64 = 4 << 10;
 
-/// Below 1, this favours small merges. Near 0, the newest run would be rewritten for each batch.
-const PATIENCE: f64 = 0.7;
+/// See [`cheapest_merge`]. With 0, the smallest pair would always win, and the newest runs would be rewritten for each
+/// batch. With 1, large merges would come sooner than necessary.
+const GROWTH_EXPONENT: f64 = 0.7;
 
 /// Empties the level with this number into the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,19 +46,19 @@ impl Step {
 pub(super) struct Flushes {
     pub(super) count: usize,
     pub(super) bytes: u64,
-    /// Without tombstones.
+    /// Including tombstones.
     pub(super) rows: u64,
     /// Scans of the keyspace since level 0 was merged.
     pub(super) scans: u64,
 }
 
 impl Flushes {
-    /// Whether scans have spent more on these flushes than their merge costs. Each scan reads a block of every run, and
-    /// a block has at least one whole row.
-    fn burden_scans(self) -> bool {
+    /// Whether scans have spent more on these flushes than merging them costs, after a merge of `freeing_bytes` that frees
+    /// a level. Each scan reads a block of every run, and a block has at least one whole row.
+    fn burden_scans(self, freeing_bytes: u64) -> bool {
         let block_bytes = (self.bytes / self.rows.max(1)).max(BLOCK_BYTES);
         let read = (self.scans * self.count as u64).saturating_mul(block_bytes);
-        self.count >= SCANNED_FLUSHES_MIN && read >= READS_PER_MERGE * self.bytes
+        self.count >= SCANNED_FLUSHES_MIN && read >= READS_PER_MERGE * (self.bytes + freeing_bytes)
     }
 }
 
@@ -67,8 +68,12 @@ pub(super) fn due_step(sizes: &[u64], flushes: Flushes) -> Option<Step> {
         Some(step) => step,
         None => Step::Merge(cheapest_merge(sizes, 1)),
     };
+    let freeing_bytes = match step {
+        Step::Merge(upper @ 1..) => sizes.iter().skip(upper.into()).take(2).sum(),
+        _ => 0,
+    };
     let is_due = flushes.count >= BATCH_FLUSHES
-        || flushes.burden_scans()
+        || flushes.burden_scans(freeing_bytes)
         || step != Step::Merge(0) && flushes.bytes >= PREPARE_BYTES;
     is_due.then_some(step)
 }
@@ -89,8 +94,8 @@ fn first_gap(sizes: &[u64]) -> Option<Step> {
     })
 }
 
-/// The upper one of the two levels, from `first` on, whose merge is cheapest for the bytes that arrived since the lower
-/// one was written.
+/// Chooses two adjacent levels from `first` on, and returns the upper one. The size of a pair is divided by a power of
+/// the bytes above its lower level, so a large run is rewritten only after much has arrived on top of it.
 fn cheapest_merge(sizes: &[u64], first: u8) -> u8 {
     let mut newer = 0;
     let costs = (first..)
@@ -99,7 +104,7 @@ fn cheapest_merge(sizes: &[u64], first: u8) -> u8 {
             newer += pair[0];
             (
                 upper,
-                (pair[0] + pair[1]) as f64 / (newer as f64).powf(PATIENCE),
+                (pair[0] + pair[1]) as f64 / (newer as f64).powf(GROWTH_EXPONENT),
             )
         });
     costs
@@ -176,6 +181,19 @@ mod tests {
         merged_bytes(&mut sizes, 320, FLUSH_BYTES);
         let written = merged_bytes(&mut sizes, 10_000, 16 << 10);
         assert!(written < 20 << 30, "{written}");
+    }
+
+    #[test]
+    fn the_tombstones_of_a_delivery_cause_no_merge_of_the_backlog() {
+        let mut sizes = [1 << 30; 7];
+        sizes[0] = 16 << 20;
+        let flushes = Flushes {
+            count: 4,
+            bytes: sizes[0],
+            rows: 1_000_000,
+            scans: 10_000,
+        };
+        assert_eq!(due_step(&sizes, flushes), None);
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl Running {
     }
 
     fn due(&self, debt: Debt) -> Option<Task> {
-        if self.has_merge_beside || self.wanted > 0 {
+        if self.has_merge_beside {
             return None;
         }
         let Some(free_levels) = self.main else {
@@ -110,7 +110,7 @@ impl Running {
                 Strategy::Leveled => is_allowed.then_some(Task::Leveled),
                 Strategy::Stack(step) => step.map(Task::Stack),
             };
-            return task.filter(|_| self.main_version != Some(debt.version));
+            return task.filter(|_| self.wanted == 0 && self.main_version != Some(debt.version));
         };
         let is_due = debt.needs_whole_levels
             && free_levels >= ONLY_FLUSHES
@@ -264,6 +264,8 @@ mod tests {
         };
         assert!(due(1, None).is_none());
         let _main = due(2, Some(Step::Merge(4))).unwrap();
+        // A caller of `take` may have to wait for minutes, in which flushes must not pile up.
+        turns.state.lock().keyspaces[0].wanted = 1;
         let beside = due(3, Some(Step::Merge(4))).unwrap();
         assert_eq!(beside.task, Task::Beside { free_levels: 4 });
     }

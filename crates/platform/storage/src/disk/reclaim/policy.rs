@@ -115,7 +115,8 @@ impl Policy {
         (is_urgent || is_worthwhile) && Duration::from_secs(seconds(garbage)) / flushes <= flush_gap
     }
 
-    /// Whether the rows that a compaction would copy are being deleted quickly. They had `kept_before` bytes a period ago.
+    /// Whether the rows that a compaction would copy are being deleted quickly. They had `kept_before` bytes at the last
+    /// estimate, which during a delivery is a period old.
     pub(super) fn awaits_delivery(self, garbage: Garbage, kept_before: u64) -> bool {
         let deleted = kept_before.saturating_sub(garbage.kept());
         self != Self::NearlyFull

@@ -21,8 +21,9 @@ pub(super) struct Tables {
     /// The numbers of the tables at the last listing.
     numbers: Vec<u64>,
     listed_at: Option<Instant>,
-    /// The engine's number for its next table at the last listing, and at the listing before that.
+    /// The engine's number for its next table at the last listing.
     next_number: u64,
+    /// That number one listing earlier. The tables with lower numbers were listed.
     settled: u64,
     /// The highest number seen so far.
     newest: Option<u64>,
