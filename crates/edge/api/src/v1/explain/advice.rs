@@ -12,8 +12,9 @@ pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failure
     bifrust_connections_refused_total. To watch the next attempt, run `bifrust trace --client ID`.";
 
 pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
-    load with a shared subscription, or raise the settings SessionInboxSize and SessionInboxBytes. At the quota \
-    TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. If the session has its own limits, raise those instead. \
+    load with a shared subscription, or raise the limits of this session with `bifrust client limit`. The settings \
+    SessionInboxSize and SessionInboxBytes apply to all sessions without limits of their own. At the quota \
+    TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. \
     For a group, add members, or raise its limits with `bifrust group declare`. If the queue was below its limits, the \
     node was short of memory: give it more, and raise limits.memory_limit.";
 
