@@ -72,11 +72,13 @@ fn move_tenant(sessions: usize) {
             for_each(count, |number| {
                 let mut client = old
                     .connect(0, NO_HOST, Some(&devices[number]), &session(name, number))
-                    .unwrap();
+                    .expect("the device connects");
                 client.subscribe(&format!("{name}/{number}"), 1);
                 client.disconnect();
             });
-            let mut publisher = old.device(NO_HOST, &devices[0]).unwrap();
+            let mut publisher = old
+                .device(NO_HOST, &devices[0])
+                .expect("the device connects");
             for number in 0..count {
                 assert_eq!(
                     publisher.publish(
@@ -90,13 +92,14 @@ fn move_tenant(sessions: usize) {
         });
     run(&old.operator, "tenant suspend acme", "");
     let (folder, state) = (
-        tempfile::TempDir::new().unwrap(),
+        tempfile::TempDir::new().expect("a temporary folder"),
         old.operator.get("/v1/state").ok(),
     );
     let file = folder.path().join("acme").display().to_string();
     for (flag, has_others) in [("", true), (" --tenant acme", false)] {
         run(&old.operator, &format!("backup --to {file}{flag}"), "");
-        let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
+        let text = String::from_utf8_lossy(&std::fs::read(&file).expect("the backup was written"))
+            .into_owned();
         assert_eq!(
             [FOREIGN, SECRET, KEY].map(|it| text.contains(it)),
             [has_others, false, false]
@@ -131,7 +134,7 @@ fn move_tenant(sessions: usize) {
                 Some(&devices[number]),
                 &session("acme", number),
             )
-            .unwrap();
+            .expect("the device connects to the new cluster");
         assert!(client.is_present);
         assert_eq!(client.receive().text(), number.to_string());
     });
