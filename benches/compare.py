@@ -21,6 +21,7 @@ import contextlib
 import json
 import os
 import pathlib
+import random
 import signal
 import socket
 import statistics
@@ -103,6 +104,8 @@ SMALLER = {
 UNBATCHED_P99_RATIO = 3.0
 # The largest values of a load with --short.
 SHORT = {"--clients": 20, "--seconds": 1, "--warm-up": 0, "--messages": 20_000, "--filters": 500}
+# Below the ports that Linux gives to outgoing connections and to listeners on port 0.
+UNTRIED_PORTS = random.sample(range(10_000, 32_000), 22_000)
 # Minimum ratio to the throughput of an earlier build.
 AGAINST_LEAST = 0.9
 
@@ -139,9 +142,12 @@ def cpu_seconds(pid: int) -> float:
 
 
 def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    """A port that the system will not give to another socket before a broker listens on it."""
+    while True:
+        port = UNTRIED_PORTS.pop()
+        with contextlib.suppress(OSError), socket.socket() as probe:
+            probe.bind(("127.0.0.1", port))
+            return port
 
 
 def wait_for(port: int, process: subprocess.Popen[bytes]) -> None:
