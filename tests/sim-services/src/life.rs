@@ -29,7 +29,7 @@ use ledger::Ledger;
 use tenants::{TOPICS, User};
 
 pub use consumers::{ConsumerHistogram, ConsumerSummary, FIRST_CONSUMER_SEED};
-pub(crate) use consumers::{Consumers, FIRST_MISTAKE_SEED, has_consumers, has_mistakes};
+pub(crate) use consumers::{Consumers, FIRST_MISTAKE_SEED, has_consumers, has_mistakes, is_calm};
 pub(crate) use environment::Environment;
 pub(crate) use remains::store_over;
 pub use summary::{LifeHistogram, LifeSummary};

@@ -7,7 +7,7 @@ use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standst
 use crate::client::stored::has_stored_changes;
 use crate::fitness::{has_sick_nodes, has_wrong_clock};
 use crate::lapses::has_lapses;
-use crate::life::{FIRST_CONSUMER_SEED, FIRST_MISTAKE_SEED, has_consumers, has_mistakes};
+use crate::life::{FIRST_CONSUMER_SEED, FIRST_MISTAKE_SEED, has_consumers, has_mistakes, is_calm};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
@@ -18,7 +18,7 @@ fn finder(fault: Fault) -> (&'static str, u64) {
         Fault::LanesShared => ("one member for each publisher", FIRST_CONSUMER_SEED + 4),
         Fault::LoanIdsChanged => ("QoS 2 arrives once", FIRST_CONSUMER_SEED + 2),
         Fault::SentLoansReturned => ("QoS 2 reaches one member", FIRST_CONSUMER_SEED + 4),
-        Fault::GroupNewsLost => ("no member is idle", FIRST_CONSUMER_SEED + 28),
+        Fault::GroupNewsLost => ("no member is idle", FIRST_CONSUMER_SEED + 204),
         Fault::FinishedRowsStay => ("totals equal the rows", FIRST_MISTAKE_SEED),
         Fault::BystandersSetAside => ("only culprits are set aside", FIRST_MISTAKE_SEED + 3),
         Fault::RefusedLoansReturned | Fault::RewindsRepeated => {
@@ -78,10 +78,9 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         Fault::PicksForgotten | Fault::OrderedGroupsMixed | Fault::SecondCopiesRefused => {
             has_groups
         }
-        Fault::LanesShared
-        | Fault::LoanIdsChanged
-        | Fault::SentLoansReturned
-        | Fault::GroupNewsLost => has_consumers,
+        Fault::LanesShared | Fault::LoanIdsChanged | Fault::SentLoansReturned => has_consumers,
+        // Only calm seeds check for idle members.
+        Fault::GroupNewsLost => |seed| has_consumers(seed) && is_calm(seed),
         _ if has_mistakes(finder(fault).1) => has_mistakes,
         _ => is_narrow,
     };

@@ -60,7 +60,7 @@ pub(crate) fn has_mistakes(seed: u64) -> bool {
 }
 
 /// Whether no node or link fails. Only then do clients see all that the broker has sent.
-fn is_calm(seed: u64) -> bool {
+pub(crate) fn is_calm(seed: u64) -> bool {
     seed.is_multiple_of(4)
 }
 
