@@ -186,7 +186,7 @@ impl Consumers {
                 .collect(),
             mistakes: has_mistakes(seed)
                 .then(|| Mistakes::new(seed, [0, 1].map(|group| declaration(seed, group)))),
-            record: Record::new(is_calm(seed)),
+            record: Record::new(is_calm(seed), has_mistakes(seed)),
         }
     }
 

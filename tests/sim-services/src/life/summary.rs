@@ -60,9 +60,11 @@ impl LifeHistogram {
 
 impl<S> Counts<S> {
     pub(super) fn add_counts(&mut self, counts: &[(&'static str, u64)]) {
-        self.0.resize(counts.len(), ("", 0));
-        for (sum, &(name, count)) in self.0.iter_mut().zip(counts) {
-            *sum = (name, sum.1 + count);
+        for &(name, count) in counts {
+            match self.0.iter_mut().find(|(known, _)| *known == name) {
+                Some((_, sum)) => *sum += count,
+                None => self.0.push((name, count)),
+            }
         }
     }
 }

@@ -69,9 +69,13 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(is_calm: bool) -> Self {
+    pub(super) fn new(is_calm: bool, has_mistakes: bool) -> Self {
         Self {
             is_calm,
+            summary: ConsumerSummary {
+                has_mistakes,
+                ..ConsumerSummary::default()
+            },
             ..Self::default()
         }
     }
@@ -217,6 +221,8 @@ impl Record {
 /// What happened in one seed of consumers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerSummary {
+    /// Seeds with mistakes have other scenarios than the rest.
+    has_mistakes: bool,
     messages: u64,
     interrupted: u64,
     abandoned: u64,
@@ -238,6 +244,18 @@ impl ConsumerHistogram {
         let own = seen.consumers;
         self.add_counts(&[
             ("acknowledged messages", own.messages),
+            ("crashes", seen.crashes),
+            ("splits of ranges", seen.splits),
+        ]);
+        if own.has_mistakes {
+            return self.add_counts(&[
+                ("messages set aside", own.set_aside),
+                ("members that exceeded the time limit", own.timeouts),
+                ("rewinds", own.rewinds),
+                ("purges", own.purges),
+            ]);
+        }
+        self.add_counts(&[
             ("messages whose worker left", own.interrupted),
             ("messages repeated with DUP", own.repeats),
             (
@@ -246,12 +264,6 @@ impl ConsumerHistogram {
             ),
             ("new client ids", own.new_ids),
             ("changes of rights", own.changed_rights),
-            ("messages set aside", own.set_aside),
-            ("members that exceeded the time limit", own.timeouts),
-            ("rewinds", own.rewinds),
-            ("purges", own.purges),
-            ("crashes", seen.crashes),
-            ("splits of ranges", seen.splits),
         ]);
     }
 }
