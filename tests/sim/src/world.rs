@@ -341,7 +341,7 @@ impl World {
         let key = ClusterKey::new("the key of the simulation").expect("long enough");
         let config = CoreConfig {
             cluster: node.cluster,
-            expect: Some(expect).filter(|_| self.plan.nodes <= 32 || index == 0),
+            expect: (self.plan.nodes <= 32 || index == 0).then_some(expect),
             seeds,
             ..CoreConfig::new(own, key, secret)
         };

@@ -44,7 +44,7 @@ impl Drain {
     /// Changes the rate of a drain. Does nothing if the drain has ended.
     pub fn set_rate(&self, clients_per_second: NonZeroU32) {
         let changed = |before: u32| (before > 0).then_some(clients_per_second.get());
-        let _ = (self.0.clients_per_second).fetch_update(Relaxed, Relaxed, changed); // as said above
+        let _ = (self.0.clients_per_second).try_update(Relaxed, Relaxed, changed); // as said above
     }
 
     /// Serves clients again.
@@ -75,7 +75,7 @@ impl Drain {
 
     /// Lets a shard disconnect one client of the surplus. False if none is left.
     pub(crate) fn take_surplus(&self) -> bool {
-        let taken = (self.0.surplus).fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        let taken = (self.0.surplus).try_update(Relaxed, Relaxed, |left| left.checked_sub(1));
         taken.is_ok()
     }
 }

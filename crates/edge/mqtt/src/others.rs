@@ -85,8 +85,8 @@ impl RoundNeed {
 /// The receivers of a publish on other nodes.
 #[derive(Default)]
 pub(crate) struct Elsewhere {
-    pub(crate) live: SmallVec<[LiveTarget; 2]>,
-    pub(crate) members: SmallVec<[(LiveMember, Shared); 1]>,
+    pub(crate) live: SmallVec<LiveTarget, 2>,
+    pub(crate) members: SmallVec<(LiveMember, Shared), 1>,
 }
 
 impl Elsewhere {

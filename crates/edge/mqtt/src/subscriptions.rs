@@ -114,7 +114,7 @@ impl LocalMatch {
 struct Filter {
     tenant: TenantNumber,
     filter: TopicFilter,
-    subscribers: SmallVec<[(u32, SubscriptionOptions); 1]>,
+    subscribers: SmallVec<(u32, SubscriptionOptions), 1>,
     /// Set for the filter of one member of a shared subscription.
     member: Option<ConnectionId>,
     route: Route,
@@ -123,7 +123,7 @@ struct Filter {
 }
 
 /// Connections whose SUBACK or UNSUBACK waits for a change of the route.
-type Waiters = SmallVec<[ConnectionId; 1]>;
+type Waiters = SmallVec<ConnectionId, 1>;
 
 #[derive(Default)]
 struct Tenant {
@@ -357,7 +357,7 @@ impl Subscriptions {
         {
             return held.clone();
         }
-        let mut found: SmallVec<[usize; 8]> = SmallVec::new();
+        let mut found: SmallVec<usize, 8> = SmallVec::new();
         found.extend(self.find(tenant, topic));
         let of_tenant = self.tenants.entry(tenant).or_default();
         let visited = of_tenant.trie.find(topic, &mut found);
@@ -472,7 +472,7 @@ fn combine<'a>(slot: u32, all: impl Iterator<Item = &'a SubscriptionOptions>) ->
         ids: None,
         copies: None,
     };
-    let mut ids: SmallVec<[u32; 8]> = SmallVec::new();
+    let mut ids: SmallVec<u32, 8> = SmallVec::new();
     for options in all {
         target.qos = target.qos.max(options.qos);
         target.retain_as_published |= options.retain_as_published;

@@ -42,7 +42,7 @@ pub struct PublishProperties {
     /// A number that replaces the topic name on this connection; never zero.
     pub topic_alias: Option<u16>,
     /// Identifiers of the subscriptions that matched. Only servers send them.
-    pub subscription_ids: SmallVec<[u32; 1]>,
+    pub subscription_ids: SmallVec<u32, 1>,
     /// The payload format indicator in `forward`. Encoding ignores this field.
     pub payload_format_utf8: Option<bool>,
     /// The response topic in `forward`. Encoding ignores this field.

@@ -389,7 +389,7 @@ fn address_hint(text: &str, value_kind: &ValueKind) -> String {
             text.strip_prefix("*:")
                 .map(|port| format!("0.0.0.0:{port}"))
         })
-        .or_else(|| Some(format!("0.0.0.0{text}")).filter(|_| text.starts_with(':')))
+        .or_else(|| text.starts_with(':').then(|| format!("0.0.0.0{text}")))
         .unwrap_or_else(|| format!("0.0.0.0:{text}"));
     match host_and_port.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_unspecified() && !text.starts_with('*') => format!(

@@ -53,7 +53,7 @@ impl Memory {
         };
         let order = Ordering::Relaxed;
         let memory = self.clone();
-        let is_taken = self.0.used.fetch_update(order, order, taken).is_ok();
+        let is_taken = self.0.used.try_update(order, order, taken).is_ok();
         is_taken.then(|| Charge { memory, bytes })
     }
 }

@@ -124,7 +124,7 @@ fn hand_over(core: &mut Core, this: NodeId, seen: &Snapshot, round: usize) -> us
 
 /// Hands over all ranges again and again, for tests.
 async fn keep_handing_over(driver: Driver, this: NodeId, cluster: Cluster, every: Duration) {
-    for round in 0.. {
+    for round in 0..=usize::MAX {
         tokio::time::sleep(every).await;
         let seen = cluster.landscape().load();
         driver.call(move |core| {

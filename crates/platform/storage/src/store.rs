@@ -426,7 +426,7 @@ impl Inner {
 
     fn try_reserve(&self, bytes: usize) -> bool {
         self.unsynced
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |before| {
                 let after = before.saturating_add(bytes);
                 (before == 0 || after <= self.unsynced_max).then_some(after)
             })

@@ -509,7 +509,7 @@ impl Stamps {
         let order = Ordering::Relaxed;
         let before = self
             .latest
-            .fetch_update(order, order, |latest| Some(after(latest)));
+            .try_update(order, order, |latest| Some(after(latest)));
         Hlc(after(before.unwrap_or_else(|latest| latest)))
     }
 }

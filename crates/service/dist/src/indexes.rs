@@ -342,7 +342,7 @@ impl Indexes {
         self.round_at_ms.store(now_ms + ROUND_MS, Ordering::Relaxed);
         for held in self.tenants.pin().values() {
             let (order, one_less) = (Ordering::Relaxed, |left: u8| left.checked_sub(1));
-            let _ = held.refused_rounds.fetch_update(order, order, one_less); // It stays at 0.
+            let _ = held.refused_rounds.try_update(order, order, one_less); // It stays at 0.
             if held.rounds.fetch_add(1, order) >= UNUSED_ROUNDS {
                 self.close(held);
             }

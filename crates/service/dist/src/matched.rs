@@ -20,7 +20,7 @@ pub struct InboxTarget {
     /// The session's incarnation, which tells consecutive sessions of a client apart.
     pub incarnation: u64,
     /// Options of all its subscriptions that match the topic.
-    pub subscriptions: SmallVec<[SubscriptionOptions; 1]>,
+    pub subscriptions: SmallVec<SubscriptionOptions, 1>,
 }
 
 /// A node with live sessions that receive a topic's messages.
@@ -36,7 +36,7 @@ pub struct LiveTarget {
 #[derive(Debug, Default)]
 pub struct Matched {
     /// Nodes with live sessions.
-    pub live: SmallVec<[LiveTarget; 1]>,
+    pub live: SmallVec<LiveTarget, 1>,
     /// Persistent sessions, each listed once.
     pub inboxes: Vec<InboxTarget>,
     /// Groups of shared subscriptions. One member of each gets the message.
@@ -50,7 +50,7 @@ pub struct Matched {
 
 impl Matched {
     /// A match with these receivers, not stale, without groups.
-    pub fn new(live: SmallVec<[LiveTarget; 1]>, inboxes: Vec<InboxTarget>) -> Self {
+    pub fn new(live: SmallVec<LiveTarget, 1>, inboxes: Vec<InboxTarget>) -> Self {
         Self {
             live,
             inboxes,

@@ -236,7 +236,7 @@ pub struct Pick {
 }
 
 /// The members that get a message, at most one of each group.
-pub type Picks = SmallVec<[Pick; 2]>;
+pub type Picks = SmallVec<Pick, 2>;
 
 /// Tells which kinds of sessions are among picked members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! stored routes, or from spans in memory.
 
 use bifrust_model::{TenantNumber, levels};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// Knows which filters a tenant has.
 pub(crate) trait Branches {
@@ -26,11 +26,11 @@ pub(crate) fn walk<B: Branches>(
     topic: &str,
     branches: &mut B,
 ) -> Result<(), B::Error> {
-    let levels: SmallVec<[&[u8]; 16]> = topic.split('/').map(levels::level).collect();
+    let levels: SmallVec<&[u8], 16> = topic.split('/').map(levels::level).collect();
     // The path to the current node, and the nodes on it with unvisited children.
     let mut path = Vec::with_capacity(topic.len() + 24);
     path.extend_from_slice(&tenant.key());
-    let mut nodes: SmallVec<[Node<'_>; 8]> = smallvec![Node::new(&levels, 0, path.len())];
+    let mut nodes: SmallVec<Node<'_>, 8> = SmallVec::from([Node::new(&levels, 0, path.len())]);
     while let Some(node) = nodes.last_mut() {
         path.truncate(node.path_len);
         let Some(child) = node.children.pop() else {
@@ -78,7 +78,7 @@ struct Node<'t> {
     level: usize,
     path_len: usize,
     /// Unvisited children in descending key order.
-    children: SmallVec<[Child<'t>; 3]>,
+    children: SmallVec<Child<'t>, 3>,
 }
 
 #[derive(Clone, Copy)]
@@ -92,12 +92,12 @@ impl<'t> Node<'t> {
     fn new(topic: &[&'t [u8]], level: usize, path_len: usize) -> Self {
         let name = topic[level];
         let is_system = level == 0 && name.first() == Some(&b'$');
-        let mut children: SmallVec<[Child<'t>; 3]> = if is_system {
+        let mut children: SmallVec<Child<'t>, 3> = if is_system {
             // A wildcard at the first level does not match topics that start with `$`
             // (MQTT-4.7.2-1).
-            smallvec![Child::Name(name)]
+            SmallVec::from([Child::Name(name)])
         } else {
-            smallvec![Child::Multi, Child::Single, Child::Name(name)]
+            SmallVec::from([Child::Multi, Child::Single, Child::Name(name)])
         };
         children.sort_unstable_by(|a, b| b.level().cmp(a.level()));
         Self {

@@ -21,7 +21,7 @@ pub struct Delivery {
     /// Why the session gets the message.
     pub source: Source,
     /// Identifiers of the subscriptions that matched.
-    pub subscription_ids: SmallVec<[u32; 1]>,
+    pub subscription_ids: SmallVec<u32, 1>,
     /// The message.
     pub message: Arc<Message>,
     /// Whether an earlier connection may have sent the message. Sets the DUP flag.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bifrust_dist::{Dist, Publication, Receiver, RouteError, Steps};
 use bifrust_model::{TenantNumber, Topic};
 use bifrust_planted::{charges::Fault, planted};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::Context;
 use super::scheduler::{MATCH_WORK, ROUTE_WORK};
@@ -87,7 +87,7 @@ impl Context {
         additions.sort_by_key(|(tenant, _)| *tenant);
         let of_tenants = additions.chunk_by(|a, b| a.0 == b.0);
         for some in of_tenants.flat_map(|all| all.chunks(TOGETHER_MAX)) {
-            let (tenant, indexes): (_, SmallVec<_>) =
+            let (tenant, indexes): (_, SmallVec<_, _>) =
                 (some[0].0, some.iter().map(|(_, at)| *at).collect());
             let filters = indexes
                 .iter()
@@ -102,7 +102,7 @@ impl Context {
     fn when_routed(
         &self,
         tenant: TenantNumber,
-        filters: SmallVec<[usize; 1]>,
+        filters: SmallVec<usize, 1>,
     ) -> Then<Result<(), RouteError>> {
         let (mailboxes, shard) = (self.edge.mailboxes.clone(), usize::from(self.shard));
         Box::new(move |result| {
@@ -130,7 +130,7 @@ impl Context {
                 (Receiver::Live { node, shard }, None)
             }
         };
-        let done = self.when_routed(tenant, smallvec![at]);
+        let done = self.when_routed(tenant, SmallVec::from([at]));
         let dist = &edge.services.dist;
         match (step, members_max) {
             (RouteStep::Remove, _) => dist.remove_route(tenant, filter, receiver, done),

@@ -100,7 +100,7 @@ pub(crate) enum Mail {
     /// The routes of the filters with these indexes were added or removed.
     Routed {
         tenant: TenantNumber,
-        filters: smallvec::SmallVec<[usize; 1]>,
+        filters: smallvec::SmallVec<usize, 1>,
         result: Result<(), RouteError>,
     },
     /// Runs a function on the shard, for an operator.

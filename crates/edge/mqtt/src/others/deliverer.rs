@@ -29,7 +29,7 @@ impl Deliverer for LiveSessions {
         picks: &[Pick],
         done: Then<Result<(), PublishError>>,
     ) {
-        let (own, live): (smallvec::SmallVec<_>, _) =
+        let (own, live): (smallvec::SmallVec<_, _>, _) =
             (matched.live.iter().copied()).partition(|live| live.node == self.node);
         let members = Default::default();
         let elsewhere = Elsewhere { live, members };

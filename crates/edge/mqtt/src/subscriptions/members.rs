@@ -2,7 +2,7 @@
 //! members.
 
 use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::{Filter, RouteStep, Subscriptions};
 use crate::id::ConnectionId;
@@ -37,7 +37,7 @@ impl Subscriptions {
         let at = self.filters.insert(Filter {
             tenant,
             filter: filter.clone(),
-            subscribers: smallvec![(id.slot, options)],
+            subscribers: SmallVec::from([(id.slot, options)]),
             member: Some(id),
             route: Default::default(),
             waiter: None,

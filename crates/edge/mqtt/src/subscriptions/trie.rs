@@ -174,10 +174,10 @@ impl Trie {
 
     /// Adds the numbers of all matching filters.
     /// Returns the number of nodes and levels that it has visited.
-    pub(crate) fn find(&self, topic: &str, found: &mut SmallVec<[usize; 8]>) -> usize {
+    pub(crate) fn find(&self, topic: &str, found: &mut SmallVec<usize, 8>) -> usize {
         let mut visited = 0;
         // The nodes that match, each with the rest of the topic.
-        let mut reached: SmallVec<[(Option<u32>, Option<&str>); 16]> = SmallVec::new();
+        let mut reached: SmallVec<(Option<u32>, Option<&str>), 16> = SmallVec::new();
         reached.push((None, Some(topic)));
         while let Some((at, rest)) = reached.pop() {
             visited += 1;

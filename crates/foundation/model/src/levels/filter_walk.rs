@@ -9,7 +9,7 @@ use super::{END, FIRST, level, push_level};
 
 /// The levels of a filter.
 #[derive(Debug)]
-pub struct FilterLevels<'f>(SmallVec<[Level<'f>; 8]>);
+pub struct FilterLevels<'f>(SmallVec<Level<'f>, 8>);
 
 #[derive(Clone, Copy, Debug)]
 enum Level<'f> {

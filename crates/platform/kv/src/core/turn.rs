@@ -77,7 +77,7 @@ impl ReplicaTurn {
         self.next = unless_panic(turn).and_then(|next| next.map_err(|error| error.to_string()));
         let copied = allowed - self.out.copy_bytes_left;
         if copied > 0 {
-            let _ = left.fetch_update(order, order, |left| Some(left.saturating_sub(copied)));
+            let _ = left.try_update(order, order, |left| Some(left.saturating_sub(copied)));
         }
     }
 

@@ -174,9 +174,8 @@ impl World {
             counts: Counts::new(),
             failure: None,
         };
-        for node in 0..REPLICAS {
-            let replicas = &mut world.nodes[node].replicas;
-            replicas.insert(0, Replica::whole());
+        for node in &mut world.nodes[..REPLICAS] {
+            node.replicas.insert(0, Replica::whole());
         }
         for node in 0..NODES {
             world.start(node);

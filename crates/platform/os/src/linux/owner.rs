@@ -49,8 +49,7 @@ fn user_of(table: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
 /// IPv4 addresses can belong to IPv4 and IPv6 sockets.
 fn in_table(address: SocketAddr) -> Vec<String> {
     let written = |octets: &[u8]| -> String {
-        let words = octets.chunks_exact(4);
-        let words = words.map(|word| u32::from_ne_bytes([word[0], word[1], word[2], word[3]]));
+        let words = octets.as_chunks().0.iter().copied().map(u32::from_ne_bytes);
         let words: String = words.map(|word| format!("{word:08X}")).collect();
         format!("{words}:{:04X}", address.port())
     };

@@ -4,7 +4,7 @@ use bifrust_model::NodeRef;
 use bifrust_model::{Incarnation, NodeId};
 use bifrust_plugin_api::NoMeters;
 use proptest::prelude::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::*;
 use crate::LiveTarget;
@@ -34,7 +34,7 @@ fn matched(shards: u64) -> Matched {
         id: NodeId(1),
         incarnation: Incarnation(1),
     };
-    Matched::new(smallvec![LiveTarget { node, shards }], Vec::new())
+    Matched::new(SmallVec::from([LiveTarget { node, shards }]), Vec::new())
 }
 
 type Answers = Arc<Mutex<Vec<Result<Arc<Matched>, MatchError>>>>;

@@ -37,8 +37,8 @@ impl Route<'_> {
 pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
     /// Levels and rest of the key of the route written last.
-    levels: SmallVec<[u8; 128]>,
-    end: SmallVec<[u8; 64]>,
+    levels: SmallVec<u8, 128>,
+    end: SmallVec<u8, 64>,
     value: u64,
 }
 
@@ -50,11 +50,11 @@ impl Writer {
         encode_varint(reused as u64, &mut self.bytes);
         push_bytes(&mut self.bytes, other);
         self.levels.truncate(reused);
-        self.levels.extend_from_slice(other);
+        self.levels.extend_from_slice_copy(other);
         if *self.end != *route.end {
             push_bytes(&mut self.bytes, route.end);
             self.end.clear();
-            self.end.extend_from_slice(route.end);
+            self.end.extend_from_slice_copy(route.end);
         } else if self.value != route.value {
             encode_varint(OTHER_VALUE, &mut self.bytes);
         } else {
@@ -91,8 +91,8 @@ pub(super) fn changed(block: &[u8], levels: &[u8], end: &[u8], value: Option<u64
         }
         let (start, wanted) = levels.split_at(reused);
         if reused < same || (other, reader.end) >= (wanted, end) {
-            reader.levels.extend_from_slice(start);
-            reader.levels.extend_from_slice(other);
+            reader.levels.extend_from_slice_copy(start);
+            reader.levels.extend_from_slice_copy(other);
             break (before, true);
         }
         same += common(other, wanted);
@@ -153,7 +153,7 @@ pub(crate) fn common(a: &[u8], b: &[u8]) -> usize {
 #[derive(Default)]
 pub(super) struct Reader<'b> {
     rest: &'b [u8],
-    levels: SmallVec<[u8; 128]>,
+    levels: SmallVec<u8, 128>,
     end: &'b [u8],
     value: u64,
 }
@@ -172,7 +172,7 @@ impl<'b> Reader<'b> {
             return false;
         };
         self.levels.truncate(reused);
-        self.levels.extend_from_slice(other);
+        self.levels.extend_from_slice_copy(other);
         true
     }
 
@@ -192,8 +192,8 @@ impl<'b> Reader<'b> {
             let more = common(other, wanted);
             if reused < same || other.get(more) >= wanted.get(more) {
                 self.levels.clear();
-                self.levels.extend_from_slice(before);
-                self.levels.extend_from_slice(other);
+                self.levels.extend_from_slice_copy(before);
+                self.levels.extend_from_slice_copy(other);
                 return true;
             }
             same += more;

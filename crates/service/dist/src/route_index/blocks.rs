@@ -37,7 +37,7 @@ struct Block {
 }
 
 /// Short bounds need no memory of their own, which a search would have to load.
-type Bound = SmallVec<[u8; 24]>;
+type Bound = SmallVec<u8, 24>;
 
 impl Block {
     fn bytes(&self) -> usize {
@@ -171,7 +171,7 @@ impl Blocks {
         while reader.advance() {
             let route = reader.route();
             if writer.bytes.len() >= part_bytes {
-                let next = Bound::from_slice(&separator(&last, route));
+                let next = Bound::from(&separator(&last, route)[..]);
                 let from = std::mem::replace(&mut from, next);
                 let routes = writer.take();
                 parts.push(Block { from, routes });
@@ -191,7 +191,7 @@ impl Blocks {
 
     fn push(&mut self, from: &[u8], routes: Box<[u8]>) {
         let from: &[u8] = if self.blocks.is_empty() { &[] } else { from };
-        let from = Bound::from_slice(from);
+        let from = Bound::from(from);
         let block = Block { from, routes };
         self.bytes += block.bytes();
         self.blocks.push(block);

@@ -15,7 +15,7 @@ pub(crate) const SHARDS_MAX: u16 = 64;
 
 /// The shards, each once, with the stamp of the latest command that added it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LiveRoute(SmallVec<[(u16, Hlc); 2]>);
+pub(crate) struct LiveRoute(SmallVec<(u16, Hlc), 2>);
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Record {

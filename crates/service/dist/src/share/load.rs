@@ -112,7 +112,7 @@ impl Load {
         // Stay at the maximum instead of wrapping around.
         let _ = self
             .waiting
-            .fetch_update(order, order, |waiting| waiting.checked_add(1));
+            .try_update(order, order, |waiting| waiting.checked_add(1));
     }
 }
 

@@ -3,7 +3,7 @@
 use bifrust_model::record::RecordError;
 use bifrust_model::{ClientId, FilterScope, SubscriptionOptions, TenantNumber, levels};
 use hashbrown::HashTable;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::schema::route_key::{self, ReceiverKey};
 use crate::schema::route_value::RouteValue;
@@ -13,7 +13,7 @@ use crate::{InboxTarget, LiveTarget, MemberId};
 /// The receivers of a topic, grouped by node and by session.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Targets {
-    pub(crate) live: SmallVec<[LiveTarget; 1]>,
+    pub(crate) live: SmallVec<LiveTarget, 1>,
     pub(crate) inboxes: Vec<InboxTarget>,
     pub(crate) groups: Vec<GroupRoutes>,
 }
@@ -130,7 +130,7 @@ impl Gathered {
         self.targets.inboxes.push(InboxTarget {
             client,
             incarnation,
-            subscriptions: smallvec![options],
+            subscriptions: SmallVec::from([options]),
         });
     }
 

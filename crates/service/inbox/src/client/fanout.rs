@@ -6,7 +6,7 @@ use std::time::Duration;
 use bifrust_dist::{Publication, PublishError};
 use bifrust_kv::{Ack, CommandSet, ExecuteError, Progress, ROW_BYTES, Related, Then};
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::Inbox;
 use crate::PartitionKey;
@@ -36,7 +36,7 @@ pub(super) struct PageOf<'a> {
 }
 
 /// The partitions that get a message, each with the hash that chooses its lane.
-pub(super) type Partitions = SmallVec<[(PartitionKey, u32); 1]>;
+pub(super) type Partitions = SmallVec<(PartitionKey, u32), 1>;
 
 /// One message on its way into the queues of persistent sessions.
 pub(super) struct Fanout<'a> {
@@ -213,9 +213,9 @@ type Replied = Then<Result<(), PublishError>>;
 
 impl Parts {
     /// Creates one callback per command.
-    fn share(parts: usize, done: Then<Result<(), PublishError>>) -> SmallVec<[Replied; 1]> {
+    fn share(parts: usize, done: Then<Result<(), PublishError>>) -> SmallVec<Replied, 1> {
         if parts == 1 {
-            return smallvec![done];
+            return SmallVec::from([done]);
         }
         let all = Arc::new(Mutex::new(Self {
             left: parts,

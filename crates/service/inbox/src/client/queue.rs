@@ -266,7 +266,7 @@ impl Inbox {
                     .id
                     .map(u32::from)
                     .into_iter()
-                    .collect::<SmallVec<_>>(),
+                    .collect::<SmallVec<_, _>>(),
                 group: None,
                 has_reserve: false,
             };

@@ -30,7 +30,7 @@ pub(crate) struct EntryHeader {
     /// Whether the message was retained when the session subscribed.
     pub(crate) was_retained: bool,
     /// Identifiers of the subscriptions that matched.
-    pub(crate) ids: SmallVec<[u32; 1]>,
+    pub(crate) ids: SmallVec<u32, 1>,
     /// The complete filter of the group, if the session was picked as its member.
     pub(crate) group: Option<TopicFilter>,
     /// Whether the queue may use its [reserve](bifrust_dist::Group::has_reserve) for the message. Only commands have

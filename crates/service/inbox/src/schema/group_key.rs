@@ -77,10 +77,10 @@ impl GroupPrefix {
 
     /// The bytes of the prefix. Each message needs them to find its range, so a short prefix is not allocated.
     #[inline]
-    pub(crate) fn bytes_of(key: &PartitionKey) -> SmallVec<[u8; 128]> {
+    pub(crate) fn bytes_of(key: &PartitionKey) -> SmallVec<u8, 128> {
         let (tenant, filter) = (key.tenant.key(), key.filter.as_str().as_bytes());
         let end = [SEPARATOR, key.number.saturating_add(1), 0];
-        let mut bytes = SmallVec::from_elem(SEPARATOR, tenant.len() + 1 + filter.len() + end.len());
+        let mut bytes = smallvec::from_elem(SEPARATOR, tenant.len() + 1 + filter.len() + end.len());
         let (of_tenant, rest) = bytes.split_at_mut(tenant.len());
         let (of_filter, rest) = rest[1..].split_at_mut(filter.len());
         of_tenant.copy_from_slice(&tenant);

@@ -113,8 +113,8 @@ impl Seen {
             Ok(last)
         };
         let mut runs = Vec::with_capacity(record.steps.len() / 2);
-        for pair in record.steps.chunks_exact(2) {
-            runs.push((step(pair[0])?, step(pair[1])?));
+        for &[to_start, to_end] in record.steps.as_chunks().0 {
+            runs.push((step(to_start)?, step(to_end)?));
         }
         Ok(Self {
             session: record.session,

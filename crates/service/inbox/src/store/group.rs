@@ -80,7 +80,7 @@ struct Work<'a, 'r> {
     /// The message that the command has inserted, which need not be read to be lent.
     inserted: Option<(EntryId, EntryValue)>,
     /// The loans to push, by the number of their seat.
-    pushes: SmallVec<[(u64, Vec<Loan>); 1]>,
+    pushes: SmallVec<(u64, Vec<Loan>), 1>,
     expired: u64,
     /// When the leader has to send [`Action::Tend`].
     due_ms: Option<u64>,

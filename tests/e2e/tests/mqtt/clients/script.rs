@@ -222,7 +222,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 /// Hexadecimal digits as bytes.
 pub(crate) fn unhex(text: &str) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16).expect("hexadecimal digits");
-    let pairs = text.as_bytes().chunks_exact(2);
+    let pairs = text.as_bytes().as_chunks::<2>().0.iter();
     pairs
         .map(|pair| u8::try_from(digit(pair[0]) * 16 + digit(pair[1])).expect("two digits"))
         .collect()

@@ -44,7 +44,7 @@ impl Client<'_, Connected> {
         let settings = self.state.tenant.settings.load();
         let qos = item.qos;
         let topic = item.body.topic.clone();
-        let mut oldest: SmallVec<[Topic; 1]> = SmallVec::new();
+        let mut oldest: SmallVec<Topic, 1> = SmallVec::new();
         let removed = |item: Outgoing| oldest.push(item.body.topic.clone());
         let offered = self.state.queue.offer(item, charge, &settings, removed);
         drop(settings);

@@ -35,7 +35,7 @@ pub(super) struct Queue {
     /// The head as its row has it.
     written_head: Option<HeadRow>,
     pub(super) lanes: BTreeMap<u16, Lane>,
-    changed_lanes: SmallVec<[u16; 2]>,
+    changed_lanes: SmallVec<u16, 2>,
     pub(super) seats: BTreeMap<u64, Seat>,
     pub(super) seat_numbers: BTreeMap<SeatKey, u64>,
     pub(super) loans: Numbered<LoanRow>,
@@ -55,7 +55,7 @@ pub(super) struct Queue {
     /// False if no lane has a history, which saves other groups the work for it.
     pub(super) has_history: bool,
     /// The lanes whose part of the history has changed in this command.
-    pub(super) stale_histories: SmallVec<[u16; 2]>,
+    pub(super) stale_histories: SmallVec<u16, 2>,
     /// Set once all rows are deleted.
     pub(super) is_gone: bool,
 }

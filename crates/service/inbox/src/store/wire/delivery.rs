@@ -89,7 +89,7 @@ impl Field for Arc<Message> {
     }
 }
 
-impl Field for SmallVec<[u32; 1]> {
+impl Field for SmallVec<u32, 1> {
     fn put(&self, out: &mut BytesMut) {
         put_varint(out, self.len() as u64);
         u32::put_list(self, out);
