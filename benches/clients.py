@@ -102,11 +102,11 @@ class Loop:
     def connect_all(
         self,
         count: int,
-        connect: Callable[[int], "Client"],
+        connect: Callable[[int], Client],
         at_once: int,
-        then: Callable[["Client"], object] = id,
+        then: Callable[[Client], object] = id,
         backoff: tuple[float, float] | None = None,
-    ) -> list["Client"]:
+    ) -> list[Client]:
         """Connects clients, and calls `then` when one has subscribed. A refused client tries again.
 
         `backoff` has the first and the longest pause before that, in seconds. With it, clients try as devices do:
@@ -204,7 +204,7 @@ class Client:
                 self.unsent, self.written_at = self.unsent[self.link.send(self.unsent) :], time.monotonic()
         except ssl.SSLWantReadError:
             pass
-        except (BlockingIOError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantWriteError:
             is_blocked = True
         except OSError:
             # The next read finds the broker's DISCONNECT, or the end of the connection.
@@ -219,7 +219,7 @@ class Client:
         while events != select.EPOLLOUT and not self.is_closed:
             try:
                 data = self.link.recv(self.bytes_per_read)
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 break
             except OSError:
                 data = b""

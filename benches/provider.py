@@ -77,7 +77,7 @@ def has_registry_bytes(program: pathlib.Path) -> bool:
 class Visitor(Client):
     """Leaves a session that lasts a day, so that none expires while the writes are measured."""
 
-    def __init__(self, provider: "Provider", tenant: str, node: int) -> None:
+    def __init__(self, provider: Provider, tenant: str, node: int) -> None:
         self.login = text("absent") + text(f"{tenant}/device") + text(provider.secret)
         super().__init__(provider.trial.loop, provider.serving[node].port, "absent", ["devices/device/down"])
 

@@ -263,7 +263,7 @@ def idle(options: argparse.Namespace, results: goals.Results) -> None:
         results.add("a core's part while they only ping", ping(one, clients, 0.5 if options.short else 60), "%", 2.0)
 
 
-def ping(one: Broker, clients: list["Client"], seconds: float) -> float:
+def ping(one: Broker, clients: list[Client], seconds: float) -> float:
     """Lets each client send one PINGREQ within this time. Returns the broker's CPU time in percent of a core."""
     spent, began = compare.cpu_seconds(one.pid), time.monotonic()
     for index, client in enumerate(clients):

@@ -106,7 +106,7 @@ def login_costs(provider: Provider) -> dict[str, float]:
 
 def run(trial: testbed.Trial) -> None:
     if not importlib.util.find_spec("cryptography"):
-        raise Failure("this row needs Python's package cryptography, which tests/install gives /usr/bin/python3")
+        raise Failure("this row needs the package cryptography: use target/tools/python/bin/python of tests/install")
     certificate, key = scale.certificate_and_key(trial.folder.absolute())
     provider, results = Provider(trial, more=LISTENER.format(certificate=certificate, key=key)), trial.results
     many = max(min(trial.options.tenants[-1], 10_000), FEW + 1)

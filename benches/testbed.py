@@ -124,7 +124,7 @@ def cloud_disk(folder: pathlib.Path) -> dict[str, str]:
     """The environment of a process whose syncs are delayed by the library of the fault tests."""
     library, state = folder / "sick.so", folder / "sick.state"
     source = command_line.ROOT / "tests/fault/preload/sick.c"
-    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, source], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-O2", "-shared", "-fPIC", "-o", library, source], check=True)
     state.write_bytes(struct.pack("=3Q", SYNC_MS, 0, 0))
     return {"LD_PRELOAD": str(library), "SICK_DISK": str(state)}
 

@@ -167,7 +167,7 @@ class Users:
         return f"device-{number * 2654435761 % (1 << 32):08x}"
 
     @classmethod
-    def write(cls, trial: testbed.Trial, tenant: str, count: int) -> "Users":
+    def write(cls, trial: testbed.Trial, tenant: str, count: int) -> Users:
         file, passwords = trial.folder / f"{tenant}.csv", trial.folder / f"{tenant}-passwords.csv"
         names = map(cls.name, range(count))
         if restartable.generates_secrets(trial.program):

@@ -53,7 +53,7 @@ static void on_connect(struct mosquitto *client, void *data, int code, int flags
     bool resumed = flags & 1;
     printf("connected to %s, %s session\n", connection->address, resumed ? "resumed" : "new");
     if (!resumed) subscribed = false;
-    if (!subscribed && mosquitto_subscribe(client, NULL, commands_topic, 1)) end(connection, 0x80);
+    if (!subscribed && mosquitto_subscribe(client, nullptr, commands_topic, 1)) end(connection, 0x80);
     connection->send_at = 0;
 }
 
@@ -96,16 +96,16 @@ static int serve(const char *address) {
     if (!client) require(MOSQ_ERR_ERRNO);
     require(mosquitto_int_option(client, MOSQ_OPT_PROTOCOL_VERSION, MQTT_PROTOCOL_V5));
     require(mosquitto_username_pw_set(client, setting("MQTT_USER"), setting("MQTT_PASSWORD")));
-    require(mosquitto_tls_set(client, setting("MQTT_CA_FILE"), NULL, NULL, NULL, NULL));
+    require(mosquitto_tls_set(client, setting("MQTT_CA_FILE"), nullptr, nullptr, nullptr, nullptr));
     mosquitto_connect_v5_callback_set(client, on_connect);
     mosquitto_subscribe_callback_set(client, on_subscribe);
     mosquitto_publish_v5_callback_set(client, on_publish);
     mosquitto_message_callback_set(client, on_message);
     mosquitto_disconnect_callback_set(client, on_disconnect);
-    mosquitto_property *properties = NULL;
+    mosquitto_property *properties = nullptr;
     require(mosquitto_property_add_int32(&properties, MQTT_PROP_SESSION_EXPIRY_INTERVAL, 24 * 3600));
 
-    int result = mosquitto_connect_bind_v5(client, host, port, /* keep alive */ 30, NULL, properties);
+    int result = mosquitto_connect_bind_v5(client, host, port, /* keep alive */ 30, nullptr, properties);
     while (result == MOSQ_ERR_SUCCESS && connection.ended < 0) {
         if (now() < connection.send_at) {
             result = mosquitto_loop(client, 100, 1);
@@ -115,7 +115,7 @@ static int serve(const char *address) {
         int length = snprintf(payload, sizeof payload, "%ld", reading);
         connection.send_at = INFINITY;
         printf("sending %ld\n", reading);
-        result = mosquitto_publish(client, NULL, readings_topic, length, payload, 1, false);
+        result = mosquitto_publish(client, nullptr, readings_topic, length, payload, 1, false);
     }
     if (result != MOSQ_ERR_SUCCESS) printf("%s: %s\n", address, mosquitto_strerror(result));
     end(&connection, 0x80);
@@ -125,7 +125,7 @@ static int serve(const char *address) {
 }
 
 int main(void) {
-    setvbuf(stdout, NULL, _IOLBF, 0);
+    setvbuf(stdout, nullptr, _IOLBF, 0);
     require(mosquitto_lib_init());
     snprintf(readings_topic, sizeof readings_topic, "devices/%s/readings", setting("MQTT_CLIENT_ID"));
     snprintf(commands_topic, sizeof commands_topic, "devices/%s/commands", setting("MQTT_CLIENT_ID"));
@@ -136,7 +136,7 @@ int main(void) {
 
     char *addresses[16];
     int count = 0;
-    for (char *one = strtok(strdup(setting("MQTT_BROKERS")), ","); one && count < 16; one = strtok(NULL, ","))
+    for (char *one = strtok(strdup(setting("MQTT_BROKERS")), ","); one && count < 16; one = strtok(nullptr, ","))
         addresses[count++] = one;
     if (count == 0) require(MOSQ_ERR_INVAL);
 
@@ -152,7 +152,7 @@ int main(void) {
         if (now() - began > 60) longest_wait = 1;
         double wait = drand48() * longest_wait;
         printf("next attempt in %.1f s after 0x%02X\n", wait, code);
-        nanosleep(&(struct timespec){.tv_sec = wait, .tv_nsec = (wait - (long)wait) * 1e9}, NULL);
+        nanosleep(&(struct timespec){.tv_sec = wait, .tv_nsec = (wait - (long)wait) * 1e9}, nullptr);
         longest_wait = longest_wait < 15 ? 2 * longest_wait : 30;
     }
 }

@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from typing import Any, TypeVarTuple
+from typing import Any
 
 import archive
 import files
@@ -28,7 +28,6 @@ from machine import ROOT, Word, only, run
 TOOLS = ["debootstrap", "umoci", "strace", "ip", "strip"]
 NATIVE = platform.machine()
 UNSHARE = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-Arguments = TypeVarTuple("Arguments")
 
 
 def lacks() -> str | None:
@@ -42,7 +41,7 @@ def lacks() -> str | None:
     return None
 
 
-def step(name: str, function: Callable[[*Arguments], object], *arguments: *Arguments) -> None:
+def step[*Arguments](name: str, function: Callable[[*Arguments], object], *arguments: *Arguments) -> None:
     began = time.monotonic()
     print(f"==> {name}", flush=True)
     function(*arguments)

@@ -17,7 +17,8 @@ format=--check
 if [[ "${1:-}" == --fix ]]; then format=--write; fi
 prettier "$format" --log-level warn --print-width 120 --ignore-path "$here/.gitignore" "${sources[@]}" || status=1
 eslint --config "$here/eslint.config.js" --max-warnings 0 "${sources[@]}" || status=1
-node "$here/openapi.js" && tsc --project "$here" || status=1
+# openapi-typescript needs the library of TypeScript 5, so version 7 is installed under another name.
+node "$here/openapi.js" && node "$here/node_modules/typescript-7/bin/tsc" --project "$here" || status=1
 ((status)) && exit 1
 
 command -v "${CHROMIUM:-chromium}" >/dev/null || lacks "the program ${CHROMIUM:-chromium}"

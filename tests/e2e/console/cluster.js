@@ -106,7 +106,7 @@ export class Cluster {
   #preloadClock() {
     const [LD_PRELOAD, WALL_CLOCK] = ["wall.so", "wall"].map((name) => join(this.folder, name));
     const source = fileURLToPath(new URL("../../fault/preload/wall.c", import.meta.url));
-    execFileSync("cc", ["-shared", "-fPIC", "-o", LD_PRELOAD, source]);
+    execFileSync("cc", ["-std=gnu23", "-shared", "-fPIC", "-o", LD_PRELOAD, source]);
     writeFileSync(WALL_CLOCK, new BigInt64Array(2));
     this.env = { ...process.env, LD_PRELOAD, WALL_CLOCK };
   }

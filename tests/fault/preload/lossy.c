@@ -28,7 +28,6 @@
 #include <pthread.h>
 #include <signal.h>
 #include <stdarg.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -547,7 +546,7 @@ int rename(const char *old, const char *path) {
 static int sync_with(int fd, long call) {
     if (!is_on || fd < 0 || fd >= FD_MAX || !fds[fd].inode) return (int)syscall(call, fd);
     if (should_fail("fail-sync")) return errno = EIO, -1;
-    while (should_fail("hold-sync")) nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+    while (should_fail("hold-sync")) nanosleep(&(struct timespec){.tv_nsec = 1000000}, nullptr);
     count_call();
     pthread_mutex_lock(&lock);
     struct tracked file = fds[fd];
@@ -684,6 +683,6 @@ __attribute__((constructor)) static void start(void) {
     take_over_data();
     take_over_names();
     const char *calls = getenv("LOSSY_CALLS");
-    if (calls) calls_left = strtoll(calls, NULL, 10);
+    if (calls) calls_left = strtoll(calls, nullptr, 10);
     is_on = true;
 }

@@ -24,7 +24,7 @@ static const volatile uint64_t *state;
 __attribute__((constructor)) static void start(void) {
     const char *path = getenv("SICK_DISK");
     int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
-    void *mapped = mmap(NULL, FIELDS * sizeof *state, PROT_READ, MAP_SHARED, file, 0);
+    void *mapped = mmap(nullptr, FIELDS * sizeof *state, PROT_READ, MAP_SHARED, file, 0);
     if (mapped != MAP_FAILED) state = mapped;
     if (file >= 0) close(file);
 }

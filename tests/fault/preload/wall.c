@@ -27,7 +27,7 @@ __attribute__((constructor)) static void start(void) {
     const char *path = getenv("WALL_CLOCK");
     if (!path) return;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
-    void *mapped = mmap(NULL, sizeof *wall, PROT_READ, MAP_SHARED, fd, 0);
+    void *mapped = mmap(nullptr, sizeof *wall, PROT_READ, MAP_SHARED, fd, 0);
     if (fd < 0 || mapped == MAP_FAILED) {
         perror("WALL_CLOCK");
         abort();

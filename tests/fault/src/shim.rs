@@ -69,7 +69,8 @@ impl Shim {
         }
         let output = Command::new("cc")
             .current_dir(&folder)
-            .args(["-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-pthread"])
+            .args(["-std=gnu23", "-O2", "-Wall", "-Wextra"])
+            .args(["-shared", "-fPIC", "-pthread"])
             .args(["-o", "built.so", "source.c"])
             .output()
             .map_err(|error| io::Error::new(error.kind(), format!("running cc: {error}")))?;

@@ -64,8 +64,18 @@ def build(examples: Path) -> dict[str, Command]:
     Path("node_modules").symlink_to(TOOLS / "mqttjs/node_modules")
     # These runs are too short to gain from Java's optimising compiler.
     quick, classes = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"], f"{TOOLS}/paho-java/*:."
-    run("javac", *(f"-J{flag}" for flag in quick), "-cp", classes, "-d", ".", examples / "Client.java")
-    run("cc", "-Wall", "-Werror", "-o", "client", examples / "client.c", "-lmosquitto")
+    run(
+        "javac",
+        *(f"-J{flag}" for flag in quick),
+        "--release",
+        "25",
+        "-cp",
+        classes,
+        "-d",
+        ".",
+        examples / "Client.java",
+    )
+    run("cc", "-std=gnu23", "-Wall", "-Werror", "-o", "client", examples / "client.c", "-lmosquitto")
     return {
         "python": [TOOLS / "python/bin/python", "-B", examples / "client.py"],
         "javascript": ["node", "client.mjs"],
@@ -97,7 +107,7 @@ class Process:
         """The number of the newest reading that the program has printed after this word."""
         return max((int(line.split()[1]) for line in self.lines() if line.startswith(f"{word} ")), default=0)
 
-    def until(self, what: str, has_happened: Callable[["Process"], bool]) -> None:
+    def until(self, what: str, has_happened: Callable[[Process], bool]) -> None:
         deadline = time.monotonic() + GUARD_SECONDS
         while True:
             is_over = self.child.poll() is not None or time.monotonic() > deadline

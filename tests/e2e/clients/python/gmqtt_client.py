@@ -5,7 +5,7 @@ import logging
 import ssl
 import threading
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import gmqtt
 from gmqtt.mqtt.constants import MQTTv50, MQTTv311
@@ -17,10 +17,9 @@ from refusal import PATIENCE, Refused
 logging.getLogger("gmqtt").setLevel(logging.CRITICAL)  # it warns of every end
 LOOP = asyncio.new_event_loop()
 threading.Thread(target=LOOP.run_forever, daemon=True).start()
-Result = TypeVar("Result")
 
 
-def on_loop(step: Callable[..., Awaitable[Result]]) -> Callable[..., Result]:
+def on_loop[Result](step: Callable[..., Awaitable[Result]]) -> Callable[..., Result]:
     """The step as a blocking call, with a deadline."""
 
     def call(self: object, *arguments: object, **named: object) -> Result:

@@ -8,7 +8,7 @@
 static void on_connect(struct mosquitto *client, void *unused, int code) {
     if (code == 0) {
         puts("connected");
-        mosquitto_subscribe(client, NULL, "news", 0);
+        mosquitto_subscribe(client, nullptr, "news", 0);
     }
 }
 
@@ -18,11 +18,11 @@ static void on_message(struct mosquitto *client, void *unused, const struct mosq
 
 int main(int count, char **arguments) {
     const char *host = arguments[1], *port = arguments[2], *version = arguments[3], *ca = arguments[4];
-    setvbuf(stdout, NULL, _IOLBF, 0);
+    setvbuf(stdout, nullptr, _IOLBF, 0);
     mosquitto_lib_init();
-    struct mosquitto *client = mosquitto_new(NULL, true, NULL);
+    struct mosquitto *client = mosquitto_new(nullptr, true, nullptr);
     if (strcmp(version, "5.0") == 0) mosquitto_int_option(client, MOSQ_OPT_PROTOCOL_VERSION, MQTT_PROTOCOL_V5);
-    if (*ca) mosquitto_tls_set(client, ca, NULL, NULL, NULL, NULL);
+    if (*ca) mosquitto_tls_set(client, ca, nullptr, nullptr, nullptr, nullptr);
     mosquitto_username_pw_set(client, "client", "secret");
     mosquitto_connect_callback_set(client, on_connect);
     mosquitto_message_callback_set(client, on_message);

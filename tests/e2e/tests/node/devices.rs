@@ -50,7 +50,7 @@ fn bearssl_with_a_small_buffer_gets_many_retained_messages() {
         include_str!("small-device.c"),
     )
     .unwrap();
-    run("cc", "device.c -lbearssl -o device");
+    run("cc", "-std=gnu23 device.c -lbearssl -o device");
     run(
         "openssl",
         "req -x509 -newkey rsa:2048 -nodes -keyout s.key -out s.pem -subj /CN=localhost",

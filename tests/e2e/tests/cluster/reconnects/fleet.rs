@@ -78,7 +78,8 @@ impl Library {
                 let (program, libraries) = (site.file("libmosquitto"), home.join("lib"));
                 if !program.exists() {
                     let mut cc = tools::command("cc");
-                    cc.arg(source("libmosquitto.c")).arg("-o").arg(&program);
+                    cc.arg("-std=gnu23").arg(source("libmosquitto.c"));
+                    cc.arg("-o").arg(&program);
                     cc.arg("-I").arg(home.join("include"));
                     cc.arg(libraries.join("libmosquitto.so"));
                     cc.arg(format!("-Wl,-rpath,{}", libraries.display()));

@@ -19,8 +19,6 @@ use crate::auth_methods::{
     wait_until,
 };
 
-/// Debian's Python, which finds Debian's packages.
-const PYTHON: &str = "/usr/bin/python3";
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
 /// `issuer.py`.
@@ -28,12 +26,7 @@ pub(crate) struct Issuer(Child);
 
 impl Issuer {
     pub(crate) fn start() -> Self {
-        let import = Command::new(PYTHON)
-            .args(["-c", "import jwt, cryptography"])
-            .output();
-        let is_installed = import.is_ok_and(|output| output.status.success());
-        tools::require("python3-jwt or python3-cryptography", is_installed);
-        let mut python = Command::new(PYTHON);
+        let mut python = Command::new(tools::python("python"));
         python.args(["-c", include_str!("issuer.py")]);
         let child = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         Self(child.unwrap())
