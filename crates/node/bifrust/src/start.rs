@@ -25,6 +25,7 @@ const RESOLVE_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     keep_pages_small();
+    crate::allocator::configure();
     // Asked now: after an upgrade has replaced the file, the system names the deleted one.
     let program = std::env::current_exe();
     let wishes = signals::of_server().context("could not register signal handlers")?;

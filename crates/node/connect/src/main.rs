@@ -160,6 +160,8 @@ fn run(command: Command) -> anyhow::Result<()> {
 fn start(config: Config) -> anyhow::Result<()> {
     // With huge pages, the allocator holds several times as much memory. A kernel that refuses this does no other harm.
     let _ = bifrust_os::turn_off_huge_pages();
+    // Otherwise mimalloc returns only whole runs of 2 MiB to the operating system.
+    mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 0);
     // The libraries repeat what the routes say about a failure, and say it for each attempt.
     let of_libraries = if config.log.level >= LevelFilter::DEBUG {
         LevelFilter::INFO
