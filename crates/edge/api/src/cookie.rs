@@ -156,7 +156,7 @@ mod tests {
 
     fn headers(more: &[(&'static str, &'static str)]) -> HeaderMap {
         let all = [("host", "node:8091")].iter().chain(more);
-        all.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+        all.map(|(name, value)| (name.parse().unwrap(), value.as_bytes().try_into().unwrap()))
             .collect()
     }
 

@@ -133,7 +133,7 @@ impl Endpoint {
 
     /// Sends this bearer token with each request.
     pub fn set_token(&mut self, token: &str) -> Result<(), String> {
-        let value = HeaderValue::try_from(format!("Bearer {token}"));
+        let value = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes());
         self.authorization = Some(
             value
                 .map_err(|_| "it has a character that HTTP does not allow, such as a line break")?,
@@ -229,10 +229,10 @@ impl Endpoint {
             request = request.header(AUTHORIZATION, value);
         }
         if let Some(consent) = &self.consent {
-            request = request.header(REQUEST_ORIGIN, consent.lock().origin.as_str());
+            request = request.header(REQUEST_ORIGIN, consent.lock().origin.as_bytes());
         }
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         request.body(body).map_err(failed)
     }
@@ -381,4 +381,27 @@ fn tls_config(check: ServerCheck) -> Arc<ClientConfig> {
         .with_no_client_auth();
     config.resumption = Resumption::disabled(); // Tenants share no TLS sessions.
     Arc::new(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_token_and_a_header_may_have_text_beyond_ascii_but_no_line_break() {
+        let egress = Egress::new(
+            &crate::Config::default(),
+            u64::MAX,
+            tokio::runtime::Handle::current(),
+        );
+        let lane = crate::Slots::new(1).lane();
+        let url = "http://127.0.0.1:1/";
+        let mut endpoint = Endpoint::new(&egress, &lane, url, Arc::new(drop)).unwrap();
+        assert!(endpoint.set_token("a\r\nb: c").is_err());
+        endpoint.set_token("süß").unwrap();
+        let request = endpoint.request(Method::POST, &[("x-site", "Zürich")], Bytes::new());
+        let (head, _) = request.unwrap().into_parts();
+        assert_eq!(head.headers[AUTHORIZATION], "Bearer süß".as_bytes());
+        assert_eq!(head.headers["x-site"], "Zürich".as_bytes());
+    }
 }

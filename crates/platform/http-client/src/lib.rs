@@ -159,7 +159,9 @@ pub fn pause_of(status: u16, headers: &HeaderMap, now: SystemTime) -> Option<Dur
 }
 
 fn add_header(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), ConfigError> {
-    match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+    // As a string, the value could only be ASCII.
+    let value = HeaderValue::from_bytes(value.as_bytes());
+    match (HeaderName::try_from(name), value) {
         (Ok(name), Ok(value)) => {
             headers.insert(name, value);
             Ok(())

@@ -164,3 +164,11 @@ fn a_date_in_retry_after_counts_by_the_clock_of_the_service() {
         assert_eq!(pause, seconds.map(Duration::from_secs), "{asked}");
     }
 }
+
+#[test]
+fn a_header_may_have_text_beyond_ascii_but_no_line_break() {
+    let mut headers = HeaderMap::new();
+    add_header(&mut headers, "x-site", "Zürich").unwrap();
+    assert_eq!(headers["x-site"].as_bytes(), "Zürich".as_bytes());
+    assert!(add_header(&mut headers, "x-site", "a\r\nb: c").is_err());
+}

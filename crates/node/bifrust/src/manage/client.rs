@@ -352,7 +352,7 @@ impl Client {
                 self.target.authority().trim_end_matches(":80"),
             );
         if let Some(bearer) = bearer {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {bearer}"));
+            request = request.header(header::AUTHORIZATION, format!("Bearer {bearer}").as_bytes());
         }
         if !matches!(*method, Method::GET | Method::DELETE) || !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, media_type);
