@@ -44,6 +44,8 @@ def check(tarball: pathlib.Path, work: pathlib.Path) -> None:
     for library in re.findall(r"(/\S+) \(0x", run("ldd", root / "usr/bin/bifrust", check=False).stdout):
         (root / library).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(library, root / library)
+        # The loader needs its cache to find a library outside of its default folders.
+        shutil.copy("/etc/ld.so.cache", root / "etc")
     (root / "etc/resolv.conf").write_text(RESOLVER)
 
     def client(command: str, *words: str, **more: Any) -> Done:

@@ -10,7 +10,7 @@ from typing import Any
 import gmqtt
 from gmqtt.mqtt.constants import MQTTv50, MQTTv311
 from gmqtt.mqtt.handler import MQTTConnectError
-from gmqtt.storage import HeapPersistentStorage
+from gmqtt.storage import PersistentStorage
 
 from refusal import PATIENCE, Refused
 
@@ -29,13 +29,6 @@ def on_loop[Result](step: Callable[..., Awaitable[Result]]) -> Callable[..., Res
     return call
 
 
-class Mqtt(gmqtt.Client):  # type: ignore[misc]  # gmqtt has no annotations
-    """Tells of PUBCOMP, which gmqtt drops."""
-
-    def _handle_pubcomp_packet(self, cmd: int, packet: bytes) -> None:
-        self.completed.set()
-
-
 class GmqttClient:
     def __init__(self, options: dict[str, Any]) -> None:
         self._options = options
@@ -45,16 +38,15 @@ class GmqttClient:
         options = self._options
         self._messages, self._acks = asyncio.Queue[dict[str, Any]](), asyncio.Queue[list[int]]()
         self._ended = asyncio.Event()
-        self._storage = HeapPersistentStorage()
+        self._storage = PersistentStorage()
         will = options["will"]
-        self._mqtt = client = Mqtt(
+        self._mqtt = client = gmqtt.Client(
             options["id"],
             clean_session=not options["kept"],
             will_message=will and gmqtt.Message(will["topic"], will["payload"], will["qos"], will["retain"]),
             session_expiry_interval=600 if options["kept"] else 0,
             persistent_storage=self._storage,
         )
-        client.completed = asyncio.Event()
         client.set_config({"reconnect_retries": -2})  # 0 is still one
         if options["user"]:
             client.set_auth_credentials(options["user"], options["password"])
@@ -67,7 +59,6 @@ class GmqttClient:
         tls: ssl.SSLContext | bool = False
         if options["carrier"] == "tls":
             tls = ssl.create_default_context(cafile=options["ca"])
-            tls.verify_flags |= ssl.VERIFY_X509_STRICT  # as newer Pythons do by themselves
         version = MQTTv50 if options["version"] == "5.0" else MQTTv311
         try:
             await client.connect(options["host"], options["port"], tls, 30, version)
@@ -75,7 +66,9 @@ class GmqttClient:
             raise Refused(error._code) from error
         return present[0]
 
-    async def _on_message(self, client: Mqtt, topic: str, payload: bytes, qos: int, properties: dict[str, Any]) -> int:
+    async def _on_message(
+        self, client: gmqtt.Client, topic: str, payload: bytes, qos: int, properties: dict[str, Any]
+    ) -> int:
         self._messages.put_nowait(
             {
                 "topic": topic,
@@ -103,13 +96,9 @@ class GmqttClient:
     async def publish(
         self, topic: str, payload: bytes, qos: int, retain: bool, properties: list[tuple[str, str]]
     ) -> None:
-        self._mqtt.completed.clear()
         more = {"user_property": properties} if properties else {}
         self._mqtt.publish(topic, payload, qos, retain, **more)
-        await asyncio.sleep(0)  # the storage takes the message in a task of its own
         await self._storage.wait_empty()
-        if qos == 2:
-            await self._mqtt.completed.wait()
 
     @on_loop
     async def receive(self, within: float) -> dict[str, Any] | None:

@@ -37,6 +37,7 @@ export class Branch {
   /** Number of topics and of messages here and below. */
   topics = 0;
   messages = 0;
+  depth = 0;
 
   /**
    * @param {Branch | null} parent
@@ -47,8 +48,7 @@ export class Branch {
     this.parent = parent;
     this.name = name;
     this.topic = topic;
-    /** @type {number} */
-    this.depth = parent ? parent.depth + 1 : 0;
+    if (parent) this.depth = parent.depth + 1;
   }
 
   inOrder() {

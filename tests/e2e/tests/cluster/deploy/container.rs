@@ -62,6 +62,8 @@ impl Container {
         {
             container.copy(Path::new(library), library);
         }
+        // The loader needs its cache to find a library outside of its default folders, such as the libgcc of a newer GCC.
+        container.copy(Path::new("/etc/ld.so.cache"), "/etc/ld.so.cache");
         let config = fs::read(in_repository("deploy/image/bifrust.toml")).expect("the config");
         container.write("/etc/bifrust/bifrust.toml", &config);
         container.write("/etc/nsswitch.conf", b"hosts: files\n");
