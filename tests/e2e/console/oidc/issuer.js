@@ -7,6 +7,7 @@ import { createRequire } from "node:module";
 
 const installed = createRequire(new URL("../../../../target/tools/oidc/", import.meta.url));
 const { default: Provider } = await import(installed.resolve("oidc-provider"));
+const { createMemoryAdapter } = await import(installed.resolve("oidc-provider/lib/adapters/memory_adapter.js"));
 
 /** With characters that the header Authorization has to encode. */
 export const CLIENT_SECRET = "s3cret +:%/~";
@@ -33,6 +34,8 @@ export class Issuer {
   outage = null;
   /** Added to each refresh token, to make it as large as those of other issuers. */
   padding = "";
+  /** Keeps the sessions and tokens when `serve` replaces the provider. */
+  #adapter = createMemoryAdapter();
 
   /** Listens, but answers 503 until `serve` is called. */
   static async listen() {
@@ -79,6 +82,7 @@ export class Issuer {
       );
     return {
       jwks: { keys: [{ ...this.key.export({ format: "jwk" }), kid: this.kid }] },
+      adapter: this.#adapter,
       cookies: { keys: ["of the test"] },
       clients: [
         {
