@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::client::PATIENCE;
-use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Publish, Version};
+use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Publish, Version, tools};
 use rustix::net::sockopt::set_socket_send_buffer_size;
 use tempfile::TempDir;
 
@@ -56,6 +56,18 @@ fn socket_bytes(broker: &Broker, address: SocketAddr) -> usize {
         .collect();
     let sizes = queues.values().flat_map(|queues| queues.split(':'));
     sizes.flat_map(|it| usize::from_str_radix(it, 16)).sum()
+}
+
+/// The size of the receive buffer of each connection to this port.
+fn receive_buffer_sizes(address: SocketAddr) -> Vec<usize> {
+    let listed = tools::command("ss")
+        .args(["--tcp", "--memory", "--numeric", "state", "established"])
+        .args(["src", &address.to_string()])
+        .output()
+        .expect("ss runs");
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    let sizes = listed.split(',').filter_map(|it| it.strip_prefix("rb"));
+    sizes.map(|it| it.parse().expect("a number")).collect()
 }
 
 fn process_bytes(broker: &Broker) -> usize {
@@ -191,16 +203,19 @@ fn the_receive_buffers_of_paused_publishers_shrink() {
         (client, 0)
     };
     let mut publishers: Vec<_> = (0..400).map(join).collect();
-    let mut peak = 0;
+    let at_first = receive_buffer_sizes(broker.tcp()).into_iter().min();
+    let at_first = at_first.expect("connections");
+    // Without a limit, the kernel only enlarges these buffers, and they hold 100 MiB after a few seconds.
     wait_until("smaller buffers", || {
         for (client, at) in &mut publishers {
             while let Ok(written) = client.socket().write(&packet[*at..]) {
                 *at = (*at + written) % packet.len();
             }
         }
-        let sockets = socket_bytes(&broker, broker.tcp());
-        peak = peak.max(sockets);
-        peak > 24 * MIB && sockets < 16 * MIB
+        let sizes = receive_buffer_sizes(broker.tcp());
+        sizes.len() == 400
+            && sizes.iter().all(|size| *size < at_first)
+            && socket_bytes(&broker, broker.tcp()) <= sizes.iter().sum()
     });
     assert_eq!(broker.metric("bifrust_connections"), 400.0);
 }
@@ -210,7 +225,6 @@ mod timed {
     use std::process::Stdio;
 
     use bifrust_e2e::network::Network;
-    use bifrust_e2e::tools;
     use bifrust_pauses::unless_paused;
 
     use super::*;
