@@ -38,6 +38,25 @@ fn start(config: &str) -> Broker {
     Broker::builder().nodes(1).config(config).start()
 }
 
+#[test]
+fn the_log_has_the_cause_of_a_failed_flush() {
+    let broker = start("");
+    let keyspaces = fs::read_dir(broker.data().join("engine/keyspaces")).unwrap();
+    for keyspace in keyspaces {
+        fs::remove_dir_all(keyspace.unwrap().path().join("tables")).unwrap();
+    }
+    let sender = broker.connect(&Connect::v5("sender"));
+    let payload: Vec<_> = std::iter::repeat_with(|| fastrand::u8(..))
+        .take(500_000)
+        .collect();
+    // These messages fill more than a memtable. The node closes the connection when it has failed.
+    let _ = (0..200).try_for_each(|number| {
+        let publish = Publish::new(number.to_string(), payload.clone()).retain();
+        sender.socket().write_all(&publish.encode(Version::V5))
+    });
+    wait_for_line(&broker, &["ERROR", "flush", "No such file or directory"]);
+}
+
 /// Starts a node that writes its log into a pipe, and returns the address for MQTT and the API.
 fn start_with_pipe(folder: &TempDir, writer: io::PipeWriter) -> (Counterpart, SocketAddr, Api) {
     Carrier::none_is_asked_for();
