@@ -39,6 +39,8 @@ struct Followed {
     coming: [VecDeque<Change>; 2],
     /// The reads of the loader, and of searches.
     reading: [Option<Reading>; 2],
+    /// Whether the page of a search has arrived.
+    has_searched_rows: bool,
     lease: Arc<Lease>,
     stamp: u64,
 }
@@ -72,6 +74,7 @@ impl Followed {
             index: RouteIndex::new(TENANT),
             coming: Default::default(),
             reading: [None, None],
+            has_searched_rows: false,
             lease: Arc::new(Lease::forever()),
             stamp: 0,
         }
@@ -127,6 +130,7 @@ impl Followed {
                     keeping,
                 };
                 (self.index.finish_read(ticket, &leased, &mut span_of(&page))).unwrap();
+                self.has_searched_rows |= keeping == Keeping::Alone;
                 None
             }
         };
@@ -189,7 +193,8 @@ impl Followed {
         while self.reading[0].is_some() || self.index.first_hole().is_some() {
             self.load(3);
         }
-        assert_eq!(self.index.spans.len(), 1);
+        // The loader joins its pages, but leaves out the keys that a search has read first.
+        assert!(self.has_searched_rows || self.index.spans.len() == 1);
         self.bring_changes();
     }
 
@@ -220,8 +225,9 @@ impl Followed {
     }
 
     fn assert_empty(&self) {
-        let gap = Span::of(&[], None).unwrap();
-        assert_eq!(self.index.bytes(), gap.bytes(&[]));
+        let gaps = (self.index.spans.iter())
+            .map(|(start, span)| Span::of(&[], span.end.clone()).unwrap().bytes(start));
+        assert_eq!(self.index.bytes(), gaps.sum::<usize>());
     }
 }
 
