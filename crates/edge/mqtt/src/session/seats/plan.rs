@@ -72,9 +72,9 @@ impl Seats {
 
         self.is_starved |= !self.paused.is_empty() && capacity.room == 0 && self.in_flight == 0;
         self.take_turns(capacity.room);
-        let mut next = SeatId::default();
+        let (mut next, mut longest_free) = (SeatId::default(), u16::MAX);
         while let Some(id) = self.seats.range(next..).next().map(|(id, _)| *id) {
-            requests.extend(self.plan_seat(id, capacity));
+            requests.extend(self.plan_seat(id, capacity, &mut longest_free));
             next = id.next();
         }
         self.plan_lookups(&mut requests);
@@ -191,7 +191,12 @@ impl Seats {
         }
     }
 
-    fn plan_seat(&mut self, id: SeatId, capacity: &Capacity<'_>) -> Option<Request> {
+    fn plan_seat(
+        &mut self,
+        id: SeatId,
+        capacity: &Capacity<'_>,
+        longest_free: &mut u16,
+    ) -> Option<Request> {
         let seat = self.seats.get_mut(&id)?;
         if seat.stage == Stage::New {
             self.serial += 1;
@@ -202,7 +207,7 @@ impl Seats {
         if !seat.is_joined() || seat.reporting.is_some() {
             return None;
         }
-        let offer = self.offer_of(id, capacity);
+        let offer = self.offer_of(id, capacity, longest_free);
         let seat = self.seats.get(&id)?;
         let is_subscribed = self
             .groups
@@ -255,7 +260,15 @@ impl Seats {
     }
 
     /// What a seat should offer now. Gives it the block for that.
-    fn offer_of(&mut self, id: SeatId, capacity: &Capacity<'_>) -> Option<Offer> {
+    ///
+    /// No free block is longer than `longest_free`. When the identifiers run out, thousands of seats would otherwise repeat
+    /// the search after each flush.
+    fn offer_of(
+        &mut self,
+        id: SeatId,
+        capacity: &Capacity<'_>,
+        longest_free: &mut u16,
+    ) -> Option<Offer> {
         let seat = self.seats.get(&id)?;
         let group = self.groups.get(&seat.key.filter)?;
         // During a fetch, the end of the own queue is a guess that can be too high.
@@ -268,15 +281,20 @@ impl Seats {
         let is_ready = options.is_some() && !self.is_resuming() && !seat.repeats_loans();
         let has_credit = is_ready && is_next && !seat.is_paused && seat.recall_from.is_none();
         let fits = seat.ids.len >= share && seat.ids.len / 4 <= share.max(16);
-        if (seat.must_move || is_ready && !fits) && seat.former_ids.len == 0 {
-            let ids = if is_ready {
-                self.find_block(2 * share, &capacity.own_ids, capacity.rights)
-            } else {
-                IdBlock::default()
-            };
+        // A block that is too short stays until a longer one is free.
+        let (must_move, own_len) = (seat.must_move, seat.ids.len);
+        let is_better = |len: u16| len > own_len || len >= share;
+        if (must_move || is_ready && !fits && is_better(*longest_free)) && seat.former_ids.len == 0
+        {
+            let mut ids = IdBlock::default();
+            if is_ready {
+                ids = self.find_block(2 * share, &capacity.own_ids, capacity.rights);
+                if ids.len < 2 * share {
+                    *longest_free = ids.len;
+                }
+            }
             let seat = self.seats.get_mut(&id)?;
-            // A block that is too short stays until a longer one is free.
-            if seat.must_move || ids.len > seat.ids.len || ids.len >= share {
+            if must_move || is_better(ids.len) {
                 seat.former_ids = std::mem::replace(&mut seat.ids, ids);
                 // Its reply frees the former block, also of a seat without an offer.
                 (seat.must_move, seat.misses_loans) =
