@@ -94,7 +94,7 @@ settings! {
         1 "MaxTopicLevelLength" max_topic_level_length: u32 = 4096, 1..=16_384;
         /// Bytes of a client id.
         1 "MaxClientIdLength" max_client_id_length: u32 = 1024, 23..=8192;
-        /// Bytes of a whole packet, both ways.
+        /// Bytes of a whole packet from a client.
         1 "MaxUserPayloadBytes" max_user_payload_bytes: u32 = 1 << 20, 1 << 10..=256 << 20;
         /// Bytes of a will.
         1 "MaxLastWillBytes" max_last_will_bytes: u32 = 64 << 10, 1..=256 << 20;
