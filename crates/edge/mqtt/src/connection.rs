@@ -132,6 +132,11 @@ impl Pauses {
     pub(crate) fn has_ours(self) -> bool {
         self.0 & !(Pause::Output as u16) != 0
     }
+
+    /// Whether reading may stay paused for long after all output is written.
+    fn has_lasting(self) -> bool {
+        self.0 & !(Pause::Output as u16 | Pause::Quantum as u16) != 0
+    }
 }
 
 /// Whether the broker has caught up with the input of a client that it has paused.
@@ -172,6 +177,8 @@ pub(crate) struct Connection {
     pub(crate) unread: Unread,
     /// Whether `tail` may hold whole packets.
     pub(crate) is_held: bool,
+    /// Whether input has arrived while [`Pause::Output`] kept it from being read.
+    pub(crate) has_overdue_input: bool,
     pub(crate) is_dirty: bool,
     /// Whether the connection waits for its turn to write.
     pub(crate) waits_to_write: bool,
@@ -235,6 +242,7 @@ impl Connection {
             pauses: Pauses::default(),
             unread: Unread::Unwatched,
             is_held: false,
+            has_overdue_input: false,
             is_dirty: false,
             waits_to_write: false,
             has_broadcast: false,
@@ -262,6 +270,22 @@ impl Connection {
 
     pub(crate) fn is_v5(&self) -> bool {
         self.version == Version::V5
+    }
+
+    /// Whether received bytes may wait in the socket or in `tail`.
+    pub(crate) fn has_input(&self) -> bool {
+        let is_readable = |transport: &Transport| transport.readiness().is_readable();
+        self.transport.as_ref().is_some_and(is_readable) || !self.tail.is_empty()
+    }
+
+    /// Whether the next message waits until the connection has been read. A series of large messages would otherwise pause
+    /// reading without a break, and a PINGREQ would stay unanswered.
+    #[inline]
+    pub(crate) fn reads_first(&mut self) -> bool {
+        if self.pauses.has(Pause::Output) && self.has_input() {
+            self.has_overdue_input = true;
+        }
+        self.has_overdue_input && !self.pauses.has_lasting()
     }
 
     /// Bytes that wait to be written to the socket.

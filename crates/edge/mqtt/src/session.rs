@@ -259,6 +259,15 @@ impl Session {
         self.window.in_flight().saturating_sub(held)
     }
 
+    /// Whether retained messages, or messages of a stored queue, wait to be sent.
+    #[inline]
+    pub(crate) fn has_stored_backlog(&self) -> bool {
+        self.scans.is_some()
+            || (self.queue.front()).is_some_and(|it| matches!(it.body, queue::Body::Stored(_)))
+            || self.persistent.as_ref().is_some_and(|it| it.unsent() > 0)
+            || (self.seats()).is_some_and(|seats| seats.next_with_unsent(None).is_some())
+    }
+
     /// The messages that the client has not finished.
     pub(crate) fn backlog(&self) -> Backlog {
         Backlog {

@@ -29,6 +29,9 @@ const STEP_PART: usize = 4;
 /// kernels would fix the buffer at a smaller size.
 const ADJUSTED_LOG2: u8 = 19;
 
+/// The unsent bytes from which a socket with a [short queue](Socket::shorten_queue) counts as full.
+const SHORT_QUEUE_BYTES: u32 = 128 << 10;
+
 pub(crate) struct Socket {
     stream: TcpStream,
     pub(crate) readiness: Readiness,
@@ -40,6 +43,7 @@ pub(crate) struct Socket {
     step: Cell<u16>,
     /// The size of the limited send buffer, as a power of two; 0 unless the output is limited.
     size_log2: Cell<u8>,
+    has_short_queue: Cell<bool>,
 }
 
 impl Socket {
@@ -53,6 +57,7 @@ impl Socket {
             worker: epoll.worker(),
             step: Cell::new(0),
             size_log2: Cell::new(0),
+            has_short_queue: Cell::new(false),
         })
     }
 
@@ -118,8 +123,7 @@ impl Socket {
             None => self.step.set(0),
         }
         if before == 0 || bytes.is_none() {
-            // The kernel reports room below half of this limit.
-            limit_unsent(&self.stream, 2 * u32::from(self.step.get()));
+            self.update_unsent_limit();
         }
         let fixed = 1..ADJUSTED_LOG2;
         if fixed.contains(&size_log2) {
@@ -127,6 +131,23 @@ impl Socket {
         } else if fixed.contains(&before) {
             buffers::restore_output(&self.stream);
         }
+    }
+
+    /// Keeps the unsent bytes in the socket far below the megabytes that it would take, or ends that limit.
+    #[inline]
+    pub(crate) fn shorten_queue(&self, is_short: bool) {
+        if self.has_short_queue.replace(is_short) != is_short && self.output_limit().is_none() {
+            self.update_unsent_limit();
+        }
+    }
+
+    fn update_unsent_limit(&self) {
+        let bytes = match self.step.get() {
+            0 if self.has_short_queue.get() => SHORT_QUEUE_BYTES,
+            // The kernel reports room below half of this limit.
+            step => 2 * u32::from(step),
+        };
+        limit_unsent(&self.stream, bytes);
     }
 
     fn set_step(&self, step: u16) {
@@ -236,6 +257,22 @@ mod tests {
         assert!(held_for_lost_peer(4 << 20) > 64 << 10);
         let held = held_for_lost_peer(16 << 10);
         assert!(held < 24 << 10, "{held}");
+    }
+
+    #[test]
+    fn a_short_queue_outlasts_a_limit_and_ends_on_request() {
+        let (socket, _peer, _epoll) = connected();
+        let held_when_full = || {
+            while socket.press(&[0; 1 << 16]).is_ok() {}
+            Buffers::of(socket.stream()).unwrap().output
+        };
+        socket.limit_output(Some(4 << 20));
+        socket.shorten_queue(true);
+        assert!(held_when_full() < 128 << 10);
+        socket.limit_output(None);
+        assert!((128 << 10..384 << 10).contains(&held_when_full()));
+        socket.shorten_queue(false);
+        assert!(held_when_full() > 384 << 10);
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::wire::PINGREQ;
-use bifrust_e2e::{Broker, Connect, Packet, Received, Tenant, VERSIONS};
+use bifrust_e2e::{Broker, Client, Connect, Packet, Publish, Received, Tenant, VERSIONS, Version};
+use rustix::net::sockopt::set_socket_recv_buffer_size;
 
 #[test]
 fn silent_clients_are_closed_but_not_before_one_and_a_half_keep_alives() {
@@ -64,4 +65,48 @@ fn a_broker_that_stood_still_ends_no_client_that_was_in_time() {
             assert!(matches!(client.next_answer(), Packet::Pingresp));
         }
     }
+}
+
+/// The messages that a slow client reads between its PINGREQ and the answer, amid a download of twelve.
+fn messages_before_pingresp(client: &mut Client) -> usize {
+    client.receive();
+    // Time for the broker to fill all buffers.
+    thread::sleep(Duration::from_millis(500));
+    client.send(PINGREQ);
+    let mut messages = 0;
+    while !matches!(client.next_packet(), Packet::Pingresp) {
+        messages += 1;
+    }
+    // The download goes on afterwards.
+    (messages + 1..12).for_each(|_| drop(client.receive()));
+    messages
+}
+
+/// At 50 KB a second, each of these messages takes 20 s, and MQTT.js waits 30 s for the answer.
+#[test]
+fn pingresp_waits_only_for_the_current_message_of_a_download() {
+    let tenant = Tenant::create();
+    let slow = |connect: &Connect| {
+        let client = tenant.connect(connect);
+        // On loopback, this buffer would grow to several messages.
+        set_socket_recv_buffer_size(client.socket(), 64 << 10).unwrap();
+        client
+    };
+    let absent = Connect::persistent(Version::V5, "queued");
+    let mut client = tenant.connect(&absent);
+    client.subscribe("firmware/#", 1);
+    client.disconnect();
+    let mut publisher = tenant.connect(&Connect::v5("publisher"));
+    for part in 0..12 {
+        let message = Publish::new(format!("firmware/{part}"), vec![0; 1_000_000]);
+        publisher.publish(&message.qos(1).retain());
+    }
+
+    let queued = messages_before_pingresp(&mut slow(&absent));
+    let retained = [0, 1].map(|qos| {
+        let mut client = slow(&Connect::v5("retained"));
+        client.subscribe("firmware/#", qos);
+        messages_before_pingresp(&mut client)
+    });
+    assert_eq!((queued, retained), (1, [1, 1]));
 }

@@ -22,7 +22,7 @@ pub(super) const ANSWERS_MAX: usize = 256 << 10;
 impl<P: PhaseType> Client<'_, P> {
     /// Marks the connection as having something to write.
     #[inline]
-    pub(super) fn mark_dirty(&mut self) {
+    pub(crate) fn mark_dirty(&mut self) {
         if !std::mem::replace(&mut self.connection.is_dirty, true) {
             self.cx.agenda.write(self.id.slot);
         }
@@ -254,7 +254,10 @@ impl Client<'_, Phase> {
         let Some(client) = self.in_phase::<Connected>() else {
             return;
         };
-        let (unacknowledged, queued) = (client.state.window.in_flight(), client.state.queue.len());
+        let (unacknowledged, queued) = (
+            client.state.window.in_flight(),
+            client.state.backlog().unsent,
+        );
         // The timer continues, so that the next stall is noticed too.
         client
             .cx

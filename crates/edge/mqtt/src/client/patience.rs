@@ -86,9 +86,7 @@ impl Client<'_, Connected> {
     pub(super) fn check_unread(&mut self) {
         let connection = &mut *self.connection;
         let was_behind = std::mem::take(&mut connection.unread) == Unread::Behind;
-        let is_readable =
-            (connection.transport.as_ref()).is_some_and(|it| it.readiness().is_readable());
-        let has_input = is_readable || !connection.tail.is_empty();
+        let has_input = connection.has_input();
         let is_held_back = connection.pauses.has_ours();
         if was_behind && has_input {
             self.send_packet(&Packet::Pingresp);

@@ -197,6 +197,9 @@ impl Reader<'_> {
                 _ if client.cx.work - begun >= allowance.reads => return true,
                 _ => {}
             }
+            if std::mem::take(&mut client.connection.has_overdue_input) {
+                client.mark_dirty();
+            }
             if client.connection.is_held {
                 client.cx.work += 1;
                 self.consume_held(id, packets_until);

@@ -131,6 +131,23 @@ fn a_client_that_reads_nothing_for_stall_after_is_reported_once_and_stays() {
 }
 
 #[test]
+fn the_report_of_a_stall_counts_the_stored_queue() {
+    let node = Node::start();
+    let mut connect = staying(Version::V5, "slow");
+    connect.keep_alive = 0;
+    connect.properties.receive_maximum = NonZeroU16::new(10);
+    let mut slow = node.open(Version::V5, 64);
+    slow.send(&Packet::Connect(Box::new(connect)));
+    slow.read_connack();
+    slow.subscribe("t", Qos::AtLeastOnce);
+    (node.client("publisher")).send_all(&numbered("t", Qos::AtLeastOnce, 1..=50));
+    node.pass(30_000);
+    let details = node.stalls.details();
+    let counts = "10 messages are unacknowledged, 40 queued";
+    assert!(details[0].ends_with(counts), "{details:?}");
+}
+
+#[test]
 fn a_client_that_reads_no_answers_is_not_read_until_it_does() {
     const PINGS: usize = 250_000;
     let node = Node::start();

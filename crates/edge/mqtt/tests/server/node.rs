@@ -7,6 +7,7 @@ mod link;
 mod others;
 pub(crate) mod ranges;
 mod requests;
+mod stalls;
 
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr};
@@ -37,6 +38,7 @@ use self::durable::{Held, Refusing};
 use self::link::Link;
 use self::others::Others;
 use self::ranges::Ranges;
+use self::stalls::Stalls;
 
 /// The shards' timers fire at multiples of this many milliseconds.
 pub(crate) const TICK_MS: u64 = 250;
@@ -62,6 +64,7 @@ pub(crate) struct Node {
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) tenant: Arc<Tenant>,
     events: Events,
+    pub(crate) stalls: Stalls,
     is_full: Arc<AtomicBool>,
     held: Held,
     cluster: Arc<Cluster>,
@@ -167,7 +170,8 @@ impl Node {
         let node = ranges.host.node();
         let (registry, tenant) = open_registry(&mut ranges);
         let dist = Dist::open_with(&node, THIS, &setup.caches, &NoMeters).unwrap();
-        let events = Events::new(Vec::new());
+        let stalls = Stalls::default();
+        let events = Events::new(vec![Box::new(stalls.clone())]);
         let sessions = Service::open(
             &node,
             dist.clone(),
@@ -254,6 +258,7 @@ impl Node {
             mailboxes,
             tenant,
             events,
+            stalls,
             is_full,
             held,
             cluster,

@@ -45,6 +45,15 @@ impl Transport {
         }
     }
 
+    /// Keeps the output that the network does not take yet at about 128 KiB, so that the next packet follows soon. Unlike
+    /// [`limit_output`](Self::limit_output), this costs no system call for each write.
+    #[inline]
+    pub fn shorten_queue(&self, is_short: bool) {
+        if let Some(socket) = self.socket() {
+            socket.shorten_queue(is_short);
+        }
+    }
+
     /// Sets the time between unanswered probes of TCP keep-alive, and their number. `None` turns the probes off.
     pub fn set_probes(&self, probes: Option<(std::time::Duration, u32)>) {
         let Some(socket) = self.socket() else {

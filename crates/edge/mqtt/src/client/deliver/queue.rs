@@ -73,9 +73,28 @@ impl Client<'_, Connected> {
 
     /// Moves queued messages to the socket's buffer while there is room.
     pub(crate) fn fill(&mut self) {
+        if self.connection.reads_first() {
+            return;
+        }
         self.fill_loans();
         self.fill_queue();
         self.fill_persistent();
+        self.size_socket_queue();
+    }
+
+    /// Stored messages can wait in their store. In the socket, megabytes of them would keep PINGRESP and PUBACK from a slow
+    /// client for minutes. Live messages keep the whole socket, which absorbs their bursts.
+    #[inline]
+    fn size_socket_queue(&self) {
+        let is_full = !self.connection.has_room();
+        let Some(transport) = &self.connection.transport else {
+            return;
+        };
+        if is_full && self.state.has_stored_backlog() {
+            transport.shorten_queue(true);
+        } else if self.connection.out.is_empty() && !self.state.has_stored_backlog() {
+            transport.shorten_queue(false);
+        }
     }
 
     fn fill_queue(&mut self) {
