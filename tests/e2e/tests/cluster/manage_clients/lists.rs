@@ -278,7 +278,8 @@ fn long_lists_are_complete() {
         tenant,
     };
     let ids: Vec<_> = (0..700).map(|number| format!("{number:01000}")).collect();
-    let connect = |id: &String| site.connect(&Connect::v5(id));
+    // With TLS on a busy machine, the connects together can take longer than a keep alive.
+    let connect = |id: &String| site.connect(&Connect::v5(id).keep_alive(0));
     let mut clients: Vec<_> = ids.iter().rev().map(connect).collect();
     assert_eq!(site.ids("clients?limit=1000"), ids);
     let kill = site.api.with_header("tenant_id", "many");
