@@ -38,6 +38,15 @@ impl PartitionKey {
             ..self.clone()
         }
     }
+
+    /// A copy with its own text. The key of a command keeps the whole log entry in memory, with its messages.
+    pub(crate) fn detached(&self) -> Self {
+        let filter = TopicFilter::new(self.filter.as_str().into());
+        Self {
+            filter: filter.expect("the filter was valid before"),
+            ..*self
+        }
+    }
 }
 
 /// The options of a queue.

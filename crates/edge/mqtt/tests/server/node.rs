@@ -80,7 +80,7 @@ struct Parts {
     clocks: SetClocks,
     now_ms: u64,
     loses_lease_messages: bool,
-    /// All bytes that clients have read.
+    /// All bytes that clients have read since the last call.
     received: Vec<u8>,
     /// The most allocations and steps of searches in one turn of the shards.
     most_steps: u64,
@@ -107,6 +107,8 @@ pub(crate) struct Setup {
     pub(crate) seed: u64,
     /// Whether the node takes the steps of a cluster with further nodes, which store nothing and have no clients.
     pub(crate) has_others: bool,
+    /// Whether the service of sessions reports what tenants use, which takes a thread at the start.
+    pub(crate) counts_stored: bool,
 }
 
 impl Default for Setup {
@@ -122,6 +124,7 @@ impl Default for Setup {
             exports: Exports::default(),
             seed: 0,
             has_others: false,
+            counts_stored: false,
         }
     }
 }
@@ -172,17 +175,20 @@ impl Node {
         let dist = Dist::open_with(&node, THIS, &setup.caches, &NoMeters).unwrap();
         let stalls = Stalls::default();
         let events = Events::new(vec![Box::new(stalls.clone())]);
-        let sessions = Service::open(
+        let (started, time) = (Instant::now(), clock.clone());
+        let now = move || started + Duration::from_millis(time.boot_ms());
+        let usage = Usage::over(registry.clone(), &NoMeters, now);
+        let sessions = Service::open_counted(
             &node,
             dist.clone(),
             registry.clone(),
             events.clone(),
             setup.sessions,
+            setup.counts_stored.then(|| usage.clone()),
+            &NoMeters,
         )
         .unwrap();
         let (provider, cluster) = (Arc::<Provider>::default(), Arc::<Cluster>::default());
-        let (started, time) = (Instant::now(), clock.clone());
-        let now = move || started + Duration::from_millis(time.boot_ms());
         let others = Others::new(sessions.inbox.clone());
         let services = Services {
             auth: provider.clone(),
@@ -192,7 +198,7 @@ impl Node {
             user_connections: Default::default(),
             balancer: setup.balancer,
             quotas: Arc::new(Unlimited),
-            usage: Usage::over(registry.clone(), &NoMeters, now),
+            usage,
             diagnosis: Diagnosis::new(registry.clone(), clock.clone()),
             registry: registry.clone(),
             dict: Dict::new(),
@@ -503,9 +509,9 @@ impl Node {
         self.parts.borrow().sessions.moved()
     }
 
-    /// All bytes that clients have read.
+    /// All bytes that clients have read since the last call.
     pub(crate) fn received(&self) -> Vec<u8> {
-        self.parts.borrow().received.clone()
+        std::mem::take(&mut self.parts.borrow_mut().received)
     }
 }
 
@@ -526,7 +532,8 @@ impl Parts {
             let turn_ms = self.server.next_turn().as_nanos().div_ceil(1_000_000);
             let services_ms = (self.now_ms + 1).next_multiple_of(SERVICES_MS);
             let next_ms = turn_ms.min(services_ms.min(until_ms).into()) as u64;
-            self.advance(next_ms - self.now_ms);
+            // The answer to a query can leave the shards with a turn that is already due.
+            self.advance(next_ms.saturating_sub(self.now_ms));
             self.dist.renew_leases();
             if self.loses_lease_messages {
                 drop(self.ranges.host.take_requests());

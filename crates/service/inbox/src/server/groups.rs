@@ -10,6 +10,7 @@ mod review;
 mod settle;
 mod trim;
 mod watch;
+mod watch_memory;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

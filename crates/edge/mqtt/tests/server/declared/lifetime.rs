@@ -3,10 +3,12 @@
 use bifrust_inbox::GroupError;
 use bifrust_inbox::saved::{GROUP_MESSAGES, GROUPS};
 use bifrust_model::EventKind;
+use bifrust_usage::Level;
 
 use super::automatic::{VERSIONS, absent, member, node_with};
 use super::*;
 use crate::client::unmatched;
+use crate::node::Setup;
 
 #[track_caller]
 fn assert_no_queue(node: &Node) {
@@ -315,4 +317,54 @@ fn a_member_with_qos_0_gets_the_backlog_of_an_ended_session() {
     node.pass(20_000);
     let (mut back, _) = node.connect(persistent("other", 1));
     back.expect_numbered("t", 1..=10);
+}
+
+#[test]
+fn queues_beyond_the_first_mebibyte_are_charged_until_they_end() {
+    let node = Node::of(Setup {
+        counts_stored: true,
+        ..Setup::default()
+    });
+    let charged_after = |ms| {
+        node.pass(ms);
+        let levels = node.services.usage.on_this_node(node.tenant.number);
+        levels.amount(Level::SessionMemoryBytes)
+    };
+    let add_groups = |numbers: std::ops::Range<u32>| {
+        let (mut member, _) = node.connect(persistent("m", 1));
+        for number in numbers {
+            member.subscribe(&format!("$share/g/{number:0>3063}"), Qos::AtLeastOnce);
+        }
+        member.send(&goodbye());
+    };
+    // Each counts as 4 KiB.
+    add_groups(0..256);
+    assert_eq!(charged_after(3_000), 0);
+    add_groups(256..266);
+    assert_eq!(charged_after(3_000), 40 << 10);
+    node.connect(clean("m", 0)).0.send(&goodbye());
+    assert_eq!(charged_after(20_000), 0);
+}
+
+#[test]
+fn queues_keep_no_delivered_message_in_memory() {
+    let (payload, mut node) = ("x".repeat(500_000), None);
+    let held = allocation_counter::measure(|| {
+        let node = node.insert(Node::start());
+        let (mut member, _) = node.connect(persistent("m", 1));
+        for number in 0..40 {
+            member.subscribe(&format!("$share/g/{number}"), Qos::AtLeastOnce);
+        }
+        node.pass(11_000);
+        let mut publisher = node.client("p");
+        for topic in (0..40).map(|number| number.to_string()) {
+            publisher.publish_acked(&topic, Qos::AtLeastOnce, 1, &payload);
+            let id = member.expect(&topic, &payload).packet_id.unwrap();
+            member.send(&Packet::Puback(bifrust_mqtt_codec::Ack::success(id)));
+        }
+        node.pass(11_000);
+        node.erase_disk();
+        drop(node.received());
+    });
+    assert!(held.bytes_current < 10 << 20, "{held:?}");
 }

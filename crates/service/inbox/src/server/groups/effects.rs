@@ -53,18 +53,18 @@ impl Hub {
                 message,
             } => self.dropped_by_group(&key, cause, count, message),
             GroupEffect::SetAside => self.reporting.metrics.set_aside.add(1),
-            GroupEffect::Declared(key) => self.watch_partition(key),
+            GroupEffect::Declared(key) => self.watch_partition(key.detached()),
             GroupEffect::Bypassed(key, message) => self.queue_ended(key, message),
-            GroupEffect::Active(key) => self.note_active(key),
+            GroupEffect::Active(key) => self.note_active(&key),
             GroupEffect::Deserted(key) => self.timer.add_now(Task::ReviewGroup(key)),
             GroupEffect::Missing(key) => self.timer.add_now(Task::SettleGroup(key.with_number(0))),
-            GroupEffect::TendDue { key, at_ms } => {
-                self.timer.add_urgent(at_ms, Task::TendGroup(key))
-            }
+            GroupEffect::TendDue { key, at_ms } => self
+                .timer
+                .add_urgent(at_ms, Task::TendGroup(key.detached())),
             GroupEffect::TrimDue(key) => self.timer.add_now(Task::TrimGroup(key)),
             GroupEffect::ForgetDue(key) => self.timer.add(
                 self.clock.now_ms() + FORGET_DELAY_MS,
-                Task::ForgetInGroup(key),
+                Task::ForgetInGroup(key.detached()),
             ),
         }
     }

@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::Groups;
 use super::backlog::BacklogChart;
 use super::expiry::{Expiries, ExpiryWatch};
+use super::watch_memory::WatchMemory;
 use crate::gather::{Start, gather};
 use crate::schema::{GroupPrefix, Prefix};
 use crate::server::{Hub, Outcome, Task};
@@ -33,7 +34,13 @@ const RETRY_MS: u64 = 1_000;
 
 /// The partitions that this node leads. Each has one [`Task::WatchGroup`], which removes it.
 #[derive(Default)]
-pub(crate) struct Watched(Mutex<BTreeMap<PartitionKey, Watch>>);
+pub(crate) struct Watched {
+    /// The values are boxed, because half of the places in a `BTreeMap` can be empty.
+    partitions: Mutex<Partitions>,
+    memory: Mutex<WatchMemory>,
+}
+
+type Partitions = BTreeMap<PartitionKey, Box<Watch>>;
 
 #[derive(Default)]
 struct Watch {
@@ -51,19 +58,29 @@ struct Watch {
 }
 
 impl Watched {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, Watch>> {
-        self.0.lock()
+    fn lock(&self) -> MutexGuard<'_, Partitions> {
+        self.partitions.lock()
     }
 }
 
 impl Hub {
+    /// The watch of a partition, which is created if necessary.
+    fn open_watch<'w>(&self, watched: &'w mut Partitions, key: &PartitionKey) -> &'w mut Watch {
+        watched.entry(key.clone()).or_insert_with(|| {
+            (self.watched.memory.lock()).count(key, 1, self.reporting.usage.as_ref());
+            Box::default()
+        })
+    }
+
+    fn end_watch(&self, watched: &mut Partitions, key: &PartitionKey) {
+        if watched.remove(key).is_some() {
+            (self.watched.memory.lock()).count(key, -1, self.reporting.usage.as_ref());
+        }
+    }
+
     /// Begins to watch a partition, and completes what an earlier leader or a crashed caller has left undone.
     pub(super) fn watch_partition(&self, key: PartitionKey) {
-        self.watched
-            .lock()
-            .entry(key.clone())
-            .or_default()
-            .checked_ms = None;
+        self.open_watch(&mut self.watched.lock(), &key).checked_ms = None;
         if key.number == 0 {
             self.timer.add_now(Task::SettleGroup(key.clone()));
         }
@@ -77,14 +94,18 @@ impl Hub {
         }
     }
 
-    pub(super) fn note_active(&self, key: PartitionKey) {
-        if let Some(watch) = self.watched.lock().get_mut(&key) {
-            watch.is_active = true;
-            // A history can reach the tenant's quota between two reads.
-            if watch.keeps_history {
-                self.timer.add_now(Task::TrimGroup(key.clone()));
+    pub(super) fn note_active(&self, key: &PartitionKey) {
+        let key = match self.watched.lock().range_mut(key..=key).next() {
+            Some((own, watch)) => {
+                watch.is_active = true;
+                // A history can reach the tenant's quota between two reads.
+                if watch.keeps_history {
+                    self.timer.add_now(Task::TrimGroup(own.clone()));
+                }
+                own.clone()
             }
-        }
+            None => key.detached(),
+        };
         self.timer
             .add(self.clock.now_ms() + WATCH_EVERY_MS, Task::WatchGroup(key));
     }
@@ -163,7 +184,7 @@ impl Hub {
             settings.map_or((0, 0), |it| (it.session_inbox_size, it.session_inbox_bytes));
         let size = state.size;
         let mut watched = self.watched.lock();
-        let watch = watched.entry(key.clone()).or_default();
+        let watch = self.open_watch(&mut watched, key);
         watch.keeps_history = state.head.keeps_history();
         watch
             .backlog
@@ -225,7 +246,7 @@ impl Groups {
 
     pub(crate) fn watch(&self, key: PartitionKey, done: Then<Outcome>) {
         if !self.hub.leads_partition(&key) {
-            self.hub.watched.lock().remove(&key);
+            self.hub.end_watch(&mut self.hub.watched.lock(), &key);
             return done(Outcome::Done);
         }
         let (groups, hub, watched) = (self.clone(), self.hub.clone(), key.clone());
@@ -261,7 +282,7 @@ impl Groups {
                 let mut watched = groups.hub.watched.lock();
                 match watched.get_mut(&key) {
                     Some(watch) if watch.checked_ms.is_none() => watch.checked_ms = Some(0),
-                    _ => drop(watched.remove(&key)),
+                    _ => groups.hub.end_watch(&mut watched, &key),
                 }
                 drop(watched);
                 go_on(false);

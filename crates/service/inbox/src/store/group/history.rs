@@ -387,7 +387,13 @@ impl Work<'_, '_> {
                 .entries_from(0)
                 .any(|(_, loan)| loan.entry.lane == number)
         };
-        if self.queue.lanes.get(&number).is_some_and(has_ended) && !is_lent() {
+        if self
+            .queue
+            .lanes
+            .get(&number)
+            .is_some_and(|lane| has_ended(lane))
+            && !is_lent()
+        {
             self.queue.change_lane(number).row.extend().history = None;
         }
     }

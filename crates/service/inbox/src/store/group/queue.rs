@@ -23,7 +23,7 @@ use crate::store::wire::Row;
 use crate::{Declaration, GroupOptions, Offer, SeatKey};
 
 /// Estimated bytes of memory for the parts of a partition.
-const QUEUE_BYTES: usize = 1_024;
+const QUEUE_BYTES: usize = 1_792;
 const SEAT_BYTES: usize = 512;
 const LANE_BYTES: usize = 256;
 const LOAN_BYTES: usize = 128;
@@ -34,9 +34,10 @@ pub(super) struct Queue {
     pub(super) head: HeadRow,
     /// The head as its row has it.
     written_head: Option<HeadRow>,
-    pub(super) lanes: BTreeMap<u16, Lane>,
+    /// Lanes and seats are boxed, because a `BTreeMap` takes room for eleven values, and most partitions have one.
+    pub(super) lanes: BTreeMap<u16, Box<Lane>>,
     changed_lanes: SmallVec<u16, 2>,
-    pub(super) seats: BTreeMap<u64, Seat>,
+    pub(super) seats: BTreeMap<u64, Box<Seat>>,
     pub(super) seat_numbers: BTreeMap<SeatKey, u64>,
     pub(super) loans: Numbered<LoanRow>,
     /// The pages of loans that have a row, and those whose row is out of date, each with its seat.
@@ -240,7 +241,7 @@ impl Queue {
 
     /// Number of entries in a lane that are not lent.
     pub(super) fn waiting_in(&self, lane: u16) -> u64 {
-        self.lanes.get(&lane).map_or(0, Lane::waiting)
+        self.lanes.get(&lane).map_or(0, |lane| lane.waiting())
     }
 
     /// Number of entries in the ordinary lanes that are not lent.
@@ -266,7 +267,7 @@ impl Queue {
 
     pub(super) fn add_seat(&mut self, number: u64, row: SeatRow) {
         self.seat_numbers.insert(row.key.clone(), number);
-        self.seats.insert(number, Seat::new(row));
+        self.seats.insert(number, Box::new(Seat::new(row)));
         self.list_seat(number);
     }
 

@@ -250,9 +250,8 @@ impl Work<'_, '_> {
 
     /// Deletes a seat that has neither an offer nor loans. Returns whether the seat is gone.
     pub(super) fn remove_if_unused(&mut self, number: u64) -> bool {
-        let is_used =
-            |seat: &super::queue::Seat| seat.row.offer.is_some() || !seat.loans.is_empty();
-        if self.queue.seats.get(&number).is_some_and(is_used) {
+        let seat = self.queue.seats.get(&number);
+        if seat.is_some_and(|seat| seat.row.offer.is_some() || !seat.loans.is_empty()) {
             return false;
         }
         if let Some(seat) = self.queue.seats.remove(&number) {
