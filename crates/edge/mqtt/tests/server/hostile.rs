@@ -19,7 +19,7 @@ use crate::node::{Node, Setup, auth};
 use attack::Attack;
 use plan::Plan;
 
-/// Bytes that a node may hold beyond twice the tenant's `TotalSessionMemoryBytes`: the idle node, its caches of 1 to 4 MiB,
+/// Bytes that a node may hold beyond twice the tenant's `TotalSessionMemoryBytes`: the idle node, its caches of 1 MiB each,
 /// the tenant's traces, the latest changes of routes, and commands on their way to the disk.
 const UNCHARGED_MAX: f64 = 16.0 * MIB;
 const MIB: f64 = 1_048_576.0;
@@ -124,7 +124,7 @@ fn run(plan: &Plan) -> (Node, Vec<Socket>, u64) {
         ..bifrust_dist::Config::within(2 << 20, 1 << 20)
     };
     let sessions = bifrust_inbox::Config {
-        heads_bytes_max: 4 << 20,
+        heads_bytes_max: 1 << 20,
         ..bifrust_inbox::Config::default()
     };
     let node = Node::of(Setup {

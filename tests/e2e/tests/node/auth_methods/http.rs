@@ -407,7 +407,9 @@ fn sixty_four_requests_run_at_once() {
         all.wait();
         answer(request, allow)
     });
-    let bed = Bed::new(&["web"], &method(&service.url("/"), "batch = 1"));
+    // The first client waits for the TLS handshakes of all others.
+    let more = "batch = 1\n[limits]\nconnect_timeout_seconds = 60";
+    let bed = Bed::new(&["web"], &method(&service.url("/"), more));
     for mut client in begin(&bed, "default", 64) {
         assert_eq!(crate::auth_methods::storm::connack(&mut client), 0);
     }
