@@ -131,6 +131,7 @@ impl Hub {
         if let (Some(keys), Some(others)) = (self.led.end(range), self.others.get()) {
             others.resign(SessionRanges(vec![keys]));
         }
+        self.review_watches();
     }
 
     /// Handles the effects of a batch of commands.

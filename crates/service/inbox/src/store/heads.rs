@@ -52,6 +52,10 @@ impl HeadMemory {
             caches: AtomicUsize::new(0),
         })
     }
+
+    pub(super) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
 }
 
 /// The part of a [`HeadMemory`] that one cache takes.

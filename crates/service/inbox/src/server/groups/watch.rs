@@ -117,6 +117,15 @@ impl Hub {
         }
     }
 
+    /// Ends the watches of partitions that another node leads now, which charges their tenants too.
+    pub(crate) fn review_watches(&self) {
+        for key in Vec::from_iter(self.watched.lock().keys().cloned()) {
+            if !self.leads_partition(&key) {
+                self.timer.add_now(Task::WatchGroup(key));
+            }
+        }
+    }
+
     pub(crate) fn measured_partitions(
         &self,
         tenant: Option<TenantNumber>,

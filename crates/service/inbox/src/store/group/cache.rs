@@ -19,6 +19,8 @@ const USES_BETWEEN_CHECKS: u64 = 256;
 pub(crate) struct Queues {
     map: HashMap<PartitionKey, Used, RandomState>,
     uses: u64,
+    /// The sum of [`Used::bytes`].
+    bytes: usize,
     /// The partitions whose rows are out of date.
     changed: Vec<PartitionKey>,
     memory: Arc<HeadMemory>,
@@ -30,6 +32,8 @@ pub(crate) struct Queues {
 struct Used {
     /// The value of [`Queues::uses`] at the latest use.
     at: u64,
+    /// The weight of the partition at the end of that use.
+    bytes: usize,
     is_changed: bool,
     queue: Box<Queue>,
 }
@@ -39,6 +43,7 @@ impl Queues {
         Self {
             map: HashMap::default(),
             uses: 0,
+            bytes: 0,
             changed: Vec::new(),
             memory,
             share: None,
@@ -65,6 +70,7 @@ impl Queues {
                     key,
                     Used {
                         at: 0,
+                        bytes: 0,
                         is_changed: false,
                         queue: Box::new(queue),
                     },
@@ -86,10 +92,32 @@ impl Queues {
                 used.queue.write_changes(rows);
             }
         }
+        if self.bytes > self.memory.bytes_max() {
+            self.evict_oldest();
+        }
+    }
+
+    /// Partitions in use may exceed their share, because reading them for each batch is slow. But they must not take more
+    /// than the memory of all caches. The latest one stays in any case.
+    fn evict_oldest(&mut self) {
+        let mut by_age = Vec::from_iter(self.map.values().map(|used| (used.at, used.bytes)));
+        by_age.sort_unstable();
+        by_age.pop();
+        let mut until = 0;
+        for (at, bytes) in by_age {
+            if self.bytes > self.memory.bytes_max() / 4 * 3 {
+                (self.bytes, until) = (self.bytes - bytes, at);
+            }
+        }
+        self.map.retain(|_, used| used.at > until);
     }
 
     /// Ends the use of a partition.
     pub(super) fn release(&mut self, key: &PartitionKey, is_gone: bool) {
+        if let Some(used) = self.map.get_mut(key) {
+            let bytes = if is_gone { 0 } else { used.queue.weight() };
+            self.bytes = self.bytes + bytes - std::mem::replace(&mut used.bytes, bytes);
+        }
         if is_gone {
             self.map.remove(key);
         }
@@ -99,11 +127,11 @@ impl Queues {
         let share = self
             .share
             .get_or_insert_with(|| MemoryShare::of(self.memory.clone()));
-        let weight = |map: &HashMap<_, Used, _>| map.values().map(|used| used.queue.weight()).sum();
-        if share.report(weight(&self.map)) {
+        if share.report(self.bytes) {
             self.map
                 .retain(|_, used| used.is_changed || self.uses - used.at < USES_BETWEEN_CHECKS);
-            share.report(weight(&self.map));
+            self.bytes = self.map.values().map(|used| used.bytes).sum();
+            share.report(self.bytes);
         }
     }
 }
