@@ -163,6 +163,10 @@ impl<P: PhaseType> Client<'_, P> {
     /// Stops reading, until this reason is removed.
     pub(crate) fn pause(&mut self, pause: Pause) {
         self.connection.pause(pause, self.cx.now_ms);
+        if self.connection.has_overdue_input {
+            // Messages wait for a read, which may not come soon now.
+            self.mark_dirty();
+        }
         match pause {
             Pause::Publish | Pause::Store | Pause::Rate | Pause::Quota | Pause::Memory => {
                 self.watch_unread()

@@ -262,9 +262,14 @@ impl Session {
     /// Whether retained messages, or messages of a stored queue, wait to be sent.
     #[inline]
     pub(crate) fn has_stored_backlog(&self) -> bool {
-        self.scans.is_some()
-            || (self.queue.front()).is_some_and(|it| matches!(it.body, queue::Body::Stored(_)))
-            || self.persistent.as_ref().is_some_and(|it| it.unsent() > 0)
+        let has_own = match &self.persistent {
+            Some(persistent) => persistent.unsent() > 0,
+            None => {
+                (self.queue.front()).is_some_and(|it| matches!(it.body, queue::Body::Stored(_)))
+            }
+        };
+        has_own
+            || self.scans.is_some()
             || (self.seats()).is_some_and(|seats| seats.next_with_unsent(None).is_some())
     }
 

@@ -7,7 +7,7 @@ use std::net::{Shutdown, TcpStream};
 use bifrust_os::EventFlags;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::buffers::{self, limit_unsent};
+use crate::buffers::{self, Buffers, limit_unsent};
 use crate::epoll::{Epoll, Source};
 use crate::out::{SLICES, Sink};
 use crate::readiness::Readiness;
@@ -134,11 +134,25 @@ impl Socket {
     }
 
     /// Keeps the unsent bytes in the socket far below the megabytes that it would take, or ends that limit.
-    #[inline]
+    ///
+    /// A socket that already holds much gets no limit. It would refuse all writes for minutes, and its slow client would
+    /// seem to have stopped reading.
     pub(crate) fn shorten_queue(&self, is_short: bool) {
-        if self.has_short_queue.replace(is_short) != is_short && self.output_limit().is_none() {
+        let holds_much = |buffers: Buffers| buffers.output > 2 * SHORT_QUEUE_BYTES as usize;
+        if self.has_short_queue() == is_short
+            || is_short && Buffers::of(&self.stream).is_some_and(holds_much)
+        {
+            return;
+        }
+        self.has_short_queue.set(is_short);
+        if self.output_limit().is_none() {
             self.update_unsent_limit();
         }
+    }
+
+    #[inline]
+    pub(crate) fn has_short_queue(&self) -> bool {
+        self.has_short_queue.get()
     }
 
     fn update_unsent_limit(&self) {
@@ -210,7 +224,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::buffers::Buffers;
     use crate::epoll::Ready;
 
     const SOURCE: Source = Source::Socket { shard: 0, slot: 0 };
@@ -273,6 +286,8 @@ mod tests {
         assert!((128 << 10..384 << 10).contains(&held_when_full()));
         socket.shorten_queue(false);
         assert!(held_when_full() > 384 << 10);
+        socket.shorten_queue(true);
+        assert!(!socket.has_short_queue());
     }
 
     #[test]

@@ -109,4 +109,12 @@ fn pingresp_waits_only_for_the_current_message_of_a_download() {
         messages_before_pingresp(&mut client)
     });
     assert_eq!((queued, retained), (1, [1, 1]));
+
+    // These messages reach the broker one by one, while the socket still has room for them.
+    let mut connected = slow(&Connect::persistent(Version::V5, "connected"));
+    connected.subscribe("images", 1);
+    for _ in 0..12 {
+        publisher.publish(&Publish::new("images", vec![0; 1_000_000]).qos(1));
+    }
+    assert_eq!(messages_before_pingresp(&mut connected), 1);
 }

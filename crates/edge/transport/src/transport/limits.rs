@@ -47,11 +47,16 @@ impl Transport {
 
     /// Keeps the output that the network does not take yet at about 128 KiB, so that the next packet follows soon. Unlike
     /// [`limit_output`](Self::limit_output), this costs no system call for each write.
-    #[inline]
     pub fn shorten_queue(&self, is_short: bool) {
         if let Some(socket) = self.socket() {
             socket.shorten_queue(is_short);
         }
+    }
+
+    /// Whether [that limit](Self::shorten_queue) is in force.
+    #[inline]
+    pub fn has_short_queue(&self) -> bool {
+        self.socket().is_some_and(Socket::has_short_queue)
     }
 
     /// Sets the time between unanswered probes of TCP keep-alive, and their number. `None` turns the probes off.

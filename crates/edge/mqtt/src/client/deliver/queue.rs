@@ -90,10 +90,14 @@ impl Client<'_, Connected> {
         let Some(transport) = &self.connection.transport else {
             return;
         };
-        if is_full && self.state.has_stored_backlog() {
-            transport.shorten_queue(true);
-        } else if self.connection.out.is_empty() && !self.state.has_stored_backlog() {
+        if !is_full && !transport.has_short_queue() {
+            return;
+        }
+        let (state, has_backlog) = (&*self.state, self.state.has_stored_backlog());
+        if !has_backlog && (self.connection.out.is_empty() || state.queue.ready() > 0) {
             transport.shorten_queue(false);
+        } else if is_full && (has_backlog || state.persistent.is_some() && state.in_flight() > 0) {
+            transport.shorten_queue(true);
         }
     }
 

@@ -226,6 +226,7 @@ impl Seats {
         {
             let (key, leave) = (seat.key.clone(), Leave::default());
             self.remove_seat(id);
+            *longest_free = u16::MAX;
             self.look_again(&key.filter);
             self.serial += 1;
             return Some(Request::Leave(key, self.serial, leave));
