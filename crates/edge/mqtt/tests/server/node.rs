@@ -511,7 +511,7 @@ impl Node {
 
     /// All bytes that clients have read since the last call.
     pub(crate) fn received(&self) -> Vec<u8> {
-        std::mem::take(&mut self.parts.borrow_mut().received)
+        self.parts.borrow().received.clone()
     }
 }
 

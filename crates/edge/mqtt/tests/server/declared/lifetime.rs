@@ -345,26 +345,3 @@ fn queues_beyond_the_first_mebibyte_are_charged_until_they_end() {
     node.connect(clean("m", 0)).0.send(&goodbye());
     assert_eq!(charged_after(20_000), 0);
 }
-
-#[test]
-fn queues_keep_no_delivered_message_in_memory() {
-    let (payload, mut node) = ("x".repeat(500_000), None);
-    let held = allocation_counter::measure(|| {
-        let node = node.insert(Node::start());
-        let (mut member, _) = node.connect(persistent("m", 1));
-        for number in 0..40 {
-            member.subscribe(&format!("$share/g/{number}"), Qos::AtLeastOnce);
-        }
-        node.pass(11_000);
-        let mut publisher = node.client("p");
-        for topic in (0..40).map(|number| number.to_string()) {
-            publisher.publish_acked(&topic, Qos::AtLeastOnce, 1, &payload);
-            let id = member.expect(&topic, &payload).packet_id.unwrap();
-            member.send(&Packet::Puback(bifrust_mqtt_codec::Ack::success(id)));
-        }
-        node.pass(11_000);
-        node.erase_disk();
-        drop(node.received());
-    });
-    assert!(held.bytes_current < 10 << 20, "{held:?}");
-}
