@@ -509,7 +509,7 @@ impl Node {
         self.parts.borrow().sessions.moved()
     }
 
-    /// All bytes that clients have read since the last call.
+    /// All bytes that clients have read.
     pub(crate) fn received(&self) -> Vec<u8> {
         self.parts.borrow().received.clone()
     }
