@@ -39,7 +39,7 @@ impl PartitionKey {
         }
     }
 
-    /// A copy with its own text. The key of a command keeps the whole log entry in memory, with its messages.
+    /// A copy with its own text. A key that was decoded from a command can keep that whole command in memory.
     pub(crate) fn detached(&self) -> Self {
         let filter = TopicFilter::new(self.filter.as_str().into());
         Self {

@@ -80,7 +80,7 @@ struct Parts {
     clocks: SetClocks,
     now_ms: u64,
     loses_lease_messages: bool,
-    /// All bytes that clients have read since the last call.
+    /// All bytes that clients have read.
     received: Vec<u8>,
     /// The most allocations and steps of searches in one turn of the shards.
     most_steps: u64,

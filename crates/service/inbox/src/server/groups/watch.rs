@@ -117,7 +117,7 @@ impl Hub {
         }
     }
 
-    /// Ends the watches of partitions that another node leads now, which charges their tenants too.
+    /// Ends the watches of partitions that another node leads now. Otherwise both nodes would charge the tenant.
     pub(crate) fn review_watches(&self) {
         for key in Vec::from_iter(self.watched.lock().keys().cloned()) {
             if !self.leads_partition(&key) {
