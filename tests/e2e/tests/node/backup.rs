@@ -217,10 +217,14 @@ fn back_up_under_load(nodes: usize) {
         .start();
     // Five routes of persistent sessions, and one of the group's queue; a route of an old connection would stay for ever.
     broker.wait_metric("bifrust_dist_routes", 6.0);
-    let first = drain(&broker, "first");
+    let queues = ["first", "second"].map(|name| drain(&broker, name));
     let states = states(&broker);
-    for publisher in 0..PUBLISHERS {
-        let numbers = &first[&format!("load/{publisher}")];
+    // Two sessions of a cluster can be in different ranges, so only one may have a message that was not acknowledged yet.
+    for (queue, publisher) in queues
+        .iter()
+        .flat_map(|it| (0..PUBLISHERS).map(move |number| (it, number)))
+    {
+        let numbers = &queue[&format!("load/{publisher}")];
         let last = numbers.len() as u64;
         assert!(
             numbers.iter().copied().eq(1..=last),
@@ -235,7 +239,9 @@ fn back_up_under_load(nodes: usize) {
             assert!((before[publisher]..=after[publisher]).contains(&state));
         }
     }
-    assert_eq!(drain(&broker, "second"), first);
+    if nodes == 1 {
+        assert_eq!(queues[0], queues[1]);
+    }
 
     let mut online = broker.connect(&Connect::persistent(Version::V5, "online"));
     assert!(online.is_present, "it counts as just disconnected");
