@@ -52,6 +52,8 @@ levels! {
     RetainedTopics = "retained_topics",
     /// Size of the retained messages, in bytes.
     RetainedBytes = "retained_bytes",
+    /// Estimated memory of groups beyond 1 MiB on each node, in bytes.
+    GroupMemoryBytes = "group_memory_bytes",
 }
 
 impl Level {
@@ -71,10 +73,13 @@ impl Level {
         })
     }
 
-    /// The service whose ranges count this level; `None` if only connections do.
+    /// The service whose ranges count this level; `None` if it is not counted from rows.
     pub(crate) fn service(self) -> Option<Service> {
         match self {
-            Self::Connections | Self::SessionMemoryBytes | Self::TransientSubscriptions => None,
+            Self::Connections
+            | Self::SessionMemoryBytes
+            | Self::TransientSubscriptions
+            | Self::GroupMemoryBytes => None,
             Self::PersistentSubscriptions
             | Self::SharedSubscriptions
             | Self::PersistentSessions

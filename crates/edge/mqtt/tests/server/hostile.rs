@@ -19,7 +19,7 @@ use crate::node::{Node, Setup, auth};
 use attack::Attack;
 use plan::Plan;
 
-/// Bytes that a node may hold beyond twice the tenant's `TotalSessionMemoryBytes`: the idle node, its caches of 1 MiB each,
+/// Bytes that a node may hold beyond twice the memory that the tenant is charged: the idle node, its caches of 1 MiB each,
 /// the tenant's traces, the latest changes of routes, and commands on their way to the disk.
 const UNCHARGED_MAX: f64 = 16.0 * MIB;
 const MIB: f64 = 1_048_576.0;
@@ -149,11 +149,8 @@ fn run(plan: &Plan) -> (Node, Vec<Socket>, u64) {
     // Shards measure their connections every two seconds.
     node.pass(2_500);
     let tenant = node.services.registry.known(&auth::tenant()).unwrap();
-    let charged = node
-        .services
-        .usage
-        .on_this_node(tenant.number)
-        .amount(Level::SessionMemoryBytes);
+    let levels = node.services.usage.on_this_node(tenant.number);
+    let charged = levels.amount(Level::SessionMemoryBytes) + levels.amount(Level::GroupMemoryBytes);
     quiet.publish("t", Qos::AtMostOnce, 0, "after");
     quiet.expect("t", "after");
     drop(quiet);

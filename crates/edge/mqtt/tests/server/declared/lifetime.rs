@@ -328,7 +328,9 @@ fn queues_beyond_the_first_mebibyte_are_charged_until_they_end() {
     let charged_after = |ms| {
         node.pass(ms);
         let levels = node.services.usage.on_this_node(node.tenant.number);
-        levels.amount(Level::SessionMemoryBytes)
+        // Otherwise `TotalSessionMemoryBytes` would refuse the members.
+        assert_eq!(levels.amount(Level::SessionMemoryBytes), 0);
+        levels.amount(Level::GroupMemoryBytes)
     };
     let add_groups = |numbers: std::ops::Range<u32>| {
         let (mut member, _) = node.connect(persistent("m", 1));

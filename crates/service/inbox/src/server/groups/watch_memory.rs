@@ -1,5 +1,8 @@
 //! Charges tenants for the memory with which a leader [watches](super::watch) their partitions (guarantee C11). A tenant
 //! can have any number of automatic queues, and their members need not be connected.
+//!
+//! This is not session memory: `TotalSessionMemoryBytes` would then refuse the very clients that could unsubscribe.
+//! `TotalSharedSubscriptions` limits the number of automatic queues.
 
 use std::sync::Arc;
 
@@ -44,7 +47,7 @@ impl WatchMemory {
         let after = held.charged();
         if after != before {
             let account = (held.account.take()).unwrap_or_else(|| usage.account(key.tenant));
-            account.change([(Level::SessionMemoryBytes, after - before)].into());
+            account.change([(Level::GroupMemoryBytes, after - before)].into());
             held.account = (after > 0).then_some(account);
         }
         if held.bytes == 0 {
