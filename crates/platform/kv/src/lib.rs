@@ -120,7 +120,7 @@ pub use rows::bits::Bits;
 pub use rows::bounds::Bounds;
 pub use rows::key_filter::KeyFilter;
 pub use rows::loss::repair_after_loss;
-pub use rows::tombstones::{Stamped, Tombstones};
+pub use rows::tombstones::{Stamped, TombstoneSearch, Tombstones};
 pub use rows::{Iter, Rows, next_key, prefix_end};
 pub use sender::CommandChain;
 pub use service::{Client, InRange, Node, Related};

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bifrust_kv::{Ack, Bounds, Clock, ExecuteError, Node, Stamped, Subtotals, Tombstones};
+use bifrust_kv::{Ack, Bounds, Clock, ExecuteError, Node, Subtotals, Tombstones};
 use bifrust_model::{Hlc, NodeRef, TenantNumber, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_plugin_api::{Counter, Meter, Meters};
@@ -125,7 +125,7 @@ impl Dist {
             "Routes stored. In a cluster, add up all nodes.",
         ));
         let routes_of = Subtotals::default();
-        let removals = Arc::new(Tombstones::default());
+        let removals = Arc::new(crate::store::tombstones(node.store().clone()));
         let noted = removals.clone();
         let latest = Arc::new(AtomicU64::new(0));
         let stamps = Stamps {
@@ -162,7 +162,7 @@ impl Dist {
                         routes.add(routes_of.remove(range));
                         leader.resign(range);
                     }
-                    Effect::Removed(removal) => noted.add(removal),
+                    Effect::Removed(removal) => noted.add(&removal),
                     // In a cluster, a stored stamp that is far ahead is from a wrong clock.
                     Effect::Latest(_) if is_replicated => {}
                     Effect::Latest(stamp) => {
@@ -358,7 +358,7 @@ impl Dist {
             });
         }
         let now = self.0.stamps.next();
-        self.forget(self.0.removals.take_due(now));
+        self.forget(now);
         let stamp = match &receiver {
             Receiver::Inbox { as_of, .. } | Receiver::Queue { as_of, .. } => *as_of,
             Receiver::Live { .. } | Receiver::Member { .. } => now,
@@ -419,13 +419,22 @@ impl Dist {
     pub fn forget_old_removals(&self) {
         let clock = &self.0.stamps.clock;
         if clock.is_settled() {
-            self.forget(self.0.removals.take_due(Hlc::from_millis(clock.now_ms())));
+            self.forget(Hlc::from_millis(clock.now_ms()));
         }
     }
 
-    /// Deletes remembered removals that are no longer needed. If the command fails, they stay until
+    /// Deletes remembered removals that are no longer needed at `now`. If the command for listed ones fails, they stay until
     /// the next start.
-    fn forget(&self, removals: Vec<Stamped>) {
+    fn forget(&self, now: Hlc) {
+        if let Some(search) = self.0.removals.begin_search(now) {
+            let inner = self.0.clone();
+            let job = search.into_job(move |key, removals, done| {
+                let done = Box::new(move |reply: Result<_, _>| done(reply.is_ok()));
+                (inner.range).change(OWN_LANE, key, Command::Forget(removals), Ack::Applied, done);
+            });
+            self.0.range.run(OWN_LANE, job);
+        }
+        let removals = self.0.removals.take_due(now);
         let Some(key) = removals.first().map(|one| one.key.clone()) else {
             return;
         };

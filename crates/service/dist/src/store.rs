@@ -37,6 +37,7 @@ pub(crate) use matching::targets;
 use nodes::NODES;
 pub(crate) use nodes::roster_key;
 use removed::REMOVED;
+pub(crate) use removed::tombstones;
 pub(crate) use targets::{Gathered, Targets};
 
 /// Keyspace of the routes.

@@ -96,7 +96,7 @@ impl Retain {
             "bifrust_retain_topics",
             "Topics with a retained message. In a cluster, add up all nodes.",
         ));
-        let clears = Arc::new(Tombstones::default());
+        let clears = Arc::new(crate::store::tombstones(node.store().clone()));
         let latest = Arc::new(AtomicU64::new(0));
         let expiring = Arc::new(AtomicI64::new(0));
         let (noted, seen, counted) = (clears.clone(), latest.clone(), expiring.clone());
@@ -137,7 +137,7 @@ impl Retain {
                                 stored.change(range, tenant, change.into());
                             }
                         }
-                        Effect::Cleared(clear) => noted.add(clear),
+                        Effect::Cleared(clear) => noted.add(&clear),
                         Effect::Latest(stamp) => {
                             seen.fetch_max(stamp.0, Ordering::Release);
                         }
@@ -375,6 +375,20 @@ impl Retain {
 
     fn forget_old_clears(&self, tenant: TenantNumber, now: Hlc) {
         self.tidy(tenant, self.0.clears.take_due(now), Command::Forget);
+        if let Some(search) = self.0.clears.begin_search(now) {
+            let retain = self.clone();
+            let job = search.into_job(move |key, clears, done| {
+                let done = Box::new(move |reply: Result<_, _>| done(reply.is_ok()));
+                (retain.0.range).execute(
+                    OWN_LANE,
+                    key,
+                    Command::Forget(clears),
+                    Ack::Applied,
+                    done,
+                );
+            });
+            self.0.range.run_on_reader(OWN_LANE, job);
+        }
     }
 
     /// Deletes rows that scans no longer return. If the command fails, the rows stay until a scan

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_kv::stream::Span;
-use bifrust_kv::{Coprocessor, KeyFilter, Rows, Stamped};
+use bifrust_kv::{Coprocessor, KeyFilter, Rows, Stamped, Tombstones};
 use bifrust_model::record::RecordError;
 use bifrust_model::{Hlc, Message, TenantNumber, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
@@ -38,6 +38,14 @@ pub const BODY: Keyspace = Keyspace("retain");
 /// Keyspace of the meta rows. Commands and [`Coprocessor::count`] read these instead of large
 /// messages.
 pub(crate) const META: Keyspace = Keyspace("retain_meta");
+
+/// The records of cleared topics that this node has to delete.
+pub(crate) fn tombstones(store: Store) -> Tombstones {
+    Tombstones::new(store, META, |row| {
+        let meta = Meta::decode(row).ok()?;
+        meta.is_cleared.then_some(meta.stamp)
+    })
+}
 
 /// The coprocessor. What it does depends only on its rows.
 #[derive(Default)]

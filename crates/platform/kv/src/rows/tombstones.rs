@@ -3,14 +3,20 @@
 //! A command may reach its range again after later ones were applied. A late copy of a command that
 //! creates a row would restore the row after its removal, so the service leaves a tombstone in its
 //! place. The leader lists the tombstones here and deletes them when no older command can arrive
-//! any more.
+//! any more. Long keys that do not fit into the list are found again by a [`search`].
+
+mod search;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bifrust_model::Hlc;
+use bifrust_storage::{Keyspace, Store};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+pub use self::search::TombstoneSearch;
+use self::search::Unlisted;
 use crate::stream::Span;
 
 /// Lifetime of a tombstone. A command that is delayed for longer could restore a removed row.
@@ -22,6 +28,12 @@ const REMEMBERED_MAX: usize = 65_536;
 
 /// Tombstones in the list. Those that do not fit are deleted after the next start.
 const LISTED_MAX: usize = 2 * REMEMBERED_MAX;
+
+/// A key with more bytes is long. Topics and filters can have 64 KiB, so the number of keys alone does not bound the list.
+const SHORT_KEY_BYTES_MAX: usize = 256;
+
+/// Bytes of all long keys in the list.
+const LONG_BYTES_MAX: usize = 256 << 10;
 
 /// Tombstones deleted with one command: a command for each would cost as much as the removal.
 const FORGOTTEN_MAX: usize = 256;
@@ -51,27 +63,85 @@ impl Stamped {
     }
 }
 
-/// The tombstones that exist, roughly in the order of their stamps.
-#[derive(Debug, Default)]
-pub struct Tombstones(Mutex<VecDeque<Stamped>>);
+/// The tombstones of a service that this node has to delete.
+pub struct Tombstones {
+    store: Store,
+    keyspace: Keyspace,
+    stamp_of: fn(Bytes) -> Option<Hlc>,
+    list: Mutex<List>,
+}
+
+#[derive(Default)]
+struct List {
+    /// Roughly in the order of the stamps.
+    listed: VecDeque<Stamped>,
+    long_bytes: usize,
+    unlisted: Unlisted,
+}
+
+impl List {
+    fn pop(&mut self) -> Option<Stamped> {
+        let oldest = self.listed.pop_front()?;
+        self.long_bytes -= long_bytes(&oldest.key);
+        Some(oldest)
+    }
+}
+
+fn long_bytes(key: &[u8]) -> usize {
+    match key.len() {
+        ..=SHORT_KEY_BYTES_MAX => 0,
+        bytes => bytes,
+    }
+}
+
+fn is_due(stamp: Hlc, now: Hlc) -> bool {
+    stamp.millis() + REMEMBERED_MS < now.millis()
+}
 
 impl Tombstones {
-    /// Adds a tombstone.
-    pub fn add(&self, removal: Stamped) {
-        let mut listed = self.lock();
-        if listed.len() == LISTED_MAX {
-            listed.pop_front();
+    /// For the tombstones in `keyspace`. `stamp_of` gets the value of a row, and returns its stamp if the row is a
+    /// tombstone.
+    pub fn new(store: Store, keyspace: Keyspace, stamp_of: fn(Bytes) -> Option<Hlc>) -> Self {
+        Self {
+            store,
+            keyspace,
+            stamp_of,
+            list: Mutex::default(),
         }
-        listed.push_back(removal);
+    }
+
+    /// Adds a tombstone.
+    pub fn add(&self, removal: &Stamped) {
+        let (mut list, bytes) = (self.lock(), long_bytes(&removal.key));
+        if list.long_bytes + bytes > LONG_BYTES_MAX {
+            return list.unlisted.add(removal);
+        }
+        if list.listed.len() == LISTED_MAX {
+            list.pop();
+        }
+        list.long_bytes += bytes;
+        list.listed.push_back(Stamped {
+            // The key is a part of a log entry, which would stay in memory with the payloads of its other commands.
+            key: Bytes::copy_from_slice(&removal.key),
+            stamp: removal.stamp,
+        });
+    }
+
+    /// Begins the next page of the search for tombstones that did not fit into the list. `None` if none of them can be
+    /// deleted at `now`, or the previous page is still in progress.
+    pub fn begin_search(self: &Arc<Self>, now: Hlc) -> Option<TombstoneSearch> {
+        let page = self.lock().unlisted.begin_page(now)?;
+        Some(TombstoneSearch::new(self.clone(), page, now))
     }
 
     /// Takes tombstones off the list that can be deleted at `now`.
     pub fn take_due(&self, now: Hlc) -> Vec<Stamped> {
-        let mut listed = self.lock();
+        let mut list = self.lock();
+        let listed = &list.listed;
         let excess = listed.len().saturating_sub(REMEMBERED_MAX);
-        let is_over = |removal: &Stamped, ms| removal.stamp.millis() + ms < now.millis();
-        let is_due = |removal: &Stamped| is_over(removal, REMEMBERED_MS);
-        let waits = |first| !is_over(first, REMEMBERED_MS + GATHERED_MS);
+        let is_due = |removal: &Stamped| is_due(removal.stamp, now);
+        let waits =
+            |first: &Stamped| first.stamp.millis() + REMEMBERED_MS + GATHERED_MS >= now.millis();
         let has_few = !listed.get(FORGOTTEN_MAX - 1).is_some_and(is_due);
         if excess < FORGOTTEN_MAX && has_few && listed.front().is_none_or(waits) {
             return Vec::new();
@@ -83,17 +153,22 @@ impl Tombstones {
             .take(FORGOTTEN_MAX)
             .take_while(|(at, removal)| *at < excess || is_due(removal))
             .count();
-        listed.drain(..due).collect()
+        std::iter::from_fn(|| list.pop()).take(due).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Stamped>> {
-        self.0.lock()
+    fn lock(&self) -> MutexGuard<'_, List> {
+        self.list.lock()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn empty() -> Tombstones {
+        let keyspace = Keyspace("tombstones");
+        Tombstones::new(Store::memory(&[keyspace]), keyspace, |_| None)
+    }
 
     fn removal(ms: u64) -> Stamped {
         Stamped {
@@ -104,10 +179,10 @@ mod tests {
 
     #[test]
     fn a_few_expired_tombstones_wait_for_more() {
-        let tombstones = Tombstones::default();
-        tombstones.add(removal(1_000));
-        tombstones.add(removal(2_000));
-        tombstones.add(removal(9_000));
+        let tombstones = empty();
+        tombstones.add(&removal(1_000));
+        tombstones.add(&removal(2_000));
+        tombstones.add(&removal(9_000));
         assert_eq!(tombstones.take_due(Hlc::from_millis(66_000)), []);
         let both = [removal(1_000), removal(2_000)];
         assert_eq!(tombstones.take_due(Hlc::from_millis(66_001)), both);
@@ -115,10 +190,20 @@ mod tests {
     }
 
     #[test]
+    fn a_listed_key_keeps_no_log_entry_in_memory() {
+        let (tombstones, entry) = (empty(), Bytes::from(vec![0; 1_000]));
+        tombstones.add(&Stamped {
+            key: entry.slice(..10),
+            ..removal(1)
+        });
+        assert!(entry.is_unique());
+    }
+
+    #[test]
     fn many_expired_tombstones_are_due_at_once() {
-        let tombstones = Tombstones::default();
+        let tombstones = empty();
         let due = |ms| tombstones.take_due(Hlc::from_millis(ms)).len();
-        (0..=FORGOTTEN_MAX).for_each(|_| tombstones.add(removal(1_000)));
+        (0..=FORGOTTEN_MAX).for_each(|_| tombstones.add(&removal(1_000)));
         assert_eq!(due(61_000), 0);
         assert_eq!(due(61_001), FORGOTTEN_MAX);
         assert_eq!(due(61_001), 0);
@@ -126,13 +211,13 @@ mod tests {
 
     #[test]
     fn excess_tombstones_are_due_early_and_the_list_is_bounded() {
-        let tombstones = Tombstones::default();
+        let tombstones = empty();
         let due = || tombstones.take_due(Hlc::from_millis(1)).len();
-        (1..REMEMBERED_MAX + FORGOTTEN_MAX).for_each(|_| tombstones.add(removal(1)));
+        (1..REMEMBERED_MAX + FORGOTTEN_MAX).for_each(|_| tombstones.add(&removal(1)));
         assert_eq!(due(), 0);
-        tombstones.add(removal(1));
+        tombstones.add(&removal(1));
         assert_eq!(due(), FORGOTTEN_MAX);
-        (0..LISTED_MAX).for_each(|_| tombstones.add(removal(1)));
-        assert_eq!(tombstones.lock().len(), LISTED_MAX);
+        (0..LISTED_MAX).for_each(|_| tombstones.add(&removal(1)));
+        assert_eq!(tombstones.lock().listed.len(), LISTED_MAX);
     }
 }

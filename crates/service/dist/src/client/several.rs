@@ -34,7 +34,7 @@ impl Dist {
         }
         let mut keys = route_key::encode_all(tenant, &filters, &ReceiverKey::Live(self.0.this));
         let stamp = self.0.stamps.next();
-        self.forget(self.0.removals.take_due(stamp));
+        self.forget(stamp);
         let command = Command::SetShards {
             keys: keys.clone(),
             shard,

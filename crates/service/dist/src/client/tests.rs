@@ -248,6 +248,29 @@ fn removals_are_forgotten_without_a_further_change_of_routes() {
 }
 
 #[test]
+fn removals_of_more_long_filters_than_are_listed_are_forgotten() {
+    let bed = Bed::new();
+    (0..100).for_each(|number| bed.remove(&format!("{number:0>30000}"), inbox("c", 1)));
+    let remembered = || {
+        let (read, all) = (bed.node.store().read(), Bound::Unbounded);
+        (read.range(Keyspace("dist_removed"), all, all, Direction::Forward)).count()
+    };
+    assert_eq!(remembered(), 100);
+    let minutes_later = Hlc::from_millis(bed.node.clock().now_ms() + 120_000);
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while remembered() > 0 {
+        assert!(
+            std::time::Instant::now() < deadline,
+            "{} are left",
+            remembered()
+        );
+        bed.dist.forget(minutes_later);
+        std::thread::yield_now();
+    }
+    bed.node.stop();
+}
+
+#[test]
 fn what_is_no_route_is_refused() {
     let bed = Bed::new();
     let add = |filter: &TopicFilter, receiver| {
@@ -441,7 +464,7 @@ impl Held {
             latest: Arc::default(),
         };
         let config = Config::default();
-        let removals = Arc::default();
+        let removals = Arc::new(crate::store::tombstones(Store::memory(&keyspaces())));
         Dist::over(
             Box::new(self.clone()),
             this(1),

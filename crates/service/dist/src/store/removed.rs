@@ -1,10 +1,10 @@
 //! Remembers removed routes of persistent sessions and group members, so that a late copy of the
 //! command that added a route does not bring it back.
 
-use bifrust_kv::{Rows, Stamped};
+use bifrust_kv::{Rows, Stamped, Tombstones};
 use bifrust_model::Hlc;
 use bifrust_planted::{planted, ranges::Fault};
-use bifrust_storage::Keyspace;
+use bifrust_storage::{Keyspace, Store};
 use bytes::Bytes;
 
 use super::{Effect, read_row};
@@ -13,6 +13,11 @@ use crate::schema::removal::Removal;
 /// Keyspace of the removals, each under the key of its route. Separate from the routes, so that
 /// matching does not read them.
 pub(super) const REMOVED: Keyspace = Keyspace("dist_removed");
+
+/// The removals that this node has to delete.
+pub(crate) fn tombstones(store: Store) -> Tombstones {
+    Tombstones::new(store, REMOVED, |row| Some(Removal::decode(row).ok()?.0))
+}
 
 /// When the route was removed, if that was at `stamp` or later.
 pub(super) fn removed_since(rows: &Rows<'_>, key: &[u8], stamp: Hlc) -> Option<Hlc> {

@@ -208,6 +208,32 @@ fn a_sweep_deletes_old_records_of_cleared_topics() {
 }
 
 #[test]
+fn sweeps_delete_the_records_of_more_long_topics_than_are_listed() {
+    let bed = Bed::new();
+    let topic = |number: u32| format!("{number:0>30000}");
+    (0..100).for_each(|number| bed.store(&topic(number), "", Hlc::from_millis(1_000)));
+    bed.store(&topic(50), "x", Hlc::from_millis(2_000));
+    let rows = || {
+        let (all, forward) = (
+            std::ops::Bound::Unbounded,
+            bifrust_storage::Direction::Forward,
+        );
+        (bed.node.store().read())
+            .range(crate::store::META, all, all, forward)
+            .count()
+    };
+    let deadline = std::time::Instant::now() + Duration::from_secs(60);
+    while rows() > 1 {
+        assert!(std::time::Instant::now() < deadline, "{} are left", rows());
+        bed.retain
+            .forget_old_clears(OWN_LANE, Hlc::from_millis(70_000));
+        std::thread::yield_now();
+    }
+    assert_eq!(bed.page("#", None, 9, 3_000).messages.len(), 1);
+    bed.node.stop();
+}
+
+#[test]
 fn a_sweep_removes_what_has_expired_and_no_scan_meets() {
     let bed = Bed::new();
     bed.store("a", "x", Hlc::from_millis(1_000));

@@ -186,7 +186,8 @@ impl Cluster {
         let (range, own, numbers) = (Box::new(leaders.clone()), leading(), Numbers::default());
         let latest = Arc::default();
         let stamps = Stamps { clock, latest };
-        let (removals, own) = (Arc::default(), Arc::new(own));
+        let removals = Arc::new(crate::store::tombstones(leaders.store.clone()));
+        let own = Arc::new(own);
         let dist = Dist::over(range, this(1), stamps, removals, own, config, &numbers);
         dist.share(leaders.clone());
         let cluster = Self {
