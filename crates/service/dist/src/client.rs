@@ -423,17 +423,23 @@ impl Dist {
         }
     }
 
+    fn search_old_removals(&self, now: Hlc) {
+        let Some(search) = self.0.removals.begin_search(now) else {
+            return;
+        };
+        let (inner, dist) = (self.0.clone(), self.clone());
+        let delete = move |key: &[u8], removals, done: Then<bool>| {
+            let done = Box::new(move |reply: Result<_, _>| done(reply.is_ok()));
+            (inner.range).change(OWN_LANE, key, Command::Forget(removals), Ack::Applied, done);
+        };
+        let job = search.into_job(delete, move || dist.search_old_removals(now));
+        self.0.range.run(OWN_LANE, job);
+    }
+
     /// Deletes remembered removals that are no longer needed at `now`. If the command for listed ones fails, they stay until
     /// the next start.
     fn forget(&self, now: Hlc) {
-        if let Some(search) = self.0.removals.begin_search(now) {
-            let inner = self.0.clone();
-            let job = search.into_job(move |key, removals, done| {
-                let done = Box::new(move |reply: Result<_, _>| done(reply.is_ok()));
-                (inner.range).change(OWN_LANE, key, Command::Forget(removals), Ack::Applied, done);
-            });
-            self.0.range.run(OWN_LANE, job);
-        }
+        self.search_old_removals(now);
         let removals = self.0.removals.take_due(now);
         let Some(key) = removals.first().map(|one| one.key.clone()) else {
             return;

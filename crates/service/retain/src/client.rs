@@ -375,20 +375,20 @@ impl Retain {
 
     fn forget_old_clears(&self, tenant: TenantNumber, now: Hlc) {
         self.tidy(tenant, self.0.clears.take_due(now), Command::Forget);
-        if let Some(search) = self.0.clears.begin_search(now) {
-            let retain = self.clone();
-            let job = search.into_job(move |key, clears, done| {
-                let done = Box::new(move |reply: Result<_, _>| done(reply.is_ok()));
-                (retain.0.range).execute(
-                    OWN_LANE,
-                    key,
-                    Command::Forget(clears),
-                    Ack::Applied,
-                    done,
-                );
-            });
-            self.0.range.run_on_reader(OWN_LANE, job);
-        }
+        self.search_old_clears(now);
+    }
+
+    fn search_old_clears(&self, now: Hlc) {
+        let Some(search) = self.0.clears.begin_search(now) else {
+            return;
+        };
+        let (inner, retain) = (self.0.clone(), self.clone());
+        let delete = move |key: &[u8], clears, done: Then<bool>| {
+            let done = Box::new(move |reply: Result<_, _>| done(reply.is_ok()));
+            (inner.range).execute(OWN_LANE, key, Command::Forget(clears), Ack::Applied, done);
+        };
+        let job = search.into_job(delete, move || retain.search_old_clears(now));
+        self.0.range.run_on_reader(OWN_LANE, job);
     }
 
     /// Deletes rows that scans no longer return. If the command fails, the rows stay until a scan

@@ -257,6 +257,7 @@ fn removals_of_more_long_filters_than_are_listed_are_forgotten() {
     };
     assert_eq!(remembered(), 100);
     let minutes_later = Hlc::from_millis(bed.node.clock().now_ms() + 120_000);
+    bed.dist.forget(minutes_later);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while remembered() > 0 {
         assert!(
@@ -264,7 +265,6 @@ fn removals_of_more_long_filters_than_are_listed_are_forgotten() {
             "{} are left",
             remembered()
         );
-        bed.dist.forget(minutes_later);
         std::thread::yield_now();
     }
     bed.node.stop();

@@ -208,7 +208,7 @@ fn a_sweep_deletes_old_records_of_cleared_topics() {
 }
 
 #[test]
-fn sweeps_delete_the_records_of_more_long_topics_than_are_listed() {
+fn a_sweep_deletes_the_records_of_more_long_topics_than_are_listed() {
     let bed = Bed::new();
     let topic = |number: u32| format!("{number:0>30000}");
     (0..100).for_each(|number| bed.store(&topic(number), "", Hlc::from_millis(1_000)));
@@ -222,11 +222,10 @@ fn sweeps_delete_the_records_of_more_long_topics_than_are_listed() {
             .range(crate::store::META, all, all, forward)
             .count()
     };
+    wait(|done| bed.retain.sweep(70_000, done));
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while rows() > 1 {
         assert!(std::time::Instant::now() < deadline, "{} are left", rows());
-        bed.retain
-            .forget_old_clears(OWN_LANE, Hlc::from_millis(70_000));
         std::thread::yield_now();
     }
     assert_eq!(bed.page("#", None, 9, 3_000).messages.len(), 1);

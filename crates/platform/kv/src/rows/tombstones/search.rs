@@ -10,7 +10,9 @@ use bifrust_model::Hlc;
 use bifrust_storage::{Direction, StorageError};
 use bytes::Bytes;
 
-use super::{FORGOTTEN_MAX, SHORT_KEY_BYTES_MAX, Stamped, Tombstones, is_due, long_bytes};
+use super::{
+    FORGOTTEN_MAX, REMEMBERED_MS, SHORT_KEY_BYTES_MAX, Stamped, Tombstones, is_due, long_bytes,
+};
 use crate::rows::next_key;
 use crate::{QueryError, Then};
 
@@ -60,7 +62,12 @@ impl Unlisted {
 
     pub(super) fn begin_page(&mut self, now: Hlc) -> Option<Stretch> {
         if self.sealed.is_none() {
-            self.sealed = self.open.take();
+            // A stamp from a wrong clock must not hold up the other tombstones.
+            let latest_max = Hlc::from_millis(now.millis() + REMEMBERED_MS);
+            self.sealed = self.open.take().map(|open| Stretch {
+                latest: open.latest.min(latest_max),
+                ..open
+            });
         }
         let sealed = self.sealed.as_ref();
         let page = sealed.filter(|it| !self.is_reading && is_due(it.latest, now))?;
@@ -86,10 +93,11 @@ impl TombstoneSearch {
     }
 
     /// Returns the job for a reader thread. If the page has tombstones, `delete` gets the key of the first one, all of them,
-    /// and a callback for whether they were deleted.
+    /// and a callback for whether they were deleted. `go_on` runs when the next page can begin.
     pub fn into_job(
         self,
         delete: impl FnOnce(&[u8], Vec<Stamped>, Then<bool>) + Send + 'static,
+        go_on: impl FnOnce() + Send + 'static,
     ) -> Then<Result<(), QueryError>> {
         Box::new(move |turn| {
             if turn.is_err() {
@@ -99,15 +107,16 @@ impl TombstoneSearch {
                 tracing::warn!(%error, "could not search for old records of removals; they stay until the next start");
                 (Vec::new(), None)
             });
-            let Some(key) = found.first().map(|first| first.key.clone()) else {
-                return self.go_on_at(next);
-            };
             let done = move |is_deleted| {
                 if is_deleted {
-                    self.go_on_at(next);
+                    self.finish(next);
+                    go_on();
                 }
             };
-            delete(&key, found, Box::new(done));
+            match found.first().map(|first| first.key.clone()) {
+                Some(key) => delete(&key, found, Box::new(done)),
+                None => done(true),
+            }
         })
     }
 
@@ -143,7 +152,7 @@ impl TombstoneSearch {
         Ok((found, None))
     }
 
-    fn go_on_at(self, next: Option<Bytes>) {
+    fn finish(self, next: Option<Bytes>) {
         self.tombstones.lock().unlisted.sealed = next.map(|from| Stretch {
             from,
             ..self.keys.clone()
@@ -211,12 +220,13 @@ mod tests {
     /// The keys of the next page. `None` if no search is due.
     fn page(tombstones: &Arc<Tombstones>, ms: u64, is_deleted: bool) -> Option<Vec<Bytes>> {
         let (now, (tell, told)) = (Hlc::from_millis(ms), channel());
-        let job = tombstones
-            .begin_search(now)?
-            .into_job(move |_, found, done| {
+        let job = tombstones.begin_search(now)?.into_job(
+            move |_, found, done| {
                 tell.send(found).unwrap();
                 done(is_deleted);
-            });
+            },
+            || {},
+        );
         assert!(tombstones.begin_search(now).is_none(), "one page at a time");
         job(Ok(()));
         Some(told.iter().flatten().map(|it| it.key).collect())
@@ -263,12 +273,22 @@ mod tests {
     }
 
     #[test]
+    fn a_stamp_from_a_wrong_clock_does_not_stop_the_search() {
+        let tombstones = tombstones();
+        remove(&tombstones, 900..900 + LISTED, 1_000);
+        remove(&tombstones, 0..1, 1_000);
+        remove(&tombstones, 1..2, 1_000_000_000);
+        assert_eq!(page(&tombstones, 2_000, true), None);
+        assert!(search(&tombstones, 123_000) == [key(0)]);
+    }
+
+    #[test]
     fn a_page_is_repeated_until_its_tombstones_are_deleted() {
         let tombstones = tombstones();
         remove(&tombstones, 900..900 + LISTED, 1_000);
         remove(&tombstones, 0..1, 1_000);
         let refused = tombstones.begin_search(Hlc::from_millis(70_000)).unwrap();
-        refused.into_job(|_, _, _| panic!("nothing was read"))(Err(QueryError::Failed));
+        refused.into_job(|_, _, _| panic!("nothing was read"), || {})(Err(QueryError::Failed));
         assert!(page(&tombstones, 70_000, false) == Some(vec![key(0)]));
         assert!(search(&tombstones, 70_000) == [key(0)]);
     }

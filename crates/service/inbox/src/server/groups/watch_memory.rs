@@ -2,7 +2,7 @@
 //! can have any number of automatic queues, and their members need not be connected.
 //!
 //! This is not session memory: `TotalSessionMemoryBytes` would then refuse the very clients that could unsubscribe.
-//! `TotalSharedSubscriptions` limits the number of automatic queues.
+//! `TotalPersistentSessions` and `MaxTopicFiltersPerInbox` limit the number of automatic queues.
 
 use std::sync::Arc;
 
