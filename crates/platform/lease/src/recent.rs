@@ -5,8 +5,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Maximum memory for the kept changes, in bytes. Older ones are dropped.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+/// Maximum memory for the kept changes, in bytes: about 20,000 ordinary routes. Every replica of every range takes this
+/// much, and no tenant is charged for it. A node that lacks older changes reads the range again.
+const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// A notice ends with the change that exceeds this size, in bytes.
 const NOTICE_BYTES_MAX: usize = 256 << 10;
