@@ -258,6 +258,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/self_service/bills.rs",
     ),
     (
+        "bifrust_tenant_group_memory_bytes",
+        "tests/e2e/tests/cluster/meters.rs",
+    ),
+    (
         "bifrust_tenant_webhook_bytes_sent_total",
         "tests/e2e/tests/cluster/self_service/bills.rs",
     ),
@@ -386,6 +390,23 @@ fn each_metric_moves() {
         let test = std::fs::read_to_string(root.join(file)).expect(file);
         assert!(test.contains(short), "{file} does not check {name}");
     }
+}
+
+#[test]
+fn the_memory_of_groups_is_shown_and_does_not_lock_their_member_out() {
+    let broker = Broker::builder().nodes(1).start();
+    let quotas = serde_json::json!({"TotalSessionMemoryBytes": 100_000});
+    let tenant = Tenant::with_quotas(&broker, "acme", &quotas);
+    let connect = || tenant.connect(&broker, 0, Connect::persistent(Version::V5, "member"));
+    let mut member = connect();
+    for number in 0..30 {
+        member.subscribe(&format!("$share/g/{number:0>60000}"), 1);
+    }
+    member.disconnect();
+    let name = "bifrust_tenant_group_memory_bytes{tenant=\"acme\"}";
+    broker.wait_metric(name, f64::from(30 * (1_024 + 60_009) - (1 << 20)));
+    tenant.wait_usage(&broker, 0, |usage| usage["quotas"][0]["used"] == 0);
+    assert!(connect().is_present);
 }
 
 #[test]
