@@ -8,7 +8,7 @@ use crate::Service;
 
 macro_rules! levels {
     ($(#[doc = $doc:literal] $level:ident = $name:literal,)+) => {
-        /// An amount that rises and falls. Nodes exchange levels by position, so add new ones at the end.
+        /// An amount that rises and falls. Nodes exchange the levels before `GroupMemoryBytes` by position, so add new ones just before it.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Level {
             $(#[doc = $doc] $level,)+

@@ -212,7 +212,7 @@ fn a_sweep_deletes_the_records_of_more_long_topics_than_are_listed() {
     let bed = Bed::new();
     let topic = |number: u32| format!("{number:0>30000}");
     (0..100).for_each(|number| bed.store(&topic(number), "", Hlc::from_millis(1_000)));
-    bed.store(&topic(50), "x", Hlc::from_millis(2_000));
+    bed.store(&topic(50), "x", Hlc::from_millis(60_500));
     let rows = || {
         let (all, forward) = (
             std::ops::Bound::Unbounded,
@@ -228,7 +228,7 @@ fn a_sweep_deletes_the_records_of_more_long_topics_than_are_listed() {
         assert!(std::time::Instant::now() < deadline, "{} are left", rows());
         std::thread::yield_now();
     }
-    assert_eq!(bed.page("#", None, 9, 3_000).messages.len(), 1);
+    assert_eq!(bed.page("#", None, 9, 70_000).messages.len(), 1);
     bed.node.stop();
 }
 

@@ -8,7 +8,7 @@ use bifrust_model::TenantNumber;
 use serde::{Deserialize, Serialize};
 
 use crate::spans::Spans;
-use crate::{Ledger, Levels};
+use crate::{Ledger, Level, Levels};
 
 /// Maximum number of tenants in a request.
 pub const ASKED_MAX: usize = 5_000;
@@ -53,7 +53,9 @@ pub(super) struct Row(u64, Vec<i64>, u64);
 impl Row {
     pub(super) fn new(tenant: TenantNumber, (levels, wait): (Levels, Duration)) -> Self {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        Self(tenant.0, levels.0.to_vec(), wait_ms)
+        // No quota limits the memory of groups, so other nodes do not need the last level.
+        let shared = &levels.0[..Level::GroupMemoryBytes as usize];
+        Self(tenant.0, shared.to_vec(), wait_ms)
     }
 
     pub(super) fn tenant(&self) -> TenantNumber {
