@@ -399,12 +399,12 @@ fn the_memory_of_groups_is_shown_and_does_not_lock_their_member_out() {
     let tenant = Tenant::with_quotas(&broker, "acme", &quotas);
     let connect = || tenant.connect(&broker, 0, Connect::persistent(Version::V5, "member"));
     let mut member = connect();
-    for number in 0..30 {
-        member.subscribe(&format!("$share/g/{number:0>60000}"), 1);
+    for number in 0..300 {
+        member.subscribe(&format!("$share/g/{number:0>3000}"), 1);
     }
     member.disconnect();
     let name = "bifrust_tenant_group_memory_bytes{tenant=\"acme\"}";
-    broker.wait_metric(name, f64::from(30 * (1_024 + 60_009) - (1 << 20)));
+    broker.wait_metric(name, f64::from(300 * (1_024 + 3_009) - (1 << 20)));
     tenant.wait_usage(&broker, 0, |usage| usage["quotas"][0]["used"] == 0);
     assert!(connect().is_present);
 }
