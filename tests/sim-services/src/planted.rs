@@ -31,7 +31,7 @@ fn finder(fault: Fault) -> (&'static str, u64) {
         Fault::LeasesForgotten => ("acknowledged messages arrive", 51),
         Fault::LeasesNeverEnd => ("acknowledged messages arrive", 136),
         Fault::OwnersUnfenced => ("acknowledged messages arrive", 383),
-        Fault::LateAttachesAccepted => ("the newest connection keeps the session", 1_084),
+        Fault::LateAttachesAccepted => ("the newest connection keeps the session", 2_028),
         Fault::RefusedAttachesRepeated => ("healing", 19),
         Fault::KeysForgotten => ("exactly once", 35),
         Fault::WillsUnclaimed => ("a will is sent by one node", 3),
