@@ -29,7 +29,7 @@ const REMEMBERED_MAX: usize = 65_536;
 /// Tombstones in the list. Those that do not fit are deleted after the next start.
 const LISTED_MAX: usize = 2 * REMEMBERED_MAX;
 
-/// A key with more bytes is long. Topics and filters can have 64 KiB, so the number of keys alone does not bound the list.
+/// A key with more bytes is long. Topics and filters can have 16 KiB, so the number of keys alone does not bound the list.
 const SHORT_KEY_BYTES_MAX: usize = 256;
 
 /// Bytes of all long keys in the list.
