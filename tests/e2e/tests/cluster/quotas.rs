@@ -23,7 +23,9 @@ impl Limited {
     }
 
     fn on(nodes: usize, quota: &'static str, limit: u64) -> Self {
-        let builder = Broker::builder().env("BIFRUST__LOG__CONNECTIONS", "true");
+        // The first client of a burst waits for the TLS handshakes of all others.
+        let builder = (Broker::builder().env("BIFRUST__LOG__CONNECTIONS", "true"))
+            .env("BIFRUST__LIMITS__CONNECT_TIMEOUT_SECONDS", "60");
         let broker = builder.refusing_with_connack().nodes(nodes).start();
         let tenant = Tenant::with_quotas(&broker, "acme", &json!({ quota: limit }));
         for node in 0..nodes {
