@@ -4,10 +4,7 @@
 //! errors.
 
 use std::{
-    fs, io,
-    ops::Bound,
-    panic::{AssertUnwindSafe, catch_unwind},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -15,19 +12,11 @@ use std::{
     time::Instant,
 };
 
-use bytes::Bytes;
-use fjall::{
-    AbstractTree as _, CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable,
-    SeqNo,
-    config::{BlockSizePolicy, CompressionPolicy, PartitioningPolicy},
-};
+use fjall::{Database, PersistMode, SeqNo};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    Compactor, Direction, Engine, FjallConfig, Keyspace, Op, OpenError, Read, Rows, StorageError,
-    SyncMode, WriteBatch, damage,
-    engine::{check_limits, clamp_bounds, is_possible_key},
-    folder::{remove_if_present, sync_folder},
+    Compactor, Engine, Keyspace, Op, Read, StorageError, SyncMode, WriteBatch, engine::check_limits,
 };
 
 mod checksums;
@@ -38,7 +27,9 @@ mod journal;
 mod mark;
 mod memtables;
 mod numbered;
+mod open;
 mod overlaps;
+mod read;
 mod reclaim;
 mod retired;
 mod salvage;
@@ -59,9 +50,9 @@ pub(crate) use checksums::request_check;
 use compactions::{Compactions, Turns};
 use detached::Pins;
 use journal::JournalSync;
-use mark::MarkFile;
 pub(crate) use mark::{drop_outdated_mark, note_start};
 use memtables::Memtables;
+pub use open::open_fjall;
 use reclaim::{Fingerprint, Policy, Schedule};
 use retired::Retired;
 pub(crate) use salvage::salvage;
@@ -84,52 +75,6 @@ const MESSAGE_TABLE_BYTES: u64 = 16 << 20;
 /// Size of a block of scanned rows without messages, whose keys contain topic filters. An index has a whole key for each
 /// block, so with the default of 4 KiB it would contain half of all long filters.
 const SCANNED_BLOCK_BYTES: u32 = 16 << 10;
-
-/// Opens the engine in the folder `path`, or creates it.
-///
-/// A new engine is created under a temporary name and renamed when it is complete. So a crash
-/// during the first start leaves no incomplete engine.
-pub fn open_fjall(
-    path: &Path,
-    keyspaces: &[Keyspace],
-    config: FjallConfig,
-) -> Result<impl Engine + use<>, OpenError> {
-    open_or_create(path, keyspaces, &config)
-}
-
-fn open_or_create(
-    path: &Path,
-    keyspaces: &[Keyspace],
-    config: &FjallConfig,
-) -> Result<Disk, OpenError> {
-    let exists = path.try_exists();
-    if exists.map_err(|error| OpenError::from_io(path, error))? {
-        return Disk::open(path, keyspaces, config);
-    }
-    create(path, keyspaces, config)?;
-    // A new folder learns its format only later, and must not need a restart for safe compactions. The engine reads its
-    // options only while it opens, so the folder gets those of `config` back at once, for the next program that opens it.
-    let for_this_run = FjallConfig {
-        compactor: Compactor::Node,
-        ..config.clone()
-    };
-    let opened = Disk::open(path, keyspaces, &for_this_run);
-    stored_options::update(path, config.compactor).map_err(|error| open_error(path, error))?;
-    opened
-}
-
-fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(), OpenError> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let unfinished = path.with_file_name(name);
-    remove_if_present(&unfinished).map_err(|error| OpenError::from_io(&unfinished, error))?;
-    drop(Disk::open(&unfinished, keyspaces, config)?);
-    let parent = path.parent().unwrap_or_else(|| Path::new("."));
-    sync_folder(&unfinished)
-        .and_then(|()| fs::rename(&unfinished, path))
-        .and_then(|()| sync_folder(parent))
-        .map_err(|error| OpenError::from_io(path, error))
-}
 
 struct Disk {
     /// The first two fields, so that their threads release the engine before the engine is closed.
@@ -236,76 +181,6 @@ impl Tables {
 }
 
 impl Disk {
-    fn open(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<Self, OpenError> {
-        let io_error = |error| OpenError::from_io(path, error);
-        checksums::check_table_lists(path)?;
-        // Before the engine opens, because it cuts off whatever it cannot decode, even synced batches.
-        let next_seqno = scan::prepare(path)?;
-        let (db, opened) =
-            open_database(path, keyspaces, config).map_err(|error| open_error(path, error))?;
-        checksums::check_if_requested(path, &opened)?;
-        let mark = Arc::new(MarkFile::open(path).map_err(io_error)?);
-        let journal = JournalSync::new(path, mark.clone());
-        journal.sync(next_seqno).map_err(io_error)?;
-        mark.sync(); // so that no power cut leaves new writes without a mark
-        // The engine creates a folder for each keyspace and syncs its content, but not its name.
-        let names = path.join("keyspaces");
-        sync_folder(&names).map_err(|error| OpenError::from_io(names, error))?;
-        let retired = Retired::default();
-        let turns = Arc::new(Turns::new(opened.len()));
-        let tables = opened
-            .into_iter()
-            .enumerate()
-            .map(|(index, (keyspace, rows))| {
-                let is_counted = config.scanned.contains(&keyspace);
-                let tombstones = is_counted.then(|| Tombstones::count_existing(&rows));
-                Table {
-                    keyspace,
-                    index,
-                    seals: Mutex::new(Seals::at_start(&rows)),
-                    rows,
-                    tombstones,
-                    turns: turns.clone(),
-                    repair: Mutex::default(),
-                    may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
-                    scans: Arc::default(),
-                    sealed_bytes: AtomicU64::new(0),
-                    retired: retired.clone(),
-                    pins: Pins::default(),
-                    keeps_journals: AtomicBool::new(false),
-                    table_bytes: table_bytes(keyspace, config),
-                    kept_bytes: AtomicU64::new(0),
-                    found_tidy: Mutex::default(),
-                }
-            });
-        let tables = Arc::new(Tables {
-            all: tables.collect(),
-            suspicion: Arc::new(Suspicion::new(path)),
-        });
-        let written = tables.all.iter().map(|table| table.rows.clone()).collect();
-        let trickle = Trickle::start(path, db.clone(), written, mark, retired);
-        let trickle = Arc::new(trickle.map_err(io_error)?);
-        let compactions = Compactions::start(&db, &tables, &turns, &trickle, config);
-        Ok(Self {
-            compactions: compactions.map_err(io_error)?,
-            trickle,
-            turns,
-            compactor: config.compactor,
-            stalls: Stalls::default(),
-            tables,
-            snapshots: Snapshots::new(db.clone()),
-            db,
-            path: path.to_owned(),
-            journal,
-            next_seqno: AtomicU64::new(next_seqno),
-            sync: config.sync,
-            reclaiming: Schedule::new(Instant::now()),
-            journal_bytes_max: config.journal_bytes_max,
-            memtables: Memtables::within(config),
-            has_tombstones: AtomicBool::new(false),
-        })
-    }
-
     fn watermark(&self) -> SeqNo {
         snapshots::watermark(&self.db)
     }
@@ -317,104 +192,7 @@ impl Disk {
     }
 }
 
-fn table_bytes(keyspace: Keyspace, config: &FjallConfig) -> u64 {
-    if config.messages.contains(&keyspace) {
-        MESSAGE_TABLE_BYTES
-    } else {
-        TABLE_BYTES
-    }
-}
-
 type OpenedTables = Vec<(Keyspace, fjall::Keyspace)>;
-
-fn open_database(
-    path: &Path,
-    keyspaces: &[Keyspace],
-    config: &FjallConfig,
-) -> fjall::Result<(Database, OpenedTables)> {
-    // Some damage makes the engine panic instead of returning an error. Both are reported as
-    // damage.
-    catch_unwind(AssertUnwindSafe(|| {
-        try_open_database(path, keyspaces, config)
-    }))
-    .unwrap_or(Err(fjall::Error::Unrecoverable))
-}
-
-fn try_open_database(
-    path: &Path,
-    keyspaces: &[Keyspace],
-    config: &FjallConfig,
-) -> fjall::Result<(Database, OpenedTables)> {
-    stored_options::update(path, config.compactor)?;
-    let db = Database::builder(path)
-        .cache_size(config.cache_bytes)
-        // The buffer of the journal is written in `sync`, not after each batch.
-        .manual_journal_persist(true)
-        .max_journaling_size(sealing::UNLIMITED)
-        .worker_threads(config.background_threads.max(1))
-        .open()?;
-    let options = |ks: &Keyspace| {
-        let mut options = KeyspaceCreateOptions::default()
-            .manual_journal_persist(true)
-            .max_memtable_size(sealing::UNLIMITED)
-            .compaction_strategy(stored_options::strategy(
-                table_bytes(*ks, config),
-                config.compactor,
-            ))
-            .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
-        // While the engine writes a table, its index keeps a key of each block, and thereby the
-        // whole block, in memory. A partitioned index releases them part by part, which matters
-        // for large rows.
-        options.index_block_partitioning_policy = PartitioningPolicy::all(true);
-        if config.messages.contains(ks) {
-            // A whole filter stays in memory until its table is rewritten, which never happens to a lone queue: 2.4 bytes
-            // for each message. Partitions go through the cache.
-            options.filter_block_partitioning_policy = PartitioningPolicy::all(true);
-        } else if config.scanned.contains(ks) {
-            // The finished partitions of an index stay in memory until their table is full. That takes many rows if
-            // the keys compress well.
-            options = options
-                .index_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
-                .data_block_size_policy(BlockSizePolicy::all(SCANNED_BLOCK_BYTES));
-        }
-        options
-    };
-    let tables = keyspaces
-        .iter()
-        .map(|ks| Ok((*ks, db.keyspace(ks.0, || options(ks))?)))
-        .collect::<fjall::Result<_>>()?;
-    Ok((db, tables))
-}
-
-fn open_error(path: &Path, error: fjall::Error) -> OpenError {
-    match error {
-        fjall::Error::Locked => OpenError::Locked {
-            path: path.to_owned(),
-            pid: None,
-        },
-        fjall::Error::Io(source) => io_or_damaged(path, source),
-        fjall::Error::Storage(fjall::LsmError::Io(source)) => io_or_damaged(path, source),
-        other => damaged(path, &format!("{other:?}")),
-    }
-}
-
-fn io_or_damaged(path: &Path, source: io::Error) -> OpenError {
-    match source.kind() {
-        // Files that the engine expects are missing, truncated or invalid.
-        io::ErrorKind::NotFound
-        | io::ErrorKind::UnexpectedEof
-        | io::ErrorKind::InvalidData
-        | io::ErrorKind::AlreadyExists => damaged(path, &source.to_string()),
-        _ => OpenError::from_io(path, source),
-    }
-}
-
-fn damaged(path: &Path, what: &str) -> OpenError {
-    damage::error(format!(
-        "the storage engine in {} cannot be opened: {what}",
-        path.display()
-    ))
-}
 
 fn engine_error(error: fjall::Error) -> StorageError {
     match error {
@@ -424,68 +202,6 @@ fn engine_error(error: fjall::Error) -> StorageError {
         }
         other if checksums::is_damage(&other) => checksums::error(&other),
         other => StorageError::Engine(format!("{other:?}")),
-    }
-}
-
-impl Read for Disk {
-    fn get(&self, ks: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let table = self.tables.rows(ks)?;
-        if !is_possible_key(key) {
-            return Ok(None);
-        }
-        let value = table
-            .get(key)
-            .map_err(|error| self.tables.suspicion.note(error))?;
-        Ok(value.map(Bytes::from))
-    }
-
-    fn range<'a>(
-        &'a self,
-        ks: Keyspace,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
-        direction: Direction,
-    ) -> Rows<'a> {
-        let table = match self.tables.rows_to_scan(ks) {
-            Ok(table) => table,
-            Err(error) => return Box::new(std::iter::once(Err(error))),
-        };
-        let tables = self.tables.clone(); // first, so that `reclaim` misses no open read
-        match clamp_bounds(start, end) {
-            // A snapshot is needed, because `range` of a keyspace also returns rows that are
-            // written meanwhile.
-            Some(bounds) => rows(
-                self.snapshots.open().range::<&[u8], _>(table, bounds),
-                direction,
-                tables,
-            ),
-            None => Box::new(std::iter::empty()),
-        }
-    }
-
-    fn removed(&self, ks: Keyspace) -> u64 {
-        self.tables.tombstones(ks)
-    }
-
-    fn waypoint(&self, ks: Keyspace, key: &[u8]) -> Option<Bytes> {
-        let version = self.tables.rows(ks).ok()?.tree.current_version();
-        let all = version.iter_tables().filter_map(detached::waypoint_of);
-        let next = all.filter(|it| it[..] > *key).min()?;
-        Some(Bytes::from(next.clone()))
-    }
-}
-
-fn rows<'a>(iter: fjall::Iter, direction: Direction, tables: Arc<Tables>) -> Rows<'a> {
-    let row = move |guard: fjall::Guard| {
-        let tables = &tables; // owned by the closure, which marks this read as open for `reclaim`
-        let (key, value) = guard
-            .into_inner()
-            .map_err(|error| tables.suspicion.note(error))?;
-        Ok((Bytes::from(key), Bytes::from(value)))
-    };
-    match direction {
-        Direction::Forward => Box::new(iter.map(row)),
-        Direction::Backward => Box::new(iter.rev().map(row)),
     }
 }
 

@@ -1,9 +1,11 @@
 //! The deterministic part of the service: applies commands to the rows of sessions and answers
 //! queries. It uses no clock, threads or other services. Each operation has a file.
 
+mod admit;
 mod attach;
 mod command;
 mod detach;
+mod divide;
 mod dormant;
 mod end;
 mod entries;
@@ -26,6 +28,7 @@ mod purge;
 mod query;
 mod queue;
 mod reconcile;
+mod repeat;
 mod row_source;
 mod settle;
 mod skipping;
@@ -51,7 +54,6 @@ use std::sync::Arc;
 use bifrust_kv::stream::Span;
 use bifrust_kv::{Coprocessor, Rows};
 use bifrust_model::{Message, Qos, SessionKey, TenantNumber, Topic, TopicFilter};
-use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 use bifrust_storage::{Keyspace, Read, StorageError};
 use bifrust_usage::RangeRows;
@@ -437,64 +439,23 @@ impl Coprocessor for Store {
     }
 
     fn repetition(command: Command) -> Command {
-        match command {
-            Command::TakeOver(attach) | Command::Resume(attach) => Command::TakeOverAgain(attach),
-            // Nothing tells how many of the messages were taken, so the member that has them keeps all.
-            Command::InsertMoved(moved) => Command::InsertMoved(InsertMoved {
-                messages: Vec::new(),
-                ..moved
-            }),
-            other => other,
-        }
+        repeat::repetition(command)
     }
 
-    /// Whether the command may be applied more than once. An insert adds its message to the queues each time:
-    /// - With a deduplication key it may be repeated, because the second insert is recognised.
-    /// - With QoS 1 it may, because the standard allows duplicates (4.3.2). Keys would need a row for each pair
-    ///   of publisher and session.
-    /// - With QoS 0 or 2 and without a key it may not: these subscribers must get no duplicate.
-    ///
-    /// Retained messages may be sent again, as after a repeated SUBSCRIBE.
     fn may_repeat(command: &Command) -> bool {
-        match command {
-            Command::Insert(insert) => {
-                insert.key.is_some() || insert.message.qos == Qos::AtLeastOnce
-            }
-            Command::Group(command) => command.action.may_repeat(),
-            _ => true,
-        }
+        repeat::may_repeat(command)
     }
 
-    /// Picks that are refused now may have been stored the first time, before a newer connection took the session.
     fn replaces_lost_reply(repetition: &Command, reply: Option<&Reply>) -> bool {
-        !matches!(repetition, Command::StorePicks(_)) || matches!(reply, Some(Reply::Done))
+        repeat::replaces_lost_reply(repetition, reply)
     }
 
     fn span(command: &Command) -> Option<Span> {
-        let Command::Insert(insert) = command else {
-            return None;
-        };
-        let keys = insert.targets.iter().map(|target| insert.key_of(target));
-        if planted(Fault::InsertsUndivided) {
-            Span::over(keys.take(1))
-        } else {
-            Span::over(keys)
-        }
+        divide::span(command)
     }
 
     fn divide(command: Command, at: &[u8]) -> Option<[Command; 2]> {
-        let Command::Insert(mut insert) = command else {
-            return None;
-        };
-        let targets = std::mem::take(&mut insert.targets).into_iter();
-        let (before, behind) = targets.partition(|target| *insert.key_of(target) < *at);
-        let with = |targets| {
-            Command::Insert(Insert {
-                targets,
-                ..insert.clone()
-            })
-        };
-        Some([with(before), with(behind)])
+        divide::divide(command, at)
     }
 
     fn work(command: &Command) -> usize {
@@ -512,85 +473,11 @@ impl Coprocessor for Store {
     }
 
     fn rows(command: &Command) -> usize {
-        match command {
-            Command::Insert(insert) => {
-                let payload = crate::schema::message_len(&insert.message) / bifrust_kv::ROW_BYTES;
-                let copies = if insert.is_stored_once.0 {
-                    1
-                } else {
-                    insert.targets.len()
-                };
-                insert.targets.len() + copies * payload
-            }
-            Command::InsertMoved(insert) => insert.messages.len(),
-            Command::InsertRetained(insert) => insert.messages.len(),
-            Command::Subscribe(it) | Command::SubscribeStored(it) => it.subscriptions.len(),
-            Command::Unsubscribe(it) | Command::UnsubscribeStored(it) => it.filters.len(),
-            Command::ConfirmRoutes(confirm) => confirm.gone.len(),
-            Command::SetDormant(set) => set.filters.len(),
-            Command::Forget(forget) => forget.records.len(),
-            Command::Group(command) => command.action.rows(),
-            Command::Purge(_) | Command::IndexQueue(_) => crate::schema::Block::ENTRIES as usize,
-            Command::SettleExpired { settle, .. } => settle.done.len().div_ceil(4),
-            // Removing a row costs less than writing one.
-            Command::Settle(settle) | Command::SettleStored(settle) => {
-                (settle.received.len() + settle.done.len()).div_ceil(4)
-            }
-            Command::Attach(_) | Command::TakeOver(_) | Command::Resume(_) | Command::Detach(_) => {
-                3
-            }
-            _ => 1,
-        }
+        admit::rows(command)
     }
 
-    /// Commands that delete data are allowed below the minimum of free disk space. So is a connect
-    /// that resumes a session, since the client will empty its queue.
     fn frees_space(command: &Command) -> bool {
-        match command {
-            Command::Attach(attach)
-            | Command::TakeOver(attach)
-            | Command::Resume(attach)
-            | Command::TakeOverAgain(attach) => !attach.clean_start && attach.will.is_none(),
-            Command::Subscribe(_)
-            | Command::SubscribeStored(_)
-            | Command::EndRetained(_)
-            | Command::Insert(_)
-            | Command::InsertRetained(_)
-            | Command::InsertMoved(_)
-            | Command::BeginInbound(_)
-            | Command::BeginPublish(_)
-            | Command::StorePicks(_) => false,
-            Command::Group(command) => command.action.frees_space(),
-            Command::Detach(_)
-            | Command::Unsubscribe(_)
-            | Command::UnsubscribeStored(_)
-            | Command::End(_)
-            | Command::ConfirmRoutes(_)
-            | Command::Settle(_)
-            | Command::SettleStored(_)
-            | Command::CheckMember(_)
-            | Command::ReleaseInbound(_)
-            | Command::Expire(_)
-            | Command::WillSent(_)
-            | Command::ClaimWill(_)
-            | Command::ClaimWillLasting(_)
-            | Command::ReleaseWill(_)
-            | Command::Sweep(_)
-            | Command::ResumeSweep(_)
-            | Command::IndexQueue(_)
-            | Command::SetLimits(_)
-            | Command::CheckRoom(_)
-            | Command::Reconcile(_)
-            | Command::SettleExpired { .. }
-            | Command::Purge(_)
-            | Command::SetDormant(_)
-            | Command::Hold(_)
-            | Command::Forget(_)
-            | Command::MarkSeated(_)
-            | Command::MarkMember(_)
-            | Command::Extend(_)
-            | Command::Tidy(_) => true,
-        }
+        admit::frees_space(command)
     }
 }
 

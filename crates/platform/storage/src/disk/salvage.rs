@@ -20,7 +20,7 @@ use super::{
     checksums::{REQUEST_FILE, check_table_lists, damaged_tables, is_damage},
     engine_error,
     mark::{Mark, MarkFile},
-    open_database, open_error,
+    open::{open_database, open_error},
     scan::{Scanned, note_short, scan},
     tail::{TRAILER, batch, whole_batches},
 };

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use fjall::{Database, OwnedWriteBatch, Readable as _, Snapshot};
 use parking_lot::{Mutex, RwLock};
 
-use super::{Tables, detached::Detached, rows};
+use super::{Tables, detached::Detached, read::rows};
 use crate::engine::{clamp_bounds, is_possible_key};
 use crate::{Direction, Keyspace, Read, Rows, StorageError};
 

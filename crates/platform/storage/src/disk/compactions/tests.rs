@@ -226,7 +226,7 @@ fn the_engine_does_not_compact_a_new_folder() {
         ..FjallConfig::default()
     };
     let path = folder.path().join("engine");
-    let disk = crate::disk::open_or_create(&path, &[ROWS], &config).unwrap();
+    let disk = crate::disk::open::open_or_create(&path, &[ROWS], &config).unwrap();
     let idle = stored_options::strategy(TABLE_BYTES, Compactor::Node);
     let strategy = &disk.tables.all[0].rows.config.compaction_strategy;
     assert_eq!(strategy.get_config(), idle.get_config());
