@@ -28,9 +28,9 @@ impl Limited {
     }
 
     fn on(nodes: usize, quota: &'static str, limit: u64) -> Self {
-        // The first client of a burst waits for the TLS handshakes of all others.
+        // The first client of `dial` waits for the TLS handshakes of all others.
         let builder = (Broker::builder().env("BIFRUST__LOG__CONNECTIONS", "true"))
-            .env("BIFRUST__LIMITS__CONNECT_TIMEOUT_SECONDS", "60");
+            .env("BIFRUST__LIMITS__CONNECT_TIMEOUT_SECONDS", "300");
         let broker = builder.refusing_with_connack().nodes(nodes).start();
         let tenant = Tenant::with_quotas(&broker, "acme", &json!({ quota: limit }));
         for node in 0..nodes {
@@ -45,6 +45,13 @@ impl Limited {
 
     fn connect(&self, connect: Connect) -> Client {
         self.tenant.connect(&self.broker, 0, connect)
+    }
+
+    /// Opens connections that are ready for CONNECT. On a busy machine, handshakes between the CONNECTs would keep the
+    /// clients below a rate.
+    fn dial(&self, count: usize) -> Vec<Client> {
+        let dial = |_| Client::dial(self.broker.tcp(), Version::V5);
+        (0..count).map(dial).collect()
     }
 
     fn refuse(&self, node: usize, connect: Connect) -> u8 {

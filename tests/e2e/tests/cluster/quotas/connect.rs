@@ -21,9 +21,7 @@ fn connections() {
 #[test]
 fn a_burst_of_connects_does_not_exceed_the_limit() {
     let it = Limited::new("TotalPersistentSessions", 5);
-    let mut clients: Vec<_> = (0..40)
-        .map(|_| Client::dial(it.broker.tcp(), Version::V5))
-        .collect();
+    let mut clients = it.dial(40);
     for (number, client) in clients.iter_mut().enumerate() {
         client.send(&it.tenant.of(persistent(&number.to_string())).encode());
     }
@@ -68,8 +66,10 @@ fn incomplete_packets_count_as_session_memory() {
 #[test]
 fn connects_per_second() {
     let it = Limited::new("TotalConnectPerSecond", 1);
-    it.connect(Connect::v5("first"));
-    let mut codes = (0..50).map(|number| it.refuse(0, Connect::v5(number.to_string())));
+    let clients = it.dial(20).into_iter().enumerate();
+    let mut codes =
+        clients.map(|(id, mut client)| client.greet(&it.tenant.of(Connect::v5(id.to_string()))));
+    assert_eq!(codes.next(), Some(0));
     assert_eq!(codes.find(|code| *code != 0), Some(0x9F));
     it.expect_reported();
 }

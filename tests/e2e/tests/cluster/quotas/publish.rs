@@ -114,9 +114,10 @@ fn reconnecting_does_not_pass_the_rate_of_messages() {
     let mut subscriber = it.connect(Connect::v5("subscriber"));
     subscriber.subscribe("t", 0);
     let reading = Publish::new("t", "reading");
+    let devices = it.dial(4);
     it.expect_slowed(0.9, || {
-        for id in 0..4 {
-            let mut device = it.connect(Connect::v5(id.to_string()));
+        for (id, mut device) in devices.into_iter().enumerate() {
+            assert_eq!(device.greet(&it.tenant.of(Connect::v5(id.to_string()))), 0);
             device.send_publish(&reading);
             device.send(&DISCONNECT);
         }
@@ -148,11 +149,9 @@ fn reconnecting_does_not_pass_the_rate_of_messages() {
 fn wills_do_not_pass_the_rate_of_messages() {
     let it = Limited::new("TotalInboundMessagesPerSecond", 1);
     let device = Connect::v5("device").will(Will::new("t", "will"));
-    let accepted = (0..200).take_while(|_| {
-        let mut client = Client::dial(it.broker.tcp(), Version::V5);
-        client.greet(&it.tenant.of(device.clone())) != QUOTA_EXCEEDED
-    });
-    let accepted = accepted.count();
+    let clients = it.dial(100).into_iter();
+    let codes = clients.map(|mut client| client.greet(&it.tenant.of(device.clone())));
+    let accepted = codes.take_while(|code| *code != QUOTA_EXCEEDED).count();
     assert!((31..100).contains(&accepted), "{accepted} wills");
     it.expect_reported();
     it.connect(Connect::v5("device")).ping();
