@@ -25,6 +25,8 @@ const FOLDER_FORMATS: &[FolderFormat] = &[
     FolderFormat::single(6, Some(6)),
     FolderFormat::replicated(7, Some(7)),
     FolderFormat::single(8, Some(7)),
+    FolderFormat::replicated(9, Some(8)),
+    FolderFormat::single(10, Some(8)),
 ];
 
 impl FolderFormat {
@@ -101,10 +103,10 @@ mod tests {
     #[test]
     fn formats_keep_their_released_meaning() {
         let numbers =
-            |format: FolderFormat| [3, 4, 5, 6, 7].map(|it| format.with_version(it).number);
-        assert_eq!(numbers(SINGLE), [1, 1, 1, 6, 8]);
-        assert_eq!(numbers(SINGLE.with_replication()), [2, 3, 4, 5, 7]);
-        assert_eq!([0, 5, 6, 7].map(backup_format), [1, 1, 2, 4]);
+            |format: FolderFormat| [3, 4, 5, 6, 7, 8].map(|it| format.with_version(it).number);
+        assert_eq!(numbers(SINGLE), [1, 1, 1, 6, 8, 10]);
+        assert_eq!(numbers(SINGLE.with_replication()), [2, 3, 4, 5, 7, 9]);
+        assert_eq!([0, 5, 6, 7, 8].map(backup_format), [1, 1, 2, 4, 7]);
         assert_eq!([0, 1, 2].map(of_backup_format), [None, Some(5), Some(6)]);
     }
 
