@@ -11,31 +11,35 @@ pub struct TextError {
     pub message: &'static str,
 }
 
-const NOT_UTF8: &str = "this line is not UTF-8: save the file in the encoding UTF-8";
-const NOT_UTF16: &str = "this line is not UTF-16, although the file begins with the byte-order mark of UTF-16: save \
-     the file in the encoding UTF-8";
+impl TextError {
+    /// The error of a file whose encoding is wrong after this text.
+    pub fn after(text: &str) -> Self {
+        Self {
+            line: 1 + text.matches('\n').count(),
+            message: NOT_UTF8,
+        }
+    }
+}
+
+const NOT_UTF8: &str = "this line is not UTF-8: save the file as UTF-8";
 const CUT: &str = "the file ends in the middle of a character, so its end is missing: restore the file, or complete \
      this line and what followed it";
 
 /// Decodes the text of a file, without its byte-order mark.
-pub fn decode_text(mut bytes: Vec<u8>) -> Result<String, TextError> {
-    match bytes.as_slice() {
-        [0xFF, 0xFE, units @ ..] => return decode_utf16(units, u16::from_le_bytes),
-        [0xFE, 0xFF, units @ ..] => return decode_utf16(units, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, ..] => drop(bytes.drain(..3)),
-        _ => {}
+pub fn decode_text(bytes: Vec<u8>) -> Result<String, TextError> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    match is_malformed
+        .then(|| text.split_once(char::REPLACEMENT_CHARACTER))
+        .flatten()
+    {
+        None => Ok(text.into_owned()),
+        // Saving such a file again would hide the loss.
+        Some((before, "")) => Err(TextError {
+            message: CUT,
+            ..TextError::after(before)
+        }),
+        Some((before, _)) => Err(TextError::after(before)),
     }
-    String::from_utf8(bytes).map_err(|error| {
-        let wrong = error.utf8_error();
-        let before = error.as_bytes().get(..wrong.valid_up_to());
-        TextError {
-            line: 1 + count_line_ends(before.unwrap_or_default()),
-            message: match wrong.error_len() {
-                Some(_) => NOT_UTF8,
-                None => CUT,
-            },
-        }
-    })
 }
 
 /// Explains a syntax error at this byte where its line holds a character that word processors and web pages put in
@@ -59,26 +63,6 @@ pub fn explain_lookalike(text: &str, at: usize) -> String {
         ),
         None => String::new(),
     }
-}
-
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::with_capacity(pairs.len());
-    let fail = |text: &str, message| TextError {
-        line: 1 + count_line_ends(text.as_bytes()),
-        message,
-    };
-    for char in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
-        text.push(char.map_err(|_| fail(&text, NOT_UTF16))?);
-    }
-    if !rest.is_empty() {
-        return Err(fail(&text, CUT));
-    }
-    Ok(text)
-}
-
-fn count_line_ends(bytes: &[u8]) -> usize {
-    bytes.iter().filter(|byte| **byte == b'\n').count()
 }
 
 #[cfg(test)]
@@ -118,6 +102,6 @@ mod tests {
         assert_eq!(told(b"a\nk\xFChler\n"), Err((2, NOT_UTF8)));
         assert_eq!(told(b"a\n\nk\xC3"), Err((3, CUT)));
         assert_eq!(told(b"\xFF\xFEa\0\n\0b"), Err((2, CUT)));
-        assert_eq!(told(b"\xFF\xFE\n\0\0\xDC"), Err((2, NOT_UTF16)));
+        assert_eq!(told(b"\xFF\xFE\n\0\0\xDCa\0"), Err((2, NOT_UTF8)));
     }
 }

@@ -1,9 +1,11 @@
 //! Sizes and durations with a unit, such as `4MB` and `30d`.
 //!
 //! Config keys, settings and quotas are whole numbers of one [`Unit`]. A text with a unit is converted where it is entered,
-//! so stored data, JSON output and older nodes only ever see the number.
+//! so stored data, JSON output and other nodes only ever see the number.
 
 use std::time::Duration;
+
+use crate::time::{self, DurationError};
 
 /// The units of sizes, with the power of two that each stands for. `MB` means `MiB`, as it does in the configs of EMQX,
 /// NATS and PostgreSQL, so that a value that is copied from there keeps its meaning.
@@ -120,26 +122,30 @@ fn size(text: &str) -> Result<(u128, u128), UnitError> {
     let may_be_bits = unit.ends_with('b') && unit.starts_with(char::is_uppercase);
     let known = SIZES.iter().find(|it| it.0.eq_ignore_ascii_case(unit));
     let (_, power) = known.filter(|_| !may_be_bits).ok_or(UnitError::NoSize)?;
-    let number = number.trim_end();
+    scale(number.trim_end(), 1 << power)
+}
+
+/// Multiplies a decimal number such as `1.5` by `factor`, and returns the numerator and the denominator of the product.
+pub(crate) fn scale(number: &str, factor: u128) -> Result<(u128, u128), UnitError> {
     let (whole, decimals) = number.split_once('.').unwrap_or((number, "0"));
     if !is_digits(whole) || !is_digits(decimals) {
         return Err(UnitError::NoSize);
     }
     let digits = format!("{whole}{decimals}").parse::<u128>().ok();
-    let numerator = digits.and_then(|digits| digits.checked_mul(1 << power));
+    let numerator = digits.and_then(|digits| digits.checked_mul(factor));
     let places = u32::try_from(decimals.len()).ok();
     let denominator = places.and_then(|places| 10_u128.checked_pow(places));
     numerator.zip(denominator).ok_or(UnitError::TooLarge)
 }
 
 fn duration(text: &str) -> Result<Duration, UnitError> {
-    // `humantime` reads `5M` as five months, although minutes or megabytes are more likely meant.
+    // `5M` would be read as five months, although minutes or megabytes are more likely meant.
     if text.contains('M') {
         return Err(UnitError::NoDuration);
     }
-    humantime::parse_duration(text).map_err(|error| match error {
-        humantime::DurationError::NumberOverflow => UnitError::TooLarge,
-        _ => UnitError::NoDuration,
+    time::parse_duration(text).map_err(|error| match error {
+        DurationError::TooLong => UnitError::TooLarge,
+        DurationError::Form => UnitError::NoDuration,
     })
 }
 

@@ -98,7 +98,7 @@ impl Index {
 
 impl Origin<'_> {
     pub(crate) fn system_time(&self) -> Option<SystemTime> {
-        humantime::parse_rfc3339(self.time?).ok()
+        bifrust_text::time::parse(self.time?).ok()
     }
 }
 
@@ -192,7 +192,8 @@ impl Message {
         if !id.map(str::as_bytes).is_some_and(is_first_id) {
             return;
         }
-        let time = time.filter(|it| humantime::parse_rfc3339(it).is_ok());
+        // Targets get the text unchanged, and expect a date with a time of day.
+        let time = time.filter(|it| it.contains('T') && bifrust_text::time::parse(it).is_ok());
         let [time, client_id, user] = [time, client_id, user]
             .map(|value| Some(range_in(&self.properties, value?.as_bytes())));
         self.index.is_mixed = time.is_none();
@@ -371,8 +372,10 @@ pub(crate) mod tests {
         assert_eq!(origin("bridge", &all[..3]), ["1", EARLY, "d", "-"]);
         assert_eq!(origin("alice", &all), ["2", LATE, "edge", "alice"]);
         assert_eq!(origin("bridge", &all[1..]), ["2", LATE, "edge", "bridge"]);
-        let wrong_time = [(id, "1"), (time, "noon"), (client_id, "d")];
-        assert_eq!(origin("bridge", &wrong_time), ["1", LATE, "d", "-"]);
+        for wrong_time in ["noon", "2026-01-31"] {
+            let claims = [(id, "1"), (time, wrong_time), (client_id, "d")];
+            assert_eq!(origin("bridge", &claims), ["1", LATE, "d", "-"]);
+        }
     }
 
     #[test]

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use chrono::{DateTime, NaiveDateTime, SecondsFormat};
+use bifrust_text::time;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 
 use crate::error::{Error, ErrorKind};
 
@@ -34,9 +36,9 @@ impl BackupName {
     /// `None` for any other name.
     pub fn parse(name: &str) -> Option<Self> {
         let (time, cluster) = name.strip_suffix(ENDING)?.split_once('-')?;
-        let time = NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?;
+        let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
         let parsed = Self {
-            made_at: time.and_utc().timestamp().try_into().ok()?,
+            made_at: seconds_of(time)?,
             cluster: cluster.to_owned(),
         };
         let is_id = cluster.len() == 32 && cluster.bytes().all(|it| it.is_ascii_hexdigit());
@@ -54,13 +56,20 @@ impl BackupName {
     }
 }
 
-pub(crate) fn date_time(seconds: u64) -> DateTime<chrono::Utc> {
-    DateTime::from_timestamp(seconds.cast_signed(), 0).unwrap_or_default()
+/// The date and the time of day in UTC, this many seconds after the start of 1970.
+pub(crate) fn date_time(seconds: u64) -> DateTime {
+    time::utc(time::from_seconds(seconds))
+}
+
+/// The reverse of [`date_time`].
+pub(crate) fn seconds_of(time: DateTime) -> Option<u64> {
+    let timestamp = Offset::UTC.to_timestamp(time).ok()?;
+    timestamp.as_second().try_into().ok()
 }
 
 impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = date_time(self.made_at).format(TIME_FORMAT);
+        let time = date_time(self.made_at).strftime(TIME_FORMAT);
         write!(f, "{time}-{}{ENDING}", self.cluster)
     }
 }
@@ -95,7 +104,7 @@ pub fn newest(entries: &[Entry], cluster: &str) -> Result<BackupName, Error> {
             .iter()
             .find(|it| it.name == text)
             .map_or(0, |it| it.bytes);
-        let time = date_time(name.made_at).to_rfc3339_opts(SecondsFormat::Secs, true);
+        let time = time::format_seconds(time::from_seconds(name.made_at));
         let mib = bytes as f64 / f64::from(1 << 20);
         format!(
             "\n  --cluster {}   newest backup: {time}, {mib:.1} MiB",

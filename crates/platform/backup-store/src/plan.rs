@@ -7,7 +7,7 @@ use crate::bucket::S3Config;
 use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::location::Location;
-use crate::names::{BackupName, date_time};
+use crate::names::{BackupName, date_time, seconds_of};
 
 /// A backup from further in the future is from a node with a wrong clock, and must not hold back the schedule.
 const CLOCK_DIFFERENCE_MAX: u64 = 300;
@@ -53,7 +53,7 @@ impl Schedule {
     /// The first scheduled time after `time`.
     pub fn next_after(&self, time: u64) -> u64 {
         let next = self.0.find_next_occurrence(&date_time(time), false);
-        next.map_or(u64::MAX, |next| next.timestamp().unsigned_abs())
+        next.ok().and_then(seconds_of).unwrap_or(u64::MAX)
     }
 }
 
@@ -123,6 +123,10 @@ mod tests {
             ("@hourly", HOUR),
             ("*/15 * * * *", 900),
             ("0 0 * * 0", 3 * DAY),
+            ("0 0 * * 7", 3 * DAY),
+            // Either the day of the month or the weekday must match.
+            ("0 0 15 * mon", 4 * DAY),
+            ("0 0 29 2 *", (2 * 365 + 59) * DAY),
             (" 0 0 * * sat\n", 2 * DAY),
         ] {
             assert_eq!(Schedule::parse(text).unwrap().next_after(0), next, "{text}");

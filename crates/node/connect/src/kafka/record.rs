@@ -201,10 +201,9 @@ impl Converter {
         if record.header(TIME).is_none()
             && let Ok(millis @ ..MILLIS_END) = u64::try_from(millis)
         {
-            let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(millis));
-            self.text.clear();
-            let _ = write!(self.text, "{time}");
-            add_user_property(&mut self.properties, TIME, &self.text);
+            let time = UNIX_EPOCH + Duration::from_millis(millis);
+            let time = bifrust_text::time::format_millis(time);
+            add_user_property(&mut self.properties, TIME, &time);
         }
     }
 }

@@ -250,7 +250,7 @@ fn a_record_has_the_time_of_the_first_origin_if_the_route_asks_for_that(system: 
     let connector = Connector::ready(system.broker.tcp(), &(route("first") + &route("source")));
     // Kafka would delete a record that is older than a week.
     let time = SystemTime::now() - Duration::from_secs(3600);
-    let text = humantime::format_rfc3339_millis(time).to_string();
+    let text = bifrust_text::time::format_millis(time);
     let publish = Publish::new("f/1", "a")
         .qos(1)
         .property(Property::User(

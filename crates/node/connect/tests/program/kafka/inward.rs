@@ -248,7 +248,7 @@ pub(super) fn the_age_counts_from_the_log_append_time(system: &System) {
     let produced = before - Duration::from_secs(1)..=SystemTime::now();
     let time = user_property(&device.receive(), "bifrust-first-time").expect("the property");
     assert!(
-        produced.contains(&humantime::parse_rfc3339(&time).expect("a time")),
+        produced.contains(&bifrust_text::time::parse(&time).expect("a time")),
         "{time}"
     );
 }
