@@ -45,7 +45,7 @@ pub(crate) fn of_text(
 ) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = each(
         crate::any_file(),
-        text.as_bytes(),
+        pem::without_zeros(text).as_bytes(),
         purposes,
         |_, certificate| Ok(certificate),
     );
@@ -116,7 +116,7 @@ fn each<T>(
     purposes: &[Purpose],
     mut take: impl FnMut(&Block<'_>, CertificateDer<'static>) -> io::Result<T>,
 ) -> io::Result<Vec<T>> {
-    let text = pem::text(bytes);
+    let text = pem::text(bytes)?;
     let blocks = pem::blocks(&text);
     let mut taken = Vec::new();
     let mut refused = None;

@@ -46,7 +46,8 @@ pub(crate) fn instead_of(
     bytes: &[u8],
     blocks: &[Block<'_>],
 ) -> io::Error {
-    if let ([], Some(line)) = (blocks, pem::commented_line(&pem::text(bytes))) {
+    let text = pem::text(bytes).unwrap_or_default();
+    if let ([], Some(line)) = (blocks, pem::commented_line(&text)) {
         return invalid(format!(
             "expected {wanted} in PEM, but the block at line {line} is commented out; remove the characters before \
              -----BEGIN"

@@ -81,7 +81,7 @@ fn signing_key(path: &Path, bytes: &[u8]) -> io::Result<Arc<dyn SigningKey>> {
 }
 
 fn private_key(path: &Path, bytes: &[u8]) -> io::Result<PrivateKeyDer<'static>> {
-    let text = pem::text(bytes);
+    let text = pem::text(bytes)?;
     let blocks = pem::blocks(&text);
     let mut keys = blocks.iter().filter(|block| {
         let is_encrypted = block.body.is_some_and(|body| body.contains("ENCRYPTED"));

@@ -99,7 +99,7 @@ fn any_file() -> &'static Path {
 
 /// The blocks of a PEM text, without those that have a private key and without the text between them.
 pub fn without_private_keys(text: &str) -> String {
-    let text = pem::text(text.as_bytes());
+    let text = pem::without_zeros(text);
     let public = (pem::blocks(&text).into_iter()).filter(|it| !it.label.contains("PRIVATE KEY"));
     let written = public.map(|block| {
         let lines: Vec<_> = pem::base64_lines(block.body.unwrap_or_default()).collect();

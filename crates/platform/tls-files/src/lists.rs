@@ -244,7 +244,7 @@ impl Lists {
     /// that a stored list always stays in force.
     pub fn of_text(text: &str, owner: Option<&Authority>) -> io::Result<Self> {
         let (owner, mut tries) = (owner.and_then(Authority::certificate), SEARCHES_MAX);
-        let (decoded, mut lists) = (pem::text(text.as_bytes()), Self::default());
+        let (decoded, mut lists) = (pem::without_zeros(text), Self::default());
         let blocks = pem::blocks(&decoded);
         for block in blocks.iter().filter(|block| block.label == LABEL) {
             let der: CertificateRevocationListDer<'static> = block.decode(LABEL)?;

@@ -121,7 +121,7 @@ pub(crate) fn issuer_flaw(issuer: &X509Certificate<'_>, signs_lists: bool) -> Op
 /// The last common name, which is the user. Constraints are ASCII, so UTF-16 and UTF-32 are read without their zeros.
 fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
     let last = certificate.subject().iter_common_name().last()?;
-    Some(crate::pem::text(last.as_slice()))
+    Some(String::from_utf8_lossy(last.as_slice()).replace('\0', ""))
 }
 
 /// RFC 5280 (4.2.1.10) constrains alternative names only. The common name is the user, so it must obey the constraints too.

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use bifrust_text::text_file::TextError;
+use encoding_rs::{Encoding, UTF_8};
 use rustls::pki_types::pem::PemObject;
 
 use crate::invalid;
@@ -10,19 +12,39 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
-/// What editors put before a marker without showing it: a byte-order mark, what `text` makes of that of UTF-16, a space
-/// of no width, and a byte-order mark that was taken for Latin-1.
+/// What editors put before a marker without showing it: a byte-order mark, its remains after a wrong conversion, and a
+/// space of no width. Any other character there comments the block out.
 const UNSEEN: &str = "\u{feff}\u{fffd}\u{200b}ï»¿ÿþ";
 
 /// The shortest line of base64 that is taken for a part of a block without a first marker; 64 characters are usual.
 const BASE64_LINE_MIN: usize = 40;
 
-/// The text of a file. PEM is ASCII, so the zero bytes of UTF-16 carry nothing: without them it reads as
-/// UTF-8, also where files of both encodings were joined.
-pub(crate) fn text(bytes: &[u8]) -> String {
-    let bytes: Vec<u8> = bytes.iter().copied().filter(|byte| *byte != 0).collect();
-    String::from_utf8(bytes)
-        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+/// What the dashes of a marker become if they are decoded in the wrong encoding.
+const MISREAD_DASHES: [&str; 3] = ["-\0-\0-", "\u{2d2d}\u{2d2d}", "\u{2d00}\u{2d00}"];
+
+/// The text of a file. Each byte-order mark names the encoding of what follows it, because people join PEM files. Text
+/// outside the blocks may have any encoding. A block in an unnamed encoding is an error: skipping it could drop a
+/// revocation list.
+pub(crate) fn text(mut bytes: &[u8]) -> io::Result<String> {
+    let mut text = String::new();
+    while !bytes.is_empty() {
+        let next_mark = (2..bytes.len()).find(|at| Encoding::for_bom(&bytes[*at..]).is_some());
+        let (file, rest) = bytes.split_at(next_mark.unwrap_or(bytes.len()));
+        text.push_str(&UTF_8.decode(file).0);
+        bytes = rest;
+    }
+    match MISREAD_DASHES.iter().filter_map(|it| text.find(it)).min() {
+        Some(at) => {
+            let error = TextError::after(&text[..at]);
+            Err(invalid(format!("line {}: {error}", error.line)))
+        }
+        None => Ok(text),
+    }
+}
+
+/// A text from the API or the registry. Stored texts can have the zero bytes of UTF-16, and must stay readable.
+pub(crate) fn without_zeros(text: &str) -> String {
+    text.replace('\0', "")
 }
 
 /// What stands between two markers.
@@ -253,7 +275,7 @@ mod tests {
             let joined = format!("{BEGIN}A{DASHES}{BODY}{END}A{DASHES}{BEGIN}B{DASHES}").into_bytes();
             let mut damaged = joined.clone();
             damaged.splice(at.index(joined.len()).., bytes);
-            blocks(&text(&damaged));
+            blocks(&text(&damaged).unwrap_or_default());
         }
     }
 }

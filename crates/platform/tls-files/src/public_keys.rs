@@ -45,7 +45,7 @@ pub enum KeyKind {
 /// has only comments, or blocks that are commented out. Any other file without a key, also an empty one, is an error of
 /// the kind `NotFound`. A private key is an error too, because it belongs only to the one who signs.
 pub fn public_keys(bytes: &[u8]) -> io::Result<Vec<PublicKey>> {
-    let text = pem::text(bytes);
+    let text = pem::text(bytes)?;
     let blocks = pem::blocks(&text);
     if let Some(block) = blocks.iter().find(|it| it.label.ends_with("PRIVATE KEY")) {
         return Err(block

@@ -268,7 +268,7 @@ fn revocation_lists(
     bytes: &[u8],
     anchors: &[X509Certificate<'_>],
 ) -> io::Result<Found> {
-    let text = pem::text(bytes);
+    let text = pem::text(bytes)?;
     let blocks = pem::blocks(&text);
     let names: Vec<_> = anchors.iter().flat_map(names_in_lists).collect();
     let (mut found, of_lists) = (

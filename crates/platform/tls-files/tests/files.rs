@@ -110,6 +110,42 @@ fn both_authorities_are_read_however_their_file_was_saved() {
 }
 
 #[test]
+fn files_that_were_joined_with_their_byte_order_marks_are_read_whole() {
+    let one = text("a.pem");
+    let files = [
+        format!("\u{feff}{one}").into_bytes(),
+        utf16(&one, u16::to_le_bytes),
+        utf16(&one, u16::to_be_bytes),
+    ];
+    let plain = saved(one.repeat(2), certificates).unwrap();
+    for first in &files {
+        for second in &files {
+            let joined = [&first[..], second].concat();
+            assert_eq!(saved(joined, certificates).unwrap(), plain);
+        }
+    }
+}
+
+#[test]
+fn a_block_in_an_encoding_that_no_mark_names_is_refused_instead_of_skipped() {
+    let one = text("a.pem");
+    let (little, big) = (utf16(&one, u16::to_le_bytes), utf16(&one, u16::to_be_bytes));
+    let line = 1 + one.lines().count();
+    let expected = format!("line {line}: this line is not UTF-8: save the file as UTF-8");
+    for joined in [
+        [one.as_bytes(), &little[2..]],
+        [&little, one.as_bytes()],
+        [&little, &big[2..]],
+    ] {
+        let told = told(saved(joined.concat(), certificates));
+        assert!(
+            told.contains("saved.pem") && told.contains(&expected),
+            "{told}"
+        );
+    }
+}
+
+#[test]
 fn text_comments_and_other_blocks_are_skipped() {
     let commented = text("a.pem").replace('\n', "\n# ");
     let contents = format!(

@@ -1,11 +1,8 @@
-//! Finds the encoding of a file, and decodes it.
+//! Decodes a table of users, and names the other formats that people try to import.
 
-use bifrust_providers::decode_text;
+use bifrust_text::text_file::{TextError, decode_text};
 
-use super::{Lines, Remarks};
-
-/// The characters of Windows-1252 from 0x80 to 0x9F. All its other bytes are the numbers of their characters.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+use super::Remarks;
 
 const WORKBOOK: &str =
     "this is a workbook or an archive; save the sheet as CSV UTF-8, and import that file";
@@ -21,29 +18,17 @@ const OTHER_FORMATS: [(&[u8], &str); 3] = [
 ];
 
 /// The text of a file; `None` after an error.
-pub(super) fn decode(mut bytes: Vec<u8>, remarks: &mut Remarks) -> Option<String> {
+pub(super) fn decode(bytes: Vec<u8>, remarks: &mut Remarks) -> Option<String> {
     if let Some((_, why)) = OTHER_FORMATS.iter().find(|it| bytes.starts_with(it.0)) {
         remarks.error(None, why);
         return None;
     }
-    // UTF-16 without a byte-order mark shows in the zero byte of its first character.
-    match bytes[..] {
-        [1..=0x7F, 0, ..] => drop(bytes.splice(..0, [0xFF, 0xFE])),
-        [0, 1..=0x7F, ..] => drop(bytes.splice(..0, [0xFE, 0xFF])),
-        _ => {}
-    }
-    if is_legacy(&bytes) {
-        let text: String = bytes.iter().map(|byte| of_windows_1252(*byte)).collect();
-        let first = bytes.iter().position(|byte| !byte.is_ascii());
-        remarks.warn(
-            first.map(|position| Lines::new(&text).at(position)),
-            "the file is not UTF-8, and is read as Windows-1252; check the names with special letters, or save the \
-             file as CSV UTF-8",
-        );
-        return Some(text);
-    }
-    decode_text(bytes)
-        .inspect_err(|error| remarks.error(Some(error.line as u64), error.message))
+    // UTF-16 without a byte-order mark can be valid UTF-8, with a zero byte in each character.
+    let text = match bytes[..] {
+        [0, ..] | [1..=0x7F, 0, ..] => Err(TextError::after("")),
+        _ => decode_text(bytes),
+    };
+    text.inspect_err(|error| remarks.error(Some(error.line as u64), error.message))
         .ok()
 }
 
@@ -64,19 +49,4 @@ pub(super) fn utf8(bytes: &[u8], ends_file: bool) -> Option<&str> {
         }
         text => text.ok(),
     }
-}
-
-/// Whether the bytes have an encoding with one byte per character. A file that also has characters of UTF-8 is damaged,
-/// and no encoding would read all its names correctly.
-fn is_legacy(bytes: &[u8]) -> bool {
-    !matches!(bytes, [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..])
-        && !bytes.is_ascii()
-        && bytes.utf8_chunks().all(|chunk| chunk.valid().is_ascii())
-}
-
-fn of_windows_1252(byte: u8) -> char {
-    let special = (0x80..0xA0)
-        .contains(&byte)
-        .then(|| usize::from(byte - 0x80));
-    (special.and_then(|index| WINDOWS_1252.chars().nth(index))).unwrap_or_else(|| byte.into())
 }

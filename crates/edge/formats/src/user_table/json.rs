@@ -101,7 +101,8 @@ fn cells(object: &str, remarks: &mut Remarks) -> Result<Cells, String> {
     if object.len() > USER_BYTES_MAX {
         return Err(TOO_LARGE.to_owned());
     }
-    let members: Map<String, Value> = serde_json::from_str(object).map_err(|it| invalid(&it))?;
+    let members: Map<String, Value> =
+        bifrust_text::json::parse(object.as_bytes()).map_err(|it| invalid(&it))?;
     let mut cells = Cells::new();
     for (name, value) in members {
         match Column::named(&name) {

@@ -76,8 +76,8 @@ pub(super) fn add(stretches: &mut Vec<Stretch>, line: u64, bytes: Range<usize>) 
 }
 
 /// Divides the users of a file of any size into files that a node accepts. The remarks are about the format, names that
-/// repeat, and mixed namespaces; the node checks the rest. A file in another encoding than UTF-8 is held in memory, because
-/// only the whole file shows its encoding.
+/// repeat, and mixed namespaces; the node checks the rest. A file in UTF-16 is held in memory, because
+/// the parts are read again from positions in UTF-8.
 pub fn split(file: Box<dyn Source>) -> io::Result<(Parts, Remarks)> {
     let (mut parts, options) = (Parts::new(file), HashOptions::default());
     let mut collector = Collector::new(&options, Some(Vec::new()));

@@ -24,6 +24,10 @@ fn users(table: Table) -> Vec<(String, Option<Password>)> {
     (table.rows.into_iter().map(|row| (row.name, row.password))).collect()
 }
 
+fn utf16(text: &str) -> Vec<u8> {
+    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
 #[test]
 fn a_table_gives_the_same_users_however_it_is_saved() {
     let plain = format!(
@@ -31,11 +35,6 @@ fn a_table_gives_the_same_users_however_it_is_saved() {
     );
     let expected = users(with_prefix(&plain[..]));
     assert_eq!([&expected[0].0, &expected[1].0], ["kühler€", "007"]);
-    let utf16 = |text: &str| {
-        text.encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect::<Vec<_>>()
-    };
     let object = |name: &str| json!({"User ID": name, "password_hash": HASH, "salt": SALT});
     let texts = [
         plain.replace(',', ";"),
@@ -55,11 +54,7 @@ fn a_table_gives_the_same_users_however_it_is_saved() {
         format!("{:#}", json!([object("kühler€"), object("007")])),
         format!("{}\n{}\n", object("kühler€"), object("007")),
     ];
-    let legacy = plain
-        .chars()
-        .map(|it| u8::try_from(it).unwrap_or(0x80))
-        .collect();
-    let encoded = [utf16(&format!("\u{feff}{plain}")), utf16(&plain), legacy];
+    let encoded = [utf16(&format!("\u{feff}{plain}"))];
     for file in texts.map(String::into_bytes).into_iter().chain(encoded) {
         let shown = String::from_utf8_lossy(&file).into_owned();
         assert_eq!(users(with_prefix(file)), expected, "{shown}");
@@ -479,9 +474,23 @@ fn the_division_leaves_to_the_node_what_one_part_shows() {
 
 #[test]
 fn parts_of_a_file_in_another_encoding_are_utf8() {
-    let (parts, remarks) = parts_of(b"user_id\nk\xFChler\n".to_vec());
-    assert_eq!((remarks.errors.len(), remarks.warnings.len()), (0, 1));
+    let (parts, remarks) = parts_of(utf16("\u{feff}user_id\nkühler\n"));
+    assert_eq!((remarks.errors.len(), remarks.warnings.len()), (0, 0));
     assert_eq!(parts[0].file, "user_id\nkühler\n".as_bytes());
+}
+
+#[test]
+fn an_encoding_that_the_file_does_not_name_is_refused_with_its_line() {
+    for (file, line) in [
+        (b"user_id\nk\xFChler\n".to_vec(), 2),
+        (utf16("user_id\npump\n"), 1),
+    ] {
+        for remarks in [with_prefix(file.clone()).remarks, parts_of(file).1] {
+            assert_eq!(remarks.errors.len(), 1);
+            assert_eq!(remarks.errors[0].lines, [line]);
+            assert!(format!("{:?}", remarks.errors).contains("save the file as UTF-8"));
+        }
+    }
 }
 
 #[test]
