@@ -18,7 +18,7 @@ jobs:
       # The tests need Debian, root, namespaces and many open files.
       options: --privileged --init --ulimit nofile=65536:524288 --shm-size 1g
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The step "upgrade" builds the previous release from the history.

@@ -1,4 +1,4 @@
-# A tag such as v0.5.0 gives a draft of a release, with an archive, a Debian package, an image and an SBOM for
+# A tag such as v0.6.0 gives a draft of a release, with an archive, a Debian package, an image and an SBOM for
 # each architecture. A maintainer publishes the draft.
 name: Release
 
@@ -18,14 +18,14 @@ jobs:
       # The tests need Debian, root, namespaces and many open files.
       options: --privileged --init --ulimit nofile=65536:524288 --shm-size 1g
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The version of the files counts the commits.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: .ci/release build "$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: target/packages
@@ -39,10 +39,10 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           name: packages
           path: target/packages

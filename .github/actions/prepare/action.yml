@@ -6,7 +6,7 @@ runs:
     # The clone belongs to the runner's user, and Git refuses that of another user.
     - run: chown -R root:root .
       shell: bash
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
     - run: .github/actions/prepare/toolchains.sh /opt/toolchains >>"$GITHUB_PATH"
