@@ -210,13 +210,13 @@ fn role_allows(role: &TopicRole, request: &Request) -> bool {
     } else {
         [192, 0, 2, 2]
     };
-    let client = ClientInfo {
-        tenant: TenantName::new("t").unwrap(),
-        user: Some(request.user.into()),
-        client: ClientId::new(request.id).unwrap(),
-        peer: Some((address, 1).into()),
-        protocol: Protocol::V5,
-    };
+    let client = ClientInfo::new(
+        TenantName::new("t").unwrap(),
+        Some(request.user.into()),
+        ClientId::new(request.id).unwrap(),
+        Some((address, 1).into()),
+        Protocol::V5,
+    );
     let (topic, qos, retain) = (
         request.topic.as_str(),
         Qos::from_level(request.qos).unwrap(),
