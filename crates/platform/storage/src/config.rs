@@ -2,8 +2,6 @@
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use bifrust_versions::FolderFormat;
-
 use crate::{FreshCluster, Keyspace, OnDamage};
 
 const MIB: u64 = 1024 * 1024;
@@ -66,14 +64,11 @@ pub struct FjallConfig {
     /// Bytes of journals on disk. Above it, the keyspaces that keep the oldest journal from being
     /// removed are flushed. More gives fewer flushes and a longer restart. At least 64 MiB.
     pub journal_bytes_max: u64,
-    /// Threads of the engine, which flush, and compact with [`Compactor::Engine`]. At least 2, so that a flush never
-    /// waits for a compaction. With `fjall` 3.1, the first one polls without a pause while all others are busy.
+    /// Threads of the engine, which flush. At least 2, so that a flush never waits for a compaction. With `fjall` 3.1,
+    /// the first one polls without a pause while all others are busy.
     pub background_threads: usize,
-    /// Threads that compact with [`Compactor::Node`], each in another keyspace. One more is kept for keyspaces that
-    /// are behind.
+    /// Threads that compact, each in another keyspace. One more is kept for keyspaces that are behind.
     pub compaction_threads: usize,
-    /// Who compacts an existing folder from this start on. A [`Store`](crate::Store) chooses by the folder's format.
-    pub compactor: Compactor,
     /// Keyspaces with many short-lived small rows that are scanned. There, tombstones and replaced
     /// versions of rows are removed early, because a scan has to skip each of them.
     pub scanned: Vec<Keyspace>,
@@ -93,30 +88,9 @@ impl Default for FjallConfig {
             journal_bytes_max: 128 * MIB,
             background_threads: 3,
             compaction_threads: (cores / 2).clamp(2, 6),
-            compactor: Compactor::Node,
             scanned: Vec::new(),
             messages: Vec::new(),
             sync: SyncMode::Fsync,
-        }
-    }
-}
-
-/// Who decides when tables are compacted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Compactor {
-    /// The threads of this crate. Release 0.4.0 would never compact a folder with the options that this needs.
-    Node,
-    /// The engine, whose compactions can leave overlapping tables, which then need a repair. Only for folders that
-    /// release 0.4.0 may still open.
-    Engine,
-}
-
-impl Compactor {
-    pub(crate) fn for_format(format: FolderFormat) -> Self {
-        if format.version >= Some(bifrust_versions::OWN_COMPACTIONS) {
-            Self::Node
-        } else {
-            Self::Engine
         }
     }
 }

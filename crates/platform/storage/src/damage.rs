@@ -18,7 +18,7 @@ use std::{
 
 use crate::{
     Engine, FjallConfig, Id, Keyspace, Manifest, OpenError,
-    disk::{drop_outdated_mark, note_start, request_check, salvage},
+    disk::{note_start, request_check, salvage},
     folder::{remove_if_present, sync_folder, write_durably},
     manifest::MANIFEST_FILE,
     open_fjall,
@@ -63,18 +63,6 @@ pub(crate) fn error(what: String) -> OpenError {
         what,
         mend: WAYS_OUT.to_owned(),
     }
-}
-
-/// Notes the next start in the engine of a locked data folder. Call it before the manifest counts
-/// that start, so that neither a crash nor a refusal looks like a start of a program without marks.
-pub(crate) fn announce_start(folder: &Path) -> io::Result<()> {
-    let text = fs::read(folder.join(MANIFEST_FILE)).unwrap_or_default();
-    let Ok(manifest) = Manifest::parse(&text) else {
-        return Ok(()); // the next step reports the manifest
-    };
-    let engine = folder.join(ENGINE_FOLDER);
-    drop_outdated_mark(&engine, manifest.incarnation)?;
-    note_start(&engine, manifest.incarnation.saturating_add(1))
 }
 
 /// Opens the engine of a locked data folder, and changes the node id in `manifest` if necessary.

@@ -15,12 +15,11 @@ use std::{
 use fjall::{Database, PersistMode, SeqNo};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::{
-    Compactor, Engine, Keyspace, Op, Read, StorageError, SyncMode, WriteBatch, engine::check_limits,
-};
+use crate::{Engine, Keyspace, Op, Read, StorageError, SyncMode, WriteBatch, engine::check_limits};
 
 mod checksums;
 mod compactions;
+mod convert;
 mod detached;
 mod garbage;
 mod journal;
@@ -28,7 +27,6 @@ mod mark;
 mod memtables;
 mod numbered;
 mod open;
-mod overlaps;
 mod read;
 mod reclaim;
 mod retired;
@@ -37,7 +35,6 @@ mod scan;
 mod sealing;
 mod snapshots;
 mod stalls;
-mod stored_options;
 mod tail;
 mod tombstones;
 mod trickle;
@@ -48,9 +45,9 @@ pub(crate) mod damage_tests;
 use checksums::Suspicion;
 pub(crate) use checksums::request_check;
 use compactions::{Compactions, Turns};
+pub(crate) use convert::{announce_start, note_start};
 use detached::Pins;
 use journal::JournalSync;
-pub(crate) use mark::{drop_outdated_mark, note_start};
 use memtables::Memtables;
 pub use open::open_fjall;
 use reclaim::{Fingerprint, Policy, Schedule};
@@ -81,7 +78,6 @@ struct Disk {
     compactions: Compactions,
     trickle: Arc<Trickle>,
     turns: Arc<Turns>,
-    compactor: Compactor,
     stalls: Stalls,
     /// Each open read holds a clone until it is detached, so that the reference count shows whether there are any.
     tables: Arc<Tables>,
@@ -118,7 +114,6 @@ struct Table {
     seals: Mutex<Seals>,
     /// Is told of each flush.
     turns: Arc<Turns>,
-    repair: Mutex<overlaps::Repair>,
     /// Whether two levels may be merged as a whole, which writes tables of 64 MB. The leveled strategy could never compact
     /// such tables in a keyspace of small ones, and the long keys of a scanned keyspace would need too much memory.
     may_merge_levels: bool,
@@ -280,8 +275,7 @@ impl Engine for Disk {
     fn reclaim(&self, room: u64) -> Result<(), StorageError> {
         self.journal.close_removed();
         self.trickle.free_at_once();
-        overlaps::repair(self, room, Instant::now())
-            .and_then(|()| reclaim::reclaim(self, room, Policy::NearlyFull, &[]))
+        reclaim::reclaim(self, room, Policy::NearlyFull, &[])
             .inspect_err(|_| self.tables.suspicion.raise())
     }
 
@@ -291,14 +285,11 @@ impl Engine for Disk {
     }
 
     fn needs_tidying(&self, now: Instant) -> bool {
-        self.reclaiming.is_due(self, now)
-            || tombstones::is_due(self, now)
-            || overlaps::is_due(self, now)
+        self.reclaiming.is_due(self, now) || tombstones::is_due(self, now)
     }
 
     fn tidy(&self, room: u64, now: Instant) -> Result<(), StorageError> {
         let tidy = || {
-            overlaps::repair(self, room, now)?;
             if tombstones::is_due(self, now) {
                 (self.trickle).while_compacting(|| tombstones::clear(self, room, now))?;
                 reclaim::drop_old_tables(self)?;
@@ -315,10 +306,6 @@ impl Engine for Disk {
 
     fn stop_compactions(&self) {
         self.compactions.stop();
-    }
-
-    fn missing_repair_bytes(&self) -> u64 {
-        overlaps::missing_bytes(self)
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -46,7 +46,7 @@ pub trait Read: Send + Sync {
     ) -> Rows<'a>;
 
     /// Approximate number of tombstones and replaced versions that a scan of the keyspace may have
-    /// to skip; 0 if the engine does not count them.
+    /// to skip; 0 if the engine does not count them, and in a snapshot. Tests watch the cleanup with it.
     fn removed(&self, _ks: Keyspace) -> u64 {
         0
     }
@@ -125,11 +125,6 @@ pub trait Engine: Read {
 
     /// Waits for the running compactions, which may take minutes, and begins no more.
     fn stop_compactions(&self) {}
-
-    /// See [`Store::missing_repair_bytes`](crate::Store::missing_repair_bytes). Never waits for the disk.
-    fn missing_repair_bytes(&self) -> u64 {
-        0
-    }
 
     /// Approximate disk usage in bytes; 0 for an engine in memory.
     fn disk_bytes(&self) -> u64;

@@ -36,7 +36,7 @@ mod store;
 mod engine_tests;
 
 pub use batch::{Keyspace, Op, WriteBatch};
-pub use config::{Compactor, Config, FatalHandler, FjallConfig, FreeSpaceFloor, SyncMode};
+pub use config::{Config, FatalHandler, FjallConfig, FreeSpaceFloor, SyncMode};
 pub use damage::{OnDamage, SetAside};
 pub use disk::open_fjall;
 pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_MAX, check_row};

@@ -18,8 +18,8 @@ use bifrust_versions::FolderFormat;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    Compactor, Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError,
-    Read, StorageError, WriteBatch, damage,
+    Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
+    StorageError, WriteBatch, damage, disk,
     folder::FolderLock,
     restoring,
     space::{self, SpaceProbe},
@@ -121,7 +121,7 @@ impl Store {
         let Config {
             data_dir,
             cluster,
-            mut engine,
+            engine,
             unsynced_bytes_max,
             sync_gap,
             free_space_floor,
@@ -135,10 +135,9 @@ impl Store {
             .try_exists()
             .map_err(|error| OpenError::from_io(&engine_path, error))?;
         if has_data {
-            damage::announce_start(&data_dir).map_err(|it| OpenError::from_io(&engine_path, it))?;
+            disk::announce_start(&data_dir).map_err(|it| OpenError::from_io(&engine_path, it))?;
         }
         let mut manifest = Manifest::advance(&data_dir, has_data, cluster)?;
-        engine.compactor = Compactor::for_format(manifest.format());
         let (engine, has_accepted_loss) =
             damage::open_engine(&data_dir, &mut manifest, keyspaces, &engine, on_damage)?;
         let inner = Inner {
@@ -276,13 +275,27 @@ impl Store {
         let Some(folder) = &self.owner.folder else {
             return Ok(());
         };
-        let known = self.owner.manifest.cluster_id;
+        let known = self.cluster_id();
         if known != Id(0) && known != cluster {
             return Err(io::Error::other(format!(
                 "the data folder belongs to cluster {known}, not to {cluster}"
             )));
         }
         Manifest::update(folder, |manifest| manifest.cluster_id = cluster)?;
+        self.owner.joined.get_or_init(|| cluster);
+        Ok(())
+    }
+
+    /// Makes the node the only one of a new cluster, durably. Blocks until that is on disk. Call it before the node joins
+    /// any cluster.
+    pub fn found_own_cluster(&self) -> io::Result<()> {
+        let cluster = Id::random()?;
+        if self.owner.joined.get().is_some() {
+            return Err(io::Error::other("the node has already joined a cluster"));
+        }
+        if let Some(folder) = &self.owner.folder {
+            Manifest::update(folder, |manifest| manifest.cluster_id = cluster)?;
+        }
         self.owner.joined.get_or_init(|| cluster);
         Ok(())
     }
@@ -296,8 +309,7 @@ impl Store {
             .unwrap_or(&self.owner.manifest.cluster_id)
     }
 
-    /// Marks the folder as one whose ranges have replicas on several nodes. Older programs, which do not know such
-    /// ranges, refuse it from then on. Blocks until it is on disk.
+    /// Marks the folder as one whose ranges have replicas on several nodes. Blocks until it is on disk.
     pub fn share(&self) -> io::Result<()> {
         self.change_format(FolderFormat::with_replication)
     }
@@ -332,13 +344,6 @@ impl Store {
         {
             Manifest::update(folder, |manifest| manifest.format_version = changed.number)?;
         }
-        let compactors = [*format, changed].map(Compactor::for_format);
-        if compactors[0] != compactors[1] && self.owner.manifest.incarnation > 1 {
-            tracing::warn!(
-                "restart this node once more to complete its upgrade: until then, its storage engine compacts tables as \
-                 release 0.4.0 did; see docs/operating/upgrades.md"
-            );
-        }
         *format = changed;
         Ok(())
     }
@@ -351,11 +356,6 @@ impl Store {
     /// Free bytes of the disk above the floor at which writes stop; `u64::MAX` if unknown. Never waits for the disk.
     pub fn spare_bytes(&self) -> u64 {
         self.owner.inner.spare_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Bytes of free space that the disk lacks for the repair of overlapping tables; 0 if no repair waits.
-    pub fn missing_repair_bytes(&self) -> u64 {
-        self.owner.inner.engine.missing_repair_bytes()
     }
 
     /// Syncs all writes, calls their callbacks and ends the writer thread. Later writes are

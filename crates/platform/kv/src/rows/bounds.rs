@@ -101,10 +101,6 @@ impl Read for Within<'_> {
         self.read.range(ks, start, end, direction)
     }
 
-    fn removed(&self, ks: Keyspace) -> u64 {
-        self.read.removed(ks)
-    }
-
     fn span(&self) -> (&[u8], Option<&[u8]>) {
         (&self.bounds.start, self.bounds.end.as_deref())
     }

@@ -3,6 +3,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     Config, Store,
+    disk::announce_start,
     disk::damage_tests::{ROWS, flip_middle, keys, row},
 };
 

@@ -1,8 +1,8 @@
 //! Runs all compactions, one at a time for each keyspace.
 //!
 //! The engine runs several compactions of a keyspace at once. One of them can then move a table into the key range that
-//! another one is writing, so that the tables of a level [overlap](super::overlaps), and deleted rows can return. So
-//! the engine gets [options under which it only flushes](super::stored_options), and the threads of this module run its
+//! another one is writing, so that the tables of a level overlap, and deleted rows can return. So
+//! the engine gets [options under which it only flushes](idle_strategy), and the threads of this module run its
 //! leveled strategy. Other modules compact a keyspace only in a [turn](turns).
 //!
 //! A large keyspace of messages is compacted as a [stack] instead, as long as the disk has room for its long merges.
@@ -10,6 +10,7 @@
 //! Flushes go on during a long compaction, and the engine halts writes when 30 of them wait. Another thread therefore
 //! merges [whole levels](stack) above the running compaction. A whole level has no gap that a table could be moved into.
 
+mod leveled;
 mod stack;
 mod turns;
 
@@ -28,10 +29,10 @@ use self::stack::{Flushes, Step};
 pub(super) use self::turns::Turns;
 use self::turns::{Debt, Strategy, Task};
 use super::{
-    Disk, Table, Tables, checksums::Suspicion, overlaps, reclaim, snapshots, stalls,
-    stored_options, trickle::Trickle,
+    Disk, Table, Tables, checksums::Suspicion, convert, reclaim, snapshots, stalls,
+    trickle::Trickle,
 };
-use crate::{Compactor, FjallConfig};
+use crate::FjallConfig;
 
 /// Time between two checks of a running flush, whose end the engine does not report.
 const FLUSH_POLL: Duration = Duration::from_millis(10);
@@ -39,6 +40,27 @@ const FLUSH_POLL: Duration = Duration::from_millis(10);
 /// Keyspaces are stacks only while the spare space of the disk is this many times their total size. Their merges can
 /// rewrite nearly all of them at once, and new rows need room meanwhile.
 const STACK_ROOM: u64 = 2;
+
+/// The engine gets a table size with this many more bits, so that no level is ever full. Each real size is below 1 GiB.
+pub(super) const IDLE_SHIFT: u32 = 24;
+
+/// The number of flushed tables from which the engine would compact. Writes [slow down](stalls) long before.
+pub(super) const IDLE_FLUSHED_TABLES: u8 = u8::MAX;
+
+/// The strategy for the engine, under which it only moves new tables to a level that no compaction uses.
+pub(super) fn idle_strategy(table_bytes: u64) -> Arc<Leveled> {
+    let leveled = Leveled::default().with_table_target_size(table_bytes << IDLE_SHIFT);
+    Arc::new(leveled.with_l0_threshold(IDLE_FLUSHED_TABLES))
+}
+
+/// In builds with debug assertions, checks a keyspace after a compaction.
+fn assert_no_overlap(rows: &fjall::Keyspace) {
+    debug_assert!(
+        !convert::has_overlap(rows),
+        "a compaction has left overlapping tables in {}",
+        rows.name()
+    );
+}
 
 /// The threads that compact. Dropping them waits for their running compactions.
 pub(super) struct Compactions {
@@ -59,7 +81,6 @@ struct Scheduler {
     turns: Arc<Turns>,
     trickle: Arc<Trickle>,
     suspicion: Arc<Suspicion>,
-    compactor: Compactor,
     /// Free bytes of the disk above the floor at which writes stop.
     spare_bytes: Arc<AtomicU64>,
 }
@@ -67,7 +88,7 @@ struct Scheduler {
 /// The tables of a keyspace.
 struct Tree {
     rows: fjall::Keyspace,
-    leveled: Arc<dyn CompactionStrategy + Send + Sync>,
+    table_bytes: u64,
     may_merge_levels: bool,
     scans: Arc<AtomicU64>,
 }
@@ -80,14 +101,11 @@ impl Compactions {
         trickle: &Arc<Trickle>,
         config: &FjallConfig,
     ) -> io::Result<Self> {
-        let trees = tables.all.iter().map(|table| {
-            let table_bytes = stored_options::leveled_table_bytes(&table.rows);
-            Tree {
-                rows: table.rows.clone(),
-                leveled: Arc::new(Leveled::default().with_table_target_size(table_bytes)),
-                may_merge_levels: table.may_merge_levels,
-                scans: table.scans.clone(),
-            }
+        let trees = tables.all.iter().map(|table| Tree {
+            rows: table.rows.clone(),
+            table_bytes: convert::leveled_table_bytes(&table.rows),
+            may_merge_levels: table.may_merge_levels,
+            scans: table.scans.clone(),
         });
         let scheduler = Arc::new(Scheduler {
             db: db.clone(),
@@ -95,7 +113,6 @@ impl Compactions {
             turns: turns.clone(),
             trickle: trickle.clone(),
             suspicion: tables.suspicion.clone(),
-            compactor: config.compactor,
             spare_bytes: Arc::default(),
         });
         let start = |waiting_min| {
@@ -103,12 +120,8 @@ impl Compactions {
             let run = move |stop: &Stop| scheduler.run(stop, waiting_min);
             Ok(Thread::service("storage-compact", run)?.on_stop(move || turns.wake()))
         };
-        let regular = match config.compactor {
-            Compactor::Node => config.compaction_threads,
-            Compactor::Engine => 0,
-        };
         // One more thread is kept free for keyspaces that are about to delay writes.
-        let limits = std::iter::repeat_n(0, regular).chain([stalls::BEHIND_FROM]);
+        let limits = std::iter::repeat_n(0, config.compaction_threads).chain([stalls::BEHIND_FROM]);
         Ok(Self {
             threads: limits.map(start).collect::<io::Result<_>>()?,
             spare_bytes: scheduler.spare_bytes.clone(),
@@ -166,33 +179,18 @@ impl Scheduler {
     fn may_stack(&self) -> bool {
         let trees = self.trees.iter().filter(|tree| tree.may_merge_levels);
         let bytes: u64 = trees.map(|tree| tree.rows.disk_space()).sum();
-        self.compactor == Compactor::Node
-            && bytes <= self.spare_bytes.load(Ordering::Relaxed) / STACK_ROOM
+        bytes <= self.spare_bytes.load(Ordering::Relaxed) / STACK_ROOM
     }
 
     fn compact(&self, tree: &Tree, task: Task) -> lsm_tree::Result<()> {
         let (watermark, before) = (snapshots::watermark(&self.db), tree.debt(self.may_stack()));
-        let overlapping = overlaps::first_level(&tree.rows);
-        match (task, overlapping) {
+        match task {
             // Another compaction may have ended between the choice of the step and this turn.
-            (Task::Stack(step), _) if before.strategy != Strategy::Stack(Some(step)) => {}
-            (Task::Stack(step), _) => tree.take_step(step, watermark)?,
-            // The engine's own compactions may be using any other level.
-            (Task::Beside { .. }, _) if self.compactor == Compactor::Engine => {
-                tree.merge_above(turns::ONLY_FLUSHES, watermark)?;
-            }
-            (Task::Beside { free_levels }, _) => {
-                tree.merge_above(free_levels.min(overlapping.unwrap_or(u8::MAX)), watermark)?;
-            }
-            // The leveled strategy reads only one run of a level, so it has to wait for the repair. Until then,
-            // even a keyspace of small tables gets large ones, because its writes would halt otherwise.
-            (Task::Leveled, Some(level)) if self.compactor == Compactor::Node => {
-                if before.waiting >= stalls::BEHIND_FROM {
-                    tree.merge_above(level, watermark)?;
-                }
-            }
-            (Task::Leveled, _) => {
-                tree.rows.tree.compact(tree.leveled.clone(), watermark)?;
+            Task::Stack(step) if before.strategy != Strategy::Stack(Some(step)) => {}
+            Task::Stack(step) => tree.take_step(step, watermark)?,
+            Task::Beside { free_levels } => tree.merge_above(free_levels, watermark)?,
+            Task::Leveled => {
+                leveled::step(&tree.rows.tree, tree.table_bytes, watermark)?;
                 // The strategy does nothing while it cannot shrink the level that is furthest above its size.
                 let after = tree.debt(false);
                 if after.version == before.version && after.needs_whole_levels {
@@ -200,7 +198,7 @@ impl Scheduler {
                 }
             }
         }
-        overlaps::assert_none_added(self.compactor, overlapping, &tree.rows);
+        assert_no_overlap(&tree.rows);
         Ok(())
     }
 }
@@ -213,10 +211,8 @@ impl Tree {
         let version = self.rows.tree.current_version();
         let waiting = stalls::waiting_flushes(&self.rows);
         let sizes: Vec<_> = version.iter_levels().map(|level| level.size()).collect();
-        let is_stack = may_stack
-            && self.may_merge_levels
-            && sizes.iter().sum::<u64>() >= reclaim::LARGE_BYTES
-            && overlaps::first_level(&self.rows).is_none();
+        let is_stack =
+            may_stack && self.may_merge_levels && sizes.iter().sum::<u64>() >= reclaim::LARGE_BYTES;
         let strategy = if is_stack {
             let tables = version.l0().iter().flat_map(|run| run.iter());
 
@@ -281,9 +277,8 @@ impl Disk {
         compaction: impl FnOnce() -> T,
     ) -> T {
         let _turn = self.turns.take(table.index, free_levels);
-        let overlapping = overlaps::first_level(&table.rows);
         let result = self.trickle.while_compacting(compaction);
-        overlaps::assert_none_added(self.compactor, overlapping, &table.rows);
+        assert_no_overlap(&table.rows);
         result
     }
 

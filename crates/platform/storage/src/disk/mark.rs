@@ -19,32 +19,9 @@ use std::{
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::folder::{read_if_present, remove_if_present, sync_folder, write_durably};
+use crate::folder::{read_if_present, sync_folder};
 
 pub(super) const MARK_FILE: &str = "synced";
-
-/// Has the number of the last start at which a program with marks used the engine.
-const STARTED_FILE: &str = "started";
-
-/// Notes that this program uses the engine in `folder` at the node's start number `start`.
-pub(crate) fn note_start(folder: &Path, start: u64) -> io::Result<()> {
-    let (path, start) = (folder.join(STARTED_FILE), start.to_le_bytes());
-    if read_if_present(&path)?.is_some_and(|noted| noted == start) {
-        return Ok(());
-    }
-    write_durably(&path, &start)
-}
-
-/// Removes the mark unless the node's start number `last` was noted. A program without marks counts its
-/// starts too, and leaves the mark behind, so that its synced writes would count as unsynced.
-pub(crate) fn drop_outdated_mark(folder: &Path, last: u64) -> io::Result<()> {
-    let noted = read_if_present(&folder.join(STARTED_FILE))?.unwrap_or_default();
-    if noted.first_chunk().copied().map(u64::from_le_bytes) >= Some(last) {
-        return Ok(());
-    }
-    remove_if_present(&folder.join(MARK_FILE))?;
-    sync_folder(folder)
-}
 
 /// A position up to which the journal was synced. The default claims nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -20,7 +20,8 @@ use parking_lot::Mutex;
 use super::{
     Disk, MESSAGE_TABLE_BYTES, OpenedTables, SCANNED_BLOCK_BYTES, TABLE_BYTES, Table, Tables,
     checksums::{self, Suspicion},
-    compactions::{Compactions, Turns},
+    compactions::{self, Compactions, Turns},
+    convert,
     detached::Pins,
     journal::JournalSync,
     mark::MarkFile,
@@ -31,13 +32,13 @@ use super::{
     sealing::{self, Seals},
     snapshots::Snapshots,
     stalls::Stalls,
-    stored_options,
     tombstones::Tombstones,
     trickle::Trickle,
 };
 use crate::{
-    Compactor, Engine, FjallConfig, Keyspace, OpenError, damage,
+    Engine, FjallConfig, Keyspace, OpenError, damage,
     folder::{remove_if_present, sync_folder},
+    space,
 };
 
 /// Opens the engine in the folder `path`, or creates it.
@@ -49,28 +50,11 @@ pub fn open_fjall(
     keyspaces: &[Keyspace],
     config: FjallConfig,
 ) -> Result<impl Engine + use<>, OpenError> {
-    open_or_create(path, keyspaces, &config)
-}
-
-pub(super) fn open_or_create(
-    path: &Path,
-    keyspaces: &[Keyspace],
-    config: &FjallConfig,
-) -> Result<Disk, OpenError> {
     let exists = path.try_exists();
-    if exists.map_err(|error| OpenError::from_io(path, error))? {
-        return Disk::open(path, keyspaces, config);
+    if !exists.map_err(|error| OpenError::from_io(path, error))? {
+        create(path, keyspaces, &config)?;
     }
-    create(path, keyspaces, config)?;
-    // A new folder learns its format only later, and must not need a restart for safe compactions. The engine reads its
-    // options only while it opens, so the folder gets those of `config` back at once, for the next program that opens it.
-    let for_this_run = FjallConfig {
-        compactor: Compactor::Node,
-        ..config.clone()
-    };
-    let opened = Disk::open(path, keyspaces, &for_this_run);
-    stored_options::update(path, config.compactor).map_err(|error| open_error(path, error))?;
-    opened
+    Disk::open(path, keyspaces, &config)
 }
 
 fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(), OpenError> {
@@ -108,35 +92,18 @@ impl Disk {
         sync_folder(&names).map_err(|error| OpenError::from_io(names, error))?;
         let retired = Retired::default();
         let turns = Arc::new(Turns::new(opened.len()));
-        let tables = opened
-            .into_iter()
-            .enumerate()
-            .map(|(index, (keyspace, rows))| {
-                let is_counted = config.scanned.contains(&keyspace);
-                let tombstones = is_counted.then(|| Tombstones::count_existing(&rows));
-                Table {
-                    keyspace,
-                    index,
-                    seals: Mutex::new(Seals::at_start(&rows)),
-                    rows,
-                    tombstones,
-                    turns: turns.clone(),
-                    repair: Mutex::default(),
-                    may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
-                    scans: Arc::default(),
-                    sealed_bytes: AtomicU64::new(0),
-                    retired: retired.clone(),
-                    pins: Pins::default(),
-                    keeps_journals: AtomicBool::new(false),
-                    table_bytes: table_bytes(keyspace, config),
-                    kept_bytes: AtomicU64::new(0),
-                    found_tidy: Mutex::default(),
-                }
-            });
+        let tables = (opened.into_iter().enumerate()).map(|(index, (keyspace, rows))| {
+            Table::new(keyspace, index, rows, &turns, &retired, config)
+        });
         let tables = Arc::new(Tables {
             all: tables.collect(),
             suspicion: Arc::new(Suspicion::new(path)),
         });
+        // After `Seals::at_start`, which has to see the newest rows even if the repair drops them.
+        for table in &tables.all {
+            let free_bytes = || space::measure(path).map_or(u64::MAX, |space| space.free);
+            convert::repair_overlaps(path, &db, &table.rows, table.table_bytes, free_bytes)?;
+        }
         let written = tables.all.iter().map(|table| table.rows.clone()).collect();
         let trickle = Trickle::start(path, db.clone(), written, mark, retired);
         let trickle = Arc::new(trickle.map_err(io_error)?);
@@ -145,7 +112,6 @@ impl Disk {
             compactions: compactions.map_err(io_error)?,
             trickle,
             turns,
-            compactor: config.compactor,
             stalls: Stalls::default(),
             tables,
             snapshots: Snapshots::new(db.clone()),
@@ -159,6 +125,37 @@ impl Disk {
             memtables: Memtables::within(config),
             has_tombstones: AtomicBool::new(false),
         })
+    }
+}
+
+impl Table {
+    fn new(
+        keyspace: Keyspace,
+        index: usize,
+        rows: fjall::Keyspace,
+        turns: &Arc<Turns>,
+        retired: &Retired,
+        config: &FjallConfig,
+    ) -> Self {
+        let is_counted = config.scanned.contains(&keyspace);
+        let tombstones = is_counted.then(|| Tombstones::count_existing(&rows));
+        Self {
+            keyspace,
+            index,
+            seals: Mutex::new(Seals::at_start(&rows)),
+            rows,
+            tombstones,
+            turns: turns.clone(),
+            may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
+            scans: Arc::default(),
+            sealed_bytes: AtomicU64::new(0),
+            retired: retired.clone(),
+            pins: Pins::default(),
+            keeps_journals: AtomicBool::new(false),
+            table_bytes: table_bytes(keyspace, config),
+            kept_bytes: AtomicU64::new(0),
+            found_tidy: Mutex::default(),
+        }
     }
 }
 
@@ -188,7 +185,7 @@ fn try_open_database(
     keyspaces: &[Keyspace],
     config: &FjallConfig,
 ) -> fjall::Result<(Database, OpenedTables)> {
-    stored_options::update(path, config.compactor)?;
+    convert::update_options(path)?;
     let db = Database::builder(path)
         .cache_size(config.cache_bytes)
         // The buffer of the journal is written in `sync`, not after each batch.
@@ -200,10 +197,7 @@ fn try_open_database(
         let mut options = KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
             .max_memtable_size(sealing::UNLIMITED)
-            .compaction_strategy(stored_options::strategy(
-                table_bytes(*ks, config),
-                config.compactor,
-            ))
+            .compaction_strategy(compactions::idle_strategy(table_bytes(*ks, config)))
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
         // While the engine writes a table, its index keeps a key of each block, and thereby the
         // whole block, in memory. A partitioned index releases them part by part, which matters

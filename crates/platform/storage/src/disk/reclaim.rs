@@ -23,7 +23,7 @@ use lsm_tree::Guard as _;
 
 pub(super) use self::{policy::Policy, schedule::Schedule};
 use super::{
-    Disk, Table, engine_error, garbage::Garbage, journal::NEW_JOURNAL_BYTES, overlaps,
+    Disk, Table, engine_error, garbage::Garbage, journal::NEW_JOURNAL_BYTES,
     snapshots::update_watermark,
 };
 use crate::{KEY_BYTES_MAX, StorageError};
@@ -260,7 +260,7 @@ fn await_compactions(disk: &Disk, compacted_bytes: u64) {
 }
 
 /// Rewrites all tables of a keyspace at once, and deletes the old ones.
-pub(super) fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
+fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
     let version = table.rows.tree.current_version();
     let replaced = version.iter_tables().cloned().collect();
     drop(version);
@@ -269,7 +269,7 @@ pub(super) fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageErr
 }
 
 /// Deletes the tables that a compaction has replaced.
-pub(super) fn delete_replaced(
+fn delete_replaced(
     disk: &Disk,
     table: &Table,
     replaced: Vec<lsm_tree::Table>,

@@ -110,13 +110,6 @@ impl Read for DiskSnapshot {
         }
     }
 
-    fn removed(&self, ks: Keyspace) -> u64 {
-        match self {
-            Self::Attached(_, tables) => tables.tombstones(ks),
-            Self::Detached(_) => 0,
-        }
-    }
-
     fn waypoint(&self, ks: Keyspace, key: &[u8]) -> Option<Bytes> {
         match self {
             Self::Attached(..) => None,

@@ -18,7 +18,7 @@ pub(super) const BEHIND_FROM: usize = 12;
 pub(super) const WHOLE_LEVELS_FROM: usize = 14;
 
 /// Flushes whose keys do not overlap share a run. This many of them count as one, so that writes slow down before
-/// level 0 has the 255 tables at which the engine [would compact](super::stored_options).
+/// level 0 has the 255 tables at which the engine [would compact](super::compactions::idle_strategy).
 const TABLES_PER_FLUSH: usize = 8;
 
 /// Waiting flushes from which writes are delayed.

@@ -5,16 +5,17 @@ use std::thread;
 use std::time::Instant;
 
 use bytes::Bytes;
+use fjall::KeyspaceCreateOptions;
+use fjall::{CompressionType, config::CompressionPolicy};
 
 use super::*;
 use crate::disk::TABLE_BYTES;
-use crate::{Config, Direction, Engine as _, Keyspace, Read as _, Store, SyncMode, WriteBatch};
+use crate::{Direction, Engine as _, Keyspace, Op, Read as _, SyncMode, WriteBatch};
 
 const ROWS: Keyspace = Keyspace("test.rows");
 
-fn open(folder: &Path, compactor: Compactor, has_messages: bool) -> Disk {
+fn open(folder: &Path, has_messages: bool) -> Disk {
     let config = FjallConfig {
-        compactor,
         memtable_bytes: 128 << 20,
         messages: Vec::from_iter(has_messages.then_some(ROWS)),
         sync: SyncMode::NoneForTests,
@@ -68,11 +69,11 @@ fn rounds() -> Vec<Round> {
     rounds
 }
 
-/// Writes the [`rounds`]. Returns whether tables overlapped, and whether exactly the undeleted rows remain.
-fn fill_and_drain_queues(compactor: Compactor) -> (bool, bool) {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = open(folder.path(), compactor, false);
-    let table = &disk.tables.all[0];
+/// Writes and flushes the [`rounds`] with `flush`. Returns whether tables overlapped, and the undeleted rows.
+fn fill_and_drain_queues(
+    rows: &fjall::Keyspace,
+    flush: impl Fn(WriteBatch),
+) -> (bool, BTreeSet<Vec<u8>>) {
     let noise = (0_u64..10_000).map(|n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()));
     let noise = Bytes::from_iter(noise.flat_map(u64::to_le_bytes));
     let value = |queue: usize, row: u64| {
@@ -88,33 +89,63 @@ fn fill_and_drain_queues(compactor: Compactor) -> (bool, bool) {
             (start..start + deleted).for_each(|row| batch.delete(ROWS, key(at, row)));
             queues[at] = start + deleted..end + added;
         }
-        disk.write(batch).unwrap();
-        assert!(table.seal().unwrap());
-        wait_until(|| table.rows.sealed_memtable_count() == 0);
-        disk.check().unwrap();
-        has_overlapped |= overlaps::first_level(&table.rows).is_some();
+        flush(batch);
+        wait_until(|| rows.sealed_memtable_count() == 0);
+        has_overlapped |= convert::has_overlap(rows);
     }
-    disk.major_compact(table).unwrap();
-    disk.check().unwrap();
     let kept = (queues.into_iter().enumerate()).flat_map(|(at, it)| it.map(move |n| key(at, n)));
-    (has_overlapped, keys(&disk) == kept.collect())
+    (has_overlapped, kept.collect())
 }
 
 #[test]
 fn no_tables_overlap_and_no_deleted_row_returns() {
-    assert_eq!(fill_and_drain_queues(Compactor::Node), (false, true));
+    let folder = tempfile::tempdir().unwrap();
+    let disk = open(folder.path(), false);
+    let table = &disk.tables.all[0];
+    let (has_overlapped, kept) = fill_and_drain_queues(&table.rows, |batch| {
+        disk.check().unwrap();
+        disk.write(batch).unwrap();
+        assert!(table.seal().unwrap());
+    });
+    disk.major_compact(table).unwrap();
+    disk.check().unwrap();
+    assert_eq!((has_overlapped, keys(&disk) == kept), (false, true));
 }
 
 /// Shows that the order of writes in the previous test is able to cause the fault. The fault is a race.
 #[test]
 fn the_compactions_of_the_engine_leave_overlapping_tables() {
-    assert!((0..10).any(|_| fill_and_drain_queues(Compactor::Engine).0));
+    let has_overlapped = |_attempt| {
+        let folder = tempfile::tempdir().unwrap();
+        let builder = Database::builder(folder.path()).worker_threads(3);
+        let db = builder.manual_journal_persist(true).open().unwrap();
+        let leveled = Leveled::default().with_table_target_size(TABLE_BYTES);
+        let options = KeyspaceCreateOptions::default()
+            .manual_journal_persist(true)
+            .max_memtable_size(u64::MAX)
+            .compaction_strategy(Arc::new(leveled))
+            .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
+        let rows = db.keyspace(ROWS.0, || options).unwrap();
+        let flush = |batch: WriteBatch| {
+            let mut changes = db.batch();
+            for op in batch.into_ops() {
+                match op {
+                    Op::Put { key, value, .. } => changes.insert(&rows, key, value),
+                    Op::Delete { key, .. } => changes.remove(&rows, key),
+                }
+            }
+            changes.commit().unwrap();
+            assert!(rows.rotate_memtable().unwrap());
+        };
+        fill_and_drain_queues(&rows, flush).0
+    };
+    assert!((0..10).any(has_overlapped));
 }
 
 #[test]
 fn a_large_queue_is_a_stack_while_the_disk_has_room_and_keeps_its_rows() {
     let folder = tempfile::tempdir().unwrap();
-    let disk = open(folder.path(), Compactor::Node, true);
+    let disk = open(folder.path(), true);
     let table = &disk.tables.all[0];
     let noise = (0_u64..1 << 17).map(|n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()));
     let large = Bytes::from_iter(noise.flat_map(u64::to_le_bytes));
@@ -133,7 +164,7 @@ fn a_large_queue_is_a_stack_while_the_disk_has_room_and_keeps_its_rows() {
         disk.write(batch).unwrap();
         while !table.flush().unwrap() {}
         wait_until(|| stalls::waiting_flushes(&table.rows) <= waiting_max);
-        assert_eq!(overlaps::first_level(&table.rows), None);
+        assert!(!convert::has_overlap(&table.rows));
         stalls::waiting_flushes(&table.rows)
     };
     disk.note_spare_bytes(u64::MAX);
@@ -153,84 +184,4 @@ fn a_large_queue_is_a_stack_while_the_disk_has_room_and_keeps_its_rows() {
     (121..140).for_each(|round| _ = flush(round, 2, "x".into(), 3));
     assert_eq!(keys(&disk), kept);
     disk.check().unwrap();
-}
-
-/// Gives the last level a table with the rows 4 and 5, and one that spans it.
-fn open_with_overlap(folder: &Path, has_messages: bool) -> Disk {
-    let disk = open(folder, Compactor::Engine, has_messages);
-    for rows in [[4, 5], [1, 9]] {
-        let mut batch = WriteBatch::new();
-        (rows.into_iter()).for_each(|row| batch.put(ROWS, key(0, row), "value"));
-        disk.write(batch).unwrap();
-        let tree = &disk.tables.all[0].rows.tree;
-        tree.flush_active_memtable(0).unwrap();
-        tree.compact(Arc::new(MoveDown(0, 6)), 0).unwrap();
-    }
-    drop(disk);
-    open(folder, Compactor::Node, has_messages)
-}
-
-#[test]
-fn an_overlap_without_room_for_its_repair_is_reported_and_neither_halts_writes_nor_returns_rows() {
-    for has_messages in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = open_with_overlap(folder.path(), has_messages);
-        let (table, now) = (&disk.tables.all[0], Instant::now());
-        assert!(disk.needs_tidying(now));
-        disk.tidy(10, now).unwrap();
-        assert!(disk.missing_repair_bytes() > 0 && !disk.needs_tidying(now));
-        for _ in 0..40 {
-            let mut batch = WriteBatch::new();
-            batch.delete(ROWS, key(0, 4));
-            batch.put(ROWS, key(0, 1), "value");
-            disk.write(batch).unwrap();
-            while !table.flush().unwrap() {}
-        }
-        let kept = BTreeSet::from([1, 5, 9].map(|row| key(0, row)));
-        assert_eq!(overlaps::first_level(&table.rows), Some(6));
-        assert_eq!(keys(&disk), kept);
-
-        let later = now + Duration::from_secs(20);
-        assert!(disk.needs_tidying(later));
-        disk.tidy(u64::MAX, later).unwrap();
-        assert_eq!(overlaps::first_level(&table.rows), None);
-        assert_eq!((disk.missing_repair_bytes(), keys(&disk)), (0, kept));
-    }
-}
-
-/// Whether a program that knows nothing of this module would have the folder compacted by the engine.
-fn is_compacted_by_engine(data: &Path) -> bool {
-    let db = Database::builder(data.join("engine")).open().unwrap();
-    let rows = db.keyspace(ROWS.0, || unreachable!()).unwrap();
-    assert_eq!(stored_options::leveled_table_bytes(&rows), TABLE_BYTES);
-    let released = Leveled::default().with_table_target_size(TABLE_BYTES);
-    rows.config.compaction_strategy.get_config() == released.get_config()
-}
-
-#[test]
-fn the_previous_release_can_use_a_folder_until_its_first_start_with_the_new_format() {
-    let folder = tempfile::tempdir().unwrap();
-    for (raised_to, is_by_engine) in [(6, true), (7, true), (7, false), (7, false)] {
-        let store = Store::open(Config::new(folder.path()), &[ROWS]).unwrap();
-        store.raise_version(raised_to).unwrap();
-        drop(store);
-        assert_eq!(is_compacted_by_engine(folder.path()), is_by_engine);
-    }
-}
-
-#[test]
-fn the_engine_does_not_compact_a_new_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = FjallConfig {
-        compactor: Compactor::Engine,
-        ..FjallConfig::default()
-    };
-    let path = folder.path().join("engine");
-    let disk = crate::disk::open::open_or_create(&path, &[ROWS], &config).unwrap();
-    let idle = stored_options::strategy(TABLE_BYTES, Compactor::Node);
-    let strategy = &disk.tables.all[0].rows.config.compaction_strategy;
-    assert_eq!(strategy.get_config(), idle.get_config());
-    assert_eq!(disk.compactor, Compactor::Node);
-    drop(disk);
-    assert!(is_compacted_by_engine(folder.path()));
 }

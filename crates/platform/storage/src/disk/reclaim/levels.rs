@@ -6,23 +6,15 @@
 //!
 //! Each step joins two adjacent levels, so newer rows stay above older ones whatever happens between two steps.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
 use fjall::AbstractTree as _;
 use lsm_tree::compaction::{MoveDown, PullDown};
 
-use super::{Disk, LARGE_BYTES, Table, delete_replaced, major_compact, overlaps, tree_error};
-use crate::{Compactor, StorageError};
+use super::{Disk, LARGE_BYTES, Table, delete_replaced, tree_error};
+use crate::StorageError;
 
 const LAST: u8 = 6;
-
-/// An engine that compacts by itself declines a step while it uses one of the two levels. After this many tries, the
-/// pass gives up.
-const TRIES: usize = 600;
-const RETRY_GAP: Duration = Duration::from_millis(200);
 
 /// Whether to compact a keyspace level by level.
 pub(super) fn suits(table: &Table) -> bool {
@@ -45,56 +37,27 @@ pub(super) fn tombstone_bytes(table: &Table) -> u64 {
 /// Merges all tables into the last level, where tombstones are dropped.
 pub(super) fn compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
     for upper in 0..LAST {
-        let Some(replaced) = disk.compact_in_turn(table, upper, || step(disk, table, upper))?
-        else {
-            break;
-        };
-        // During a long step under a flood, an engine that compacts by itself may move new tables into a gap that the
-        // merged tables span. Its next compaction could then bring deleted rows back, so it must be locked out at once.
-        if disk.compactor == Compactor::Engine && overlaps::first_level(&table.rows).is_some() {
-            drop(replaced);
-            return major_compact(disk, table);
-        }
+        let replaced = disk.compact_in_turn(table, upper, || step(disk, table, upper))?;
         delete_replaced(disk, table, replaced)?;
     }
     Ok(())
 }
 
-/// Empties a level into the next one. Returns the tables that were replaced, or `None` if the engine stays busy there.
-fn step(
-    disk: &Disk,
-    table: &Table,
-    upper: u8,
-) -> Result<Option<Vec<lsm_tree::Table>>, StorageError> {
+/// Empties a level into the next one. Returns the tables that were replaced.
+fn step(disk: &Disk, table: &Table, upper: u8) -> Result<Vec<lsm_tree::Table>, StorageError> {
     let (tree, lower) = (&table.rows.tree, upper + 1);
-    for _ in 0..TRIES {
-        let (emptied, below) = (tables_of(table, upper), tables_of(table, lower));
-        // The last level is rewritten in any case, because it may have tombstones and old versions itself.
-        if emptied.is_empty() && (lower < LAST || below.is_empty()) {
-            return Ok(Some(Vec::new()));
-        }
-        // A move joins all runs of a level into one, and level 0 has several.
-        let is_move = upper > 0
-            && lower < LAST
-            && below.is_empty()
-            && overlaps::first_level(&table.rows).is_none();
-        let (taken, left) = if is_move {
-            (tree.compact(Arc::new(MoveDown(upper, lower)), 0)).map_err(tree_error)?;
-            (emptied, tables_of(table, upper))
-        } else {
-            (tree.compact(Arc::new(PullDown(upper, lower)), disk.watermark()))
-                .map_err(tree_error)?;
-            let left = [tables_of(table, upper), tables_of(table, lower)];
-            ([emptied, below].concat(), left.concat())
-        };
-        let left: BTreeSet<_> = left.into_iter().map(|it| it.id()).collect();
-        if !taken.iter().any(|it| left.contains(&it.id())) {
-            return Ok(Some(if is_move { Vec::new() } else { taken }));
-        }
-        drop(taken);
-        thread::sleep(RETRY_GAP);
+    let (emptied, below) = (tables_of(table, upper), tables_of(table, lower));
+    // The last level is rewritten in any case, because it may have tombstones and old versions itself.
+    if emptied.is_empty() && (lower < LAST || below.is_empty()) {
+        return Ok(Vec::new());
     }
-    Ok(None)
+    // A move joins all runs of a level into one, and level 0 has several.
+    if upper > 0 && lower < LAST && below.is_empty() {
+        (tree.compact(Arc::new(MoveDown(upper, lower)), 0)).map_err(tree_error)?;
+        return Ok(Vec::new());
+    }
+    (tree.compact(Arc::new(PullDown(upper, lower)), disk.watermark())).map_err(tree_error)?;
+    Ok([emptied, below].concat())
 }
 
 fn tables_of(table: &Table, level: u8) -> Vec<lsm_tree::Table> {

@@ -1,18 +1,15 @@
 mod by_level;
-mod empty_level;
 
 use std::{
     fs,
     ops::Range,
     os::unix::fs::MetadataExt as _,
     path::Path,
-    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use lsm_tree::compaction::MoveDown;
 
 use super::{schedule::PERIOD, *};
 use crate::{Engine as _, FjallConfig, Keyspace, Read as _, SyncMode, WriteBatch};
@@ -345,24 +342,4 @@ fn compactions_of_one_pass_share_the_space() {
     node.disk.reclaim(3 * MIB).unwrap();
     let mib = |keyspace| node.disk.tables.rows(keyspace).unwrap().disk_space() / MIB;
     assert_eq!([QUEUES, ROUTES].map(mib), [2, 4]);
-}
-
-#[test]
-fn two_runs_in_the_last_level_are_merged() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut node = Node::open(folder.path());
-    let tree = node.disk.tables.find(QUEUES).unwrap().rows.tree.clone();
-    // A moved table, and the result of a merge that spans it.
-    for rows in [[4, 5], [1, 9]] {
-        for row in rows {
-            node.put(QUEUES, row..row + 1, 8);
-        }
-        tree.flush_active_memtable(0).unwrap();
-        tree.compact(Arc::new(MoveDown(0, 6)), 0).unwrap();
-    }
-    let runs = || tree.current_version().level(6).unwrap().run_count();
-    assert_eq!(runs(), 2);
-    node.period();
-    assert_eq!(runs(), 1);
-    assert!([1, 4, 5, 9].iter().all(|row| node.has(QUEUES, *row)));
 }

@@ -75,7 +75,6 @@ fn tombstones_are_removed_and_other_rows_stay() {
     assert!(!disk.has_new_tombstones());
     assert_eq!(disk.removed(SCANNED), 19_990);
     assert_eq!(disk.removed(OTHER), 0);
-    assert_eq!(before.removed(SCANNED), 19_990);
 
     let now = Instant::now();
     clear_once(&disk, now);

@@ -65,6 +65,21 @@ fn cluster_of_a_folder_cannot_change() {
 }
 
 #[test]
+fn a_node_that_founds_its_own_cluster_keeps_the_new_id_and_refuses_the_old_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(config(folder.path()), &[ROWS]).unwrap();
+    let old = store.cluster_id();
+    store.found_own_cluster().unwrap();
+    let new = store.cluster_id();
+    assert_ne!(new, old);
+    assert!(store.name_cluster(old).is_err() && store.found_own_cluster().is_err());
+    store.name_cluster(new).unwrap();
+    drop(store);
+    let store = Store::open(config(folder.path()), &[ROWS]).unwrap();
+    assert_eq!(store.cluster_id(), new);
+}
+
+#[test]
 fn folder_in_use_is_refused_with_the_pid_of_its_user() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::open(config(folder.path()), &[ROWS]).unwrap();

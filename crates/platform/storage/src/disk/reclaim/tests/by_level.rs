@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
+use lsm_tree::compaction::MoveDown;
+
 use super::*;
-use crate::{Compactor, Direction};
+use crate::Direction;
 
 fn open(folder: &Path) -> Node {
-    open_with(folder, Compactor::Node)
-}
-
-fn open_with(folder: &Path, compactor: Compactor) -> Node {
     let config = FjallConfig {
-        compactor,
         messages: vec![QUEUES],
         sync: SyncMode::NoneForTests,
         ..FjallConfig::default()
@@ -91,26 +88,6 @@ fn flushes_are_compacted_while_the_last_level_is_merged() {
     // On a slow disk, the merge of a small backlog ends too early.
     let backlogs = [100_000, 400_000, 1_600_000];
     assert!(backlogs.into_iter().any(is_compacted_meanwhile));
-}
-
-#[test]
-fn overlapping_tables_are_merged_before_tombstones_come_near_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = open_with(folder.path(), Compactor::Engine);
-    let table = &node.disk.tables.all[0];
-    for rows in [[4, 5], [1, 9]] {
-        rows.into_iter()
-            .for_each(|row| node.put(QUEUES, row..row + 1, 8));
-        flush_into(table, 6);
-    }
-    node.delete(QUEUES, 4..5);
-    flush_into(table, 2);
-    update_watermark(&node.disk.db);
-    let tables_before = table.rows.tree.next_table_id();
-    levels::compact(&node.disk, table).unwrap();
-    assert_eq!(table.rows.tree.next_table_id(), tables_before + 1);
-    assert_eq!(runs(table), [0, 0, 0, 0, 0, 0, 1]);
-    assert!(!node.has(QUEUES, 4) && node.has(QUEUES, 5));
 }
 
 #[test]

@@ -2,13 +2,12 @@
 //! and has no function to change them.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use fjall::{SeqNo, compaction::Leveled};
+use fjall::SeqNo;
 use lsm_tree::{AbstractTree as _, Guard as _, SequenceNumberCounter};
 
-use super::{SCANNED_BLOCK_BYTES, TABLE_BYTES, sealing::UNLIMITED};
-use crate::Compactor;
+use crate::disk::compactions::{IDLE_FLUSHED_TABLES, IDLE_SHIFT};
+use crate::disk::{SCANNED_BLOCK_BYTES, TABLE_BYTES, sealing::UNLIMITED};
 
 /// The engine keeps the options of all keyspaces in a tree of their own. A key is `c`, the id of the keyspace, and the
 /// name of the option.
@@ -28,19 +27,7 @@ const ON_ALL_LEVELS: [u8; 2] = [1, 1];
 /// A list with the one value `Lz4`.
 const LZ4_ON_ALL_LEVELS: [u8; 2] = [1, 1];
 
-/// Under [`Compactor::Node`], the engine gets a table size with this many more bits, so that no level is ever full. It
-/// then only moves new tables to a level that no compaction uses. Each real size is below 1 GiB.
-const IDLE_SHIFT: u32 = 24;
-
-/// The table size and the number of flushed tables from which the engine compacts.
-fn leveled_options(table_bytes: u64, compactor: Compactor) -> (u64, u8) {
-    match compactor {
-        Compactor::Node => (table_bytes << IDLE_SHIFT, u8::MAX),
-        Compactor::Engine => (table_bytes, 4),
-    }
-}
-
-/// The real table size for a stored one.
+/// The real table size for a stored one, which is shifted unless the engine has compacted the keyspace so far.
 fn table_bytes_of(stored: &[u8]) -> u64 {
     match stored.try_into().map_or(TABLE_BYTES, u64::from_le_bytes) {
         bytes if bytes < 1 << 30 => bytes,
@@ -48,25 +35,17 @@ fn table_bytes_of(stored: &[u8]) -> u64 {
     }
 }
 
-/// The engine's strategy for a new keyspace.
-pub(super) fn strategy(table_bytes: u64, compactor: Compactor) -> Arc<Leveled> {
-    let (table_bytes, flushed_tables) = leveled_options(table_bytes, compactor);
-    let leveled = Leveled::default().with_table_target_size(table_bytes);
-    Arc::new(leveled.with_l0_threshold(flushed_tables))
-}
-
-/// The table size with which a keyspace was created. Release 0.1.0 made tables of 64 MiB, which the leveled strategy
+/// The table size with which a keyspace was created. The oldest folders have tables of 64 MiB, which the leveled strategy
 /// could not merge if it expected smaller ones.
-pub(super) fn leveled_table_bytes(rows: &fjall::Keyspace) -> u64 {
+pub(in crate::disk) fn leveled_table_bytes(rows: &fjall::Keyspace) -> u64 {
     let options = rows.config.compaction_strategy.get_config();
     let size = options.iter().find(|(name, _)| name[..] == *TABLE_SIZE);
     size.map_or(TABLE_BYTES, |(_, stored)| table_bytes_of(stored))
 }
 
-/// Stores who compacts the engine in `folder`. For folders of earlier releases, also lifts the limits for memtables,
-/// turns on partitioned filters for large tables, and makes the indexes of scanned keyspaces small. Existing tables stay
-/// as they are until their next compaction. An open engine keeps the options that it has read.
-pub(super) fn update(folder: &Path, compactor: Compactor) -> fjall::Result<()> {
+/// Keeps the engine in `folder` from compacting, lifts its limits for memtables, turns on partitioned filters for large
+/// tables, and makes the indexes of scanned keyspaces small. Existing tables stay as they are until their next compaction.
+pub(in crate::disk) fn update_options(folder: &Path) -> fjall::Result<()> {
     let path = folder.join(FOLDER);
     if !path.join("current").try_exists()? {
         return Ok(());
@@ -81,9 +60,12 @@ pub(super) fn update(folder: &Path, compactor: Compactor) -> fjall::Result<()> {
             wanted.push((key.to_vec(), UNLIMITED.to_le_bytes().to_vec()));
         } else if let Some(keyspace) = key.strip_suffix(TABLE_SIZE) {
             let table_bytes = table_bytes_of(&value);
-            let (size, flushed_tables) = leveled_options(table_bytes, compactor);
+            let size = table_bytes << IDLE_SHIFT;
             wanted.push((key.to_vec(), size.to_le_bytes().to_vec()));
-            wanted.push(([keyspace, FLUSHED_TABLES].concat(), vec![flushed_tables]));
+            wanted.push((
+                [keyspace, FLUSHED_TABLES].concat(),
+                vec![IDLE_FLUSHED_TABLES],
+            ));
             if table_bytes != TABLE_BYTES {
                 wanted.push((
                     [keyspace, FILTER_PARTITIONS].concat(),
@@ -116,12 +98,37 @@ pub(super) fn update(folder: &Path, compactor: Compactor) -> fjall::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions};
+    use std::sync::Arc;
 
-    use super::super::Disk;
+    use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions, compaction::Leveled};
+    use lsm_tree::compaction::CompactionStrategy as _;
+
+    use super::{TABLE_BYTES, leveled_table_bytes};
+    use crate::disk::{Disk, compactions::idle_strategy};
     use crate::{Engine as _, FjallConfig, Keyspace, Read as _, WriteBatch};
 
     const QUEUES: Keyspace = Keyspace("test.queues");
+
+    #[test]
+    fn the_engine_compacts_no_folder_from_its_first_start_on() {
+        for earlier_bytes in [None, Some(TABLE_BYTES), Some(64 << 20)] {
+            let folder = tempfile::tempdir().unwrap();
+            if let Some(bytes) = earlier_bytes {
+                let db = Database::builder(folder.path()).open().unwrap();
+                let leveled = Arc::new(Leveled::default().with_table_target_size(bytes));
+                let options = || KeyspaceCreateOptions::default().compaction_strategy(leveled);
+                db.keyspace(QUEUES.0, options).unwrap();
+            }
+            let table_bytes = earlier_bytes.unwrap_or(TABLE_BYTES);
+            for _start in 0..2 {
+                let disk = Disk::open(folder.path(), &[QUEUES], &FjallConfig::default()).unwrap();
+                let rows = &disk.tables.all[0].rows;
+                let in_use = rows.config.compaction_strategy.get_config();
+                assert_eq!(in_use, idle_strategy(table_bytes).get_config());
+                assert_eq!(leveled_table_bytes(rows), table_bytes);
+            }
+        }
+    }
 
     #[test]
     fn few_long_keys_of_routes_stay_in_memory() {
