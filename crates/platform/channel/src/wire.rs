@@ -3,8 +3,6 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::parcel::LARGE_BYTES;
-
 /// Maximum number of parcels in a batch, so that the head fits into that of a link's message.
 pub(crate) const PARCELS_MAX: usize = 2048;
 
@@ -87,13 +85,7 @@ impl Head {
                 return Err(Malformed);
             }
             if end > at {
-                // A large message keeps the memory of its parcel, which release 0.4.0 joins with others.
-                let body = if end - at > LARGE_BYTES && self.lengths.len() > 1 {
-                    Bytes::copy_from_slice(&payload[at..end])
-                } else {
-                    payload.slice(at..end)
-                };
-                parcels.push((*tenant, body));
+                parcels.push((*tenant, payload.slice(at..end)));
             }
             at = end;
         }

@@ -36,8 +36,8 @@ pub trait Coprocessor: Send + 'static {
     /// The keyspaces that hold the service's rows. No other service writes there.
     const KEYSPACES: &'static [Keyspace];
 
-    /// How many of the last [`Coprocessor::KEYSPACES`] a released program does not know. They must stay empty while such
-    /// a program may have a replica. Snapshots, digests and backups then do not show that they exist.
+    /// How many of the last [`Coprocessor::KEYSPACES`] were added after the service's first release. Snapshots and digests
+    /// do not show that an empty one exists, so replicas with and without a new keyspace agree.
     const ADDED_KEYSPACES: usize = 0;
 
     /// The keyspaces whose rows a new leader passes to [`Coprocessor::count`].
@@ -125,7 +125,7 @@ pub trait Coprocessor: Send + 'static {
     }
 
     /// The rows of a keyspace as a backup contains them, in ascending order. `scan` reads the stored rows of any keyspace
-    /// between the same two keys. This keeps backups readable for earlier releases when the stored rows change.
+    /// between the same two keys. So readers of backups need not know each form in which rows are stored.
     fn backup_rows<'r>(
         keyspace: Keyspace,
         scan: &dyn Fn(Keyspace) -> bifrust_storage::Rows<'r>,

@@ -104,7 +104,7 @@ pub enum OpenError {
     NotHere,
     /// The replicas on this node do not have everything that was acknowledged.
     #[error(
-        "this node does not have all of the latest data, and the other nodes do not answer or run an older version: {0}"
+        "this node does not have all of the latest data, and the other nodes do not answer: {0}"
     )]
     Behind(QueryError),
     /// The operating system refused to start a thread.

@@ -92,7 +92,7 @@ mod timekeeper;
 mod wire;
 
 pub use balance::balancer::Balancer;
-pub use balance::load::{Hosted, Placement, Shares, Stores, hosting_row};
+pub use balance::load::{Hosted, Placement, Shares, Stores};
 pub use balance::rulebook::RuleBook;
 pub use balance::votes::{StoredServices, has_votes};
 pub use bifrust_rpc::{gather_wakes, wake};

@@ -4,7 +4,7 @@
 //! there and adds what the wall clock has advanced since. If that is more than a day and the system does not say
 //! that its clock is synchronised, the clock may be wrong, and nothing is added.
 //!
-//! Data folders of release 325b7c5 have no such row. Their times are those of the wall clock, so the first start takes
+//! The oldest data folders have no such row. Their times are those of the wall clock, so the first start takes
 //! the wall clock's time, unless that is earlier than everything in the folder.
 
 use std::time::Duration;

@@ -68,7 +68,7 @@ pub enum Kind {
     /// The sender accepts no new requests and closes the connection when the open ones are
     /// answered.
     Leave = 12,
-    /// The sender's time. Older versions skip it.
+    /// The sender's time.
     Clock = 0x81,
 }
 

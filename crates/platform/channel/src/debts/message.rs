@@ -1,7 +1,6 @@
 //! What nodes tell each other about their debts.
 //!
-//! Releases up to 0.3.0 neither send nor read topics. A message without topics stands for all topics, so these releases
-//! end more sessions, and never fewer.
+//! A message without topics stands for all topics, so its reader ends more sessions, and never fewer.
 
 use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef, TenantNumber, TopicFilter};
 use bytes::Bytes;
@@ -208,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_0_3_is_for_all_tenants() {
+    fn a_list_without_topics_is_for_all_tenants() {
         let head = [0x12, 24, 0x08, 1, 0x12, 20, 0x0a, 16];
         let old = [&head[..], &[0; 16], &[0x10, 1]].concat();
         let list = Message::Owed(1, vec![(NODE, Topics::all())]);

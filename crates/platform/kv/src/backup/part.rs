@@ -24,7 +24,6 @@ type BackupRows = for<'r> fn(Keyspace, &dyn Fn(Keyspace) -> Rows<'r>) -> Rows<'r
 pub(crate) struct Service {
     pub(crate) name: &'static str,
     keyspaces: &'static [Keyspace],
-    added_keyspaces: usize,
     is_of_connection: fn(Keyspace, &[u8]) -> bool,
     backup_rows: BackupRows,
 }
@@ -34,7 +33,6 @@ impl Service {
         Self {
             name: C::NAME,
             keyspaces: C::KEYSPACES,
-            added_keyspaces: C::ADDED_KEYSPACES,
             is_of_connection: C::is_of_connection,
             backup_rows: C::backup_rows,
         }
@@ -157,19 +155,11 @@ impl LocalPart {
         }
         Ok(Page { rows, next: None })
     }
+}
 
-    /// Like [`Part::header`], if the keyspaces that are `changed` have rows beside the stored ones. The header leaves
-    /// out the last added keyspaces while they are empty, so that older programs can restore the backup.
-    pub(super) fn header_of(&self, changed: impl Fn(Keyspace) -> bool) -> RangeHeader {
-        let all = self.service.keyspaces;
-        let (known, added) = all.split_at(all.len() - self.service.added_keyspaces);
-        let (start, end) = self.bounds.walk();
-        let is_used = |ks: &Keyspace| {
-            let mut stored = self.rows.range(*ks, start, end, Direction::Forward);
-            changed(*ks) || stored.next().is_some()
-        };
-        let keyspaces =
-            &all[..known.len() + added.iter().rposition(is_used).map_or(0, |last| last + 1)];
+impl Part for LocalPart {
+    fn header(&self) -> RangeHeader {
+        let keyspaces = self.service.keyspaces;
         RangeHeader {
             service: self.service.name.to_owned(),
             id: self.id,
@@ -178,12 +168,6 @@ impl LocalPart {
             applied: self.applied,
             keyspaces: keyspaces.iter().map(|ks| ks.0.to_owned()).collect(),
         }
-    }
-}
-
-impl Part for LocalPart {
-    fn header(&self) -> RangeHeader {
-        self.header_of(|_| false)
     }
 
     fn page(&self, from: Place, bytes: usize) -> Result<Page, StorageError> {
@@ -204,7 +188,6 @@ mod tests {
         let service = Service {
             name: "test",
             keyspaces: &[waypoints::ROWS],
-            added_keyspaces: 0,
             is_of_connection: |_, _| false,
             backup_rows: |ks, scan| scan(ks),
         };

@@ -151,10 +151,7 @@ struct Replayed {
 
 impl Part for Replayed {
     fn header(&self) -> RangeHeader {
-        let changes = self.changes.take();
-        let header = (self.stored).header_of(|ks| changes.as_ref().is_none_or(|it| it.has(ks)));
-        self.changes.set(changes);
-        header
+        self.stored.header()
     }
 
     fn page(&self, from: Place, bytes: usize) -> Result<Page, StorageError> {

@@ -59,16 +59,16 @@ pub(super) struct Load {
     /// Whether each range in which the node votes has a majority without any one zone.
     #[prost(bool, tag = "13")]
     pub(super) zone_may_fail: bool,
-    /// Voters that each range should have, by the rules that the node has stored. 0 from release a8edb4e.
+    /// Voters that each range should have, by the rules that the node has stored.
     #[prost(uint32, tag = "14")]
     pub(super) voters_wanted: u32,
     /// The nodes that the figures above count as working voters, each as its [`short_id`].
     #[prost(fixed32, repeated, tag = "15")]
     pub(super) counted: Vec<u32>,
-    /// The services in whose ranges the node votes, also without the role. Empty from 0.2.0 and earlier.
+    /// The services in whose ranges the node votes, also without the role.
     #[prost(string, repeated, tag = "16")]
     pub(super) services: Vec<String>,
-    /// The work of the ranges that the node leads. Empty from 0.2.0 and earlier.
+    /// The work of the ranges that the node leads.
     #[prost(message, repeated, tag = "17")]
     pub(super) work: Vec<LedWork>,
 }
@@ -185,15 +185,6 @@ fn row_key() -> Option<RowKey> {
     Some(RowKey { kind, name })
 }
 
-/// The row of a node that will share its ranges from its next start on.
-pub fn hosting_row() -> Option<(RowKey, Bytes)> {
-    let load = Load {
-        replicas: 1,
-        ..Load::default()
-    };
-    load.row()
-}
-
 /// The ranges that a node should store. If there are fewer such nodes than copies, others keep copies too: first those
 /// that store other services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -243,15 +234,13 @@ impl Stores {
 pub struct Hosted {
     /// The nodes that have replicas, those that never have any, and those that are being drained.
     pub by: BTreeMap<NodeId, Shares>,
-    /// A node that shares its data and has not published yet whether it has replicas.
-    pub perhaps_by: Option<NodeId>,
-    /// Number of nodes that share their data and may have replicas.
+    /// Number of nodes that may have replicas.
     pub stores: usize,
     /// Ranges that have a leader.
     pub led: usize,
     /// Fewest voters of these ranges.
     pub voters: usize,
-    /// The services that have a voter on any node. Nodes of 0.2.0 and earlier do not publish theirs.
+    /// The services that have a voter on any node.
     pub services: BTreeSet<String>,
     /// Number of nodes that can fail at present, whichever they are, without a range losing its majority.
     pub may_fail: usize,
@@ -266,8 +255,7 @@ pub struct Hosted {
     /// Voters that each range should have, by the rules that each node has stored.
     pub voters_wanted: BTreeMap<NodeId, u32>,
     /// By service and node, the units of work per second in the ranges that the node leads: reads, commands, and each
-    /// further session of a command. They are averages over about 10 s, and exact to a tenth or to 5 units. Nodes of
-    /// 0.2.0 and earlier do not publish theirs.
+    /// further session of a command. They are averages over about 10 s, and exact to a tenth or to 5 units.
     pub work: BTreeMap<String, BTreeMap<NodeId, u32>>,
 }
 
@@ -293,16 +281,12 @@ impl Hosted {
 
     /// Sums up what the nodes in `seen` have published.
     pub fn of(seen: &Snapshot) -> Self {
-        let (mut loads, mut perhaps_by, mut stores) = (Vec::new(), None, 0);
+        let (mut loads, mut stores) = (Vec::new(), 0);
         for (id, host) in &seen.hosts {
             let load = Load::of(host);
             let has_store = load.as_ref().is_none_or(|load| !load.has_no_store);
-            stores += usize::from(host.host.shares_data() && has_store);
-            match load {
-                Some(load) => loads.push((*id, load)),
-                None if host.host.shares_data() => perhaps_by = Some(*id),
-                None => {}
-            }
+            stores += usize::from(has_store);
+            loads.extend(load.map(|load| (*id, load)));
         }
         // What leaders have published is about a second old, and may still count a node that has just failed.
         // The probes notice that before the membership does.
@@ -320,7 +304,6 @@ impl Hosted {
         let sum = Self::sum(&loads);
         let spare = (sum.voters.saturating_sub(1) / 2).saturating_sub(suspects);
         Self {
-            perhaps_by,
             stores,
             may_fail: sum.may_fail.min(spare),
             zone_may_fail: sum.zone_may_fail.map(|may| may && suspects == 0),
@@ -369,7 +352,6 @@ impl Hosted {
         Self {
             work,
             by: listed.map(|(id, load)| (*id, shares(load))).collect(),
-            perhaps_by: None,
             stores: 0,
             fitness: BTreeMap::new(),
             faulty_links: BTreeMap::new(),

@@ -154,7 +154,7 @@ async fn ask(rpc: Rpc, address: SocketAddr) -> Option<Remembered> {
     let node = rpc.node(peer.node, address).ok()?;
     match node.call(outgoing(REMEMBERED), ANSWER_WITHIN).await {
         Ok(body) => record::decode(body.payload, VERSION).ok(),
-        // It is starting itself, or runs release a8edb4e.
+        // That node is starting too.
         Err(CallError::Refused { .. }) => Some(Remembered::default()),
         Err(_) => None,
     }

@@ -182,7 +182,7 @@ impl Monitor {
         // Unlike the load rows, the topology always has the latest word of the membership.
         let topology = self.cluster.landscape().topology();
         let hosts = topology.hosts.values();
-        let hosts = hosts.filter(|view| view.host.shares_data() && view.host.node.id != self.node);
+        let hosts = hosts.filter(|view| view.host.node.id != self.node);
         let stores = Stores::of(seen);
         let peers = hosts.clone().map(|view| Peer {
             node: view.host.node,

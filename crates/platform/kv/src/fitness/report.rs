@@ -67,7 +67,7 @@ struct Record {
     wall_ms: u64,
     #[prost(uint32, tag = "3")]
     source: u32,
-    // Tag 4 is taken: release 0.4.0 sends a list that only 0.2.0 reads.
+    // Tag 4 is retired.
     #[prost(bytes = "vec", repeated, tag = "5")]
     suspects: Vec<Vec<u8>>,
     #[prost(uint64, tag = "6")]

@@ -146,7 +146,7 @@ pub(super) fn stage_piece(
     batch.bytes() - before
 }
 
-/// The rows of a staged piece, or a single row, as releases before 0.4.0 stage them.
+/// The rows of a staged piece, or a single row, as a folder of an earlier release may have it.
 fn unstage(key: &[u8], value: Bytes) -> Result<Vec<RowRecord>, record::RecordError> {
     if key.len() == PIECE_KEY_BYTES {
         Ok(record::decode::<RowsRecord>(value, VERSION)?.rows)

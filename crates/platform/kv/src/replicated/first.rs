@@ -49,7 +49,7 @@ pub fn has_restored_rows(store: &Store, keyspaces: &[Keyspace]) -> Result<bool, 
 /// Writes the first rows of the ranges of these services, so that this node is their first voter. Does nothing for
 /// services that have ranges already. Returns when the rows are durable.
 pub fn found(store: &Store, node: NodeId, services: &[&str]) -> Result<(), OpenError> {
-    // First, because ranges in a folder without this mark are data of its own.
+    // First, because ranges in a folder without this mark count as those of a single node.
     store.share()?;
     let mut batch = WriteBatch::new();
     for (number, service) in (1..).zip(services) {
@@ -64,7 +64,7 @@ pub fn found(store: &Store, node: NodeId, services: &[&str]) -> Result<(), OpenE
 /// they are. Does nothing for ranges that are shared already, so it can be repeated after a crash. Returns when the
 /// changes are durable.
 pub fn adopt(store: &Store, services: &[&str]) -> Result<(), OpenError> {
-    // First, because an older program must not open what is written next.
+    // First, because a single node must not open what is written next.
     store.share()?;
     let mut batch = WriteBatch::new();
     for service in services {

@@ -50,12 +50,6 @@ impl Changes {
         self.has_brief_rows
     }
 
-    /// Whether a row of this keyspace has changed.
-    pub(crate) fn has(&self, ks: Keyspace) -> bool {
-        self.position(ks)
-            .is_some_and(|at| !self.rows[at].is_empty())
-    }
-
     pub(super) fn position(&self, ks: Keyspace) -> Option<usize> {
         self.keyspaces.iter().position(|known| *known == ks)
     }

@@ -70,12 +70,7 @@ impl Peers for Landscape {
     }
 
     fn all(&self) -> Vec<NodeId> {
-        let topology = self.topology();
-        let sharing = topology
-            .hosts
-            .iter()
-            .filter(|(_, view)| view.host.shares_data());
-        sharing.map(|(id, _)| *id).collect()
+        self.topology().hosts.keys().copied().collect()
     }
 
     fn gives_way(&self, node: NodeId) -> bool {

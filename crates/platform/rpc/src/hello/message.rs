@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
 use super::{Identity, NONCE_BYTES, Versions};
-use crate::link::{Limits, WINDOW_MIN};
+use crate::link::Limits;
 
 /// The first bytes of each message.
 const MAGIC: [u8; 4] = *b"bfRL";
@@ -43,12 +43,7 @@ pub(super) struct Hello {
     windows: Vec<u32>,
     #[prost(uint32, tag = "8")]
     requests: u32,
-    /// The number of streams and the window of each. This version has no streams, but release 325b7c5
-    /// refuses a hello without these fields.
-    #[prost(uint32, tag = "9")]
-    streams: u32,
-    #[prost(uint32, tag = "10")]
-    stream_window: u32,
+    // Tags 9 and 10 are taken: 0.5.0 sends numbers there that no node reads.
     /// The node that the dialler expects at this address; empty if it does not know.
     #[prost(bytes = "vec", tag = "11")]
     wanted: Vec<u8>,
@@ -95,8 +90,6 @@ impl Hello {
             nonce: nonce.to_vec(),
             windows: limits.windows.into(),
             requests: limits.requests,
-            streams: 1,
-            stream_window: WINDOW_MIN,
             wanted: wanted.map_or_else(Vec::new, |node| node.id.0.to_be_bytes().into()),
             wanted_incarnation: wanted.map_or(0, |node| node.incarnation.0),
         }

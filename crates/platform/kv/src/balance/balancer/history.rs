@@ -132,11 +132,7 @@ impl History {
             self.suspects.extend(unreachable(seen));
         }
         let mut nodes = Nodes::new();
-        let sharing = seen
-            .hosts
-            .iter()
-            .filter(|(_, view)| view.host.shares_data());
-        for (id, host) in sharing {
+        for (id, host) in &seen.hosts {
             let has = if *id == own {
                 load.clone()
             } else {

@@ -48,7 +48,7 @@ fn without_loads(nodes: &[u128]) -> Snapshot {
                 revision: 0,
                 udp: at,
                 rpc: at,
-                protocol: bifrust_versions::REPLICATION,
+                protocol: bifrust_versions::CURRENT,
             },
             state: HostState::Alive,
             agents: BTreeMap::new(),
