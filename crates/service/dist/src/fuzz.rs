@@ -58,7 +58,7 @@ pub fn matching(filters: &[TopicFilter], topic: &Topic) -> Vec<usize> {
         batch.put(ROUTES, key, route.encode());
     }
     engine.write(batch).expect("memory takes rows of this size");
-    let (found, _) = targets(&engine, tenant, topic.as_str()).expect("memory can be read");
+    let found = targets(&engine, tenant, topic.as_str()).expect("memory can be read");
     let mut numbers: Vec<_> = found
         .inboxes
         .iter()

@@ -26,7 +26,7 @@ pub enum Receiver {
         /// latest time wins, in whatever order they arrive.
         as_of: Hlc,
     },
-    /// The queue of a group. The route's filter is a shared one. Needs cluster version 6.
+    /// The queue of a group. The route's filter is a shared one.
     Queue {
         /// Ignored when the route is removed.
         route: QueueRoute,

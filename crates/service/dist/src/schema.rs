@@ -11,4 +11,3 @@ pub(crate) mod removal;
 pub(crate) mod reply;
 pub(crate) mod route_key;
 pub(crate) mod route_value;
-pub(crate) mod targets;

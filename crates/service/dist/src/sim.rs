@@ -67,7 +67,7 @@ pub fn set(filter: u8, id: Option<u32>, stamp: Hlc) -> Bytes {
 
 /// The subscription identifier of the route that matches the filter's messages, if there is one.
 pub fn find(read: &dyn Read, filter: u8) -> Result<Option<u32>, StorageError> {
-    let (found, _) = targets(read, TENANT, &format!("site/{filter}/state"))?;
+    let found = targets(read, TENANT, &format!("site/{filter}/state"))?;
     let mut subscriptions = found.inboxes.iter().flat_map(|one| &one.subscriptions);
     let id = subscriptions.next().and_then(|options| options.id);
     Ok(id.map(NonZeroU32::get))

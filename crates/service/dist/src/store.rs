@@ -10,7 +10,6 @@ use bifrust_model::record::RecordError;
 use bifrust_model::{Hlc, Incarnation, NodeId, NodeRef, SubscriptionOptions, TenantNumber};
 use bifrust_storage::{Keyspace, Read, StorageError};
 use bytes::Bytes;
-use bytestring::ByteString;
 
 use crate::leases::encode_change;
 use crate::schema::command::Command;
@@ -20,6 +19,7 @@ use crate::schema::reply::Reply;
 use crate::schema::route_key::{self, ReceiverKey};
 
 mod initial_scan;
+#[cfg(any(test, feature = "testing"))]
 mod matching;
 mod members;
 mod nodes;
@@ -31,7 +31,6 @@ mod targets;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use matching::Gap;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use matching::targets;
 use nodes::NODES;
@@ -127,11 +126,6 @@ pub(crate) enum Effect {
 /// Queries to the range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Query {
-    /// Finds the receivers of a topic, for a node of release 0.4.0 or earlier.
-    Match {
-        tenant: TenantNumber,
-        topic: ByteString,
-    },
     /// Finds live routes of a node's earlier incarnations.
     Ended(EndedQuery),
     /// Asks whether a group has room for a member.
@@ -173,8 +167,6 @@ pub(crate) struct RoomQuery {
 /// Answers to queries.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The receivers of the topic. If there are none, also the gaps between routes that show it.
-    Matched(Targets, Vec<Gap>),
     Ended {
         keys: Vec<Bytes>,
         /// The key at which to continue; `None` if all rows were read.
@@ -268,10 +260,6 @@ impl Coprocessor for Routes {
 
     fn query(read: &dyn Read, query: Query) -> Result<Answer, StorageError> {
         match query {
-            Query::Match { tenant, topic } => {
-                let (targets, gaps) = matching::targets(read, tenant, &topic)?;
-                Ok(Answer::Matched(targets, gaps))
-            }
             Query::Ended(query) => sweep::find_ended(read, &query),
             Query::Room(query) => members::has_room(read, &query).map(Answer::Room),
             Query::Page(query) => page::read_page(read, &query).map(Answer::Page),

@@ -1,8 +1,7 @@
 //! Visits the filters that can match a topic, in the tree that filters form level by level.
 //!
 //! At each node only three children can match: `#`, `+` and the topic's own level. The walk visits
-//! those that exist, in key order. An implementation of [`Branches`] says which exist: from the
-//! stored routes, or from spans in memory.
+//! those that exist, in key order. An implementation of [`Branches`] says which exist.
 
 use bifrust_model::{TenantNumber, levels};
 use smallvec::SmallVec;

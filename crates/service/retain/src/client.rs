@@ -42,7 +42,7 @@ pub struct Retain(Arc<Inner>);
 
 pub(crate) struct Inner {
     range: Client<Last>,
-    /// Has the cluster version.
+    /// Has the tenants' expiry of retained messages.
     registry: Registry,
     clears: Arc<Tombstones>,
     latest: Hlc,

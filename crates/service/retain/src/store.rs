@@ -31,7 +31,7 @@ pub(crate) use usage_counters::count;
 #[cfg(test)]
 mod tests;
 
-/// Keyspace of the body rows, which hold the messages. Only a cluster of version 5 stores small messages without one,
+/// Keyspace of the body rows, which hold the messages. Only a cluster stores small messages without one,
 /// and even its backups have a body row for each.
 pub const BODY: Keyspace = Keyspace("retain");
 
@@ -92,16 +92,16 @@ pub(crate) enum Query {
         from: Option<Bytes>,
         now_ms: u64,
     },
-    /// Finds the messages of a tenant with a stamp before `before`. Nodes of protocol version 2 cannot answer it.
+    /// Finds the messages of a tenant with a stamp before `before`.
     Older {
         tenant: TenantNumber,
         /// Where the page begins.
         from: Bytes,
         before: Hlc,
     },
-    /// Asks which of these prefixes, in ascending order, begin the key of a topic. Needs cluster version 4.
+    /// Asks which of these prefixes, in ascending order, begin the key of a topic.
     Occupied(Vec<Bytes>),
-    /// Finds the first key of a topic from this key on, as `Found::next`. Needs cluster version 5.
+    /// Finds the first key of a topic from this key on, as `Found::next`.
     FirstKey(Bytes),
 }
 
@@ -277,7 +277,7 @@ impl Coprocessor for Last {
         Ok(())
     }
 
-    /// The commands `backup --tenant` and `restore --tenant` of release 0.2.0 would silently skip a message without a body row.
+    /// The commands `backup --tenant` and `restore --tenant` read only body rows.
     fn backup_rows<'r>(
         keyspace: Keyspace,
         scan: &dyn Fn(Keyspace) -> bifrust_storage::Rows<'r>,

@@ -135,7 +135,7 @@ pub struct Claimant {
     pub connection: ConnectionRef,
     /// When it claimed the session.
     pub stamp: Hlc,
-    /// When its CONNECT was read. `None` for an operator's command, and for the clients of release 0.2.0.
+    /// When its CONNECT was read. `None` for an operator's command.
     pub connect_time: Option<ConnectTime>,
     /// Called with the result.
     pub done: Then<Claim>,

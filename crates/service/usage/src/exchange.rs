@@ -6,7 +6,6 @@
 //! Each node also reports the spans of the ranges that it has counted. A tenant's stored totals are complete if these
 //! spans cover all of its keys.
 
-pub(crate) mod all_tenants;
 pub(crate) mod by_tenant;
 mod peer;
 
@@ -18,8 +17,7 @@ use ahash::RandomState;
 use bifrust_model::{NodeId, TenantNumber};
 use bifrust_registry::Then;
 
-use self::all_tenants::{Changes, ChangesWanted};
-use self::by_tenant::{LevelsWanted, NodeLevels, Position, Row};
+use self::by_tenant::{LevelsWanted, NodeLevels, Row};
 use self::peer::Peer;
 use crate::spans::{Spans, cover};
 use crate::usage::Questions;
@@ -43,29 +41,10 @@ const UNCOUNTED_MAX: Duration = Duration::from_secs(30);
 /// Polls between two searches for closed accounts.
 const TIDY_EVERY: u64 = 120;
 
-/// What to ask another node.
-#[derive(Debug)]
-pub enum Request {
-    /// For [`Ledger::levels`].
-    Levels(LevelsWanted),
-    /// For [`Ledger::changes`], before version 7.
-    Changes(ChangesWanted),
-}
-
-/// The answer to a [`Request`].
-#[derive(Debug)]
-pub enum Answer {
-    /// The result of [`Ledger::levels`].
-    Levels(NodeLevels),
-    /// All pages of [`Ledger::changes`].
-    Changes(Changes),
-}
-
 /// Decides what to ask the other nodes, and applies their answers. While none exists, no request waits for totals.
 pub struct Exchange {
     usage: Usage,
     ledger: Ledger,
-    own: u64,
     peers: HashMap<NodeId, Peer, RandomState>,
     followed: HashMap<TenantNumber, Followed, RandomState>,
     /// The tenants whose totals are not complete.
@@ -74,7 +53,6 @@ pub struct Exchange {
     has_news: bool,
     /// The epoch of this node's counted ranges, and their spans.
     counted: (u64, Spans),
-    asks_by_tenant: bool,
     /// When questions were last sent.
     asked_at: Option<Instant>,
     /// When the next account stops waiting for answers.
@@ -93,20 +71,15 @@ struct Followed {
 impl Exchange {
     /// Call [`Self::poll`] first. `wake` asks for a call of [`Self::step`], and must not block.
     pub fn new(ledger: &Ledger, wake: impl Fn() + Send + 'static) -> Self {
-        let (usage, own) = {
-            let book = ledger.lock();
-            (book.usage.clone(), book.id)
-        };
+        let usage = ledger.lock().usage.clone();
         *usage.notices().questions.lock() = Some(Questions {
             tenants: Vec::new(),
             wake: Box::new(wake),
         });
         usage.accounts().iter().for_each(|it| it.join_exchange());
         Self {
-            asks_by_tenant: usage.asks_by_tenant(),
             usage,
             ledger: ledger.clone(),
-            own,
             peers: HashMap::default(),
             followed: HashMap::default(),
             doubtful: HashSet::default(),
@@ -120,9 +93,6 @@ impl Exchange {
 
     /// Makes the next step ask each of the `others` for its changes, and stops counting nodes that no longer answer.
     pub fn poll(&mut self, others: &[NodeId], now: Instant) {
-        if !self.asks_by_tenant && self.usage.asks_by_tenant() {
-            self.begin_to_ask_by_tenant();
-        }
         for node in others {
             self.peers.entry(*node).or_default().is_due = true;
         }
@@ -158,7 +128,7 @@ impl Exchange {
 
     /// Lets requests go on whose totals are known, and returns what to send. Call this after each other method, after
     /// `wake`, and at [`Self::next_step`]. Each request needs a call of [`Self::handle_answer`].
-    pub fn step(&mut self, now: Instant) -> Vec<(NodeId, Request)> {
+    pub fn step(&mut self, now: Instant) -> Vec<(NodeId, LevelsWanted)> {
         self.take_questions(now);
         self.settle(now).into_iter().for_each(|done| done(()));
         let may_ask = self.asked_at.is_none_or(|at| now >= at + ASK_EVERY);
@@ -171,16 +141,7 @@ impl Exchange {
             if asks {
                 self.asked_at = Some(now);
             }
-            let wanted = peer.ask();
-            let request = match self.asks_by_tenant {
-                true => Request::Levels(wanted),
-                false => Request::Changes(ChangesWanted {
-                    from: self.own,
-                    known: Vec::from_iter(wanted.known.map(|it| (it.ledger, it.round))),
-                    first: 0,
-                }),
-            };
-            requests.push((*node, request));
+            requests.push((*node, peer.ask()));
         }
         requests
     }
@@ -194,7 +155,7 @@ impl Exchange {
     }
 
     /// Applies the answer of a node; `None` if it has given none.
-    pub fn handle_answer(&mut self, node: NodeId, answer: Option<Answer>, now: Instant) {
+    pub fn handle_answer(&mut self, node: NodeId, answer: Option<NodeLevels>, now: Instant) {
         let Some(mut peer) = self.peers.remove(&node) else {
             return;
         };
@@ -203,12 +164,8 @@ impl Exchange {
         if was_failing != peer.is_failing && !peer.spans.is_empty() {
             self.doubt_all();
         }
-        match answer {
-            Some(Answer::Levels(levels)) => self.apply_levels(&mut peer, &asked, levels, now),
-            Some(Answer::Changes(changes)) if !self.asks_by_tenant => {
-                self.apply_changes(&mut peer, &changes, now);
-            }
-            Some(Answer::Changes(_)) | None => {}
+        if let Some(levels) = answer {
+            self.apply_levels(&mut peer, &asked, levels, now);
         }
         self.has_news = true;
         self.peers.insert(node, peer);
@@ -251,57 +208,13 @@ impl Exchange {
         }
     }
 
-    fn apply_changes(&mut self, peer: &mut Peer, changes: &Changes, now: Instant) {
-        let position = Position {
-            ledger: changes.ledger,
-            round: changes.round,
-            epoch: 0,
-        };
-        peer.known = Some((position, now));
-        let mut gone = Vec::new();
-        if changes.is_complete {
-            let told: HashSet<_, RandomState> = changes.tenants.iter().map(Row::tenant).collect();
-            gone.extend(peer.levels.keys().filter(|it| !told.contains(it)).copied());
-        }
-        let gone = (gone.into_iter()).map(|tenant| (tenant, Levels::default(), Duration::ZERO));
-        let rows = (changes.tenants.iter()).map(|row| (row.tenant(), row.levels(), row.wait()));
-        let mut book = self.ledger.lock();
-        for (tenant, levels, wait) in rows.chain(gone) {
-            let change = peer.set_levels(tenant, levels);
-            add(&mut book.elsewhere, tenant, change);
-            if let Some(account) = self.account(tenant) {
-                account.change_totals(&change);
-                if !wait.is_zero() {
-                    account.wait_for_others(wait, now);
-                }
-            }
-        }
-        book.note_active_elsewhere(&changes.active);
-    }
-
     /// Takes back what a silent node has added. Its clients and ranges move to other nodes.
     fn subtract(&mut self, levels: Counts) {
-        let mut book = self.ledger.lock();
         for (tenant, levels) in levels {
-            if !self.asks_by_tenant {
-                add(&mut book.elsewhere, tenant, -levels);
-            }
             if let Some(account) = self.account(tenant) {
                 account.recount(&-levels);
                 self.doubtful.insert(tenant);
             }
-        }
-    }
-
-    fn begin_to_ask_by_tenant(&mut self) {
-        self.asks_by_tenant = true;
-        self.ledger.lock().elsewhere = Counts::default();
-        for peer in self.peers.values_mut() {
-            (peer.levels).retain(|tenant, _| self.followed.contains_key(tenant));
-            peer.levels.shrink_to_fit();
-            // No ledger has this epoch, so the next answer has the spans.
-            (peer.known.iter_mut()).for_each(|(position, _)| position.epoch = u64::MAX);
-            peer.unknown = self.followed.keys().copied().collect();
         }
     }
 
@@ -314,13 +227,9 @@ impl Exchange {
                 continue;
             };
             for peer in self.peers.values_mut() {
-                if self.asks_by_tenant {
-                    // These levels were added to an earlier account of the tenant.
-                    peer.levels.remove(&tenant);
-                    peer.unknown.extend(peer.known.map(|_| tenant));
-                } else if let Some(levels) = peer.levels.get(&tenant) {
-                    account.change_totals(levels);
-                }
+                // These levels were added to an earlier account of the tenant.
+                peer.levels.remove(&tenant);
+                peer.unknown.extend(peer.known.map(|_| tenant));
             }
             let followed = Followed {
                 account: Arc::downgrade(&account),
@@ -353,7 +262,6 @@ impl Exchange {
                 return false;
             };
             if let Some(deadline) = followed.deadline.filter(|at| now < *at)
-                && self.asks_by_tenant
                 && !answering().all(|peer| peer.has_told(*tenant))
             {
                 self.deadline = Some(self.deadline.map_or(deadline, |it| it.min(deadline)));
@@ -364,8 +272,7 @@ impl Exchange {
             let spans = Vec::from_iter(leaders.map(|it| &it.spans).chain([&self.counted.1]));
             let is_counted = Service::ALL.map(|service| {
                 let since = &mut followed.uncounted_since[service as usize];
-                // Nodes report no spans before version 7.
-                if !self.asks_by_tenant || cover(&spans, service, *tenant) {
+                if cover(&spans, service, *tenant) {
                     *since = None;
                     return true;
                 }
@@ -387,9 +294,7 @@ impl Exchange {
     fn forget_closed(&mut self) {
         let is_closed = |_: &_, followed: &mut Followed| followed.account.strong_count() == 0;
         for (tenant, _) in self.followed.extract_if(is_closed) {
-            if self.asks_by_tenant {
-                self.peers.values_mut().for_each(|peer| peer.forget(tenant));
-            }
+            self.peers.values_mut().for_each(|peer| peer.forget(tenant));
         }
         self.followed.shrink_to(2 * self.followed.len());
         self.doubtful.shrink_to_fit();
@@ -409,13 +314,5 @@ impl Drop for Exchange {
         for account in self.usage.accounts() {
             (account.leave_exchange().into_iter()).for_each(|done| done(()));
         }
-    }
-}
-
-fn add(counts: &mut Counts, tenant: TenantNumber, change: Levels) {
-    let levels = counts.entry(tenant).or_default();
-    *levels += change;
-    if levels.is_zero() {
-        counts.remove(&tenant);
     }
 }

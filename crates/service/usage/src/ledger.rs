@@ -18,7 +18,7 @@ use crate::largest::Largest;
 use crate::last_hour::LastHour;
 use crate::statistics::Totals;
 use crate::stored_use::MeterTime;
-use crate::{Account, Activity, Counts, Level, Levels, STEP, Shown, Statistics, Usage};
+use crate::{Account, Activity, Level, Levels, STEP, Shown, Statistics, Usage};
 
 /// Time between two calls of [`Ledger::collect`].
 pub const ROUND: Duration = Duration::from_secs(1);
@@ -45,9 +45,8 @@ pub(crate) struct Book {
     /// Tells this ledger from those of other nodes and earlier runs.
     pub(crate) id: u64,
     pub(crate) round: u64,
-    /// The epoch of the counted ranges in the last round, and the last round in which it has changed.
-    pub(crate) epoch: u64,
-    pub(crate) epoch_round: u64,
+    /// The epoch of the counted ranges in the last round.
+    epoch: u64,
     time: MeterTime,
     metered_until: Option<Instant>,
     pub(crate) entries: BTreeMap<TenantNumber, Entry>,
@@ -66,8 +65,6 @@ pub(crate) struct Book {
     pub(crate) active: Vec<TenantNumber>,
     /// The last two tenants that had traffic on any node, each with the first round in which it no longer competes.
     competing: [(TenantNumber, u64); 2],
-    /// What each tenant uses on the other nodes, as long as these report all of their tenants.
-    pub(crate) elsewhere: Counts,
 }
 
 pub(crate) struct Entry {
@@ -93,7 +90,6 @@ impl Ledger {
             id: fastrand::u64(..),
             round: 0,
             epoch: 0,
-            epoch_round: 0,
             time: MeterTime::default(),
             metered_until: None,
             entries: BTreeMap::new(),
@@ -105,7 +101,6 @@ impl Ledger {
             statistics: Totals::default(),
             active: Vec::new(),
             competing: [(TenantNumber(0), 0); 2],
-            elsewhere: Counts::default(),
         })))
     }
 
@@ -213,9 +208,7 @@ impl Book {
     fn collect_stored(&mut self) -> Vec<TenantNumber> {
         let (usage, mut changed) = (&self.usage, Vec::new());
         let epoch = usage.counted().epoch;
-        if std::mem::replace(&mut self.epoch, epoch) != epoch {
-            self.epoch_round = self.round;
-        }
+        let is_new_epoch = std::mem::replace(&mut self.epoch, epoch) != epoch;
         for mut part in usage.table().parts() {
             let note = |tenant, is_large| {
                 changed.push(tenant);
@@ -225,7 +218,7 @@ impl Book {
             };
             part.begin_round(self.time, |tenant| usage.name(tenant), note);
         }
-        if self.epoch_round == self.round || !changed.is_empty() {
+        if is_new_epoch || !changed.is_empty() {
             self.largest.note_stored_change();
         }
         changed

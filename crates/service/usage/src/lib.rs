@@ -34,9 +34,8 @@ mod usage;
 
 pub use account::{Account, NoRoom, Reservation};
 pub use churn::Churn;
-pub use exchange::all_tenants::{Changes, ChangesWanted};
 pub use exchange::by_tenant::{ASKED_MAX, LevelsWanted, NodeLevels};
-pub use exchange::{Answer, Exchange, POLL_EVERY, Request};
+pub use exchange::{Exchange, POLL_EVERY};
 pub use largest::{OTHER_TENANTS, Shown};
 pub use last_hour::{Activity, STEP, STEPS};
 pub use ledger::unreported::REPORT_EVERY;

@@ -233,7 +233,6 @@ fn a_range_counts_only_while_this_node_leads_it() {
 #[test]
 fn the_cluster_is_contended_while_two_tenants_have_traffic_on_any_nodes() {
     let registry = registry(2);
-    registry.set_cluster_version(bifrust_versions::CURRENT);
     let usage = Usage::new(registry.clone(), &NoMeters);
     let ledger = Ledger::new(usage.clone());
     let mut exchange = Exchange::new(&ledger, || ());
@@ -251,11 +250,8 @@ fn the_cluster_is_contended_while_two_tenants_have_traffic_on_any_nodes() {
             rounds(&far_ledger, 1);
             let now = Instant::now();
             exchange.poll(&[NodeId(2)], now);
-            for (node, request) in exchange.step(now) {
-                let Request::Levels(wanted) = request else {
-                    panic!("{request:?}");
-                };
-                let answer = Answer::Levels(far_ledger.levels(&wanted, now));
+            for (node, wanted) in exchange.step(now) {
+                let answer = far_ledger.levels(&wanted, now);
                 exchange.handle_answer(node, Some(answer), now);
             }
             rounds(&ledger, 1);

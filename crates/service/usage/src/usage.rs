@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::rate::Time;
 use crate::spans::CountedRanges;
 use crate::table::Table;
-use crate::{Account, Counts, Level, Levels};
+use crate::{Account, Level, Levels};
 
 /// The accounts of all active tenants, and the stored levels of all tenants. Clones share them.
 #[derive(Clone)]
@@ -130,17 +130,6 @@ impl Usage {
         self.own(tenant, self.0.time.now()).0
     }
 
-    /// [`Self::on_this_node`] for each tenant that uses something.
-    pub fn all_on_this_node(&self) -> Counts {
-        let (mut all, now) = (Counts::default(), self.0.time.now());
-        self.each_own(now, |tenant, levels, _| {
-            if !levels.is_zero() {
-                all.insert(tenant, levels);
-            }
-        });
-        all
-    }
-
     /// The tenants that have a part of this level on this node, with their parts.
     pub fn amounts_on_this_node(&self, level: Level) -> Vec<(u64, TenantNumber)> {
         let mut amounts = Vec::new();
@@ -190,11 +179,6 @@ impl Usage {
 
     pub(crate) fn set_contended(&self, is_contended: bool) {
         self.0.registry.weights().set_contended(is_contended);
-    }
-
-    /// Whether all nodes can answer a question for the levels of single tenants.
-    pub fn asks_by_tenant(&self) -> bool {
-        self.0.registry.cluster_version() >= bifrust_versions::TOTALS_BY_TENANT
     }
 
     /// The tenant's account, if it is open.

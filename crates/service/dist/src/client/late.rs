@@ -22,7 +22,6 @@ impl Dist {
         ack: Ack,
         done: Then<Result<Option<Bytes>, RouteError>>,
     ) {
-        let adds = matches!(command, Command::PutInbox { .. });
         let (dist, again_key, mut again) = (self.clone(), key.clone(), command.clone());
         let answered = move |reply: Result<Reply, ExecuteError>| {
             let newer = reply.as_ref().ok().and_then(|reply| reply.newer);
@@ -30,20 +29,19 @@ impl Dist {
             let (Some(wrong), Command::PutInbox { stamp, .. } | Command::DropInbox { stamp, .. }) =
                 (wrong, &mut again)
             else {
-                return done(row_of(reply, adds));
+                return done(row_of(reply));
             };
             *stamp = Hlc(wrong.0.saturating_add(1));
-            let answered = move |reply| done(row_of(reply, adds));
+            let answered = move |reply| done(row_of(reply));
             (dist.0.range).change(tenant, &again_key, again, ack, Box::new(answered));
         };
         (self.0.range).change(tenant, &key, command, ack, Box::new(answered));
     }
 }
 
-fn row_of(reply: Result<Reply, ExecuteError>, adds: bool) -> Result<Option<Bytes>, RouteError> {
+fn row_of(reply: Result<Reply, ExecuteError>) -> Result<Option<Bytes>, RouteError> {
     let Reply { row, newer } = reply?;
-    // A leader of release a8edb4e shows a late command only by the missing row.
-    if newer.is_some() || (adds && row.is_none()) {
+    if newer.is_some() {
         return Err(RouteError::Late);
     }
     Ok(row)

@@ -205,7 +205,7 @@ impl Followed {
     }
 
     fn assert_same(&self, topic: &str) {
-        let (expected, _) = targets(self.bed.read(), TENANT, topic).unwrap();
+        let expected = targets(self.bed.read(), TENANT, topic).unwrap();
         assert_eq!(self.find(topic), expected, "{topic}");
     }
 

@@ -4,8 +4,7 @@ use bifrust_kv::Wire;
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
 
-use super::targets::TargetsRecord;
-use crate::store::{Answer, Gap, Page, Targets};
+use crate::store::{Answer, Page};
 
 const VERSION: u8 = 1;
 
@@ -13,10 +12,7 @@ const VERSION: u8 = 1;
 struct Record {
     #[prost(uint32, tag = "1")]
     kind: u32,
-    #[prost(message, optional, tag = "2")]
-    targets: Option<TargetsRecord>,
-    #[prost(message, repeated, tag = "3")]
-    gaps: Vec<GapRecord>,
+    // Tags 2 and 3 are retired.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     keys: Vec<Bytes>,
     /// The values of the rows under `keys`.
@@ -29,16 +25,7 @@ struct Record {
     has_room: bool,
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct GapRecord {
-    #[prost(bytes = "vec", tag = "1")]
-    start: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    end: Vec<u8>,
-}
-
-// These numbers must not change.
-const MATCHED: u32 = 1;
+// These numbers must not change. 1 is retired.
 const ENDED: u32 = 2;
 const ROOM: u32 = 3;
 const PAGE: u32 = 4;
@@ -47,15 +34,6 @@ impl Wire for Answer {
     fn encode(&self) -> Bytes {
         let mut record = Record::default();
         match self {
-            Self::Matched(targets, gaps) => {
-                let gaps = gaps.iter().map(|gap| GapRecord {
-                    start: gap.start.clone(),
-                    end: gap.end.clone(),
-                });
-                record.kind = MATCHED;
-                record.targets = Some(TargetsRecord::from(targets));
-                record.gaps = gaps.collect();
-            }
             Self::Ended { keys, next } => {
                 record.kind = ENDED;
                 record.keys.clone_from(keys);
@@ -80,12 +58,6 @@ impl Wire for Answer {
         // the whole answer in memory.
         let next = record.next.map(|key| Bytes::copy_from_slice(&key));
         Ok(match record.kind {
-            MATCHED => {
-                let targets = Targets::try_from(record.targets.unwrap_or_default())?;
-                let gaps = record.gaps.into_iter();
-                let gaps = gaps.map(|GapRecord { start, end }| Gap { start, end });
-                Self::Matched(targets, gaps.collect())
-            }
             ENDED => Self::Ended {
                 keys: record.keys,
                 next,
@@ -106,21 +78,17 @@ impl Wire for Answer {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::targets::tests::targets;
     use super::*;
 
     fn answers() -> impl Strategy<Value = Answer> {
         let key = || any::<Vec<u8>>().prop_map(Bytes::from);
         let next = || prop::option::of(key());
-        let gap = any::<(Vec<u8>, Vec<u8>)>().prop_map(|(start, end)| Gap { start, end });
-        let matched = (targets(), prop::collection::vec(gap, 0..4));
-        let matched = matched.prop_map(|(targets, gaps)| Answer::Matched(targets, gaps));
         let ended = (prop::collection::vec(key(), 0..4), next());
         let ended = ended.prop_map(|(keys, next)| Answer::Ended { keys, next });
         let room = any::<bool>().prop_map(Answer::Room);
         let page = (prop::collection::vec((key(), key()), 0..4), next());
         let page = page.prop_map(|(rows, next)| Answer::Page(Page { rows, next }));
-        prop_oneof![matched, ended, room, page]
+        prop_oneof![ended, room, page]
     }
 
     proptest! {

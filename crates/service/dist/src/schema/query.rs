@@ -15,8 +15,7 @@ struct Record {
     kind: u32,
     #[prost(uint64, tag = "2")]
     tenant: u64,
-    #[prost(string, tag = "3")]
-    topic: String,
+    // Tag 3 is retired.
     /// The key at which to start, or the key of a member.
     #[prost(bytes = "bytes", tag = "4")]
     key: Bytes,
@@ -36,8 +35,7 @@ struct Record {
     prefix: Bytes,
 }
 
-// These numbers must not change.
-const MATCH: u32 = 1;
+// These numbers must not change. 1 is retired.
 const ENDED: u32 = 2;
 const ROOM: u32 = 3;
 const PAGE: u32 = 4;
@@ -46,11 +44,6 @@ impl Wire for Query {
     fn encode(&self) -> Bytes {
         let mut record = Record::default();
         match self {
-            Self::Match { tenant, topic } => {
-                record.kind = MATCH;
-                record.tenant = tenant.0;
-                record.topic = topic.to_string();
-            }
             Self::Ended(query) => {
                 record.kind = ENDED;
                 record.node = query.node.0.to_be_bytes().to_vec();
@@ -80,10 +73,6 @@ impl Wire for Query {
         let tenant = TenantNumber(record.tenant);
         let count_max = maximum(record.count_max)?;
         Ok(match record.kind {
-            MATCH => Self::Match {
-                tenant,
-                topic: record.topic.into(),
-            },
             ENDED => Self::Ended(EndedQuery {
                 node: NodeId::read(&record.node)?,
                 before: Incarnation(record.before),
@@ -119,10 +108,6 @@ mod tests {
     fn queries() -> impl Strategy<Value = Query> {
         let tenant = || any::<u64>().prop_map(TenantNumber);
         let key = || any::<Vec<u8>>().prop_map(Bytes::from);
-        let of_topic = (tenant(), "[a-zü/]{0,9}").prop_map(|(tenant, topic)| {
-            let topic = topic.into();
-            Query::Match { tenant, topic }
-        });
         let of_node = (any::<(u128, u64)>(), key(), any::<usize>());
         let of_node = of_node.prop_map(|((node, before), from, rows_max)| {
             Query::Ended(EndedQuery {
@@ -149,7 +134,7 @@ mod tests {
                 bytes_max,
             })
         });
-        prop_oneof![of_topic, of_node, of_group, of_tenant]
+        prop_oneof![of_node, of_group, of_tenant]
     }
 
     proptest! {

@@ -13,7 +13,7 @@ pub(crate) struct Reply {
     /// The route's row after the command; `None` if there is none, or the command is about several. `SetShards` has the
     /// masks of its routes here.
     pub(crate) row: Option<Bytes>,
-    /// The stamp of the change because of which the command was discarded as late. Release a8edb4e does not tell it.
+    /// The stamp of the change because of which the command was discarded as late.
     pub(crate) newer: Option<Hlc>,
 }
 

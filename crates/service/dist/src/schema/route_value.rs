@@ -49,13 +49,13 @@ impl RouteValue {
 
 /// Encodes options as a number, which is small for options without an identifier. Answers to other
 /// nodes contain this number, so its format must not change.
-pub(super) fn pack_options(options: &SubscriptionOptions) -> u64 {
+fn pack_options(options: &SubscriptionOptions) -> u64 {
     let id = options.id.map_or(0, NonZeroU32::get);
     u64::from(id) << 8 | u64::from(options.flags())
 }
 
 /// Decodes the result of [`pack_options`].
-pub(super) fn unpack_options(packed: u64) -> Result<SubscriptionOptions, RecordError> {
+fn unpack_options(packed: u64) -> Result<SubscriptionOptions, RecordError> {
     let id = u32::try_from(packed >> 8).map(NonZeroU32::new);
     let options = id.ok().and_then(|id| {
         let flags = (packed & 0xFF) as u8;

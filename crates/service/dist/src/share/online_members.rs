@@ -186,10 +186,9 @@ struct Record {
     members: Vec<MemberRecord>,
     #[prost(bool, tag = "2")]
     is_online: bool,
-    /// Live members of the sending node. Releases before 0.3.0 skip this field.
+    /// Live members of the sending node.
     #[prost(message, repeated, tag = "3")]
     live: Vec<LiveRecord>,
-    /// Releases before 0.4.0 skip this field.
     #[prost(bool, tag = "4")]
     replaces_all: bool,
 }
@@ -204,7 +203,6 @@ struct MemberRecord {
     incarnation: u64,
     #[prost(uint32, tag = "4")]
     readiness: u32,
-    /// 0 before cluster version 6.
     #[prost(fixed64, tag = "5")]
     dormant: u64,
 }

@@ -59,7 +59,7 @@ struct PickRecord {
     /// The subscription identifier, or 0.
     #[prost(uint32, tag = "10")]
     id: u32,
-    /// Set instead of a session if the group has a queue. Needs cluster version 6.
+    /// Set instead of a session if the group has a queue.
     #[prost(uint32, optional, tag = "11")]
     partition: Option<u32>,
 }

@@ -75,11 +75,7 @@ fn drop_route(text: &str, client: &str, incarnation: u64, stamp: u64) -> Command
 }
 
 fn matched(bed: &Bed<Routes>, tenant: TenantNumber, topic: &str) -> Targets {
-    let topic = topic.to_owned().into();
-    match bed.query(Query::Match { tenant, topic }) {
-        Answer::Matched(targets, _) => targets,
-        _ => panic!("another question was answered"),
-    }
+    targets(bed.read(), tenant, topic).unwrap()
 }
 
 fn live(bed: &Bed<Routes>, topic: &str) -> Vec<LiveTarget> {

@@ -9,7 +9,7 @@ use crate::store::{Found, Query};
 use crate::{RetainError, Then};
 
 impl Retain {
-    /// Finds the first tenant from the number `first` on that has retained messages. Needs cluster version 5.
+    /// Finds the first tenant from the number `first` on that has retained messages.
     pub fn next_owner(
         &self,
         first: TenantNumber,

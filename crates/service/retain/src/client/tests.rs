@@ -118,7 +118,7 @@ fn what_was_stored_is_seen_by_the_next_scan() {
 }
 
 #[test]
-fn a_node_without_a_cluster_stores_the_rows_that_earlier_releases_read() {
+fn a_node_without_a_cluster_stores_each_message_in_a_body_row() {
     let bed = Bed::new();
     bed.store("a", "x", Hlc(1));
     let (read, key) = (bed.node.store().read(), schema::key(bed.tenant.number, "a"));

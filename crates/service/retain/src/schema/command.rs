@@ -17,12 +17,12 @@ pub(crate) enum Command {
         body: Bytes,
         /// When the message expires, in milliseconds since 1970; 0 if it does not expire.
         expires_ms: u64,
-        /// Whether the message is stored inside the meta row. Needs cluster version 5.
+        /// Whether the message is stored inside the meta row.
         is_inline: bool,
     },
     /// Removes the topic's message, unless a newer command was applied.
     Clear(Stamped),
-    /// `Keep` or `Clear`, for which a stored command with exactly this stamp counts as older. Needs cluster version 4.
+    /// `Keep` or `Clear`, for which a stored command with exactly this stamp counts as older.
     Replace(Hlc, Box<Self>),
     /// Removes expired messages whose stamps are exactly these.
     Expire(Vec<Stamped>),

@@ -7,7 +7,7 @@ use bytes::{Buf as _, Bytes};
 
 const VERSION: u8 = 1;
 
-/// The version of a row that contains its message: the stamp, the expiry, and the body. Needs cluster version 5.
+/// The version of a row that contains its message: the stamp, the expiry, and the body.
 const INLINE: u8 = 2;
 const INLINE_HEAD_BYTES: usize = 1 + 2 * size_of::<u64>();
 

@@ -140,7 +140,7 @@ fn a_message_is_in_exactly_one_row_whatever_it_replaces() {
 }
 
 #[test]
-fn a_backup_has_the_rows_that_earlier_releases_write() {
+fn a_backup_has_a_body_row_for_each_message() {
     let (mut new, mut old) = (Bed::new(Last::default()), Bed::new(Last::default()));
     for mut command in [
         keep("a", "1", 1),

@@ -54,10 +54,9 @@ struct QuestionRecord {
     user: Option<String>,
     #[prost(bool, tag = "6")]
     only_if_free: bool,
-    /// Release a8edb4e ignores it.
     #[prost(bool, tag = "7")]
     asks_for_rows: bool,
-    /// Release 0.2.0 ignores this field and the next. It sends neither, so it never gets [`Claim::Outdated`].
+    /// Missing in the claim of an operator's command, which never gets [`Claim::Outdated`].
     #[prost(uint64, optional, tag = "8")]
     connect_stamp: Option<u64>,
     #[prost(uint64, tag = "9")]

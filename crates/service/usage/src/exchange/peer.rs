@@ -14,7 +14,7 @@ pub(super) struct Peer {
     /// The position and the time of the last answer.
     pub(super) known: Option<(Position, Instant)>,
     pub(super) spans: Spans,
-    /// What the node has added to the accounts. Before version 7, it has the levels of all other tenants too.
+    /// What the node has added to the accounts.
     pub(super) levels: Counts,
     /// The tenants whose levels on this node are not known, or were read before `spans` changed.
     pub(super) unknown: BTreeSet<TenantNumber>,

@@ -29,16 +29,8 @@ pub(super) struct Member {
 }
 
 enum Packet {
-    Request {
-        from: usize,
-        is_old: bool,
-        json: Vec<u8>,
-    },
-    Answer {
-        from: usize,
-        is_old: bool,
-        json: Option<Vec<u8>>,
-    },
+    Request { from: usize, json: Vec<u8> },
+    Answer { from: usize, json: Option<Vec<u8>> },
 }
 
 /// What node 0 has done.
@@ -52,7 +44,6 @@ pub(super) struct Cost {
 }
 
 pub(super) struct Cluster {
-    pub(super) registry: Registry,
     pub(super) nodes: Vec<Member>,
     pub(super) now_ms: u64,
     /// Counted only while it is set.
@@ -63,9 +54,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(version: u16) -> Self {
+    pub(super) fn new() -> Self {
         let registry = registry(0);
-        registry.set_cluster_version(version);
         let member = |_| {
             let usage = Usage::new(registry.clone(), &NoMeters);
             let (ledger, is_woken) = (Ledger::new(usage.clone()), Arc::<AtomicBool>::default());
@@ -81,7 +71,6 @@ impl Cluster {
         };
         Self {
             nodes: (0..NODES).map(member).collect(),
-            registry,
             now_ms: 0,
             cost: None,
             start: Instant::now(),
@@ -151,19 +140,11 @@ impl Cluster {
         }
         let requests = node.exchange.step(now);
         node.next_step = node.exchange.next_step();
-        for (to, request) in requests {
-            let (is_old, json) = match request {
-                Request::Levels(wanted) => (false, serde_json::to_vec(&wanted)),
-                Request::Changes(wanted) => (true, serde_json::to_vec(&wanted)),
-            };
+        for (to, wanted) in requests {
             (self.cost.iter_mut()).for_each(|cost| cost.requests += usize::from(at == 0));
-            let (from, json) = (at, json.unwrap());
+            let (from, json) = (at, serde_json::to_vec(&wanted).unwrap());
             self.count_bytes([at, to.0 as usize], &json);
-            self.send(
-                STEP_MS,
-                to.0 as usize,
-                Packet::Request { from, is_old, json },
-            );
+            self.send(STEP_MS, to.0 as usize, Packet::Request { from, json });
         }
     }
 
@@ -171,30 +152,15 @@ impl Cluster {
     fn receive(&mut self, at: usize, packet: Packet, now: Instant) -> bool {
         let node = &mut self.nodes[at];
         match packet {
-            Packet::Request {
-                from: to,
-                is_old,
-                json,
-            } => {
-                let json = (!node.is_dead).then(|| answer(&node.ledger, is_old, &json, now));
+            Packet::Request { from: to, json } => {
+                let json = (!node.is_dead).then(|| answer(&node.ledger, &json, now));
                 let delay_ms = if node.is_dead { TIMEOUT_MS } else { STEP_MS };
                 self.count_bytes([at, to], json.as_deref().unwrap_or_default());
-                self.send(
-                    delay_ms,
-                    to,
-                    Packet::Answer {
-                        from: at,
-                        is_old,
-                        json,
-                    },
-                );
+                self.send(delay_ms, to, Packet::Answer { from: at, json });
                 false
             }
-            Packet::Answer { from, is_old, json } => {
-                let answer = json.map(|json| match is_old {
-                    true => Answer::Changes(serde_json::from_slice(&json).unwrap()),
-                    false => Answer::Levels(serde_json::from_slice(&json).unwrap()),
-                });
+            Packet::Answer { from, json } => {
+                let answer = json.map(|json| serde_json::from_slice(&json).unwrap());
                 (node.exchange).handle_answer(NodeId(from as u128), answer, now);
                 true
             }
@@ -213,15 +179,7 @@ impl Cluster {
     }
 }
 
-fn answer(ledger: &Ledger, is_old: bool, json: &[u8], now: Instant) -> Vec<u8> {
-    if !is_old {
-        let wanted = serde_json::from_slice(json).unwrap();
-        return serde_json::to_vec(&ledger.levels(&wanted, now)).unwrap();
-    }
+fn answer(ledger: &Ledger, json: &[u8], now: Instant) -> Vec<u8> {
     let wanted = serde_json::from_slice(json).unwrap();
-    let mut changes = ledger.changes(&wanted, now);
-    while let Some(rest) = changes.rest(&wanted) {
-        assert!(changes.append(ledger.changes(&rest, now)));
-    }
-    serde_json::to_vec(&changes).unwrap()
+    serde_json::to_vec(&ledger.levels(&wanted, now)).unwrap()
 }

@@ -3,12 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bifrust_registry::Quota;
-use bifrust_versions::{CURRENT, PREVIOUS};
-use serde_json::json;
 
 use super::cluster::{Cluster, Cost, NODES, STEP_MS};
 use super::*;
-use crate::exchange::all_tenants::PAGE;
 use crate::exchange::by_tenant::CHANGED_MAX;
 use crate::ledger::FOLLOWED_CHECKS;
 use crate::table::NAME_ATTEMPTS;
@@ -39,7 +36,7 @@ fn cost_of_idle_minute(cluster: &mut Cluster) -> Cost {
 #[test]
 fn the_bytes_and_work_of_an_idle_node_do_not_grow_with_the_tenants() {
     let [few, many] = [1_000, 100_000].map(|tenants| {
-        let mut cluster = Cluster::new(CURRENT);
+        let mut cluster = Cluster::new();
         let session = Levels::from([(Level::PersistentSessions, 1)]);
         let led = [
             (0, Service::Retain, retained(1, 100)),
@@ -73,7 +70,7 @@ fn the_bytes_and_work_of_an_idle_node_do_not_grow_with_the_tenants() {
 
 #[test]
 fn the_first_client_on_a_node_waits_one_round_trip_and_finds_the_quota_full() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     let connected = Vec::from_iter((1..NODES).map(|node| cluster.account(node, ONE)));
     connected.iter().for_each(|it| it.change(connections(1)));
     cluster.pass(3_100);
@@ -99,7 +96,7 @@ fn the_first_client_on_a_node_waits_one_round_trip_and_finds_the_quota_full() {
 
 #[test]
 fn questions_share_requests_and_a_refused_login_asks_no_node() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     cluster.pass(1_100);
     cluster.cost = Some(Cost::default());
     cluster.account(0, ONE).count(|it| it.failed_logins += 1);
@@ -116,7 +113,7 @@ fn questions_share_requests_and_a_refused_login_asks_no_node() {
 
 #[test]
 fn a_node_that_hangs_delays_first_clients_briefly_and_its_clients_count_for_three_seconds() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     let connected = [5, 6].map(|node| cluster.account(node, ONE));
     connected.iter().for_each(|it| it.change(connections(1)));
     cluster.pass(1_100);
@@ -145,7 +142,7 @@ enum Event {
 /// A client of node 0 tries to store 20 new topics per second, from `first_ms` on. Its tenant begins with `topics`. Node 2
 /// leads the range until `event` at 3 s, and node 3 afterwards. Returns the topics when the count ends, and at the end.
 fn store_topics(event: Event, mut topics: i64, first_ms: u64) -> (i64, i64) {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     let _inbox = Range::led(&cluster.nodes[4].usage, Service::Inbox, []);
     let old = Range::led(
         &cluster.nodes[2].usage,
@@ -229,7 +226,7 @@ fn a_tenant_far_from_its_quota_does_not_wait_for_the_count() {
 
 #[test]
 fn a_range_that_stays_without_a_leader_holds_up_only_its_own_levels_and_only_for_30_seconds() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     let _inbox = Range::led(&cluster.nodes[4].usage, Service::Inbox, []);
     let account = following(&mut cluster, 0, ONE);
     let check = |level| account.check_room(level, 1, 10);
@@ -244,7 +241,7 @@ fn a_range_that_stays_without_a_leader_holds_up_only_its_own_levels_and_only_for
 
 #[test]
 fn an_account_that_is_closed_and_opened_again_counts_nothing_twice() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     let connected = cluster.account(9, ONE);
     connected.change(connections(3));
     assert_eq!(following(&mut cluster, 0, ONE).total(), connections(3));
@@ -259,7 +256,7 @@ fn an_account_that_is_closed_and_opened_again_counts_nothing_twice() {
 
 #[test]
 fn totals_follow_more_changes_than_fit_into_an_answer() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     cluster.pass(100);
     let last = TenantNumber(CHANGED_MAX as u64 + 1);
     let account = following(&mut cluster, 0, last);
@@ -269,7 +266,7 @@ fn totals_follow_more_changes_than_fit_into_an_answer() {
 
 #[test]
 fn an_excess_of_copies_on_one_node_reaches_a_first_publisher_on_another() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     let quota = Quota::TotalTransientFanOutBytesPerSeconds;
     cluster.account(9, ONE).spend(quota, 60_000, 1_000);
     cluster.pass(3_000);
@@ -282,69 +279,11 @@ fn an_excess_of_copies_on_one_node_reaches_a_first_publisher_on_another() {
 
 #[test]
 fn requests_stop_waiting_when_the_exchange_ends() {
-    let mut cluster = Cluster::new(CURRENT);
+    let mut cluster = Cluster::new();
     cluster.pass(100);
     let (account, (tell, told)) = (cluster.account(0, ONE), std::sync::mpsc::channel());
     assert!(!account.follow_totals());
     account.when_updated(Box::new(move |()| tell.send(()).unwrap()));
     drop(cluster);
     assert!(told.try_recv().is_ok() && account.follow_totals());
-}
-
-#[test]
-fn before_version_7_nodes_exchange_all_tenants_and_no_total_dips_when_that_ends() {
-    let mut cluster = Cluster::new(PREVIOUS);
-    let last = TenantNumber(PAGE as u64 + 1);
-    let all = || (1..=last.0).map(|tenant| (tenant, retained(2, 0)));
-    let [old, new] = [2, 3].map(|node| Range::new(&cluster.nodes[node].usage, Service::Retain));
-    let totals = |cluster: &Cluster| cluster.nodes[0].ledger.totals_of_all_tenants();
-    let connected = cluster.account(9, last);
-    connected.change(connections(1));
-    let mut expected = retained(2, 0);
-    expected += connections(1);
-    for (leader, earlier) in [(&old, &new), (&new, &old)] {
-        earlier.resign();
-        leader.lead();
-        leader.count(all());
-        cluster.pass(2_000);
-        let totals = totals(&cluster).unwrap();
-        assert_eq!(
-            (totals.len(), totals[&ONE], totals[&last]),
-            (PAGE + 1, retained(2, 0), expected)
-        );
-    }
-    assert!(cluster.nodes[0].usage.accounts().is_empty());
-    let account = cluster.account(0, last);
-    assert_eq!(cluster.pass_until(|| account.follow_totals()), STEP_MS);
-
-    cluster.registry.set_cluster_version(CURRENT);
-    for _ in 0..400 {
-        assert_eq!(account.total(), expected);
-        cluster.pass(STEP_MS);
-    }
-    assert!(totals(&cluster).is_none() && cluster.nodes[0].ledger.lock().elsewhere.is_empty());
-    connected.change(connections(-1));
-    cluster.pass_until(|| account.total() == retained(2, 0));
-}
-
-#[test]
-fn a_node_of_the_previous_release_gets_the_answer_that_it_knows() {
-    let (usage, ledger) = node(0);
-    let range = Range::led(&usage, Service::Retain, [(1, retained(1, 9))]);
-    rounds(&ledger, 1);
-    let id = ledger.lock().id;
-    let ask = |known| {
-        let wanted = serde_json::from_value(json!({"from": 1, "known": known, "first": 0}));
-        serde_json::to_value(ledger.changes(&wanted.unwrap(), Instant::now())).unwrap()
-    };
-    let answer = |round, is_complete, tenants| json!({"ledger": id, "round": round, "is_complete": is_complete, "tenants": tenants, "next": null, "active": []});
-    let row = |topics| json!([[1, [0, 0, 0, 0, 0, 0, 0, 0, topics, 9], 0]]);
-    assert_eq!(ask(json!([])), answer(1, true, row(1)));
-    assert_eq!(ask(json!([[id, 1]])), answer(1, false, json!([])));
-    range.change(ONE, retained(1, 0));
-    rounds(&ledger, 1);
-    assert_eq!(ask(json!([[id, 1]])), answer(2, false, row(2)));
-    range.resign();
-    rounds(&ledger, 1);
-    assert_eq!(ask(json!([[id, 2]])), answer(3, true, json!([])));
 }

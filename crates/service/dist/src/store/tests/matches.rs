@@ -1,13 +1,8 @@
-//! The receivers of a topic, and what the search for them costs.
+//! The receivers of a topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bifrust_kv::Bounds;
-use bifrust_kv::testing::within;
-use parking_lot::Mutex;
 use proptest::prelude::*;
-
-use bifrust_storage::Direction;
 
 use super::*;
 use crate::MemberId;
@@ -26,31 +21,6 @@ fn one_session_is_one_target_with_all_its_subscriptions() {
     let granted: Vec<_> = inboxes[0].subscriptions.iter().map(|s| s.qos).collect();
     assert_eq!(granted, [Qos::AtMostOnce, Qos::ExactlyOnce]);
     assert_eq!(inboxes[1].client.as_str(), "d");
-}
-
-#[test]
-fn gaps_end_where_the_range_ends_that_was_read() {
-    let mut bed = Bed::new(Routes::default());
-    for name in ["a/x", "m/x", "z/x"] {
-        bed.apply(set(name, node(1, 1), 0, 1));
-    }
-    let key = |name: &str| route_key::encode(TENANT, &filter(name), &ReceiverKey::Live(node(1, 1)));
-    // The neighbouring ranges have the routes `a/x` and `z/x`.
-    let bounds = Bounds {
-        start: key("c"),
-        end: Some(key("p")),
-    };
-    for topic in ["a/x", "b", "d", "m/y", "o", "q", "z/x"] {
-        let (targets, gaps) = targets(&within(bed.read(), &bounds), TENANT, topic).unwrap();
-        assert_eq!(targets, Targets::default());
-        for Gap { start, end } in gaps {
-            assert!(bounds.start <= start, "{topic}: starts in another range");
-            assert!(
-                Some(end) <= bounds.end.as_ref().map(|end| end.to_vec()),
-                "{topic}"
-            );
-        }
-    }
 }
 
 #[test]
@@ -152,14 +122,6 @@ proptest! {
             let found = clients(&bed, topic);
             prop_assert_eq!(found.len(), expected.len(), "{}", topic);
             prop_assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected, "{}", topic);
-            // The result is the same with and without limited seeks.
-            let untidy = Watched::new(bed.read(), u64::MAX);
-            let (mut near, gaps) = matching::targets(&untidy, TENANT, topic).unwrap();
-            let mut far = matched(&bed, TENANT, topic);
-            near.inboxes.sort_by(|a, b| a.client.cmp(&b.client));
-            far.inboxes.sort_by(|a, b| a.client.cmp(&b.client));
-            prop_assert_eq!(near, far, "{}", topic);
-            prop_assert!(gaps.is_empty());
             let groups = matched(&bed, TENANT, topic).groups;
             let expected = numbered.iter().filter(|(text, number)| {
                 *number % 2 == 0 && filter(text).matches(topic)
@@ -167,95 +129,5 @@ proptest! {
             prop_assert_eq!(groups.len(), expected.count(), "{}", topic);
             prop_assert!(groups.iter().all(|group| group.filter.matches(topic)));
         }
-    }
-}
-
-/// Records all seeks, and reports a given number of deleted rows.
-struct Watched<'a> {
-    rows: &'a dyn Read,
-    removed: u64,
-    looks: Mutex<Vec<(Bound<Bytes>, Bound<Bytes>)>>,
-}
-
-impl<'a> Watched<'a> {
-    fn new(rows: &'a dyn Read, removed: u64) -> Self {
-        let looks = Mutex::default();
-        Self {
-            rows,
-            removed,
-            looks,
-        }
-    }
-
-    /// Number of seeks that would step over the row if it were deleted.
-    fn looks_over(&self, key: &[u8]) -> usize {
-        let looks = self.looks.lock();
-        let spans = looks.iter().filter(|look| {
-            let (start, end) = look;
-            let bounds = (
-                start.as_ref().map(|key| &key[..]),
-                end.as_ref().map(|key| &key[..]),
-            );
-            std::ops::RangeBounds::<[u8]>::contains(&bounds, key)
-        });
-        spans.count()
-    }
-}
-
-impl Read for Watched<'_> {
-    fn get(&self, ks: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.rows.get(ks, key)
-    }
-
-    fn range<'a>(
-        &'a self,
-        ks: Keyspace,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
-        direction: Direction,
-    ) -> bifrust_storage::Rows<'a> {
-        let look = (
-            start.map(Bytes::copy_from_slice),
-            end.map(Bytes::copy_from_slice),
-        );
-        self.looks.lock().push(look);
-        self.rows.range(ks, start, end, direction)
-    }
-
-    fn removed(&self, _ks: Keyspace) -> u64 {
-        self.removed
-    }
-}
-
-#[test]
-fn the_cost_does_not_grow_with_filters_that_do_not_match() {
-    let mut bed = Bed::new(Routes::default());
-    for number in 0..2000 {
-        bed.apply(set(&format!("site/{number}/+/temp"), node(1, 1), 0, 1));
-    }
-    let watched = Watched::new(bed.read(), 0);
-    let (targets, gaps) = matching::targets(&watched, TENANT, "site/77/x/temp").unwrap();
-    assert!(gaps.is_empty());
-    assert_eq!(targets.live.len(), 1);
-    let reads = watched.looks.into_inner().len();
-    assert!(reads <= 4, "{reads} reads");
-}
-
-#[test]
-fn rows_removed_elsewhere_are_not_stepped_over() {
-    let mut bed = Bed::new(Routes::default());
-    bed.apply(set("lat/+", node(1, 1), 0, 1));
-    bed.apply(set("later", node(1, 1), 0, 1));
-    for topic in ["lat/a", "lat/z", "kat", "lat/c/7/d", "zat/x"] {
-        let elsewhere = live_key(TENANT, "lat/c/3", node(1, 1));
-        let untidy = Watched::new(bed.read(), 100_000);
-        let (near, _) = matching::targets(&untidy, TENANT, topic).unwrap();
-        // Only the seek for the row's own branch may meet it: `lat` exists, so `lat/c` may exist.
-        let over = untidy.looks_over(&elsewhere);
-        let allowed = 1 + usize::from(topic.starts_with("lat/c"));
-        assert!(over <= allowed, "{topic}: {over} looks");
-        let tidy = Watched::new(bed.read(), 0);
-        let (far, _) = matching::targets(&tidy, TENANT, topic).unwrap();
-        assert_eq!(near, far);
     }
 }
