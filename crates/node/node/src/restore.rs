@@ -13,6 +13,7 @@ use crate::start::{keyspaces, service_keyspaces, storage_config};
 
 /// The result of a restore.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct Restored {
     /// The header of the backup.
     pub backup: Header,
@@ -22,6 +23,8 @@ pub struct Restored {
     pub node: Manifest,
     /// What happened to the users in the backup.
     pub users: Users,
+    /// Names the objects of tenants whose secrets the configured keys cannot decrypt.
+    pub warnings: Vec<String>,
 }
 
 /// What happened to the users in a backup.
@@ -38,6 +41,7 @@ pub enum Users {
 /// Why a backup was not restored. The data folder is as empty as before; a users file may have been
 /// written.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RestoreError {
     /// The folder cannot be used.
     #[error(transparent)]
@@ -61,15 +65,6 @@ pub fn restore(
     from: &mut dyn Read,
     told: impl FnMut(Totals),
 ) -> Result<Restored, RestoreError> {
-    restore_with_warnings(config, from, told).map(|(restored, _)| restored)
-}
-
-/// Like [`restore`]. The result also names the objects of tenants whose secrets the configured keys cannot decrypt.
-pub fn restore_with_warnings(
-    config: &Config,
-    from: &mut dyn Read,
-    told: impl FnMut(Totals),
-) -> Result<(Restored, Vec<String>), RestoreError> {
     let failure = Arc::new(OnceLock::new());
     let mut storage = storage_config(config);
     let heard = failure.clone();
@@ -92,15 +87,13 @@ pub fn restore_with_warnings(
         let warnings =
             unreadable_objects(config, restoring.store()).map_err(backup::RestoreError::from)?;
         let node = restoring.finish()?;
-        Ok((
-            Restored {
-                backup,
-                totals,
-                node,
-                users,
-            },
+        Ok(Restored {
+            backup,
+            totals,
+            node,
+            users,
             warnings,
-        ))
+        })
     };
     let restored: Result<_, RestoreError> = fill();
     restored.map_err(|error| match failure.get() {
