@@ -192,7 +192,7 @@ mod tests {
     };
 
     #[test]
-    fn a_notice_of_0_3_is_for_all_topics_and_0_3_finds_its_fields_in_a_newer_notice() {
+    fn a_notice_without_topics_is_for_all_topics_and_topics_follow_its_other_fields() {
         let notice = |pattern| {
             let mut topics = Topics::default();
             topics.add(7, pattern);
