@@ -192,7 +192,7 @@ enum Word {
 /// Parses a response that must have `count` results.
 pub(super) fn results(body: &[u8], count: usize) -> Result<Vec<Result<Outcome, String>>, String> {
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
-    let Response { results } = serde_json::from_slice(body).map_err(|error| {
+    let Response { results } = bifrust_text::json::parse(body).map_err(|error| {
         let error = short(&error.to_string());
         format!("the response is not JSON of the form {{\"results\":[...]}}: {error}")
     })?;

@@ -191,7 +191,7 @@ pub(in crate::methods) fn members_of<T: DeserializeOwned>(
     expected: &str,
     metadata: &str,
 ) -> Result<T, String> {
-    let Metadata { issuer, rest } = serde_json::from_str(metadata)
+    let Metadata { issuer, rest } = bifrust_text::json::parse(metadata.as_bytes())
         .map_err(|error| format!("it is no OpenID metadata: {}", short(&error.to_string())))?;
     if issuer != expected {
         return Err(format!(

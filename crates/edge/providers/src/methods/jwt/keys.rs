@@ -144,7 +144,8 @@ pub(super) fn of_public_text(text: &str) -> Result<Found, String> {
     let found = if text.trim().is_empty() {
         Found::default()
     } else {
-        of_file(text.into())?
+        // A stored text can have the zero bytes of UTF-16, without a byte-order mark.
+        of_file(text.replace('\0', "").into())?
     };
     Some(found)
         .filter(|it| !it.keys.is_empty())
@@ -169,8 +170,8 @@ fn of_public_key(found: &PublicKey) -> Result<Key, String> {
 
 /// The usable keys of a JWKS; others are skipped (RFC 7517, 5). A JWKS that anybody can fetch has no secrets.
 pub(super) fn of_jwks(text: &str, may_have_secrets: bool) -> Result<Found, String> {
-    let set: Value =
-        serde_json::from_str(text).map_err(|error| format!("it is no valid JSON: {error}"))?;
+    let set: Value = bifrust_text::json::parse(text.as_bytes())
+        .map_err(|error| format!("it is no valid JSON: {error}"))?;
     let all = (set["keys"].as_array()).ok_or("it is no JWKS, because it has no list \"keys\"")?;
     let (mut keys, mut warnings) = (Vec::new(), Vec::new());
     for (index, json) in all.iter().enumerate() {

@@ -126,13 +126,13 @@ fn claims_are_read_as_issuers_write_them() {
 fn default_rules_apply_only_to_tokens_without_rules() {
     let mut config = config();
     config.default_rules.publish = Some(vec!["users/%u".to_owned()]);
-    let client = ClientInfo {
-        tenant: TenantName::new("acme").unwrap(),
-        user: Some("bob".into()),
-        client: ClientId::new("c").unwrap(),
-        peer: None,
-        protocol: Protocol::V5,
-    };
+    let client = ClientInfo::new(
+        TenantName::new("acme").unwrap(),
+        Some("bob".into()),
+        ClientId::new("c").unwrap(),
+        None,
+        Protocol::V5,
+    );
     for (claims, expected) in [
         (r#""other":1"#, [true, false]),
         (r#""publish":["own"]"#, [false, true]),
@@ -217,16 +217,20 @@ fn a_skipped_key_is_reported_with_the_member_at_fault() {
     }
 }
 
-/// Fails if a dependency turns on serde_json's feature `raw_value`. Strings would then be parsed as JSON, each with a new
-/// limit of depth, and also in the header, before the signature is checked.
+/// With the feature `raw_value`, `serde_json` would parse the member's string with a new limit of depth, before the
+/// signature is checked.
 #[test]
-fn no_name_makes_a_string_count_as_json() {
-    let object = r#"{"$serde_json::private::RawValue":"[]"}"#;
-    let token = token(&format!(r#"{{"a":{object}}}"#));
-    assert_eq!(
-        Token::parse(&token).unwrap().claims["a"].to_string(),
-        object
-    );
+fn a_member_that_serde_json_reserves_is_refused_in_tokens_and_keys() {
+    for (name, is_accepted) in [("plain", true), ("$serde_json::private::RawValue", false)] {
+        let member = format!(r#""a":{{"{name}":"[]"}}"#);
+        let in_claims = token(&format!("{{{member}}}"));
+        assert_eq!(Token::parse(&in_claims).is_some(), is_accepted);
+        let in_header = signed(&format!(r#"{{"alg":"HS256",{member}}}"#), "{}");
+        let header = Token::parse(&in_header).unwrap().header();
+        assert_eq!(header.is_some(), is_accepted);
+        let error = keys::of_jwks(&format!(r#"{{"keys":[],{member}}}"#), false).err();
+        assert_eq!(error.is_none_or(|it| !it.contains("private")), is_accepted);
+    }
 }
 
 proptest! {

@@ -35,7 +35,7 @@ impl<'a> Token<'a> {
         };
         Some(Self {
             header,
-            claims: serde_json::from_slice(&decode(claims)?).ok()?,
+            claims: bifrust_text::json::parse(&decode(claims)?).ok()?,
             message: &token[..header.len() + 1 + claims.len()],
             signature,
         })
@@ -43,7 +43,7 @@ impl<'a> Token<'a> {
 
     /// `None` if it is malformed, or needs an algorithm or an extension that is not supported.
     pub(in crate::methods) fn header(&self) -> Option<Header> {
-        let header: Value = serde_json::from_slice(&decode(self.header)?).ok()?;
+        let header: Value = bifrust_text::json::parse(&decode(self.header)?).ok()?;
         // RFC 7797: `"b64": true` states the default.
         let is_plain = header.get("b64").is_none_or(|b64| *b64 == true);
         let is_understood = header["crit"].is_null() || header["crit"] == json!(["b64"]);

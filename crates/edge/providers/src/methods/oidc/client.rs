@@ -95,7 +95,7 @@ impl Failure {
     }
 
     fn of_response(url: &str, response: &Response, fields: &[(&str, &str)]) -> Self {
-        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let body: Value = bifrust_text::json::parse(&response.body).unwrap_or_default();
         let (400 | 401 | 403, Some(code)) = (response.status, body["error"].as_str()) else {
             return Self::of_request(
                 url,
@@ -182,7 +182,7 @@ impl Client {
             .map_err(|why| Failure::of_request(url, why))?;
         let response = http.get().map_err(|why| Failure::of_request(url, why))?;
         match response.status {
-            200 => Ok(serde_json::from_slice(&response.body)
+            200 => Ok(bifrust_text::json::parse(&response.body)
                 .ok()
                 .and_then(|claims| Identity::new(claims).ok())),
             400 | 401 | 403 => Ok(None),
@@ -211,7 +211,7 @@ impl Client {
         fields: &[(&str, &str)],
     ) -> Result<T, Failure> {
         // Not serde's error, which may quote a token.
-        serde_json::from_slice(&self.post(metadata, url, fields)?).map_err(|_| {
+        bifrust_text::json::parse(&self.post(metadata, url, fields)?).map_err(|_| {
             Failure::of_request(
                 url,
                 "the response does not have the JSON that OAuth defines",
