@@ -156,13 +156,13 @@ mod tests {
     }
 
     fn client(user: &str) -> ClientInfo {
-        ClientInfo {
-            tenant: TenantName::new("t").unwrap(),
-            user: Some(user.into()),
-            client: ClientId::new("c").unwrap(),
-            peer: None,
-            protocol: Protocol::V5,
-        }
+        ClientInfo::new(
+            TenantName::new("t").unwrap(),
+            Some(user.into()),
+            ClientId::new("c").unwrap(),
+            None,
+            Protocol::V5,
+        )
     }
 
     #[test]
@@ -186,10 +186,8 @@ mod tests {
 
     #[test]
     fn a_name_or_id_with_several_levels_escapes_no_denial() {
-        let with_id = ClientInfo {
-            client: ClientId::new("a/b").unwrap(),
-            ..client("bob")
-        };
+        let mut with_id = client("bob");
+        with_id.client = ClientId::new("a/b").unwrap();
         for (client, denial) in [(client("a/b"), "deny %u/x"), (with_id, "deny %c/x")] {
             let allows = |first| {
                 (acl(&[first, "read #"]).unwrap()).allows(&client, Direction::Read, "a/b/x")

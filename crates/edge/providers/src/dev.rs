@@ -63,18 +63,15 @@ mod tests {
     use super::*;
 
     fn granted(user_name: Option<&str>) -> (String, Option<String>) {
-        let request = AuthRequest {
-            credentials: Credentials {
+        let request = AuthRequest::new(
+            Credentials {
                 user_name: user_name.map(str::to_owned),
                 password: None,
             },
-            client_id: "c".to_owned(),
-            peer: ([127, 0, 0, 1], 1).into(),
-            protocol: Protocol::V5,
-            listener_tenant: None,
-            tls: None,
-            methods: Vec::new(),
-        };
+            "c".to_owned(),
+            ([127, 0, 0, 1], 1).into(),
+            Protocol::V5,
+        );
         let granted = DevAuth::default().grant(&request);
         let user = granted.user.map(|user| user.to_string());
         (granted.tenant.to_string(), user)

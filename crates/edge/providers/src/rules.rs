@@ -158,13 +158,13 @@ mod tests {
     use super::*;
 
     fn client(id: &str, user: Option<&str>) -> ClientInfo {
-        ClientInfo {
-            tenant: TenantName::new("t").unwrap(),
-            user: user.map(Into::into),
-            client: ClientId::new(id).unwrap(),
-            peer: None,
-            protocol: Protocol::V5,
-        }
+        ClientInfo::new(
+            TenantName::new("t").unwrap(),
+            user.map(Into::into),
+            ClientId::new(id).unwrap(),
+            None,
+            Protocol::V5,
+        )
     }
 
     fn allows(rule: &str, asked: &str) -> bool {

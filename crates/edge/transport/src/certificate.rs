@@ -48,10 +48,8 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
 
 /// The names in a certificate.
 pub fn read(der: &[u8]) -> PeerCertificate {
-    let mut found = PeerCertificate {
-        der: Bytes::copy_from_slice(der),
-        ..PeerCertificate::default()
-    };
+    let mut found = PeerCertificate::default();
+    found.der = Bytes::copy_from_slice(der);
     let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
     let Ok((_, certificate)) = parser.parse(der) else {
         return found;

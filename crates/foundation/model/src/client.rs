@@ -79,6 +79,7 @@ pub enum Protocol {
 
 /// The identity of a client after authentication. It does not change during a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClientInfo {
     /// The name of the client's tenant.
     pub tenant: TenantName,
@@ -90,4 +91,23 @@ pub struct ClientInfo {
     pub peer: Option<SocketAddr>,
     /// The protocol version.
     pub protocol: Protocol,
+}
+
+impl ClientInfo {
+    /// A client with this identity.
+    pub fn new(
+        tenant: TenantName,
+        user: Option<Arc<str>>,
+        client: ClientId,
+        peer: Option<SocketAddr>,
+        protocol: Protocol,
+    ) -> Self {
+        Self {
+            tenant,
+            user,
+            client,
+            peer,
+            protocol,
+        }
+    }
 }

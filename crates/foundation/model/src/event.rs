@@ -11,6 +11,7 @@ macro_rules! events {
         /// The kind of an event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u8)]
+        #[non_exhaustive]
         pub enum EventKind {
             $($(#[doc = $doc])+ $kind,)+
         }
@@ -163,6 +164,7 @@ impl fmt::Display for EventKind {
 
 /// An event. It owns its data, so that a sink may store it or send it on.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Event {
     /// The kind of the event.
     pub kind: EventKind,

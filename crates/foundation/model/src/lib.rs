@@ -29,11 +29,9 @@ pub use hlc::{DriftError, Hlc, HybridClock, MAX_DRIFT_MS};
 pub use message::{Expiry, Message};
 pub use node::{Incarnation, NodeId, NodeRef};
 pub use qos::Qos;
-// Not released: the table grows with each release.
-#[doc(hidden)]
-pub use settings::{AllSettings, SettingRow, SettingValue};
 pub use settings::{
-    Durability, ForbiddenPublish, KnownSetting, SettingError, SettingTakes, Settings,
+    Durability, ForbiddenPublish, KnownSetting, SettingError, SettingRow, SettingTakes,
+    SettingValue, Settings,
 };
 pub use subscription::{RetainHandling, Subscription, SubscriptionOptions};
 pub use tenant::{DEFAULT_TENANT, Tenant, TenantName, TenantNameError, TenantNumber};

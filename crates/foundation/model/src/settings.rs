@@ -4,9 +4,8 @@ mod table;
 mod value;
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
-pub use self::table::{AllSettings, Settings};
+pub use self::table::Settings;
 pub use self::value::SettingValue;
 use crate::TopicLimits;
 
@@ -34,6 +33,7 @@ pub enum Durability {
 
 /// Why a setting is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SettingError {
     /// The value is out of range.
     #[error("{name} is {value}, allowed is {min} to {max}")]
@@ -72,6 +72,7 @@ pub enum SettingTakes {
 
 /// The description of a setting.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct KnownSetting {
     /// The name in config files.
     pub name: &'static str,
@@ -83,15 +84,16 @@ pub struct KnownSetting {
 
 /// A row of the table of settings.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct SettingRow {
     /// The setting's name, type, bounds and text.
     pub known: KnownSetting,
     /// The lowest cluster version whose programs all know the setting.
     pub version: u16,
     /// Reads the setting.
-    pub get: fn(&AllSettings) -> SettingValue,
+    pub get: fn(&Settings) -> SettingValue,
     /// Changes the setting. The caller must have checked the value against [`KnownSetting::takes`].
-    pub set: fn(&mut AllSettings, &SettingValue),
+    pub set: fn(&mut Settings, &SettingValue),
 }
 
 impl SettingRow {
@@ -106,20 +108,6 @@ impl SettingRow {
     }
 }
 
-impl Default for AllSettings {
-    fn default() -> Self {
-        Arc::<Settings>::default().into()
-    }
-}
-
-impl AllSettings {
-    /// These settings, with the values of `view` where that type has a field.
-    #[must_use]
-    pub fn with_view(&self, view: Arc<Settings>) -> Self {
-        Self { view, ..*self }
-    }
-}
-
 impl Settings {
     /// Settings that are accepted for compatibility but have no effect.
     pub const IGNORED: &[&str] = &[
@@ -129,19 +117,19 @@ impl Settings {
         "DebugModeEnabled",
     ];
 
-    /// The settings of this type, with their names, types and descriptions.
-    pub fn known() -> Vec<KnownSetting> {
-        let rows = SettingRow::all().iter().take(table::VIEW_ROWS);
-        rows.map(|row| row.known.clone()).collect()
+    /// These settings after `change`, as in `Settings::default().with(|it| it.max_inflight = 7)`.
+    #[must_use]
+    pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
     }
 
     /// All errors: first values out of range, then contradictions between two settings.
     pub fn errors(&self) -> Vec<SettingError> {
-        let all = AllSettings::from(Arc::new(self.clone()));
         let mut errors = Vec::new();
         for SettingRow { known, get, .. } in SettingRow::all() {
             if let SettingTakes::Number(range) | SettingTakes::Limit(range) = &known.takes
-                && let SettingValue::Number(value) = get(&all)
+                && let SettingValue::Number(value) = get(self)
                 && !range.contains(&value)
             {
                 errors.push(SettingError::OutOfRange {
@@ -216,21 +204,22 @@ mod optional_limit {
         Word(String),
     }
 
-    pub(super) fn serialize<S: Serializer>(
-        limit: &Option<u32>,
+    pub(super) fn serialize<T: Copy + Into<u32>, S: Serializer>(
+        limit: &Option<T>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        match limit {
-            Some(number) => Limit::Number(*number).serialize(serializer),
+        match *limit {
+            Some(number) => Limit::Number(number.into()).serialize(serializer),
             None => Limit::Word("none".to_owned()).serialize(serializer),
         }
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(super) fn deserialize<'de, T: TryFrom<u32>, D: Deserializer<'de>>(
         deserializer: D,
-    ) -> Result<Option<u32>, D::Error> {
+    ) -> Result<Option<T>, D::Error> {
         match Limit::deserialize(deserializer)? {
-            Limit::Number(number) => Ok(Some(number)),
+            Limit::Number(number) => (T::try_from(number).map(Some))
+                .map_err(|_| D::Error::custom(format!("{number} is too large"))),
             Limit::Word(word) if word == "none" => Ok(None),
             Limit::Word(word) => Err(D::Error::custom(format!("{word:?}: a number or \"none\""))),
         }
@@ -260,12 +249,10 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_is_known_by_the_name_that_serde_reads() {
-        let known = Settings::known();
-        let limit = known.iter().find(|s| s.name == "MaxClientIdLength");
-        assert_eq!(limit.unwrap().takes, SettingTakes::Number(23..=8192));
-        assert!(known.iter().any(|s| s.name == "QoS0OfflineQueue"));
-        assert!(known.iter().all(|s| !s.help.is_empty()));
+    fn every_setting_has_its_range_and_a_description() {
+        let limit = &SettingRow::named("MaxClientIdLength").unwrap().known;
+        assert_eq!(limit.takes, SettingTakes::Number(23..=8192));
+        assert!(SettingRow::all().iter().all(|it| !it.known.help.is_empty()));
     }
 
     #[test]

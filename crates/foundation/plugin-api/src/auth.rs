@@ -39,6 +39,7 @@ pub enum AuthMethod {
 
 /// A CONNECT to authenticate.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct AuthRequest {
     /// The client's credentials.
     pub credentials: Credentials,
@@ -58,8 +59,29 @@ pub struct AuthRequest {
     pub methods: Vec<AuthMethod>,
 }
 
+impl AuthRequest {
+    /// A CONNECT without TLS, at a listener that has no tenant and no methods.
+    pub fn new(
+        credentials: Credentials,
+        client_id: String,
+        peer: SocketAddr,
+        protocol: Protocol,
+    ) -> Self {
+        Self {
+            credentials,
+            client_id,
+            peer,
+            protocol,
+            listener_tenant: None,
+            tls: None,
+            methods: Vec::new(),
+        }
+    }
+}
+
 /// Facts about a client from its TLS handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PeerTls {
     /// The host name that the client sent (SNI).
     pub server_name: Option<String>,
@@ -74,6 +96,7 @@ pub struct PeerTls {
 
 /// A verified client certificate. Names are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PeerCertificate {
     /// CN of the subject. For this and the next two fields, the last value counts if there are
     /// several.

@@ -7,6 +7,7 @@ use crate::{AuthError, AuthRequest, Granted, Refusal};
 /// One step of an authentication exchange. It contains the complete state of the exchange, so a
 /// provider stores nothing between steps, and different instances can handle them.
 #[derive(Clone)]
+#[non_exhaustive]
 pub struct ExchangeRequest {
     /// The authentication method in CONNECT.
     pub method: String,
@@ -19,6 +20,19 @@ pub struct ExchangeRequest {
     /// The client's identity, if it reauthenticates. The broker refuses a different tenant or user,
     /// whatever the provider answers.
     pub current: Option<Granted>,
+}
+
+impl ExchangeRequest {
+    /// The first step of an exchange, without authentication data.
+    pub fn new(method: String, connect: AuthRequest) -> Self {
+        Self {
+            method,
+            data: None,
+            state: None,
+            connect,
+            current: None,
+        }
+    }
 }
 
 impl std::fmt::Debug for ExchangeRequest {

@@ -4,6 +4,7 @@ use bifrust_model::Tenant;
 
 /// A limited resource of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum Resource {
     /// Simultaneous connections.
     TotalConnections,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_model::{AllSettings, Settings, TenantName};
+use bifrust_model::{Settings, TenantName};
 
 /// Provides the settings of each tenant. The config file is one such source. Settings that an operator has set
 /// through the API override those of the source.
@@ -12,12 +12,6 @@ pub trait SettingsSource: Send + Sync {
 
     /// Changes whenever the settings of any tenant change.
     fn version(&self) -> u64;
-
-    /// Also the settings that [`Settings`] lacks. Only the node's own sources implement this.
-    #[doc(hidden)]
-    fn all_settings(&self, tenant: &TenantName) -> Arc<AllSettings> {
-        Arc::new(self.settings(tenant).into())
-    }
 }
 
 /// The built-in defaults, or the same settings for all tenants.

@@ -97,7 +97,7 @@ pub struct ApiKey {
     pub role: Role,
     /// When the key stops working, in seconds since 1970; `None` for never.
     pub expires_at: Option<u64>,
-    /// Who has created the key; `None` for a key from before [`bifrust_versions::KEY_CREATORS`].
+    /// Who has created the key; `None` if the stored key does not record that.
     pub creator: Option<Box<Creator>>,
 }
 
@@ -279,7 +279,7 @@ impl Item {
         }
     }
 
-    /// The lowest cluster version whose programs can all read it.
+    /// The lowest cluster version whose programs can all read the item.
     pub fn protocol(&self) -> u16 {
         let of_settings = match self {
             Self::Tenant(state) => state
@@ -294,10 +294,6 @@ impl Item {
                     .chain(plan.settings.versions())
                     .max()
             }
-            Self::Object(object) if object.kind == Kind::JoinRule => {
-                Some(bifrust_versions::GROUP_SAFEGUARDS)
-            }
-            Self::Key(key) if key.creator.is_some() => Some(bifrust_versions::KEY_CREATORS),
             _ => None,
         };
         of_settings.unwrap_or(bifrust_versions::OLDEST)

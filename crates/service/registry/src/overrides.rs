@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_model::{AllSettings, KnownSetting, SettingRow, SettingTakes, SettingValue};
+use bifrust_model::{KnownSetting, SettingRow, SettingTakes, SettingValue, Settings};
 use serde_json::{Value, json};
 
 pub(crate) fn rows() -> impl Iterator<Item = &'static SettingRow> {
@@ -19,9 +19,9 @@ pub(crate) fn version_of_setting(name: &str) -> u16 {
 
 /// Gives each setting that needs a higher cluster version its default. Each node reads its own config, so only the
 /// node itself can hold back a feature that older nodes lack.
-pub(crate) fn hold_back(settings: &mut Arc<AllSettings>, cluster_version: u16) {
+pub(crate) fn hold_back(settings: &mut Arc<Settings>, cluster_version: u16) {
     for row in rows().filter(|row| row.version > cluster_version) {
-        let default = (row.get)(&AllSettings::default());
+        let default = (row.get)(&Settings::default());
         if (row.get)(settings) != default {
             (row.set)(Arc::make_mut(settings), &default);
         }
@@ -88,7 +88,7 @@ impl Overrides {
     }
 
     /// These settings, and the others from `below`.
-    pub fn over(&self, below: &AllSettings) -> AllSettings {
+    pub fn over(&self, below: &Settings) -> Settings {
         let mut settings = below.clone();
         for (name, value) in self.values() {
             let row = find(name).expect("each name was checked when it was set");
@@ -98,7 +98,7 @@ impl Overrides {
     }
 
     /// Like [`Self::over`], but returns `below` itself if no setting is set.
-    pub(crate) fn shared_over(&self, below: Arc<AllSettings>) -> Arc<AllSettings> {
+    pub(crate) fn shared_over(&self, below: Arc<Settings>) -> Arc<Settings> {
         if self.is_empty() {
             return below;
         }
@@ -172,24 +172,28 @@ mod tests {
                 SettingTakes::Word(words) => words.iter().map(|word| json!(word)).collect(),
             };
             let mut overrides = Overrides::default();
-            let default = json!((row.get)(&AllSettings::default()));
+            let default = json!((row.get)(&Settings::default()));
             for value in values.into_iter().chain([default]) {
                 overrides.set(row.known.name, &value).unwrap();
-                let settings = overrides.over(&AllSettings::default());
+                let settings = overrides.over(&Settings::default());
                 assert_eq!(json!((row.get)(&settings)), value);
-                let in_view = json!(*settings.view);
-                assert_eq!(*in_view.get(row.known.name).unwrap_or(&value), value);
+                let written = json!(settings);
+                assert_eq!(written[row.known.name], value);
+                assert_eq!(
+                    serde_json::from_value::<Settings>(written).unwrap(),
+                    settings
+                );
             }
         }
     }
 
     #[test]
     fn a_new_row_has_the_version_of_the_coming_release() {
-        // Release 0.4.0 has cluster version 6 and 58 settings.
-        let (released, new) = SettingRow::all().split_at(58);
-        assert!(released.iter().all(|row| row.version <= 6));
+        // Release 0.5.0 has cluster version 7 and 60 settings.
+        let (released, new) = SettingRow::all().split_at(60);
+        assert!(released.iter().all(|row| row.version <= 7));
         for row in new {
-            let versions = 7..=bifrust_versions::CURRENT;
+            let versions = 8..=bifrust_versions::CURRENT;
             assert!(versions.contains(&row.version), "{}", row.known.name);
         }
     }
@@ -203,7 +207,7 @@ mod tests {
             let expected = "MaxInflight must be a whole number from 1 to 65535";
             assert_eq!(error.to_string(), expected);
         }
-        assert_eq!(overrides.over(&AllSettings::default()).view.max_inflight, 7);
+        assert_eq!(overrides.over(&Settings::default()).max_inflight, 7);
         assert!(overrides.set("MaxFlight", &Value::Null).is_err());
         overrides.set("MaxInflight", &Value::Null).unwrap();
         assert!(overrides.is_empty());

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use ahash::RandomState;
 use arc_swap::ArcSwap;
 use bifrust_fair_queue::Weights;
-use bifrust_model::{AllSettings, Tenant, TenantName, TenantNumber};
+use bifrust_model::{Settings, Tenant, TenantName, TenantNumber};
 use bifrust_plugin_api::SettingsSource;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -59,8 +59,8 @@ pub(crate) struct Tenants {
 #[derive(Clone)]
 struct Entry {
     tenant: Arc<Tenant>,
-    /// The settings in effect. `tenant` has their view.
-    settings: Arc<AllSettings>,
+    /// The settings in effect. `tenant` has the same, but reading them there costs an atomic operation.
+    settings: Arc<Settings>,
     /// `None` stands for the default, which most tenants have.
     state: Option<Arc<TenantState>>,
     plan: SharedPlan,
@@ -135,7 +135,7 @@ impl Tenants {
     pub(crate) fn setting<T>(
         &self,
         number: TenantNumber,
-        read: impl FnOnce(&Arc<AllSettings>) -> T,
+        read: impl FnOnce(&Arc<Settings>) -> T,
     ) -> T {
         match self.by_number.pin().get(&number) {
             Some(entry) => read(&entry.settings),
@@ -173,8 +173,8 @@ impl Tenants {
     }
 
     /// The settings of a tenant without those of the registry.
-    pub(crate) fn settings_below(&self, name: &TenantName) -> Arc<AllSettings> {
-        let mut settings = self.source.all_settings(name);
+    pub(crate) fn settings_below(&self, name: &TenantName) -> Arc<Settings> {
+        let mut settings = self.source.settings(name);
         hold_back(&mut settings, self.usable_version.load(Ordering::Acquire));
         settings
     }
@@ -293,9 +293,7 @@ impl Tenants {
             if settings == entry.settings {
                 continue;
             }
-            if settings.view != entry.settings.view {
-                entry.tenant.settings.store(settings.view.clone());
-            }
+            entry.tenant.settings.store(settings.clone());
             let entry = Entry {
                 settings,
                 ..entry.clone()
@@ -324,13 +322,13 @@ impl Tenants {
         self.weights.set(number, &name, weight.unwrap_or_default());
         let tenant = match self.by_number(number) {
             Some(tenant) => {
-                tenant.settings.store(settings.view.clone());
+                tenant.settings.store(settings.clone());
                 tenant
             }
             None => Arc::new(Tenant {
                 number,
                 name: name.with_number(number),
-                settings: ArcSwap::new(settings.view.clone()),
+                settings: ArcSwap::new(settings.clone()),
             }),
         };
         let entry = Entry {
@@ -357,7 +355,7 @@ impl Tenants {
     }
 
     /// The settings that a tenant would have if a client created it now.
-    pub(crate) fn settings_of_new(&self, name: &TenantName) -> Arc<AllSettings> {
+    pub(crate) fn settings_of_new(&self, name: &TenantName) -> Arc<Settings> {
         let below = self.settings_below(name);
         self.lock().plans.settings(None, below)
     }

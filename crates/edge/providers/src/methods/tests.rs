@@ -10,9 +10,10 @@ const ID_BYTES: usize = 60_000;
 
 fn with_long_id() -> Applicant {
     Applicant {
-        request: AuthRequest {
-            client_id: "c".repeat(ID_BYTES),
-            ..request(Some("bob"), Some("x"))
+        request: {
+            let mut request = request(Some("bob"), Some("x"));
+            request.client_id = "c".repeat(ID_BYTES);
+            request
         },
         tenant: TenantName::new("acme").unwrap(),
         user: Some("bob".to_owned()),

@@ -33,7 +33,7 @@ impl Presented {
 #[derive(Debug)]
 pub(super) struct Credential {
     /// The name of the user. Each login with this password gets this very allocation, which therefore tells the password of
-    /// a connection. `Granted` and `ClientInfo` are released types, and cannot get a field for that.
+    /// a connection. `Granted` cannot get a field for that, because embedding programs build it with a literal.
     pub(super) user: Arc<str>,
     /// The stored hash. It is parsed for each check, because the parsed form takes several times the memory.
     pub(super) text: Box<str>,

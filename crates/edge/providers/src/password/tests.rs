@@ -84,18 +84,17 @@ pub(super) fn in_registry(user: User) -> RegistryUser {
 }
 
 pub(crate) fn request(user_name: Option<&str>, password: Option<&str>) -> AuthRequest {
-    AuthRequest {
-        credentials: Credentials {
+    let mut request = AuthRequest::new(
+        Credentials {
             user_name: user_name.map(str::to_owned),
             password: password.map(|text| text.to_owned().into()),
         },
-        client_id: "c".to_owned(),
-        peer: ([127, 0, 0, 1], 1).into(),
-        protocol: Protocol::V5,
-        listener_tenant: None,
-        tls: None,
-        methods: vec![AuthMethod::Password],
-    }
+        "c".to_owned(),
+        ([127, 0, 0, 1], 1).into(),
+        Protocol::V5,
+    );
+    request.methods = vec![AuthMethod::Password];
+    request
 }
 
 fn wait<T>(answer: Answer<T>) -> T {
@@ -148,13 +147,13 @@ fn other_names_get_the_account_for_all_others_and_removed_users_are_revoked() {
     bed.reload();
     bed.reload();
     let review = |name: &str| {
-        let client = ClientInfo {
-            tenant: TenantName::new("default").unwrap(),
-            user: Some(name.into()),
-            client: ClientId::new("c").unwrap(),
-            peer: None,
-            protocol: Protocol::V5,
-        };
+        let client = ClientInfo::new(
+            TenantName::new("default").unwrap(),
+            Some(name.into()),
+            ClientId::new("c").unwrap(),
+            None,
+            Protocol::V5,
+        );
         bed.auth.review(&Arc::new(client), version)
     };
     assert_eq!(["bob", "eve"].map(review), [Review::Revoked, Review::Same]);
@@ -279,13 +278,13 @@ fn rules_decide_what_a_user_may_do() {
     bed.auth.inner.file.put(ruled).unwrap();
     bed.reload();
     let client = |user: &str| {
-        Arc::new(ClientInfo {
-            tenant: TenantName::new("acme").unwrap(),
-            user: Some(user.into()),
-            client: ClientId::new("c1").unwrap(),
-            peer: None,
-            protocol: Protocol::V5,
-        })
+        Arc::new(ClientInfo::new(
+            TenantName::new("acme").unwrap(),
+            Some(user.into()),
+            ClientId::new("c1").unwrap(),
+            None,
+            Protocol::V5,
+        ))
     };
     let publish = |user: &str, topic| {
         let (qos, retain) = (Qos::AtMostOnce, false);
@@ -316,18 +315,21 @@ fn the_first_way_that_is_tried_decides() {
     ]);
     let listener = TenantName::new("acme").unwrap();
     let ask = |methods: &[AuthMethod], common_name: Option<&str>, user: Option<&str>| {
-        let certificate = common_name.map(|name| PeerCertificate {
-            common_name: Some(name.to_owned()),
-            ..PeerCertificate::default()
+        let certificate = common_name.map(|name| {
+            let mut certificate = PeerCertificate::default();
+            certificate.common_name = Some(name.to_owned());
+            certificate
         });
-        let answer = wait(bed.auth.authenticate(AuthRequest {
-            tls: Some(PeerTls {
-                certificate,
-                ..PeerTls::default()
-            }),
-            methods: methods.to_vec(),
-            listener_tenant: Some(listener.clone()),
-            ..request(user, Some("right"))
+        let answer = wait(bed.auth.authenticate({
+            let mut request = request(user, Some("right"));
+            request.tls = Some({
+                let mut tls = PeerTls::default();
+                tls.certificate = certificate;
+                tls
+            });
+            request.methods = methods.to_vec();
+            request.listener_tenant = Some(listener.clone());
+            request
         }));
         let granted = answer.unwrap();
         granted.map(|granted| granted.user.unwrap().to_string())
@@ -367,13 +369,13 @@ fn connected_clients_are_told_apart_by_what_changed_for_them() {
     assert!(file.remove("t", "gone").unwrap());
     let reviews = |version| {
         users.map(|user| {
-            let client = ClientInfo {
-                tenant: TenantName::new("t").unwrap(),
-                user: Some(user.into()),
-                client: ClientId::new("c").unwrap(),
-                peer: None,
-                protocol: Protocol::V5,
-            };
+            let client = ClientInfo::new(
+                TenantName::new("t").unwrap(),
+                Some(user.into()),
+                ClientId::new("c").unwrap(),
+                None,
+                Protocol::V5,
+            );
             auth.review(&Arc::new(client), version)
         })
     };
@@ -404,13 +406,13 @@ fn the_replacement_of_a_weak_hash_keeps_the_clients_and_any_other_hash_does_not(
             Some(in_registry(alice)),
         )]);
         let accounts = &bed.auth.inner.accounts;
-        let client = ClientInfo {
-            tenant: acme.clone(),
-            user: Some("alice".into()),
-            client: ClientId::new("c").unwrap(),
-            peer: None,
-            protocol: Protocol::V5,
-        };
+        let client = ClientInfo::new(
+            acme.clone(),
+            Some("alice".into()),
+            ClientId::new("c").unwrap(),
+            None,
+            Protocol::V5,
+        );
         accounts.with(&acme, "alice", |account| account.review(&client, before))
     };
     let is_accepted = |password| matches!(ask(&bed.auth, "acme/alice", password), Ok(Ok(_)));

@@ -7,13 +7,13 @@ use super::*;
 const QOS: Qos = Qos::AtLeastOnce;
 
 fn client(id: &str) -> ClientInfo {
-    ClientInfo {
-        tenant: TenantName::new("t").unwrap(),
-        user: Some("bob".into()),
-        client: ClientId::new(id).unwrap(),
-        peer: Some("[::ffff:10.0.0.7]:1".parse().unwrap()),
-        protocol: Protocol::V5,
-    }
+    ClientInfo::new(
+        TenantName::new("t").unwrap(),
+        Some("bob".into()),
+        ClientId::new(id).unwrap(),
+        Some("[::ffff:10.0.0.7]:1".parse().unwrap()),
+        Protocol::V5,
+    )
 }
 
 fn publish(topic: &str) -> Action<'_> {
@@ -111,10 +111,8 @@ fn all_conditions_of_a_rule_must_hold() {
             "{rule}"
         );
     }
-    let offline = ClientInfo {
-        peer: None,
-        ..client("c")
-    };
+    let mut offline = client("c");
+    offline.peer = None;
     assert!(!allows(
         &["allow all a network=0.0.0.0/0"],
         &offline,
@@ -252,7 +250,8 @@ proptest! {
 
     #[test]
     fn any_name_can_be_quoted_and_no_text_causes_a_panic(id in "[a \"\\\\=é\t]{1,6}", text in "deny all [a%c\"\\\\ =é]{0,8}") {
-        let named = ClientInfo { user: Some(id.as_str().into()), ..client("c") };
+        let mut named = client("c");
+named.user = Some(id.as_str().into());
         let rule = format!("allow all a user={}", quote_rule_word(&id));
         prop_assert!(allows(&[&rule], &named, publish("a")));
         if let Ok(rule) = text.parse::<RoleRule>() {

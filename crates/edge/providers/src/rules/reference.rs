@@ -40,13 +40,13 @@ fn spell(level: &str, client: &ClientInfo) -> Option<String> {
 }
 
 pub(crate) fn named(id: &str, user: Option<&str>) -> ClientInfo {
-    ClientInfo {
-        tenant: TenantName::new("t").expect("a valid name"),
-        user: user.map(Into::into),
-        client: ClientId::new(id).expect("tests use valid identifiers"),
-        peer: None,
-        protocol: Protocol::V5,
-    }
+    ClientInfo::new(
+        TenantName::new("t").expect("a valid name"),
+        user.map(Into::into),
+        ClientId::new(id).expect("tests use valid identifiers"),
+        None,
+        Protocol::V5,
+    )
 }
 
 pub(crate) fn client() -> impl Strategy<Value = ClientInfo> {

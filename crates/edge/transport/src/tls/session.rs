@@ -192,22 +192,22 @@ impl TlsSession {
             .filter(|_| !self.accepts_any_issuer)
             .and_then(|chain| chain.first())
             .map(|leaf| certificate::read(leaf));
-        PeerTls {
-            server_name: self.connection.server_name().map(str::to_owned),
-            version: self
-                .connection
-                .protocol_version()
-                .and_then(|version| version.as_str())
-                .unwrap_or_default()
-                .to_owned(),
-            cipher: self
-                .connection
-                .negotiated_cipher_suite()
-                .and_then(|suite| suite.suite().as_str())
-                .unwrap_or_default()
-                .to_owned(),
-            certificate,
-        }
+        let mut tls = PeerTls::default();
+        tls.server_name = self.connection.server_name().map(str::to_owned);
+        tls.version = self
+            .connection
+            .protocol_version()
+            .and_then(|version| version.as_str())
+            .unwrap_or_default()
+            .to_owned();
+        tls.cipher = self
+            .connection
+            .negotiated_cipher_suite()
+            .and_then(|suite| suite.suite().as_str())
+            .unwrap_or_default()
+            .to_owned();
+        tls.certificate = certificate;
+        tls
     }
 }
 

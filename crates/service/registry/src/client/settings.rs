@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use bifrust_model::{AllSettings, TenantName, TenantNumber};
+use bifrust_model::{Settings, TenantName, TenantNumber};
 
 use crate::Registry;
 
 impl Registry {
     /// Reads a tenant's setting, as in `setting(tenant, |it| it.message_origin)`. Takes no lock.
-    pub fn setting<T>(&self, tenant: TenantNumber, read: impl FnOnce(&AllSettings) -> T) -> T {
+    pub fn setting<T>(&self, tenant: TenantNumber, read: impl FnOnce(&Settings) -> T) -> T {
         self.tenants.setting(tenant, |it| read(it))
     }
 
     /// A tenant's settings. A tenant that does not exist yet has those of the default plan and the config.
-    pub fn settings_by_name(&self, tenant: &TenantName) -> Arc<AllSettings> {
+    pub fn settings_by_name(&self, tenant: &TenantName) -> Arc<Settings> {
         match self.known(tenant) {
             Some(tenant) => self.tenants.setting(tenant.number, Arc::clone),
             None => self.tenants.settings_of_new(tenant),
@@ -21,7 +21,7 @@ impl Registry {
     }
 
     /// The settings that a tenant has where the registry sets none.
-    pub fn settings_below(&self, tenant: &TenantName) -> Arc<AllSettings> {
+    pub fn settings_below(&self, tenant: &TenantName) -> Arc<Settings> {
         self.tenants.settings_below(tenant)
     }
 

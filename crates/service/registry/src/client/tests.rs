@@ -101,10 +101,7 @@ struct Rising(AtomicU32);
 
 impl SettingsSource for Rising {
     fn settings(&self, _tenant: &TenantName) -> Arc<Settings> {
-        Arc::new(Settings {
-            max_inflight: self.0.load(Ordering::SeqCst),
-            ..Settings::default()
-        })
+        Arc::new(Settings::default().with(|it| it.max_inflight = self.0.load(Ordering::SeqCst)))
     }
 
     fn version(&self) -> u64 {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use bifrust_model::{AllSettings, TenantNumber};
+use bifrust_model::{Settings, TenantNumber};
 
 use crate::{DEFAULT_PLAN, Plan, TenantState};
 
@@ -24,7 +24,7 @@ struct Group {
     members: BTreeSet<TenantNumber>,
     /// The settings that the source gave last, and the plan's settings over them. One pair is enough, because a source
     /// gives most tenants the same settings.
-    settings: Option<(Arc<AllSettings>, Arc<AllSettings>)>,
+    settings: Option<(Arc<Settings>, Arc<Settings>)>,
 }
 
 /// What the change of a plan means for tenants.
@@ -108,8 +108,8 @@ impl Plans {
     pub(super) fn settings(
         &mut self,
         state: Option<&TenantState>,
-        below: Arc<AllSettings>,
-    ) -> Arc<AllSettings> {
+        below: Arc<Settings>,
+    ) -> Arc<Settings> {
         if let Some(own) = state.filter(|it| !(it.settings.is_empty() && it.chosen.is_empty())) {
             return Arc::new(self.of(own).settings_of(own).over(&below));
         }

@@ -1,8 +1,7 @@
-//! Each setting works in the config, the API and the commands. Also the rows of the settings that the released type
-//! `Settings` lacks.
+//! Each setting works in the config, the API and the commands.
 
 use bifrust_e2e::Api;
-use bifrust_model::{AllSettings, SettingRow, SettingTakes};
+use bifrust_model::{SettingRow, SettingTakes, Settings};
 use serde_json::{Value, json};
 
 use super::*;
@@ -50,7 +49,7 @@ pub(super) fn retained_expiry(tenant: &Tenant<'_>) {
 }
 
 fn default_of(row: &SettingRow) -> Value {
-    json!((row.get)(&AllSettings::default()))
+    json!((row.get)(&Settings::default()))
 }
 
 /// A valid value other than the default. Together, these values do not contradict each other.

@@ -4,7 +4,7 @@ use std::task::{Context, Poll, Waker};
 
 use bifrust_fair_queue::Weight;
 use bifrust_model::{ClientId, ClientInfo, Protocol, TenantName, TenantNumber};
-use bifrust_plugin_api::{Answer, Auth as _, AuthRequest, Review};
+use bifrust_plugin_api::{Answer, Auth as _, Review};
 use bytes::Bytes;
 
 use super::*;
@@ -165,9 +165,10 @@ fn large_credentials_fill_only_their_share_of_the_bytes() {
     let requests = [
         request(Some("nobody"), Some(&large)),
         request(Some(&large), Some("x")),
-        AuthRequest {
-            client_id: large.clone(),
-            ..request(Some("nobody"), Some("x"))
+        {
+            let mut request = request(Some("nobody"), Some("x"));
+            request.client_id = large.clone();
+            request
         },
     ];
     for request in requests {
@@ -402,13 +403,13 @@ fn a_password_that_is_changed_during_its_check_does_not_survive_the_first_review
     bed.change("acme", "bob", Some(user("acme", "bob", "new")));
     assert!(bed.turn());
     let granted = login.answer().unwrap().unwrap().unwrap();
-    let client = Arc::new(ClientInfo {
-        tenant: granted.tenant,
-        user: granted.user,
-        client: ClientId::new("c").unwrap(),
-        peer: None,
-        protocol: Protocol::V5,
-    });
+    let client = Arc::new(ClientInfo::new(
+        granted.tenant,
+        granted.user,
+        ClientId::new("c").unwrap(),
+        None,
+        Protocol::V5,
+    ));
     assert_eq!(bed.auth.review(&client, version), Review::Revoked);
     // The check has left no proof for the new hash.
     let answers = bed.finish(&mut [bed.login("acme/bob", "right")]);

@@ -55,13 +55,13 @@ fn is_accepted(auth: &PasswordAuth, name: &str, password: &str) -> bool {
 }
 
 fn client_of(user: Option<Arc<str>>) -> Arc<ClientInfo> {
-    Arc::new(ClientInfo {
-        tenant: acme(),
+    Arc::new(ClientInfo::new(
+        acme(),
         user,
-        client: ClientId::new("c").unwrap(),
-        peer: None,
-        protocol: Protocol::V5,
-    })
+        ClientId::new("c").unwrap(),
+        None,
+        Protocol::V5,
+    ))
 }
 
 #[track_caller]

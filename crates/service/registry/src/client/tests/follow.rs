@@ -130,28 +130,24 @@ fn the_name_of_a_deleted_tenant_does_not_stand_for_a_later_one() {
 }
 
 #[test]
-fn origins_wait_until_all_nodes_can_read_them() {
+fn a_tenant_records_origins_once_the_setting_is_on() {
     let node = node();
     let registry = open(&node);
     let mut state = TenantState::default();
     state.settings.set("MessageOrigin", &true.into()).unwrap();
-    let turn_on = || {
-        set(
-            &registry,
-            Target::tenant(&name("a")),
-            Some(Item::Tenant(state.clone())),
-        )
-    };
-    registry.set_cluster_version(3);
-    assert_eq!(turn_on(), Err(ChangeError::OlderNode));
-    registry.set_cluster_version(4);
-    turn_on().unwrap();
+    assert!(!registry.records_origin(find(&registry, "a").unwrap().number));
+    set(
+        &registry,
+        Target::tenant(&name("a")),
+        Some(Item::Tenant(state)),
+    )
+    .unwrap();
     assert!(registry.records_origin(find(&registry, "a").unwrap().number));
     node.stop();
 }
 
 #[test]
-fn denying_the_unnamed_direction_waits_until_all_nodes_can_read_them() {
+fn the_unnamed_direction_is_denied_by_the_tenant_or_its_plan() {
     let node = node();
     let registry = open(&node);
     let tenant = find(&registry, "a").unwrap().name.clone();
@@ -167,10 +163,6 @@ fn denying_the_unnamed_direction_waits_until_all_nodes_can_read_them() {
         (Target::plan("default"), Item::Plan(adjustable), true),
         (Target::plan("default"), Item::Plan(plan), true),
     ] {
-        registry.set_cluster_version(4);
-        let refused = set(&registry, target.clone(), Some(item.clone()));
-        assert_eq!(refused, Err(ChangeError::OlderNode), "{item:?}");
-        registry.set_cluster_version(5);
         set(&registry, target, Some(item)).unwrap();
         assert_eq!(registry.denies_unnamed_direction(&tenant), denies);
     }

@@ -16,10 +16,7 @@ fn a_report_waits_for_its_sync_unless_its_tenants_accept_losses() {
         (Durability::LeaderMemory, false),
     ] {
         let node = node();
-        let settings = Settings {
-            durability,
-            ..Settings::default()
-        };
+        let settings = Settings::default().with(|it| it.durability = durability);
         let registry =
             Registry::open(&node, Arc::new(DefaultSettings(Arc::new(settings)))).unwrap();
         let acme = find(&registry, "acme").unwrap();

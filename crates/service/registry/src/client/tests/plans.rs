@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use bifrust_model::AllSettings;
+use bifrust_model::Settings;
 use proptest::prelude::*;
 
 use super::follow::{open, set};
@@ -18,10 +18,7 @@ impl SettingsSource for Counting {
     fn settings(&self, tenant: &TenantName) -> Arc<Settings> {
         self.calls.fetch_add(1, Ordering::Relaxed);
         match tenant.as_str() {
-            "own" => Arc::new(Settings {
-                max_topic_levels: 9,
-                ..Settings::default()
-            }),
+            "own" => Arc::new(Settings::default().with(|it| it.max_topic_levels = 9)),
             _ => self.common.clone(),
         }
     }
@@ -160,7 +157,7 @@ proptest! {
         let tenants = Tenants::new(source.clone(), Weights::default(), &config);
         let name_of = |number: u64| name(["own", "a", "b", "c"][number as usize - 1]);
         let (mut plans, mut states) = (BTreeMap::new(), BTreeMap::new());
-        let mut before = BTreeMap::<u64, (AllSettings, Limits)>::new();
+        let mut before = BTreeMap::<u64, (Settings, Limits)>::new();
         for step in steps {
             let read = || [&tenants.versions.settings, &tenants.versions.quotas].map(|it| it.load(Ordering::Relaxed));
             let old_versions = read();
@@ -185,11 +182,11 @@ proptest! {
             for (&number, state) in &states {
                 let declared = |name: &str| plans.get(name).cloned().flatten();
                 let plan = state.plan.as_deref().and_then(declared).or_else(|| declared("default")).unwrap_or_default();
-                let settings = plan.settings_of(state).over(&source.all_settings(&name_of(number)));
+                let settings = plan.settings_of(state).over(&source.settings(&name_of(number)));
                 let limits: Limits = plan.quotas.iter().chain(state.quotas.iter()).collect();
                 let tenant = tenants.by_number(TenantNumber(number)).unwrap();
                 prop_assert_eq!(&*tenants.setting(tenant.number, Arc::clone), &settings);
-                prop_assert_eq!(&tenant.settings.load_full(), &settings.view);
+                prop_assert_eq!(&*tenant.settings.load_full(), &settings);
                 prop_assert_eq!(&tenants.limits(tenant.number), &limits);
                 if let Some(old) = before.insert(number, (settings.clone(), limits.clone())) {
                     prop_assert!(old.0 == settings || read()[0] > old_versions[0]);

@@ -46,11 +46,7 @@ fn a_new_setting_of_the_config_waits_for_the_end_of_an_upgrade() {
     struct OfConfig;
 
     impl SettingsSource for OfConfig {
-        fn settings(&self, tenant: &TenantName) -> Arc<Settings> {
-            self.all_settings(tenant).view.clone()
-        }
-
-        fn all_settings(&self, _: &TenantName) -> Arc<bifrust_model::AllSettings> {
+        fn settings(&self, _: &TenantName) -> Arc<Settings> {
             let mut values = Overrides::default();
             values.set("NewSetting", &9.into()).unwrap();
             values.set("BindClientIds", &true.into()).unwrap();
@@ -67,7 +63,7 @@ fn a_new_setting_of_the_config_waits_for_the_end_of_an_upgrade() {
     let tenant = find(&registry, "a").unwrap();
     let read = || {
         registry.setting(tenant.number, |it| {
-            (it.view.max_resend_times, it.bind_client_ids)
+            (it.max_resend_times, it.bind_client_ids)
         })
     };
     // The settings of the previous release apply even before the node knows the cluster version.
