@@ -86,7 +86,9 @@ fn embed_with(
         file: Some(("bifrust.toml".into(), config.to_owned())),
         ..Sources::default()
     };
-    let node = supply(Builder::new(sources.load().unwrap().config)).start()?;
+    let mut config = sources.load().unwrap().config;
+    config.closes_when_unavailable = false; // The tests read the reason codes of temporary refusals.
+    let node = supply(Builder::new(config)).start()?;
     Ok(Embedded {
         address: node.address(Transport::Tcp).unwrap(),
         _node: node,
@@ -180,11 +182,10 @@ struct Plans(AtomicU64);
 impl SettingsSource for Plans {
     fn settings(&self, tenant: &TenantName) -> Arc<Settings> {
         let version = self.version();
-        Arc::new(Settings {
-            retain_enabled: version == 1 || tenant.as_str() != "red",
-            max_inflight: (version != 2).into(),
-            ..Settings::default()
-        })
+        Arc::new(Settings::default().with(|it| {
+            it.retain_enabled = version == 1 || tenant.as_str() != "red";
+            it.max_inflight = (version != 2).into();
+        }))
     }
 
     fn version(&self) -> u64 {

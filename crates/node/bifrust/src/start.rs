@@ -124,7 +124,7 @@ fn load(
 ) -> anyhow::Result<Option<Loaded>> {
     let mut told = None;
     loop {
-        let problems = match arguments.node.sources()?.load_as_program() {
+        let problems = match arguments.node.sources()?.load() {
             Err(problems) if is_temporary(&problems) => problems,
             loaded => return Ok(Some(loaded?)),
         };
@@ -215,7 +215,7 @@ fn log_end(ended: Option<Ended>) {
             tracing::warn!("this node was removed from its cluster by `bifrust cluster evict`");
         }
         Some(Ended::Left) => tracing::info!("this node has left its cluster"),
-        Some(Ended::Failed) | None => {}
+        _ => {}
     }
 }
 
@@ -224,7 +224,7 @@ fn code_of_end(ended: Option<Ended>, stopped: ExitCode) -> ExitCode {
     match ended {
         None | Some(Ended::Left) => stopped,
         Some(Ended::Evicted) => ExitCode::from(exit::EVICTED),
-        Some(Ended::Failed) => ExitCode::FAILURE,
+        Some(_) => ExitCode::FAILURE,
     }
 }
 
@@ -253,7 +253,7 @@ fn serve(
         let loaded = arguments
             .node
             .sources()
-            .and_then(|sources| Ok(sources.load_as_program()?));
+            .and_then(|sources| Ok(sources.load()?));
         match loaded {
             Ok(loaded) => {
                 node.reload_settings(&loaded.config);

@@ -5,9 +5,9 @@ pub(crate) mod backup;
 pub(crate) mod chains;
 pub(crate) mod cluster;
 pub(crate) mod export;
+mod limits;
 mod listeners;
 mod oidc;
-pub(crate) mod options;
 mod plain_passwords;
 mod self_service;
 mod settings;
@@ -18,22 +18,19 @@ use std::time::Duration;
 
 use bifrust_model::TenantName;
 use bifrust_mqtt::TcpKeepAlive;
-use bifrust_providers::SettingLayers;
 
 use crate::effective::Effective;
 use crate::keys;
 use crate::memory::{Machine, Memory};
 use crate::problem::{Place, Problem, Problems};
-use crate::values::{Value, Values};
-use crate::{Auth, Config, Limits, Loaded, Log, LogFormat, Sources, Storage, Sys};
+use crate::values::Values;
+use crate::{Auth, Config, Loaded, Log, LogFormat, Sources, Sys};
 
 /// Turns syncing off, so that a durability test can prove that it detects lost syncs.
 const UNSYNCED: &str = "BIFRUST_TEST_NO_FSYNC";
 const API_PORT: u16 = 8091;
 /// Default seconds between two publications of `$SYS` topics, the same as in mosquitto.
 const SYS_INTERVAL: u64 = 10;
-/// Default size of a memtable. A larger one means fewer, larger tables and a longer restart.
-const MEMTABLE_BYTES: u64 = 32 << 20;
 /// Default number of queued password checks: this many clients can reconnect at once and are
 /// served, if slowly.
 const AUTH_QUEUE: u64 = 20_000;
@@ -42,7 +39,6 @@ pub(crate) fn assemble(
     sources: &Sources,
     values: &Values,
     problems: Vec<Problem>,
-    is_like_mosquitto: bool,
 ) -> Result<Loaded, Problems> {
     let mut assembly = Assembly {
         sources,
@@ -50,7 +46,6 @@ pub(crate) fn assemble(
         problems,
         warnings: Vec::new(),
         advertised_name: None,
-        is_like_mosquitto,
     };
     let config = assembly.config();
     if assembly.problems.is_empty() {
@@ -84,8 +79,6 @@ pub(crate) struct Assembly<'a> {
     pub(crate) values: &'a Values,
     problems: Vec<Problem>,
     warnings: Vec<Problem>,
-    /// The default of the three switches for clients that rely on Mosquitto's behaviour.
-    is_like_mosquitto: bool,
     /// The name in `cluster.advertise` with its address, once that is resolved.
     advertised_name: Option<(crate::advertised_name::AdvertisedName, SocketAddr)>,
 }
@@ -93,7 +86,7 @@ pub(crate) struct Assembly<'a> {
 impl Assembly<'_> {
     fn config(&mut self) -> Config {
         let values = self.values;
-        let is_dev = self.sources.flags.is_dev || self.sources.flags.is_dev_insecure;
+        let is_dev = self.is_dev();
         let default_data = match values.get(keys::DATA) {
             Some(_) => PathBuf::new(),
             None => self.default_data(),
@@ -105,86 +98,93 @@ impl Assembly<'_> {
         }
         let advertised = self.advertised_listeners(&listeners);
         let machine = Machine::of_process();
-        let threads = size(values.number(keys::AUTH_THREADS, machine.hashing_threads()));
-        let mut chains = self.chains(&listeners, threads);
+        let auth = self.users(&data, machine);
+        let self_service = self.self_service();
+        let chains = self.chains(&listeners, self_service.as_ref(), auth.threads);
         if !is_dev {
-            self.warn_of_plain_passwords(&listeners, &chains);
+            self.warn_of_plain_passwords(&listeners, &chains, self_service.is_some());
         }
         let (keys, listeners) = listeners.into_iter().unzip();
         let limit = self.memory_limit(machine);
         let shards = size(values.number(keys::LIMITS_SHARDS, machine.shards(limit)));
         let memory = self.memory(limit, shards);
-        let SettingLayers { all, named } = chains.options.settings.clone();
-        let cluster = self.cluster();
-        chains.options.oidc = self.oidc();
-        chains.options.advertised_name = self.advertised_name.take();
+        let (settings, tenants) = self.all_settings();
         let config = Config {
+            node_name: (values.text(keys::CLUSTER_NAME))
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned),
             listeners,
             advertised,
             tcp_keep_alive: tcp_keep_alive(values),
+            has_own_probes: values.under("limits.tcp_keep_alive_").next().is_some(),
+            closes_when_unavailable: values.switch_or(keys::LISTEN_CLOSE_WHEN_UNAVAILABLE, is_dev),
             api: api_address(values),
+            api_tenant_address: values.address_if_given(keys::API_TENANT_ADDRESS),
             api_access: self.api_access(is_dev),
             api_tls: self.api_tls(),
-            cluster,
-            log: Log {
-                format: match &*values.text_or(keys::LOG_FORMAT, || "text".to_owned()) {
-                    "json" => LogFormat::Json,
-                    _ => LogFormat::Text,
-                },
-                level: values.text_or(keys::LOG_LEVEL, || "info".to_owned()),
-                has_connections: values.switch(keys::LOG_CONNECTIONS),
-            },
+            cluster: self.cluster(),
+            oidc: self.oidc(),
+            self_service,
+            backup: self.backup(),
+            shared_sections: self.shared_sections(),
+            log: log(values),
             sys: self.sys(),
             export: self.export(),
-            auth: Auth {
-                file: values
-                    .text_or(keys::AUTH_FILE, || shown(&self.default_users(&data)))
-                    .into(),
-                threads,
-                queue_max: size(values.number(keys::AUTH_QUEUE, AUTH_QUEUE)),
-            },
+            auth,
             first_user: crate::first_user::read(&self.sources.environment)
                 .map_err(|problem| self.problems.push(problem))
                 .unwrap_or_default(),
             chains,
-            limits: Limits {
-                shards,
-                max_tenants: values.number(keys::LIMITS_MAX_TENANTS, 100_000),
-                connect_timeout_seconds: values.number(keys::LIMITS_CONNECT_TIMEOUT_SECONDS, 10),
-                publish_timeout_seconds: values.number(keys::LIMITS_PUBLISH_TIMEOUT_SECONDS, 10),
-                stop_seconds: values.number(keys::LIMITS_STOP_SECONDS, 10),
-            },
-            storage: Storage {
-                cache_bytes: memory.blocks,
-                memtable_bytes: values
-                    .number(
-                        keys::STORAGE_MEMTABLE_BYTES,
-                        MEMTABLE_BYTES.min(memory.memtables / 2),
-                    )
-                    .min(memory.memtables / 2),
-                journal_bytes: values.number(keys::STORAGE_JOURNAL_BYTES, 64 << 20),
-                free_bytes_min: match values.get(keys::STORAGE_FREE_BYTES_MIN) {
-                    Some(Value::Number(bytes)) => Some(*bytes),
-                    _ => None,
-                },
-            },
+            limits: self.limits(machine, shards),
+            storage: self.storage(&memory),
             memory,
             data,
-            settings: (*all.view).clone(),
-            tenants: (named
-                .into_iter()
-                .map(|(name, own)| (name, (*own.view).clone())))
-            .collect(),
+            settings,
+            tenants,
             tenants_must_exist: values.switch(keys::TENANTS_MUST_EXIST),
             is_dev,
-            is_unsynced_for_tests: self
-                .sources
-                .environment
-                .iter()
+            is_unsynced_for_tests: (self.sources.environment.iter())
                 .any(|(name, value)| name == UNSYNCED && value == "1"),
         };
         self.check_addresses(keys, &config);
         config
+    }
+
+    fn is_dev(&self) -> bool {
+        self.sources.flags.is_dev || self.sources.flags.is_dev_insecure
+    }
+
+    fn users(&self, data: &Path, machine: Machine) -> Auth {
+        let values = self.values;
+        let file = values.text_or(keys::AUTH_FILE, || shown(&self.default_users(data)));
+        Auth {
+            file: file.into(),
+            threads: size(values.number(keys::AUTH_THREADS, machine.hashing_threads())),
+            queue_max: size(values.number(keys::AUTH_QUEUE, AUTH_QUEUE)),
+            denies_without_rules: values.switch(keys::AUTH_DENY_WITHOUT_RULES),
+        }
+    }
+
+    /// Leaves out what may differ, such as files, secrets and the way to a server.
+    fn shared_sections(&self) -> Vec<(&'static str, String)> {
+        let shared: [(_, &[&str]); 2] = [
+            ("backup", &["schedule", "target", "recipients", "keep_"]),
+            ("oidc", &["issuer", "client_id", "audience", "rules."]),
+        ];
+        let texts = shared.into_iter().map(|(section, starts)| {
+            let prefix = format!("{section}.");
+            let values = self
+                .values
+                .under(&prefix)
+                .filter(|(key, _)| starts.iter().any(|it| key.starts_with(it)));
+            (
+                section,
+                values
+                    .map(|(key, value)| format!("{key}={value:?};"))
+                    .collect::<String>(),
+            )
+        });
+        texts.filter(|(_, text)| !text.is_empty()).collect()
     }
 
     fn sys(&mut self) -> Option<Sys> {
@@ -199,15 +199,6 @@ impl Assembly<'_> {
             tenant: tenant?,
             interval_seconds,
         })
-    }
-
-    /// The threads for replicas, and those for links.
-    fn cluster_threads(&self) -> (usize, usize) {
-        let (replicas, links) = Machine::of_process().cluster_threads();
-        (
-            size(self.values.number(keys::CLUSTER_REPLICA_THREADS, replicas)),
-            size(self.values.number(keys::CLUSTER_LINK_THREADS, links)),
-        )
     }
 
     fn memory(&mut self, limit: u64, shards: usize) -> Memory {
@@ -231,8 +222,7 @@ impl Assembly<'_> {
             .zip(config.listeners.iter().map(|listener| listener.address))
             .chain(config.api.map(|api| (keys::API_ADDRESS.to_owned(), api)))
             .chain(
-                (config.chains.options.tenant_api)
-                    .map(|api| (keys::API_TENANT_ADDRESS.to_owned(), api)),
+                (config.api_tenant_address).map(|api| (keys::API_TENANT_ADDRESS.to_owned(), api)),
             )
             .chain(
                 config
@@ -289,7 +279,7 @@ impl Assembly<'_> {
             .join("bifrust");
         let has_data = |folder: &Path| folder.join("manifest.json").exists();
         match variable(VOLUME) {
-            // Release 0.4.0 has used this folder, which lies inside the volume.
+            // Existing volumes may have their data in this folder, which lies inside the volume.
             Some(volume) if volume != usual && has_data(&usual) => {
                 if has_data(&volume) {
                     let message = format!(
@@ -364,6 +354,17 @@ impl Assembly<'_> {
             Some((path, _)) => Place::Line(path.clone(), 0),
             None => Place::Default,
         }
+    }
+}
+
+fn log(values: &Values) -> Log {
+    Log {
+        format: match &*values.text_or(keys::LOG_FORMAT, || "text".to_owned()) {
+            "json" => LogFormat::Json,
+            _ => LogFormat::Text,
+        },
+        level: values.text_or(keys::LOG_LEVEL, || "info".to_owned()),
+        has_connections: values.switch(keys::LOG_CONNECTIONS),
     }
 }
 

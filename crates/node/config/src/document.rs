@@ -209,12 +209,13 @@ impl Walk<'_> {
 
     fn unknown(&self, full: &str, parent: &str) -> String {
         let name = full.rsplit('.').next().unwrap_or(full);
-        let siblings = self.keys.iter().filter_map(|key| {
+        let in_use = || self.keys.iter().filter(|key| key.is_in_use());
+        let siblings = in_use().filter_map(|key| {
             let rest = key.path.strip_prefix(parent)?;
             Some(rest.split('.').next().unwrap_or(rest))
         });
         let plain = suggest::plain(name);
-        let elsewhere = self.keys.iter().find(|key| {
+        let elsewhere = in_use().find(|key| {
             key.path
                 .rsplit('.')
                 .next()

@@ -4,6 +4,7 @@ use crate::{Sources, keys};
 
 /// A config key with its description.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Documented {
     /// The key; `*` stands for the name of a tenant or a method, and `[]` for each entry of a list.
     pub key: String,

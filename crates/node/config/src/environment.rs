@@ -124,6 +124,7 @@ fn unknown(path: &str, keys: &[Key]) -> String {
     let asked = path.replace("__", ".");
     let names = keys
         .iter()
+        .filter(|key| key.is_in_use())
         .map(|key| key.path.as_str())
         .filter(|path| !path.contains(['*', '[']));
     match suggest::nearest(&asked, names) {

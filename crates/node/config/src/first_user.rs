@@ -19,9 +19,12 @@ const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
 /// A user that a node adds to the registry if there is no user at all.
 #[derive(Clone)]
 pub struct FirstUser {
-    pub(crate) tenant: TenantName,
-    pub(crate) name: String,
-    pub(crate) password: String,
+    /// The user's tenant.
+    pub tenant: TenantName,
+    /// The user's name in that tenant.
+    pub name: String,
+    /// The password in plain text.
+    pub password: String,
 }
 
 impl fmt::Debug for FirstUser {

@@ -29,6 +29,13 @@ pub(crate) struct Key {
     pub(crate) restricts: bool,
 }
 
+impl Key {
+    /// Whether a message about an unknown key may suggest this key.
+    pub(crate) fn is_in_use(&self) -> bool {
+        crate::retired::TABLE.iter().all(|it| it.key != self.path)
+    }
+}
+
 /// The path of the key `name` in a section.
 pub(crate) fn join(section: &str, name: &str) -> String {
     format!("{section}.{name}")

@@ -22,6 +22,7 @@ pub mod internal;
 mod keys;
 pub mod memory;
 mod profile;
+mod retired;
 mod sources;
 mod types;
 mod value_kind;
@@ -32,9 +33,9 @@ mod tests;
 
 use bifrust_text::{problem, suggest};
 
-pub use assemble::chains::Chains;
+pub use assemble::backup::BackupConfig;
+pub use assemble::chains::{ChainNames, Chains, MethodConfig};
 pub use assemble::export::Export;
-pub use assemble::options::Options;
 pub use documented::{Documented, documented};
 pub use effective::Effective;
 pub use first_user::FirstUser;
@@ -42,5 +43,5 @@ pub use problem::{Place, Problem, Problems};
 pub use sources::{DEFAULT_FILE, Flags, Loaded, Sources};
 pub use types::{
     Advertised, Auth, ClientFiles, Cluster, ClusterFiles, ClusterTimes, Config, HostFiles,
-    IdentityFiles, Limits, Listener, Log, LogFormat, Storage, Sys, TlsFiles, Transport,
+    IdentityFiles, Limits, Listener, Log, LogFormat, Options, Storage, Sys, TlsFiles, Transport,
 };

@@ -63,6 +63,7 @@ const SERVICES: u64 = 4;
 
 /// The share of each part, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Memory {
     /// The limit for all parts together.
     pub limit: u64,

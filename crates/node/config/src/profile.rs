@@ -11,12 +11,7 @@ const NAMELESS: &str = "unnamed";
 
 /// The name and the roles of the node with this config.
 pub fn profile(config: &Config) -> Profile {
-    let name = config
-        .chains
-        .options
-        .name
-        .clone()
-        .unwrap_or_else(|| name_of_host(&bifrust_os::host_name()));
+    let name = (config.node_name.clone()).unwrap_or_else(|| name_of_host(&bifrust_os::host_name()));
     // From the fields, because an embedding program may have changed them.
     let stored = match config.cluster.as_ref().map(|cluster| &cluster.placement) {
         None | Some(Placement::All) => vec!["store"],

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::keys::listener;
 use crate::problem::{Place, Problem, Problems};
 use crate::values::Values;
-use crate::{Config, Effective, assemble, document, environment, keys};
+use crate::{Config, Effective, assemble, document, environment, keys, retired};
 
 /// The config file that is read if none is named.
 pub const DEFAULT_FILE: &str = "/etc/bifrust/bifrust.toml";
@@ -38,6 +38,7 @@ pub struct Flags {
 
 /// A valid configuration with its warnings.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct Loaded {
     /// The config.
     pub config: Config,
@@ -88,7 +89,8 @@ impl Sources {
 
     /// Merges all sources. Returns their values, their mistakes, and a warning about the environment.
     fn read(&self) -> (Values, Vec<Problem>, Option<Problem>) {
-        let keys = keys::known();
+        let mut keys = keys::known();
+        keys.extend(retired::keys());
         let mut problems = Vec::new();
         let mut values = Values::default();
         if let Some((path, text)) = &self.file {
@@ -119,18 +121,9 @@ impl Sources {
 
     /// Checks everything and puts it together.
     pub fn load(&self) -> Result<Loaded, Problems> {
-        self.load_with(false)
-    }
-
-    /// Like [`Self::load`], with the defaults of the program `bifrust`: development mode also turns on
-    /// `listen.close_when_unavailable`, `RefuseControlCharacters` and `CopyPerSubscriptionId`.
-    pub fn load_as_program(&self) -> Result<Loaded, Problems> {
-        self.load_with(self.flags.is_dev || self.flags.is_dev_insecure)
-    }
-
-    fn load_with(&self, is_like_mosquitto: bool) -> Result<Loaded, Problems> {
-        let (values, problems, unset) = self.read();
-        let mut loaded = assemble::assemble(self, &values, problems, is_like_mosquitto)?;
+        let (mut values, mut problems, unset) = self.read();
+        retired::remove(&mut values, &mut problems);
+        let mut loaded = assemble::assemble(self, &values, problems)?;
         loaded.warnings.0.extend(unset);
         if let Some((path, text)) = &self.file
             && text.trim().is_empty()

@@ -155,6 +155,25 @@ fn nothing_said_gives_the_defaults() {
 }
 
 #[test]
+fn development_mode_behaves_like_mosquitto() {
+    for is_dev in [false, true] {
+        let mut sources = Sources::default();
+        sources.flags.is_dev = is_dev;
+        let config = sources.load().unwrap().config;
+        assert_eq!(config.closes_when_unavailable, is_dev);
+        assert_eq!(config.settings.refuse_control_characters, is_dev);
+        assert_eq!(config.settings.copy_per_subscription_id, is_dev);
+    }
+}
+
+#[test]
+fn a_new_listener_equals_one_of_the_config() {
+    let loaded = &config("").listeners[0];
+    let new = crate::Listener::new(loaded.transport, loaded.address);
+    assert_eq!(format!("{new:?}"), format!("{loaded:?}"));
+}
+
+#[test]
 fn development_mode_is_loopback_only() {
     let mut sources = Sources::default();
     sources.flags.is_dev = true;
@@ -239,13 +258,12 @@ fn settings_and_keys_take_the_units_that_fit_them() {
     let config = sources.load().unwrap().config;
     assert_eq!(config.limits.stop_seconds, 120);
     assert_eq!(config.cluster.unwrap().times.suspicion.as_secs(), 5);
-    let expected = Settings {
-        max_user_payload_bytes: 4 << 20,
-        in_bound_band_width: 1024,
-        max_session_expiry_seconds: 30 * 86_400,
-        v3_session_expiry_seconds: 60,
-        ..Settings::default()
-    };
+    let expected = Settings::default().with(|it| {
+        it.max_user_payload_bytes = 4 << 20;
+        it.in_bound_band_width = 1024;
+        it.max_session_expiry_seconds = 30 * 86_400;
+        it.v3_session_expiry_seconds = 60;
+    });
     assert_eq!(config.settings, expected);
     for (line, expected) in [
         ("SessionInboxBytes = '30d'", "\"30d\" is not a size"),

@@ -2,36 +2,55 @@
 
 use std::collections::HashMap;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bifrust_cluster::ClusterKey;
 use bifrust_kv::Placement;
 use bifrust_model::{Settings, TenantName};
-use bifrust_mqtt::{CertificateTenant, Proxies, TcpKeepAlive, WebSocketRules};
+use bifrust_mqtt::{CertificateTenant, Habits, Proxies, TcpKeepAlive, WebSocketRules};
 use bifrust_plugin_api::AuthMethod;
 use bifrust_rpc::Encryption;
 
+use crate::advertised_name::AdvertisedName;
 use crate::memory::Memory;
-use crate::{Chains, Export, FirstUser, Options, value_kind};
+use crate::{BackupConfig, ChainNames, Chains, Export, FirstUser, value_kind};
 
-/// The checked configuration of a node.
+/// The checked configuration of a node, from [`Sources::load`](crate::Sources::load).
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Config {
     /// The data folder.
     pub data: PathBuf,
+    /// `cluster.name`: the name that operators see; `None` takes the name of the host.
+    pub node_name: Option<String>,
     /// Ports for MQTT clients.
     pub listeners: Vec<Listener>,
     /// The addresses at which clients of other nodes reach the listeners, by the address that a listener is bound to.
     pub advertised: HashMap<SocketAddr, Advertised>,
     /// TCP keep-alive probes on all listeners; `None` turns them off.
     pub tcp_keep_alive: Option<TcpKeepAlive>,
+    /// Whether any of the keys `limits.tcp_keep_alive_*` is set.
+    pub(crate) has_own_probes: bool,
+    /// `listen.close_when_unavailable`: a client that is refused for a temporary reason gets no CONNACK.
+    pub closes_when_unavailable: bool,
     /// Address of the HTTP port; `None` for no HTTP port.
     pub api: Option<SocketAddr>,
+    /// Address of a second HTTP port, only for tenants.
+    pub api_tenant_address: Option<SocketAddr>,
     /// Who may use the management API on the HTTP port.
     pub api_access: bifrust_api::Access,
     /// The certificate of the HTTP port; `None` for plain HTTP.
     pub api_tls: Option<TlsFiles>,
+    /// Single sign-on; `None` turns it off.
+    pub oidc: Option<bifrust_api::OidcConfig>,
+    /// What tenants may set up themselves; `None` turns self-service off.
+    pub self_service: Option<bifrust_objects::Config>,
+    /// The target and the schedule of backups.
+    pub backup: BackupConfig,
+    /// The sections that must be the same on all nodes that have them, each with its values as a text.
+    pub(crate) shared_sections: Vec<(&'static str, String)>,
     /// Cluster settings; `None` for a node that runs alone.
     pub cluster: Option<Cluster>,
     /// Logging.
@@ -44,9 +63,7 @@ pub struct Config {
     pub auth: Auth,
     /// The user that `BIFRUST_FIRST_USER` names.
     pub first_user: Option<FirstUser>,
-    /// Named authentication methods and their chains. They refer to `listeners` by position, so the start fails if a
-    /// listener with a named method has another position, transport or address than in the config text. Replacing
-    /// this field also resets [`Self::options`].
+    /// Named authentication methods, and the chains of tenants.
     pub chains: Chains,
     /// Limits of the node.
     pub limits: Limits,
@@ -68,12 +85,26 @@ pub struct Config {
 }
 
 impl Config {
-    /// The values of the keys that have no public field. Replacing [`Self::chains`] resets them, so take them before
-    /// that, and pass them to `Builder::options`.
+    /// Whether a chain has a method that can accept clients without an entry among the users.
+    pub fn has_named_methods(&self) -> bool {
+        self.self_service.is_some() || self.all_chains().any(ChainNames::has_named_method)
+    }
+
+    /// The chains of listeners and tenants, and the chain of `[listen]`.
+    pub fn all_chains(&self) -> impl Iterator<Item = &ChainNames> {
+        self.chains.all(&self.listeners)
+    }
+
+    /// Returns an empty value for `Builder::options`.
+    #[deprecated = "every key has a field in `Config`; remove this call"]
     pub fn options(&self) -> Options {
-        self.chains.options.clone()
+        Options
     }
 }
+
+/// An empty value, which lets programs for 0.5.0 that call `Config::options` and `Builder::options` compile.
+#[derive(Clone, Debug, Default)]
+pub struct Options;
 
 /// The transport of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +121,7 @@ pub enum Transport {
 
 /// A port for MQTT clients.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Listener {
     /// The transport protocol.
     pub transport: Transport,
@@ -99,9 +131,12 @@ pub struct Listener {
     pub tenant: Option<TenantName>,
     /// The field of the client certificate that names the tenant.
     pub certificate_tenant: Option<CertificateTenant>,
-    /// Accepted built-in authentication methods; the first that a client attempts decides. A chain that also has named
-    /// methods is in [`Config::chains`].
+    /// Accepted built-in authentication methods; the first that a client attempts decides.
     pub auth: Vec<AuthMethod>,
+    /// The whole chain if it has a named method. It then applies instead of `auth`.
+    pub chain: Option<ChainNames>,
+    /// The habits of other brokers that clients rely on, such as `emqx_prefixes`.
+    pub habits: Habits,
     /// Maximum number of simultaneous connections.
     pub max_connections: usize,
     /// Certificate files; always set for TLS and WSS.
@@ -110,6 +145,31 @@ pub struct Listener {
     pub proxies: Proxies,
     /// Rules for accepted WebSocket requests.
     pub websocket: WebSocketRules,
+}
+
+impl Listener {
+    /// A listener that accepts passwords, with the default of every other option. TLS and WSS also need [`Self::tls`].
+    pub fn new(transport: Transport, address: SocketAddr) -> Self {
+        Self {
+            transport,
+            address,
+            tenant: None,
+            certificate_tenant: None,
+            auth: vec![AuthMethod::Password],
+            chain: None,
+            habits: Habits::default(),
+            max_connections: Self::MAX_CONNECTIONS,
+            tls: None,
+            proxies: Proxies::default(),
+            websocket: WebSocketRules {
+                allowed_origins: Vec::new(),
+                needs_protocol: true,
+            },
+        }
+    }
+
+    /// Default limit of connections; the limit of open files is usually reached earlier.
+    pub(crate) const MAX_CONNECTIONS: usize = 1_000_000;
 }
 
 /// An address that clients are sent to.
@@ -177,6 +237,7 @@ pub struct ClientFiles {
 
 /// The TLS side of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TlsFiles {
     /// The certificate for hosts without their own.
     pub default: IdentityFiles,
@@ -188,8 +249,21 @@ pub struct TlsFiles {
     pub is_tls13_only: bool,
 }
 
+impl TlsFiles {
+    /// One certificate for all host names, without client certificates.
+    pub fn new(default: IdentityFiles) -> Self {
+        Self {
+            default,
+            hosts: Vec::new(),
+            clients: None,
+            is_tls13_only: false,
+        }
+    }
+}
+
 /// Settings of a node that belongs to a cluster.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Cluster {
     /// The secret that all nodes share.
     pub key: ClusterKey,
@@ -197,6 +271,10 @@ pub struct Cluster {
     pub bind: SocketAddr,
     /// The address that other nodes use; port 0 stands for the bound port.
     pub advertise: SocketAddr,
+    /// The host name in `cluster.advertise`, and its address at the start.
+    pub(crate) advertised_name: Option<(AdvertisedName, SocketAddr)>,
+    /// The node's zone, in lower case.
+    pub zone: Option<String>,
     /// Addresses or host names of other nodes, with ports.
     pub seeds: Vec<String>,
     /// Number of empty nodes that form a new cluster; `None`: this node only joins an existing one.
@@ -213,6 +291,7 @@ pub struct Cluster {
 
 /// Timing of failure detection; must be the same on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClusterTimes {
     /// Time between two probes of other nodes.
     pub probe: Duration,
@@ -246,6 +325,7 @@ pub enum LogFormat {
 
 /// How the node logs to stderr.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Log {
     /// The form of lines.
     pub format: LogFormat,
@@ -257,6 +337,7 @@ pub struct Log {
 
 /// `$SYS/broker/`: the metrics of the whole node, published in one tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Sys {
     /// The tenant whose clients may subscribe to them.
     pub tenant: TenantName,
@@ -266,6 +347,7 @@ pub struct Sys {
 
 /// Authentication of clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Auth {
     /// The users file.
     pub file: PathBuf,
@@ -273,13 +355,31 @@ pub struct Auth {
     pub threads: usize,
     /// Maximum number of queued password checks.
     pub queue_max: usize,
+    /// Whether a user may use no topic in a direction for which neither the user nor a role has rules.
+    pub denies_without_rules: bool,
 }
 
 /// Limits of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Limits {
     /// Number of connection shards; by default one per core, as far as the memory allows.
     pub shards: usize,
+    /// `cluster.replica_threads`: maximum number of threads that run the node's replicas.
+    pub replica_threads: NonZeroUsize,
+    /// `cluster.link_threads`: number of threads that read the links to other nodes.
+    pub link_threads: usize,
+    /// Whether the node avoids the waits that save CPU time.
+    pub is_low_latency: bool,
+    /// Bytes that the whole process may use; `None` takes the limit of its cgroup or machine, and 0 turns the memory
+    /// guard off.
+    pub memory_ceiling: Option<u64>,
+    /// Maximum size of the registry's items; `None` takes the registry's default.
+    pub registry_bytes: Option<u64>,
+    /// Days for which metering records are kept.
+    pub metering_days: u64,
+    /// Maximum number of metering records that all nodes together update per second; `None` is no limit.
+    pub metering_rows_per_second: Option<u64>,
     /// Maximum number of tenants.
     pub max_tenants: u64,
     /// Maximum seconds from connection to complete CONNECT.
@@ -292,6 +392,7 @@ pub struct Limits {
 
 /// The storage engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Storage {
     /// Bytes of the cache of cold rows.
     pub cache_bytes: u64,
@@ -302,4 +403,6 @@ pub struct Storage {
     /// Free disk space in bytes below which writes stop; `None` is 5 % of the disk, but at least
     /// 128 and at most 512 MiB.
     pub free_bytes_min: Option<u64>,
+    /// The age at which the last backup is overdue; `None` takes the default, and 0 turns the warning off.
+    pub backup_overdue_seconds: Option<u64>,
 }

@@ -30,6 +30,10 @@ impl Values {
         self.given.insert(key.to_owned(), (value, place));
     }
 
+    pub(crate) fn remove(&mut self, key: &str) -> Option<(Value, Place)> {
+        self.given.remove(key)
+    }
+
     pub(crate) fn place(&self, key: &str) -> Place {
         self.given
             .get(key)
@@ -57,6 +61,13 @@ impl Values {
         }
     }
 
+    pub(crate) fn number_if_given(&self, key: &str) -> Option<u64> {
+        match self.get(key)? {
+            Value::Number(number) => Some(*number),
+            _ => None,
+        }
+    }
+
     pub(crate) fn text_or(&self, key: &str, default: impl FnOnce() -> String) -> String {
         match self.text(key) {
             Some(text) => text.to_owned(),
@@ -70,11 +81,15 @@ impl Values {
 
     /// The switch; off unless set.
     pub(crate) fn switch(&self, key: &str) -> bool {
+        self.switch_or(key, false)
+    }
+
+    pub(crate) fn switch_or(&self, key: &str, default: bool) -> bool {
         match self.get(key) {
             Some(value) => *value == Value::Switch(true),
             None => {
-                self.fall_back(key, Value::Switch(false));
-                false
+                self.fall_back(key, Value::Switch(default));
+                default
             }
         }
     }

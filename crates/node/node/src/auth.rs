@@ -8,10 +8,7 @@ mod trial;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use bifrust_config::internal::{
-    ChainNames, all_chains, auth_method, check_listeners, host_tenants, listener_chain,
-    named_methods, tenant_chains,
-};
+use bifrust_config::internal::{auth_method, host_tenants};
 use bifrust_fair_queue::Weights;
 
 use bifrust_model::{DEFAULT_TENANT, TenantName};
@@ -22,7 +19,7 @@ pub(crate) use self::chain::ListenerChain;
 use self::chain::{Common, Step};
 use self::method::Method;
 pub(crate) use self::trial::tester;
-use crate::config::{Config, Transport};
+use crate::config::{ChainNames, Config, Transport};
 use crate::error::StartError;
 
 /// Providers of a program that embeds the broker, by the names under which chains use them.
@@ -42,18 +39,16 @@ pub(crate) struct Users {
 }
 
 /// Checks the named methods of a config with their files, and the names in its chains. Contacts no server.
-pub fn check_auth(config: &Config) -> Result<(), StartError> {
-    auth_warnings(config).map(drop)
-}
-
-/// Like [`check_auth`]. The result lists what is unusual in the secrets and keys of the methods.
+/// The result lists what is unusual in the secrets and keys of the methods.
 pub fn auth_warnings(config: &Config) -> Result<Vec<String>, StartError> {
     crate::self_service::keyring(config).map_err(mistake)?;
-    if let Some(oidc) = bifrust_config::internal::oidc(config) {
+    if let Some(oidc) = &config.oidc {
         oidc.client.check().map_err(oidc_mistake)?;
     }
     let methods = open_methods(config, &Named::new(), &Weights::default(), &NoMeters)?;
-    all_chains(config).try_for_each(|chain| steps(chain, &methods).map(drop))?;
+    config
+        .all_chains()
+        .try_for_each(|chain| steps(chain, &methods).map(drop))?;
     Ok((methods.values())
         .flat_map(|it| it.warnings.clone())
         .collect())
@@ -67,7 +62,7 @@ pub fn anonymous_warnings(
     let default = TenantName::new(DEFAULT_TENANT).ok();
     let open = (config.listeners.iter()).filter(|it| it.auth.contains(&AuthMethod::Anonymous));
     let of_listeners = open.filter_map(|it| it.tenant.as_ref().or(default.as_ref()));
-    let own = tenant_chains(config);
+    let own = &config.chains.tenants;
     let is_open = |chain: &ChainNames| {
         chain
             .names
@@ -101,9 +96,8 @@ pub(crate) fn open_chains(
     weights: &Weights,
     meters: &dyn Meters,
 ) -> Result<Vec<Arc<ListenerChain>>, StartError> {
-    check_listeners(config).map_err(mistake)?;
     let methods = open_methods(config, providers, weights, meters)?;
-    let tenants = (tenant_chains(config).iter())
+    let tenants = (config.chains.tenants.iter())
         .map(|(tenant, chain)| Ok((tenant.clone(), steps(chain, &methods)?)))
         .collect::<Result<_, StartError>>()?;
     let common = Arc::new(Common {
@@ -112,10 +106,12 @@ pub(crate) fn open_chains(
         providers: providers.values().cloned().collect(),
     });
     // Also reports an unknown name in a chain that no listener uses.
-    all_chains(config).try_for_each(|chain| steps(chain, &methods).map(drop))?;
+    config
+        .all_chains()
+        .try_for_each(|chain| steps(chain, &methods).map(drop))?;
     let mut chains = Vec::new();
-    for (index, listener) in config.listeners.iter().enumerate() {
-        let named = listener_chain(config, index);
+    for listener in &config.listeners {
+        let named = listener.chain.as_ref();
         let steps = named.map(|chain| steps(chain, &methods)).transpose()?;
         let kind = match listener.transport {
             Transport::Tcp => "tcp",
@@ -155,7 +151,7 @@ fn open_methods(
         meters,
     };
     let mut methods = BTreeMap::new();
-    for (name, method) in named_methods(config) {
+    for (name, method) in &config.chains.methods {
         let opened = Method::open(method, around(name));
         let opened = opened.map_err(|why| mistake(format!("auth.{}.{name}: {why}", method.kind())));
         methods.insert(name.clone(), Arc::new(opened?));

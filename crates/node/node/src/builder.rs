@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bifrust_config::internal;
 use bifrust_plugin_api::{
     Auth, Balancer, EventSink, NoRedirect, Quotas, SettingsSource, Unlimited,
 };
@@ -67,10 +66,9 @@ impl Builder {
         }
     }
 
-    /// Uses these values for the config keys that have no field in [`Config`]. A loaded config has its own, so only a
-    /// program that replaces [`Config::chains`] needs this; it passes what [`Config::options`] returned before.
-    pub fn options(mut self, options: Options) -> Self {
-        internal::set_options(&mut self.config, options);
+    /// Has no effect.
+    #[deprecated = "every key has a field in `Config`; remove this call"]
+    pub fn options(self, _: Options) -> Self {
         self
     }
 
@@ -96,8 +94,7 @@ impl Builder {
 
     /// Takes the settings of tenants from `provider` instead of the config. Settings that an operator sets through the
     /// API override them. The node notices a new [`SettingsSource::version`] within a second. A tenant whose settings
-    /// are invalid gets those of the config, and the log says why. The settings that the provider's type lacks, such as
-    /// `MessageOrigin`, always come from the config.
+    /// are invalid gets those of the config, and the log says why.
     pub fn settings(mut self, provider: Arc<dyn SettingsSource>) -> Self {
         self.providers.settings = Some(provider);
         self
@@ -116,12 +113,8 @@ impl Builder {
         self
     }
 
-    /// Makes the node refuse new work when the process is near the limit of its cgroup or machine, as `bifrust start` does.
-    /// Without this call, only `limits.memory_ceiling` turns that guard on, because the node cannot tell its own memory
-    /// from the memory of the embedding program.
-    ///
-    /// Before it refuses work, the node calls `release`, which should make the allocator return unused memory to the
-    /// operating system.
+    /// The memory guard refuses new work when the process is near the limit of its cgroup or machine. Before that, the
+    /// guard calls `release`, which should make the allocator return unused memory to the operating system.
     pub fn guard_memory(mut self, release: fn()) -> Self {
         self.providers.allocator.release = Some(release);
         self
@@ -166,12 +159,6 @@ impl Builder {
 
     /// Starts the node; returns when it serves clients. The first nodes of a cluster wait for each other before that.
     pub fn start(self) -> Result<RunningNode, StartError> {
-        if internal::has_lost_options(&self.config) {
-            tracing::warn!(
-                "Config::chains was replaced, so cluster.zone, api.legacy_routes, [self_service] and other keys have \
-                 their defaults; to keep them, pass Config::options of the loaded config to Builder::options"
-            );
-        }
         crate::start::launch(self.config, self.providers, self.callbacks)
     }
 }

@@ -51,11 +51,6 @@ impl From<FileError> for CertificateError {
     }
 }
 
-/// Reads the files of all listeners; fails on the first that cannot be used.
-pub fn check_certificates(config: &Config) -> Result<(), CertificateError> {
-    certificate_warnings(config).map(drop)
-}
-
 /// Reads the files of all listeners and of the cluster. Unusable files are an error; the result
 /// lists warnings for the operator.
 pub fn certificate_warnings(config: &Config) -> Result<Vec<String>, CertificateError> {

@@ -4,6 +4,7 @@ use std::error::Error;
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The data folder cannot be used.
     #[error(transparent)]

@@ -22,6 +22,7 @@ mod builder;
 mod certificates;
 mod cluster;
 pub mod config;
+mod conversion;
 mod damage;
 mod error;
 mod first_user;
@@ -45,19 +46,19 @@ mod test_variables;
 mod timing;
 mod waiting;
 
-pub use auth::{anonymous_warnings, auth_warnings, check_auth};
+pub use auth::{anonymous_warnings, auth_warnings};
 pub use backup::{FolderBackup, FolderBackupError, back_up_folder};
 #[doc(inline)]
 pub use bifrust_config::memory;
 #[doc(inline)]
 pub use bifrust_threads::Failure;
 pub use builder::Builder;
-pub use certificates::{CertificateError, certificate_warnings, check_certificates};
+pub use certificates::{CertificateError, certificate_warnings};
 pub use cluster::{ClusterError, Ended};
 pub use config::Config;
 pub use error::StartError;
 pub use probe::Probe;
-pub use restore::{RestoreError, Restored, Users, restore, restore_with_warnings};
+pub use restore::{RestoreError, Restored, Users, restore};
 pub use running::RunningNode;
-pub use start::{start, start_with};
+pub use start::start;
 pub use tenant::{Restored as RestoredTenant, SelectError, Selection, TenantBackup};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_model::{AllSettings, Settings, TenantName};
+use bifrust_model::{Settings, TenantName};
 use bifrust_plugin_api::SettingsSource;
 use bifrust_providers::ConfigSettings;
 use bifrust_registry::Registry;
@@ -67,11 +67,6 @@ impl SettingsSource for ProvidedSettings {
             );
         }
         self.config.settings(tenant)
-    }
-
-    fn all_settings(&self, tenant: &TenantName) -> Arc<AllSettings> {
-        let of_config = self.config.all_settings(tenant);
-        Arc::new(of_config.with_view(self.settings(tenant)))
     }
 
     fn version(&self) -> u64 {

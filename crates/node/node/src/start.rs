@@ -30,15 +30,6 @@ pub fn start(config: Config) -> Result<RunningNode, StartError> {
     Builder::new(config).start()
 }
 
-/// Starts a node like [`start`], and calls `when_ended` when its membership of the cluster has ended, which can happen
-/// while it still waits for other nodes; the caller must then stop the node, or end the process.
-pub fn start_with(
-    config: Config,
-    when_ended: impl FnOnce(Ended) + Send + 'static,
-) -> Result<RunningNode, StartError> {
-    Builder::new(config).when_ended(when_ended).start()
-}
-
 pub(crate) fn launch(
     config: Config,
     providers: Providers,

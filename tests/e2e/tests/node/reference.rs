@@ -46,6 +46,16 @@ A key that is a size or a duration takes a number in the unit of its description
 A value is never rounded: `500ms` is an error for a key that counts seconds. Keys that count messages or clients take no unit.
 ";
 
+const CONFIG_TAIL: &str = "
+## Retired keys
+
+A retired key changes nothing. A config that has one still loads if the value describes what the broker always does. With another value, the node does not start.
+
+| Key | Value that loads | Upgrade step for another value |
+|---|---|---|
+| `api.legacy_routes` | `false` | /cluster, /backup and /restore no longer answer without a key; use the commands of this release, or the routes under /v1 with an API key |
+";
+
 const METRICS_HEAD: &str = "\
 # Metrics
 
@@ -220,7 +230,7 @@ fn the_page_of_config_keys_is_up_to_date() {
             "\n## {name}\n\n| Key | What | Default |\n|---|---|---|\n{rows}"
         );
     }
-    compare("docs/reference/config.md", &page);
+    compare("docs/reference/config.md", &(page + CONFIG_TAIL));
 }
 
 #[test]

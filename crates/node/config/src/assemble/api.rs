@@ -32,14 +32,7 @@ impl Assembly<'_> {
             (None, None) => return None,
             (Some(_), None) => (keys::API_CERT, keys::API_KEY),
             (None, Some(_)) => (keys::API_KEY, keys::API_CERT),
-            (Some(cert), Some(key)) => {
-                return Some(TlsFiles {
-                    default: IdentityFiles { cert, key },
-                    hosts: Vec::new(),
-                    clients: None,
-                    is_tls13_only: false,
-                });
-            }
+            (Some(cert), Some(key)) => return Some(TlsFiles::new(IdentityFiles { cert, key })),
         };
         if !self.has_problem(missing) {
             self.tell(
@@ -51,7 +44,7 @@ impl Assembly<'_> {
     }
 
     pub(crate) fn check_api_ports(&mut self, config: &Config) {
-        let of_tenants = config.chains.options.tenant_api;
+        let of_tenants = config.api_tenant_address;
         if of_tenants.is_some() && config.api.is_none() {
             self.tell(
                 keys::API_TENANT_ADDRESS,

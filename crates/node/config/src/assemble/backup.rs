@@ -9,10 +9,10 @@ use bifrust_backup_store::{
 use crate::assemble::Assembly;
 use crate::keys;
 use crate::value_kind::items;
-use crate::values::Value;
 
 /// The values of the section. Commands use the target and the way to S3 also without a schedule.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct BackupConfig {
     /// `backup.target`.
     pub target: Option<Location>,
@@ -28,10 +28,7 @@ impl Assembly<'_> {
     /// Sends no request, because each reload of the config runs this.
     pub(crate) fn backup(&mut self) -> BackupConfig {
         let text = |key| self.values.text(key).map(str::to_owned);
-        let number = |key| match self.values.get(key) {
-            Some(Value::Number(number)) => Some(*number),
-            _ => None,
-        };
+        let number = |key| self.values.number_if_given(key);
         let s3 = S3Config {
             endpoint: text(keys::BACKUP_ENDPOINT),
             region: text(keys::BACKUP_REGION),

@@ -3,69 +3,39 @@
 mod section;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::SocketAddr;
 use std::path::Path;
 
 use bifrust_model::TenantName;
 use bifrust_providers::{HttpConfig, JwtConfig, KeySource, LdapConfig};
 
 use self::section::Section;
+use crate::Listener;
 use crate::assemble::Assembly;
 use crate::assemble::listeners::entry_of;
-use crate::keys::{listener, method};
+use crate::keys::{self, listener, method};
 use crate::value_kind::{auth_method, items};
-use crate::{Listener, Options, Transport};
 
-/// Named authentication methods, and the chains that [`Listener::auth`] cannot express.
+/// Named authentication methods, and the chains that belong to no single listener.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Chains {
-    pub(crate) methods: BTreeMap<String, MethodConfig>,
-    /// The chains of listeners that have a named method.
-    pub(crate) listeners: Vec<(ListenerPlace, ChainNames)>,
-    pub(crate) tenants: HashMap<TenantName, ChainNames>,
-    /// The chain of `[listen]`, which all listeners may override.
+    /// The named methods, by name.
+    pub methods: BTreeMap<String, MethodConfig>,
+    /// The chains of the tenants that have their own.
+    pub tenants: HashMap<TenantName, ChainNames>,
+    /// The chain of `[listen]`. Its names are checked even if all listeners override it.
     default: Option<ChainNames>,
     /// Equal on nodes whose listeners and tenants have the same chains, of the same methods.
     pub(crate) fingerprint: u64,
-    /// The released `Config` can get no field, so this one carries the options from `Sources::load` to the builder.
-    pub(crate) options: Options,
 }
 
 impl Chains {
-    /// Whether a chain has a method that can accept clients without an entry among the users.
-    pub fn has_named_methods(&self) -> bool {
-        self.options.self_service.is_some() || self.all().any(ChainNames::has_named_method)
-    }
-
-    pub(crate) fn all(&self) -> impl Iterator<Item = &ChainNames> {
-        let of_listeners = self.listeners.iter().map(|(_, chain)| chain);
+    pub(crate) fn all<'a>(
+        &'a self,
+        listeners: impl IntoIterator<Item = &'a Listener>,
+    ) -> impl Iterator<Item = &'a ChainNames> {
+        let of_listeners = listeners.into_iter().filter_map(|it| it.chain.as_ref());
         (of_listeners.chain(self.tenants.values())).chain(&self.default)
-    }
-}
-
-/// The position of a listener in the config, and the port that it was configured for.
-#[derive(Clone, Debug)]
-pub(crate) struct ListenerPlace {
-    pub(crate) index: usize,
-    pub(crate) transport: Transport,
-    pub(crate) address: SocketAddr,
-}
-
-impl ListenerPlace {
-    /// The place of each listener, with the name of its entry in the config.
-    pub(crate) fn all(listeners: &[(String, Listener)]) -> impl Iterator<Item = (Self, &str)> {
-        listeners
-            .iter()
-            .enumerate()
-            .map(|(index, (key, listener))| {
-                let place = Self {
-                    index,
-                    transport: listener.transport,
-                    address: listener.address,
-                };
-                (place, entry_of(key))
-            })
     }
 }
 
@@ -79,7 +49,7 @@ pub struct ChainNames {
 }
 
 impl ChainNames {
-    fn has_named_method(&self) -> bool {
+    pub(crate) fn has_named_method(&self) -> bool {
         self.names.iter().any(|name| auth_method(name).is_none())
     }
 }
@@ -121,12 +91,12 @@ impl MethodConfig {
 
 impl Assembly<'_> {
     /// `listeners` are those of the config, each with the key of its address.
-    pub(crate) fn chains(&mut self, listeners: &[(String, Listener)], threads: usize) -> Chains {
-        let options = self.options(listeners);
-        let of_listeners = ListenerPlace::all(listeners).filter_map(|(place, entry)| {
-            let chain = self.chain(&self.option_key(entry, listener::AUTH))?;
-            chain.has_named_method().then_some((place, chain))
-        });
+    pub(crate) fn chains(
+        &mut self,
+        listeners: &[(String, Listener)],
+        self_service: Option<&bifrust_objects::Config>,
+        threads: usize,
+    ) -> Chains {
         let of_tenants = self.values.under("tenants.").filter_map(|(rest, _)| {
             let name = rest.strip_suffix(listener::AUTH)?.strip_suffix('.')?;
             let tenant = TenantName::new(name).ok()?;
@@ -134,27 +104,30 @@ impl Assembly<'_> {
         });
         let mut chains = Chains {
             methods: BTreeMap::new(),
-            listeners: of_listeners.collect(),
             tenants: of_tenants.collect(),
             fingerprint: 0,
             default: self.chain(&listener::for_all(listener::AUTH)),
-            options,
         };
         for (kind, _) in method::KINDS {
             let prefix = format!("auth.{kind}.");
             let keys = self.values.under(&prefix);
             let names = keys.filter_map(|(rest, _)| Some(rest.rsplit_once('.')?.0.to_owned()));
             for name in names.collect::<BTreeSet<_>>() {
-                self.add_method(&mut chains, kind, name, threads);
+                self.add_method(&mut chains, listeners, kind, name, threads);
             }
         }
-        chains.fingerprint = self.fingerprint(&chains, listeners);
+        chains.fingerprint = self.fingerprint(&chains, listeners, self_service);
         chains
     }
 
     /// Leaves out what differs between the nodes of a healthy cluster, or must not leave the node: addresses of
     /// listeners and servers, paths, limits and secrets. 0 for a node without listeners.
-    fn fingerprint(&self, chains: &Chains, listeners: &[(String, Listener)]) -> u64 {
+    fn fingerprint(
+        &self,
+        chains: &Chains,
+        listeners: &[(String, Listener)],
+        self_service: Option<&bifrust_objects::Config>,
+    ) -> u64 {
         if listeners.is_empty() {
             return 0;
         }
@@ -171,10 +144,10 @@ impl Assembly<'_> {
             (chains.tenants.iter())
                 .map(|(tenant, chain)| format!("tenant {tenant} {:?}", chain.names)),
         );
-        if chains.options.denies_without_rules {
+        if self.values.switch(keys::AUTH_DENY_WITHOUT_RULES) {
             lines.insert("deny_without_rules".to_owned());
         }
-        if let Some(own) = &chains.options.self_service {
+        if let Some(own) = self_service {
             lines.insert("self_service".to_owned());
             lines.extend(
                 (own.egress.webhook_origin.iter()).map(|it| format!("webhook_origin {it}")),
@@ -188,7 +161,7 @@ impl Assembly<'_> {
         bifrust_providers::fingerprint(&format!("{lines:?}"))
     }
 
-    fn chain(&self, key: &str) -> Option<ChainNames> {
+    pub(super) fn chain(&self, key: &str) -> Option<ChainNames> {
         Some(ChainNames {
             names: items(self.values.text(key)?),
             origin: format!("{}: {key}", self.values.place(key)),
@@ -198,6 +171,7 @@ impl Assembly<'_> {
     fn add_method(
         &mut self,
         chains: &mut Chains,
+        listeners: &[(String, Listener)],
         kind: &'static str,
         name: String,
         threads: usize,
@@ -209,7 +183,11 @@ impl Assembly<'_> {
                 "another authenticator has this name; rename it".to_owned(),
             );
         }
-        if chains.all().all(|chain| !chain.names.contains(&name)) {
+        let listeners = listeners.iter().map(|(_, listener)| listener);
+        if chains
+            .all(listeners)
+            .all(|chain| !chain.names.contains(&name))
+        {
             let message = format!(
                 "no chain uses this authenticator; add auth = [{name:?}] to a listener or a tenant"
             );

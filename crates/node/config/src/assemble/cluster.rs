@@ -11,7 +11,6 @@ use bifrust_rpc::Encryption;
 use crate::advertised_name::AdvertisedName;
 use crate::assemble::Assembly;
 use crate::keys;
-use crate::values::Value;
 use crate::{Cluster, ClusterFiles, ClusterTimes};
 
 /// Roles of nodes that store the data of one service only, and the names of these services.
@@ -70,10 +69,8 @@ impl Assembly<'_> {
             );
             self.tell(keys::CLUSTER_TLS, message);
         }
-        let expect = match values.get(keys::CLUSTER_EXPECT) {
-            Some(Value::Number(expect)) => u16::try_from(*expect).ok(),
-            _ => None,
-        };
+        let expect =
+            (values.number_if_given(keys::CLUSTER_EXPECT)).and_then(|it| u16::try_from(it).ok());
         let seeds = values.text(keys::CLUSTER_SEEDS).unwrap_or_default();
         let seeds: Vec<String> = seeds
             .split(',')
@@ -92,6 +89,10 @@ impl Assembly<'_> {
             key: self.cluster_key()?,
             bind,
             advertise: advertise?,
+            advertised_name: self.advertised_name.take(),
+            zone: (values.text(keys::CLUSTER_ZONE))
+                .filter(|zone| !zone.is_empty())
+                .map(str::to_ascii_lowercase),
             seeds,
             expect,
             times,
@@ -559,7 +560,8 @@ mod tests {
     fn a_zone_is_a_plain_name_in_any_case_or_empty() {
         let text =
             |zone: &str| format!("{KEY}bind = \"127.0.0.1:0\"\nexpect = 1\nzone = {zone:?}\n");
-        let zone = |zone| sources(&text(zone)).load().unwrap().config.options().zone;
+        let config = |zone| sources(&text(zone)).load().unwrap().config;
+        let zone = |zone| config(zone).cluster.unwrap().zone;
         assert_eq!(zone("EU-West_1.a").as_deref(), Some("eu-west_1.a"));
         assert_eq!(zone(""), None);
         for wrong in ["a ", "a\nb", &"a".repeat(64)] {

@@ -17,7 +17,13 @@ use crate::value_kind::{is_host, items};
 
 /// The event sinks and the OTLP export of a node. By default there are none.
 #[derive(Clone, Debug, Default)]
-pub struct Export(pub(crate) bifrust_sinks::Config);
+#[non_exhaustive]
+pub struct Export {
+    /// The event sinks.
+    pub sinks: Vec<SinkConfig>,
+    /// The export of metrics and traces; `None` turns it off.
+    pub otlp: Option<OtlpConfig>,
+}
 
 impl Assembly<'_> {
     pub(crate) fn export(&mut self) -> Export {
@@ -32,7 +38,7 @@ impl Assembly<'_> {
             }
         }
         let otlp = self.otlp();
-        Export(bifrust_sinks::Config { sinks, otlp })
+        Export { sinks, otlp }
     }
 
     fn sink(&mut self, entry: &str) -> Option<SinkConfig> {

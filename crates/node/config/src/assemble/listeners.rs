@@ -6,19 +6,19 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use bifrust_model::TenantName;
-use bifrust_mqtt::{CertificateTenant, Network, Proxies, WebSocketRules};
+use bifrust_mqtt::{CertificateTenant, Habits, Network, Proxies, WebSocketRules};
 use bifrust_plugin_api::AuthMethod;
 
 use crate::assemble::{Assembly, size};
 use crate::keys::{self, join, listener};
 use crate::value_kind::{auth_method, items};
 use crate::values::Value;
-use crate::{Advertised, ClientFiles, HostFiles, IdentityFiles, Listener, TlsFiles, Transport};
+use crate::{
+    Advertised, ChainNames, ClientFiles, HostFiles, IdentityFiles, Listener, TlsFiles, Transport,
+};
 
 const TCP_PORT: u16 = 1883;
 const WS_PORT: u16 = 8083;
-/// Default limit of connections per listener; the limit of open files is usually reached earlier.
-const MAX_CONNECTIONS: u64 = 1_000_000;
 
 /// The section of the listener whose address has this key.
 pub(crate) fn entry_of(key: &str) -> &str {
@@ -116,7 +116,10 @@ impl Assembly<'_> {
 
     fn listener(&mut self, transport: Transport, address: SocketAddr, entry: &str) -> Listener {
         let values = self.values;
-        let most = values.number(keys::LIMITS_MAX_CONNECTIONS, MAX_CONNECTIONS);
+        let most = values.number(
+            keys::LIMITS_MAX_CONNECTIONS,
+            Listener::MAX_CONNECTIONS as u64,
+        );
         let own = |name: &str| join(entry, name);
         let tls = match transport {
             Transport::Tls | Transport::Wss => self.tls(entry),
@@ -142,6 +145,9 @@ impl Assembly<'_> {
             transport,
             address,
             auth: self.auth(entry, tls.as_ref()),
+            chain: (self.chain(&self.option_key(entry, listener::AUTH)))
+                .filter(ChainNames::has_named_method),
+            habits: self.habits(entry),
             tenant: values
                 .text(&own(listener::TENANT))
                 .and_then(|name| TenantName::new(name).ok()),
@@ -161,6 +167,19 @@ impl Assembly<'_> {
         };
         self.check_wildcards(entry, &listener);
         listener
+    }
+
+    fn habits(&self, entry: &str) -> Habits {
+        let is_on = |name| self.values.switch(&self.option_key(entry, name));
+        Habits {
+            user_as_client_id: is_on(listener::USERNAME_AS_CLIENT_ID),
+            emqx_prefixes: is_on(listener::EMQX_PREFIXES),
+            strict_certificates: is_on(listener::STRICT_CERTIFICATES),
+            sdk_user_names: is_on(listener::SDK_USER_NAMES),
+            spares_probes: self
+                .option(entry, listener::TCP_KEEP_ALIVE)
+                .is_some_and(|it| it != "all"),
+        }
     }
 
     /// Warns of entries that no browser sends.

@@ -14,8 +14,9 @@ impl Assembly<'_> {
         &mut self,
         listeners: &[(String, Listener)],
         chains: &Chains,
+        has_self_service: bool,
     ) {
-        for (index, (key, listener)) in listeners.iter().enumerate() {
+        for (key, listener) in listeners {
             let (plain, secure) = match listener.transport {
                 Transport::Tcp => ("TCP", "tls"),
                 Transport::Ws => ("WebSocket", "wss"),
@@ -25,7 +26,7 @@ impl Assembly<'_> {
             // An address such as 0.0.0.0 counts as public, because it includes all addresses of the machine. A listener
             // with the PROXY protocol accepts only its proxies, and the config does not show whether these use TLS.
             let is_exposed = is_public(address.ip()) && !listener.proxies.has_header;
-            if is_exposed && takes_passwords(index, listener, chains) {
+            if is_exposed && (has_self_service || takes_passwords(listener, chains)) {
                 let message = format!(
                     "{address} accepts passwords over plain {plain}, so others on the network can read them; use a \
                      {secure} listener instead (`bifrust init` writes such a config), or listen on a loopback or \
@@ -37,8 +38,8 @@ impl Assembly<'_> {
     }
 }
 
-/// Whether a client of the listener at this position can log in with a password or a token.
-fn takes_passwords(index: usize, listener: &Listener, chains: &Chains) -> bool {
+/// Whether a client of the listener can log in with a password or a token.
+fn takes_passwords(listener: &Listener, chains: &Chains) -> bool {
     // Named methods read the password of CONNECT too.
     let reads_password = |chain: &ChainNames| {
         let mut methods = chain.names.iter().map(|name| auth_method(name));
@@ -47,9 +48,8 @@ fn takes_passwords(index: usize, listener: &Listener, chains: &Chains) -> bool {
     let mut of_tenants = (chains.tenants.iter())
         .filter(|(tenant, _)| listener.tenant.as_ref().is_none_or(|own| own == *tenant));
     listener.auth.contains(&AuthMethod::Password)
-        || (chains.listeners.iter()).any(|(place, _)| place.index == index)
+        || listener.chain.is_some()
         || of_tenants.any(|(_, chain)| reads_password(chain))
-        || chains.options.self_service.is_some()
 }
 
 #[cfg(test)]

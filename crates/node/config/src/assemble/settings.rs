@@ -1,19 +1,19 @@
 //! `[settings]` and `[tenants.NAME.settings]`.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
 
-use bifrust_model::{AllSettings, SettingError, SettingRow, SettingValue, Settings, TenantName};
-use bifrust_providers::SettingLayers;
+use bifrust_model::{SettingError, SettingRow, SettingValue, Settings, TenantName};
 
 use crate::assemble::Assembly;
 use crate::values::Value;
 
 impl Assembly<'_> {
-    pub(super) fn setting_layers(&mut self) -> SettingLayers {
-        let mut defaults = AllSettings::default();
-        defaults.refuse_control_characters = self.is_like_mosquitto;
-        defaults.copy_per_subscription_id = self.is_like_mosquitto;
+    /// The settings of all tenants, and those of the tenants that have their own.
+    pub(super) fn all_settings(&mut self) -> (Settings, HashMap<TenantName, Settings>) {
+        let mut defaults = Settings::default();
+        // Development mode stands in for Mosquitto.
+        defaults.refuse_control_characters = self.is_dev();
+        defaults.copy_per_subscription_id = self.is_dev();
         let all = self.settings("settings.", defaults);
         // A tenant's name may contain dots; it ends where its settings begin.
         let names: BTreeSet<&str> = (self.values.under("tenants."))
@@ -21,7 +21,7 @@ impl Assembly<'_> {
             .collect();
         let mut named = HashMap::new();
         for name in names {
-            let own = self.settings(&format!("tenants.{name}.settings."), (*all).clone());
+            let own = self.settings(&format!("tenants.{name}.settings."), all.clone());
             named.extend(TenantName::new(name).map(|name| (name, own)));
         }
         for row in SettingRow::all() {
@@ -32,11 +32,11 @@ impl Assembly<'_> {
             };
             (self.values).fall_back(&format!("settings.{}", row.known.name), value);
         }
-        SettingLayers { all, named }
+        (all, named)
     }
 
     /// `settings` with the values under `prefix`, whose types and bounds the keys have checked.
-    fn settings(&mut self, prefix: &str, mut settings: AllSettings) -> Arc<AllSettings> {
+    fn settings(&mut self, prefix: &str, mut settings: Settings) -> Settings {
         for row in SettingRow::all() {
             let key = format!("{prefix}{}", row.known.name);
             let value = match self.values.get(&key) {
@@ -50,15 +50,15 @@ impl Assembly<'_> {
                 self.warn(&key, "is accepted and has no effect".to_owned());
             }
         }
-        for error in settings.view.errors() {
+        for error in settings.errors() {
             if let SettingError::Contradiction { lower, upper } = error {
                 self.tell_contradiction(prefix, &settings, [lower, upper]);
             }
         }
-        Arc::new(settings)
+        settings
     }
 
-    fn tell_contradiction(&mut self, prefix: &str, settings: &AllSettings, names: [&str; 2]) {
+    fn tell_contradiction(&mut self, prefix: &str, settings: &Settings, names: [&str; 2]) {
         let mut keys = names.iter().map(|name| format!("{prefix}{name}"));
         // A contradiction that a tenant only inherits is reported for `[settings]`.
         let Some(key) = keys.find(|key| self.values.get(key).is_some()) else {

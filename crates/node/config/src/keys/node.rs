@@ -37,8 +37,6 @@ keys! {
     API_REQUESTS_PER_SECOND = "api.requests_per_second", Number(1..=1_000_000),
         "maximum rate of one API key on this node; the keys of a tenant share it";
     API_AUDIT_FILE = "api.audit_file", Path, "file that gets a JSON line for each change and each denied request";
-    API_LEGACY_ROUTES = "api.legacy_routes", Switch,
-        "whether /cluster, /backup and /restore answer programs on this machine without a key, as in 0.1.0; turn it off if anything forwards connections to this port";
     CLUSTER_BIND = "cluster.bind", AddressOrOff,
         "the address for other nodes of the cluster, on UDP and TCP; off if left out";
     CLUSTER_ADVERTISE = "cluster.advertise", Node,

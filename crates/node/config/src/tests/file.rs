@@ -64,9 +64,9 @@ fn a_limit_takes_a_unit_or_none_and_a_tenant_inherits_each_setting() {
         file: Some(("b.toml".into(), text.to_owned())),
         ..crate::Sources::default()
     };
-    let layers = crate::internal::settings(&sources.load().unwrap().config);
-    assert_eq!(layers.all.max_queued_expiry_seconds, Some(3600));
-    let acme = layers.named.values().next().unwrap();
+    let config = sources.load().unwrap().config;
+    assert_eq!(config.settings.max_queued_expiry_seconds, Some(3600));
+    let acme = config.tenants.values().next().unwrap();
     assert_eq!(acme.max_queued_expiry_seconds, None);
     assert_eq!(acme.telemetry_beat_ms, Some(50));
     assert!(acme.bind_client_ids);

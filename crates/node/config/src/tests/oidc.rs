@@ -5,12 +5,12 @@ const RULE: &str = "[[oidc.rules]]\nvalue = 'CN=a,DC=b'\nrole = 'admin'\n";
 
 #[test]
 fn a_short_section_gets_the_defaults_and_shows_no_secret() {
-    assert!(internal::oidc(&config("")).is_none());
+    assert!(config("").oidc.is_none());
     let text = format!(
         "{SECTION}client_secret = 's3cret'\n{RULE}tenant = 'acme'\n{RULE}all_tenants = true"
     );
     let loaded = sources(&text).load().unwrap();
-    let oidc = internal::oidc(&loaded.config).unwrap();
+    let oidc = loaded.config.oidc.as_ref().unwrap();
     assert_eq!(
         (&*oidc.name, &*oidc.client.scope),
         ("id.test", "openid profile email")
@@ -29,7 +29,7 @@ fn a_short_section_gets_the_defaults_and_shows_no_secret() {
     );
     let shown = Effective::to_toml(&loaded.effective);
     assert!(!format!("{shown}{:?}", loaded.config).contains("s3cret"));
-    assert_eq!(internal::oidc(&config(&shown)).unwrap().rules.len(), 2);
+    assert_eq!(config(&shown).oidc.unwrap().rules.len(), 2);
 }
 
 #[test]
@@ -80,12 +80,7 @@ fn each_mistake_is_named_once() {
     }
     let apart = config(&(valid("audience = 'api'") + &jwt("mqtt")));
     assert_eq!(
-        internal::oidc(&apart)
-            .unwrap()
-            .audience
-            .as_ref()
-            .unwrap()
-            .of_mqtt,
+        apart.oidc.unwrap().audience.as_ref().unwrap().of_mqtt,
         ["mqtt"]
     );
 }

@@ -156,12 +156,9 @@ pub(super) async fn ask(
         }
     }
     let answer = match exchange.cloned() {
-        Some(exchange) => {
-            wait(auth.exchange(ExchangeRequest {
-                connect,
-                ..exchange
-            }))
-            .await?
+        Some(mut exchange) => {
+            exchange.connect = connect;
+            wait(auth.exchange(exchange)).await?
         }
         None => {
             let answer = wait(auth.authenticate(connect)).await?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_config::internal::MethodConfig;
+use bifrust_config::MethodConfig;
 use bifrust_model::{ClientId, ClientInfo};
 use bifrust_mqtt::{Grant, Permissions};
 use bifrust_plugin_api::{

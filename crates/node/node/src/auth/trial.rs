@@ -100,13 +100,13 @@ impl Asked {
         granted: &Granted,
         grant: Option<&Grant>,
     ) -> Result<Arc<ClientInfo>, &'static str> {
-        let mut client = ClientInfo {
-            tenant: granted.tenant.clone(),
-            user: granted.user.clone(),
-            client: self.client_id.clone(),
-            peer: Some((Ipv4Addr::LOCALHOST, 0).into()),
-            protocol: Protocol::V5,
-        };
+        let mut client = ClientInfo::new(
+            granted.tenant.clone(),
+            granted.user.clone(),
+            self.client_id.clone(),
+            Some((Ipv4Addr::LOCALHOST, 0).into()),
+            Protocol::V5,
+        );
         let named = if self.habits.user_as_client_id {
             (granted.user.as_deref()).and_then(|user| ClientId::new(user).ok())
         } else if self.is_id_given {
@@ -153,27 +153,27 @@ fn request(
             "{host:?} is not a host name; leave out the scheme and the port"
         ));
     }
-    let tls = listener.kind.has_tls().then(|| PeerTls {
-        server_name: test.host.as_deref().map(requested),
-        certificate: test.common_name.is_some().then(|| PeerCertificate {
-            common_name: test.common_name.clone(),
-            ..PeerCertificate::default()
-        }),
-        ..PeerTls::default()
+    let tls = listener.kind.has_tls().then(|| {
+        let mut tls = PeerTls::default();
+        tls.server_name = test.host.as_deref().map(requested);
+        tls.certificate = test.common_name.is_some().then(|| {
+            let mut certificate = PeerCertificate::default();
+            certificate.common_name = test.common_name.clone();
+            certificate
+        });
+        tls
     });
     let tenant = listener.tenant_of(tls.as_ref());
-    Ok(AuthRequest {
-        credentials: Credentials {
-            user_name: test.user_name.clone().filter(|name| !name.is_empty()),
-            password: test.password.clone().map(Into::into),
-        },
-        client_id: client_id.as_str().to_owned(),
-        peer: (Ipv4Addr::LOCALHOST, 0).into(),
-        protocol: Protocol::V5,
-        listener_tenant: tenant.map_err(bifrust_mqtt::NoTenant::reason)?,
-        tls,
-        methods: listener.auth.clone(),
-    })
+    let credentials = Credentials {
+        user_name: test.user_name.clone().filter(|name| !name.is_empty()),
+        password: test.password.clone().map(Into::into),
+    };
+    let peer = (Ipv4Addr::LOCALHOST, 0).into();
+    let mut request = AuthRequest::new(credentials, client_id.to_string(), peer, Protocol::V5);
+    request.listener_tenant = tenant.map_err(bifrust_mqtt::NoTenant::reason)?;
+    request.tls = tls;
+    request.methods = listener.auth.clone();
+    Ok(request)
 }
 
 /// What each method says, and the result of the chain.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bifrust_api::{ClusterSlot, FileCertificate};
-use bifrust_config::internal::{auth_method, named_methods, sinks, tenant_chains};
+use bifrust_config::internal::auth_method;
 use bifrust_plugin_api::{AuthMethod, Gauge, Meter, Meters};
 use bifrust_sinks::Destination;
 use bifrust_tls_files::{Issued, RevocationList, Validity, certificates, count_subjects};
@@ -68,8 +68,8 @@ pub(super) fn fixed_validities(config: &Config) -> Vec<Lifetime> {
     let cluster = config.cluster.iter().flat_map(|it| &it.certificates);
     let own = cluster.clone().map(|files| &*files.cert);
     let of_cluster = cluster.map(|files| &*files.authorities);
-    let of_methods = named_methods(config).values().filter_map(|it| it.ca_file());
-    let export = sinks(config);
+    let of_methods = config.chains.methods.values().filter_map(|it| it.ca_file());
+    let export = &config.export;
     let webhooks = export
         .sinks
         .iter()
@@ -84,7 +84,9 @@ pub(super) fn fixed_validities(config: &Config) -> Vec<Lifetime> {
 
 /// A warning for each listener on which any of several authorities can issue certificates for all tenants.
 pub(super) fn shared_authorities(config: &Config) -> impl Iterator<Item = String> {
-    let mut of_tenants = tenant_chains(config)
+    let mut of_tenants = config
+        .chains
+        .tenants
         .values()
         .flat_map(|chain| &chain.names);
     let is_of_tenant = of_tenants.any(|name| auth_method(name) == Some(AuthMethod::Certificate));

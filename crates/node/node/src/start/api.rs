@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bifrust_api::{BrokerSlot, Health, MeterRegistry, Oidc};
-use bifrust_config::internal;
 use bifrust_mqtt::ListenerKind;
 use bifrust_plugin_api::Events;
 use bifrust_providers::UserFile;
@@ -30,13 +29,12 @@ pub(super) fn open(
     // WebSocket listeners negotiate HTTP/1.1, as this port must.
     let tls =
         (config.api_tls.as_ref()).map(|files| certificates.open(ListenerKind::Wss, files, false));
-    let oidc = internal::oidc(config).map(|oidc| Oidc::start(oidc.clone(), &**meters));
+    let oidc = (config.oidc.clone()).map(|oidc| Oidc::start(oidc, &**meters));
     let server = bifrust_api::Server::start(bifrust_api::Config {
         address,
-        tenant_address: internal::tenant_api(config),
+        tenant_address: config.api_tenant_address,
         access: config.api_access.clone(),
         oidc: oidc.transpose().map_err(oidc_mistake)?,
-        has_legacy_routes: internal::has_legacy_routes(config),
         memory_limit: size(config.memory.limit),
         tls: tls.transpose()?,
         broker: broker.clone(),

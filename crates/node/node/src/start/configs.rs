@@ -36,7 +36,7 @@ pub(crate) fn storage_config(config: &Config) -> bifrust_storage::Config {
     if let Some(bytes) = config.storage.free_bytes_min {
         storage.free_space_floor = FreeSpaceFloor::Bytes(bytes);
     }
-    if internal::is_low_latency(config) {
+    if config.limits.is_low_latency {
         storage.sync_gap = Duration::ZERO;
     }
     if config.is_unsynced_for_tests {
@@ -53,7 +53,7 @@ pub(super) fn kv_config(config: &Config, weights: &Weights) -> bifrust_kv::Confi
     let supervisor = Supervisor::current();
     bifrust_kv::Config {
         on_fatal: Arc::new(move |why| supervisor.fail(format!("fatal failure of a range: {why}"))),
-        drivers: internal::replica_threads(config),
+        drivers: config.limits.replica_threads,
         readers: internal::reader_threads(),
         queue_bytes_max: size(config.memory.commands),
         weights: weights.clone(),
@@ -89,9 +89,9 @@ pub(super) fn registry_config(config: &Config) -> bifrust_registry::Config {
     let default = bifrust_registry::Config::default();
     bifrust_registry::Config {
         tenants_max: NonZeroU64::new(config.limits.max_tenants).unwrap_or(default.tenants_max),
-        bytes_max: bifrust_config::internal::registry_bytes(config).unwrap_or(default.bytes_max),
+        bytes_max: config.limits.registry_bytes.unwrap_or(default.bytes_max),
         must_exist: config.tenants_must_exist,
-        denies_without_rules: bifrust_config::internal::denies_without_rules(config),
+        denies_without_rules: config.auth.denies_without_rules,
         ..default
     }
 }
@@ -99,7 +99,6 @@ pub(super) fn registry_config(config: &Config) -> bifrust_registry::Config {
 pub(super) fn mqtt_listener(
     listener: &config::Listener,
     chain: &Arc<ListenerChain>,
-    habits: bifrust_mqtt::Habits,
     certificates: &mut Certificates,
 ) -> Result<bifrust_mqtt::Listener, StartError> {
     let kind = match listener.transport {
@@ -108,7 +107,7 @@ pub(super) fn mqtt_listener(
         Transport::Ws => ListenerKind::Ws,
         Transport::Wss => ListenerKind::Wss,
     };
-    let open = |files| certificates.open(kind, files, habits.strict_certificates);
+    let open = |files| certificates.open(kind, files, listener.habits.strict_certificates);
     let tls = listener.tls.as_ref().map(open).transpose()?;
     let mut served = bifrust_mqtt::Listener {
         tenant: listener.tenant.clone(),
@@ -116,7 +115,7 @@ pub(super) fn mqtt_listener(
         certificate_tenant: listener.certificate_tenant,
         auth: listener.auth.clone(),
         chain: chain.is_needed().then(|| chain.clone() as _),
-        habits,
+        habits: listener.habits,
         max_connections: listener.max_connections,
         tls,
         proxies: listener.proxies.clone(),
@@ -159,8 +158,8 @@ pub(super) fn mqtt_config(
         max_store_bytes: size(config.memory.stores),
         max_queue_bytes: size(config.memory.queues),
         max_result_bytes: size(config.memory.results),
-        is_low_latency: internal::is_low_latency(config),
-        closes_when_unavailable: internal::closes_when_unavailable(config),
+        is_low_latency: config.limits.is_low_latency,
+        closes_when_unavailable: config.closes_when_unavailable,
         ..bifrust_mqtt::Config::default()
     }
 }

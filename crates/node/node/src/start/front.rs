@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_api::{BrokerSlot, MeterRegistry};
-use bifrust_config::internal;
 use bifrust_fair_queue::Weights;
 use bifrust_mqtt::{Exports, Listener};
 use bifrust_objects::Objects;
@@ -73,11 +72,8 @@ pub(super) fn open(
         &node.weights,
         &*meters,
     )?;
-    let listeners = (config.listeners.iter().zip(&chains).enumerate())
-        .map(|(index, (listener, chain))| {
-            let habits = internal::listener_habits(config, index);
-            mqtt_listener(listener, chain, habits, &mut certificates)
-        })
+    let listeners = (config.listeners.iter().zip(&chains))
+        .map(|(listener, chain)| mqtt_listener(listener, chain, &mut certificates))
         .collect::<Result<Vec<_>, _>>()?;
     // Before the node waits for its cluster, which an expired certificate may keep it from.
     node.certificates = (certificates.watch(config, meters.clone(), node.cluster_slot.clone()))
@@ -101,7 +97,7 @@ fn open_users(config: &Config, weights: &Weights) -> Result<PasswordAuth, StartE
         queue_max: config.auth.queue_max,
         wait_max: Duration::from_secs(config.limits.connect_timeout_seconds),
         weights: weights.clone(),
-        denies_without_rules: internal::denies_without_rules(config),
+        denies_without_rules: config.auth.denies_without_rules,
     })?;
     Ok(passwords)
 }

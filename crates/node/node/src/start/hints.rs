@@ -12,7 +12,7 @@ use crate::config::Config;
 /// `passwords` is `None` in development mode, and with a provider of an embedding program.
 pub(super) fn log(config: &Config, passwords: Option<&PasswordAuth>, registry: &Registry) {
     let Some(passwords) = passwords else { return };
-    if !passwords.has_users() && !config.chains.has_named_methods() {
+    if !passwords.has_users() && !config.has_named_methods() {
         warn_of_no_users(config);
     }
     for warning in anonymous_warnings(config, |tenant, user| passwords.has_account(tenant, user)) {

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::sync::mpsc::channel;
 
 use bifrust_node::config::{Flags, Sources, Transport};
-use bifrust_node::{Ended, start, start_with};
+use bifrust_node::{Builder, Ended, start};
 use bifrust_planted::panics::Trigger;
 
 use crate::node::{WITHIN, ask, config, connect};
@@ -21,7 +21,8 @@ fn a_panic_ends_only_its_node_with_the_name_of_the_thread() {
         let (panics, (tell, told)) = (tempfile::tempdir().unwrap(), channel());
         Trigger::plant(panics.path().to_owned());
         let config = config(&folder.path().join("failing"));
-        let node = start_with(config, move |ended| tell.send(ended).unwrap()).unwrap();
+        let builder = Builder::new(config).when_ended(move |ended| tell.send(ended).unwrap());
+        let node = builder.start().unwrap();
         let mut client = TcpStream::connect(node.address(Transport::Tcp).unwrap()).unwrap();
         assert_eq!(connect(&node, "c"), 0);
         assert_eq!(node.failure(), None);

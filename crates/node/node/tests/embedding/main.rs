@@ -3,4 +3,3 @@
 #[cfg(debug_assertions)] // A release has no planted faults.
 mod failures;
 mod node;
-mod released_types;

@@ -5,11 +5,13 @@ use std::collections::HashMap;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_model::Settings;
-use bifrust_node::config::{Chains, Config, Flags, Sources, Transport};
+use bifrust_node::config::{ChainNames, Chains, Config, Flags, Listener, Sources, Transport};
 use bifrust_node::{Builder, RunningNode, StartError, start};
+use bifrust_plugin_api::{Auth, DefaultSettings};
 
 /// A guard against hanging.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
@@ -109,27 +111,48 @@ fn a_locked_data_folder_and_a_taken_port_are_told_apart() {
 }
 
 #[test]
-fn options_outlast_new_chains_if_the_builder_gets_them() {
+#[expect(deprecated, reason = "the manual of 0.5.0 shows these calls")]
+fn new_chains_change_no_other_key() {
     let folder = tempfile::tempdir().unwrap();
-    let file = Some((
-        "bifrust.toml".into(),
-        "[api]\nlegacy_routes = false\n".to_owned(),
-    ));
-    let loaded = Sources {
-        file,
-        ..Sources::default()
-    }
-    .load()
-    .unwrap()
-    .config;
     let mut config = config(folder.path());
+    config.settings.bind_client_ids = true;
+    let options = config.options();
     config.chains = Chains::default();
-    let node = Builder::new(config)
-        .options(loaded.options())
-        .start()
-        .unwrap();
-    let answer = ask(node.api_address().unwrap(), "/cluster");
-    assert!(answer.contains("api.legacy_routes is false"), "{answer}");
+    let node = Builder::new(config).options(options).start().unwrap();
+    assert_ne!(connect(&node, "unbound"), 0);
+    node.stop(WITHIN);
+}
+
+#[test]
+fn a_program_can_replace_a_listener_by_one_with_a_chain() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = config(folder.path());
+    (config.is_dev, config.auth.file) = (false, folder.path().join("users.toml"));
+    let mut open = Listener::new(Transport::Tcp, "127.0.0.1:0".parse().unwrap());
+    open.chain = Some(ChainNames {
+        names: vec!["open".to_owned()],
+        origin: "the test".to_owned(),
+    });
+    config.listeners = vec![config.listeners.remove(1), open];
+    let provider: Arc<dyn Auth> = Arc::new(bifrust_providers::DevAuth::default());
+    let builder = Builder::new(config).named_auth("open", provider);
+    let node = builder.start().unwrap();
+    assert_eq!(connect(&node, "c"), 0);
+    node.stop(WITHIN);
+}
+
+#[test]
+fn the_memory_guard_runs_by_default() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start(config(folder.path())).unwrap();
+    let is_off = || {
+        ask(node.api_address().unwrap(), "/metrics").contains("\nbifrust_memory_ceiling_bytes 0\n")
+    };
+    let started = std::time::Instant::now();
+    while is_off() {
+        assert!(started.elapsed() < WITHIN, "the guard has not measured");
+        std::thread::sleep(Duration::from_millis(20));
+    }
     node.stop(WITHIN);
 }
 
@@ -146,31 +169,24 @@ fn settings_change_while_it_runs() {
     let node = start(config(folder.path())).unwrap();
     let long = "x".repeat(30);
     assert_eq!(connect(&node, &long), 0);
-    let short_ids = Settings {
-        max_client_id_length: 23,
-        ..Settings::default()
-    };
+    let short_ids = Settings::default().with(|it| it.max_client_id_length = 23);
     node.replace_settings(short_ids, HashMap::new());
     assert_eq!(connect(&node, &long), 2);
     node.stop(WITHIN);
 }
 
 #[test]
-fn a_setting_that_the_released_type_lacks_survives_providers_and_replacements() {
+fn a_provider_a_replacement_and_a_reload_each_give_every_setting() {
     let folder = tempfile::tempdir().unwrap();
-    let sources = bifrust_node::config::Sources {
-        file: Some(("b.toml".into(), "[settings]\nBindClientIds = true".into())),
-        ..Default::default()
-    };
-    let node = Builder::new(config(folder.path()))
-        .options(sources.load().unwrap().config.options())
-        .settings(std::sync::Arc::new(
-            bifrust_plugin_api::DefaultSettings::default(),
-        ))
-        .start()
-        .unwrap();
+    let bound = Settings::default().with(|it| it.bind_client_ids = true);
+    let provider = Arc::new(DefaultSettings(Arc::new(bound.clone())));
+    let builder = Builder::new(config(folder.path())).settings(provider);
+    let node = builder.start().unwrap();
     assert_ne!(connect(&node, "unbound"), 0);
-    node.replace_settings(Settings::default(), HashMap::new());
+    node.stop(WITHIN);
+
+    let node = start(config(folder.path())).unwrap();
+    node.replace_settings(bound, HashMap::new());
     assert_ne!(connect(&node, "unbound"), 0);
     node.reload_settings(&config(folder.path()));
     assert_eq!(connect(&node, "unbound"), 0);

@@ -5,9 +5,7 @@ use std::time::SystemTime;
 use bifrust_api::types::MethodResult;
 use bifrust_model::{DEFAULT_TENANT, TenantName};
 use bifrust_mqtt::{ChainAnswer, Denial, Grant};
-use bifrust_plugin_api::{
-    AuthError, AuthMethod, AuthRequest, ExchangeRequest, Exchanged, Granted, Refusal,
-};
+use bifrust_plugin_api::{AuthError, AuthMethod, ExchangeRequest, Exchanged, Granted, Refusal};
 use bifrust_providers::JwtAuth;
 use bytes::Bytes;
 
@@ -172,10 +170,8 @@ impl Attempt {
         if let Some(objection) = objection {
             return Ok(Reply::Pass(objection.to_owned()));
         }
-        let request = AuthRequest {
-            methods: vec![method],
-            ..request.clone()
-        };
+        let mut request = request.clone();
+        request.methods = vec![method];
         ask(&*users.auth, request, self.exchange.as_ref()).await
     }
 

@@ -38,10 +38,8 @@ pub(super) fn check(test: &AuthTest, listener: &Listener, own: &TenantName) -> R
     let Some(host) = test.host.as_deref().filter(|_| listener.kind.has_tls()) else {
         return Ok(());
     };
-    let tls = PeerTls {
-        server_name: Some(super::requested(host)),
-        ..PeerTls::default()
-    };
+    let mut tls = PeerTls::default();
+    tls.server_name = Some(super::requested(host));
     match listener.tenant_of(Some(&tls)) {
         Ok(Some(tenant)) if tenant == *own => Ok(()),
         _ => Err(not_own(own)),
