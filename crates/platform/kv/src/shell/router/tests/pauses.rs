@@ -3,9 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 
-use bifrust_cluster::{
-    Cluster, CoreConfig, Departure, Event, Host, LinkSender, PROTOCOL_VERSION, Surroundings,
-};
+use bifrust_cluster::{Cluster, CoreConfig, Departure, Event, Host, LinkSender, Surroundings};
 use bifrust_rpc::{Priority, Status};
 use tokio::net::UdpSocket;
 use tokio::sync::{oneshot, watch};
@@ -46,7 +44,7 @@ async fn start_monitors(members: &[Member], known: &Known) -> Vec<watch::Receive
     let clusters = Arc::default();
     for (member, socket) in members.iter().zip(sockets) {
         let (node, rpc) = known.find(member.id).unwrap();
-        let (udp, protocol) = (socket.local_addr().unwrap(), PROTOCOL_VERSION);
+        let (udp, protocol) = (socket.local_addr().unwrap(), bifrust_versions::CURRENT);
         let own = Host {
             node,
             revision: 0,
