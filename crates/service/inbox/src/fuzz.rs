@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::schema::{
     Block, Cursor, DeadlineKey, Entry, EntryRow, Holders, Inbound, IndexRoot, Meta, Prefix,
     QueuePage, Seen, SeenWills, SessionDeadline, SubscriptionRow, TreeNode, WillDeadline, WillRow,
-    align_split, decode_holder_keys, encode_holder_keys, member_of, number_at_end, parse_deadline,
+    align_split, decode_holder_keys, encode_holder_keys, number_at_end, parse_deadline,
 };
 use crate::store::{Answer, Command, Pushed, Query, Reply, decode_pushes, encode_pushes};
 
@@ -53,7 +53,7 @@ pub fn check_records(bytes: &[u8]) {
 }
 
 fn check_keys(key: &[u8]) {
-    let _ = (number_at_end(key), member_of(key)); // no panic
+    let _ = number_at_end(key); // no panic
     assert!(align_split(key)[..] <= *key);
     let Some((session, what)) = parse_deadline(key) else {
         return;

@@ -69,11 +69,11 @@ pub struct Declaration {
     /// Whether the group is not declared, and has a queue because it has a persistent member. The limits then follow from
     /// those of the members, and the queue ends with their sessions.
     pub is_automatic: bool,
-    /// The options that need [`bifrust_versions::GROUP_SAFEGUARDS`].
+    /// The options that only a declared group can have.
     pub options: GroupOptions,
 }
 
-/// The options of a declared group that release 0.4.0 does not know.
+/// The options of a declared group for failing members, a full queue and the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupOptions {
     /// Whether a full queue drops its oldest waiting message instead of the new one.
@@ -329,9 +329,6 @@ pub enum GroupError {
     /// See [`Declaration::allows`].
     #[error("the order or the partitions of the group's queue cannot change in this way")]
     Conflict,
-    /// The cluster version is below [`bifrust_versions::GROUP_SAFEGUARDS`].
-    #[error("this needs release 0.5.0 on all nodes; finish the upgrade first")]
-    OlderNode,
     /// A rewind needs [`GroupOptions::keep_seconds`].
     #[error(
         "the group keeps no history; `bifrust group declare --keep 24h` keeps the messages that are published from then on"

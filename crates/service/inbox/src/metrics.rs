@@ -52,8 +52,6 @@ pub(crate) struct Metrics {
     pub(crate) unfinished: Drops,
     /// QoS 2 messages that the queue of a group had lent to a transient session that has ended.
     pub(crate) transient_ended: Counter,
-    /// Messages that have moved from the queue of a group's member to another member.
-    pub(crate) moved: Counter,
     /// Messages that the queues of groups have set aside.
     pub(crate) set_aside: Counter,
     /// Messages that the queues of groups have deleted, because a member has answered with an error.
@@ -140,17 +138,14 @@ impl Metrics {
                 "Messages of shared subscriptions lost because the picked member's session ended.",
             ),
             transient_ended: dropped("unfinished"),
-            moved: meters.counter(Meter::new(
-                "bifrust_inbox_group_moved",
-                "Messages of shared subscriptions moved from a persistent member that was behind or absent to another.",
-            )),
             set_aside: meters.counter(Meter::new(
-"bifrust_inbox_group_set_aside",
-"Messages that a declared group has set aside because they have failed.",
-)),
-refused_by_member: dropped("refused"), group_purged: dropped("group_purged"),
-by_operator: dropped("removed"),
-session_ended: dropped("session_ended"),
+                "bifrust_inbox_group_set_aside",
+                "Messages that a declared group has set aside because they have failed.",
+            )),
+            refused_by_member: dropped("refused"),
+            group_purged: dropped("group_purged"),
+            by_operator: dropped("removed"),
+            session_ended: dropped("session_ended"),
             expired: dropped("expired"),
             wills_sent: meters.counter(Meter::new("bifrust_inbox_wills_sent", "Wills sent.")),
             wills_failed: meters.counter(Meter::new(

@@ -58,7 +58,7 @@ pub(crate) use inbound::Inbound;
 pub(crate) use index::{Block, IndexRoot};
 pub(crate) use key::{
     BODY, DEADLINE, DeadlineKey, HOLDERS, KeyRange, META, PAYLOAD, Prefix, SUB, align_split,
-    client_of_meta, member_of, number_at_end, parse_deadline, tenant_prefix,
+    client_of_meta, number_at_end, parse_deadline, tenant_prefix,
 };
 pub(crate) use meta::Meta;
 pub(crate) use pages::{Branch, QueuePage, Totals, TreeNode};

@@ -78,7 +78,7 @@ pub struct Outcomes {
     pub done: Vec<u64>,
     /// The client may not get these messages, and no other member must miss them.
     pub withheld: Vec<u64>,
-    /// The client has answered with these reason codes of 0x80 or above. Needs [`bifrust_versions::GROUP_SAFEGUARDS`].
+    /// The client has answered with these reason codes of 0x80 or above.
     pub refused: Vec<(u64, u8)>,
 }
 

@@ -1,8 +1,6 @@
 //! The part of the service that runs beside the store, on the node that leads the range: tracks
 //! online sessions, acts on the effects of commands, and runs scheduled tasks.
 
-mod absent_members;
-mod adoption;
 mod awaited;
 mod counting;
 mod effects;

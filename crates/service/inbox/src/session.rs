@@ -27,8 +27,7 @@ pub struct Open {
     pub window: u16,
     /// The connection's will.
     pub will: Option<Will>,
-    /// Identifies the certificates that authenticated the connection, so that a revocation can find the session. Must be
-    /// empty before cluster version 5.
+    /// Identifies the certificates that authenticated the connection, so that a revocation can find the session.
     pub certificates: Vec<u128>,
 }
 

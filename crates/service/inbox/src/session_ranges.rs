@@ -56,7 +56,7 @@ impl SessionRanges {
         RangesRecord { ranges }.encode_to_vec().into()
     }
 
-    /// A node of version 0.2.0 names no range. That stands for all sessions, which is never too few.
+    /// Bytes that name no range stand for all sessions, which is never too few.
     pub(crate) fn decode(bytes: Bytes) -> Self {
         match RangesRecord::decode(bytes) {
             Ok(RangesRecord { ranges }) if !ranges.is_empty() => {

@@ -99,6 +99,7 @@ pub fn attach(client: u8, stamp: Hlc) -> Bytes {
         incarnation: Incarnation(1),
     };
     let attach = Attach {
+        mode: crate::store::AttachMode::Plain,
         session: session(client),
         stamp,
         user: None,
@@ -192,6 +193,7 @@ pub fn settle(of: Session, done: Vec<u64>) -> Bytes {
         epoch: of.epoch,
         received: Vec::new(),
         done,
+        mode: Default::default(),
     };
     Command::Settle(settle).encode()
 }

@@ -19,7 +19,6 @@ mod index;
 mod insert;
 mod limits;
 mod listing;
-mod movable;
 mod old_queues;
 mod pages;
 mod payloads;
@@ -63,11 +62,11 @@ use crate::schema::{BODY, DEADLINE, GROUP, GROUP_ENTRY, HOLDERS, META, PAYLOAD, 
 use crate::{Delivery, EndedConnection};
 
 pub(crate) use command::{
-    AtEnd, Attach, Attached, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command,
-    ConfirmRoutes, Detach, End, EndRetained, Expire, Extend, Forget, Hold, IndexQueue, Insert,
-    InsertMoved, InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge, Reconcile,
-    ReleaseInbound, ReleaseWill, Reply, SetDormant, SetLimits, Settle, StorePicks, Subscribe,
-    Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    AtEnd, Attach, AttachMode, Attached, BeginInbound, Bounds, CheckRoom, ClaimWill, Command,
+    ConfirmRoutes, Detach, End, EndRetained, Expire, Extend, Forget, Hold, InboundContent,
+    IndexQueue, Insert, InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge,
+    Reconcile, ReleaseInbound, ReleaseWill, Reply, SetDormant, SetLimits, Settle, SettleMode,
+    StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
@@ -75,7 +74,7 @@ pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
 pub(crate) use payloads::check as check_payloads;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
-pub(crate) use query::{Answer, Due, Marks, MovablePage, Page, Query, RouteChange, has_rows};
+pub(crate) use query::{Answer, Due, Marks, Page, Query, RouteChange, has_rows};
 pub(crate) use wire::{Pushed, decode_loans, decode_pushes, encode_loans, encode_pushes};
 
 use heads::Heads;
@@ -149,12 +148,6 @@ pub(crate) enum Effect {
         incarnation: u64,
         group: TopicFilter,
         message: Arc<Message>,
-    },
-    /// A session may be without a connection, and have messages that belong into the queue of their group.
-    MemberAbsent {
-        session: SessionKey,
-        incarnation: u64,
-        has_just_left: bool,
     },
     /// A session without a connection expires at `at_ms`.
     SessionDue {
@@ -297,31 +290,26 @@ impl Coprocessor for Store {
         GROUP_ENTRY,
     ];
     const ADDED_KEYSPACES: usize = 4;
-    const COUNTED: &'static [Keyspace] = &[SUB];
 
     fn apply(&mut self, rows: &mut Rows<'_>, command: Command, effects: &mut Vec<Effect>) -> Reply {
         let heads = &mut self.heads;
         let mut changed = None;
         let reply = match command {
-            Command::Attach(command) => attach::apply(heads, rows, *command, effects),
-            Command::TakeOver(command) => take_over::apply(heads, rows, *command, effects),
-            Command::Resume(command) => take_over::resume(heads, rows, *command, effects),
-            Command::TakeOverAgain(command) => take_over::repeat(heads, rows, *command, effects),
+            Command::Attach(command) => match command.mode {
+                AttachMode::Plain => attach::apply(heads, rows, *command, effects),
+                AttachMode::TakeOver => take_over::apply(heads, rows, *command, effects),
+                AttachMode::Resume => take_over::resume(heads, rows, *command, effects),
+                AttachMode::Repeat => take_over::repeat(heads, rows, *command, effects),
+            },
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
             Command::Subscribe(command) => {
-                let head = heads.owned(rows, &command.session, command.epoch);
-                subscribe::add(head, rows, &command, &mut changed)
-            }
-            Command::SubscribeStored(command) => {
-                let head = heads.left(rows, &command.session, command.epoch);
+                let head =
+                    heads.in_epoch(rows, &command.session, command.epoch, command.is_connected);
                 subscribe::add(head, rows, &command, &mut changed)
             }
             Command::Unsubscribe(command) => {
-                let head = heads.owned(rows, &command.session, command.epoch);
-                subscribe::remove(head, rows, &command, &mut changed)
-            }
-            Command::UnsubscribeStored(command) => {
-                let head = heads.left(rows, &command.session, command.epoch);
+                let head =
+                    heads.in_epoch(rows, &command.session, command.epoch, command.is_connected);
                 subscribe::remove(head, rows, &command, &mut changed)
             }
             Command::End(command) => end::apply(heads, rows, &command, effects),
@@ -330,31 +318,23 @@ impl Coprocessor for Store {
             Command::Insert(command) => insert::apply(heads, rows, command, effects),
             Command::InsertRetained(command) => insert::retained(heads, rows, command, effects),
             Command::InsertMoved(command) => insert::moved(heads, rows, command, effects),
-            Command::Settle(command) => settle::apply(heads, rows, &command),
-            Command::SettleStored(command) => settle::stored(heads, rows, &command),
+            Command::Settle(command) => settle::apply(heads, rows, &command, effects),
             Command::BeginInbound(command) => inbound::begin(heads, rows, &command),
-            Command::BeginPublish(command) => inbound::begin_publish(heads, rows, &command),
             Command::Reconcile(command) => reconcile::apply(heads, rows, &command),
             Command::ReleaseInbound(command) => inbound::release(heads, rows, &command),
             Command::StorePicks(command) => inbound::store_picks(heads, rows, &command),
             Command::Expire(command) => expire::apply(heads, rows, &command, effects),
             Command::Extend(command) => expire::extend(heads, rows, &command, effects),
             Command::WillSent(command) => will::sent(rows, &command),
-            Command::ClaimWill(command) => will::claim(rows, &command, false),
-            Command::ClaimWillLasting(command) => will::claim(rows, &command, true),
+            Command::ClaimWill(command) => will::claim(rows, &command),
             Command::ReleaseWill(command) => {
                 will::release(&mut self.heads, rows, &command, effects)
             }
-            Command::Sweep(command) => sweep::apply(heads, rows, &command, false, effects),
-            Command::ResumeSweep(command) => sweep::apply(heads, rows, &command, true, effects),
+            Command::Sweep(command) => sweep::apply(heads, rows, &command, effects),
             Command::IndexQueue(command) => old_queues::index(heads, rows, &command, effects),
             Command::Tidy(command) => tidy::apply(heads, rows, &command),
             Command::SetLimits(command) => limits::set(heads, rows, &command),
             Command::CheckRoom(command) => limits::check_room(heads, rows, command, effects),
-            Command::CheckMember(command) => limits::check_member(heads, rows, command, effects),
-            Command::SettleExpired { settle, expired } => {
-                settle::with_expired(heads, rows, &settle, &expired, effects)
-            }
             Command::Purge(command) => purge::apply(heads, rows, &command, effects),
             Command::SetDormant(command) => dormant::set(heads, rows, &command),
             Command::Hold(command) => dormant::hold(heads, rows, &command),
@@ -405,24 +385,6 @@ impl Coprocessor for Store {
         effects.extend(rows.map(Effect::Uncounted));
         let keys = self.keys.clone().filter(|_| self.is_replicated);
         effects.extend(keys.map(Effect::Led));
-        Ok(())
-    }
-
-    /// Finds the members of groups, whose sessions may have messages from before the group had a queue.
-    fn count(
-        &self,
-        _: Keyspace,
-        rows: Vec<(Bytes, Bytes)>,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), StorageError> {
-        let members = rows
-            .iter()
-            .filter_map(|(key, _)| crate::schema::member_of(key));
-        effects.extend(members.map(|(session, incarnation)| Effect::MemberAbsent {
-            session,
-            incarnation,
-            has_just_left: false,
-        }));
         Ok(())
     }
 

@@ -34,15 +34,14 @@ pub struct StoredSession {
     pub queued: u64,
     /// The [certificates](crate::Open::certificates) of the latest connection.
     pub certificates: Vec<u128>,
-    /// The client's address while the session has a connection. Stored from cluster version 5 on.
+    /// The client's address while the session has a connection.
     pub address: Option<SocketAddr>,
-    /// The latest connection that has ended. Stored from cluster version 5 on.
+    /// The latest connection that has ended.
     pub last_end: Option<EndedConnection>,
 }
 
 impl StoredSession {
-    /// When the latest connection ended, in milliseconds. Before cluster version 5, sessions that never expire did not
-    /// store this.
+    /// When the latest connection ended, in milliseconds. Old rows of sessions that never expire do not have this.
     pub fn disconnected_ms(&self) -> Option<u64> {
         if let Some(ended) = self.last_end.filter(|_| self.owner.is_none()) {
             return Some(ended.ended_ms);
@@ -90,7 +89,7 @@ pub struct QueueSize {
     pub qos0_messages: u64,
     /// Their stored size in bytes.
     pub bytes: u64,
-    /// When the first one was published, in milliseconds of the node's time. A leader of version 0.3.0 does not tell.
+    /// When the first one was published, in milliseconds of the node's time.
     pub oldest_ms: Option<u64>,
 }
 

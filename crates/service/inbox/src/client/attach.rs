@@ -122,15 +122,16 @@ impl Inbox {
         let owner = request.owner;
         self.release_will(&session, stamp, &request.client.user);
         let again = planted(Fault::RefusedAttachesRepeated).then(|| request.clone());
-        let kind = if !self.hub().settles_wills(&session) {
-            Command::Attach
+        let mode = if !self.hub().settles_wills(&session) {
+            store::AttachMode::Plain
         } else if !request.clean_start && self.inner.client.is_replicated() {
             // Without a cluster, the query of the subscriptions costs no round trip, and holds up no commands.
-            Command::Resume
+            store::AttachMode::Resume
         } else {
-            Command::TakeOver
+            store::AttachMode::TakeOver
         };
-        let command = kind(Box::new(store::Attach {
+        let command = Command::Attach(Box::new(store::Attach {
+            mode,
             session: session.clone(),
             stamp,
             user: request.client.user.clone(),

@@ -436,7 +436,7 @@ impl<'a> Sorting<'a> {
         let Some(header) = EntryHeader::of(&self.publication.message, client, subscriptions) else {
             return;
         };
-        // This gives the groups of an upgraded cluster their queues.
+        // A group from old data has persistent members and no queue yet.
         if let Some(group) = group.filter(|it| it.queue.is_none() && header.qos > Qos::AtMostOnce) {
             let member = RouteEnd {
                 tenant: self.publication.tenant.number,

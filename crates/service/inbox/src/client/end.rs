@@ -1,5 +1,4 @@
-//! Ends sessions without a connection, at an operator's request. The command for this needs cluster version 3, which
-//! the caller must check.
+//! Ends sessions without a connection, at an operator's request.
 
 use std::sync::Arc;
 use std::time::Duration;

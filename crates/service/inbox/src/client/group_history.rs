@@ -26,7 +26,7 @@ impl Inbox {
         let start = Arc::new(move |key, done| {
             rewind(groups.clone(), key, Action::Rewind { to_ms, stamp }, done)
         });
-        self.count_with_safeguards(tenant, filter, start, done);
+        self.count_in_partitions(tenant, filter, start, done);
     }
 
     /// The number of messages that [`Self::rewind_group`] would bring back now.
@@ -52,7 +52,7 @@ impl Inbox {
                 Box::new(answered),
             );
         });
-        self.count_with_safeguards(tenant, filter, count, done);
+        self.count_in_partitions(tenant, filter, count, done);
     }
 
     /// Deletes the waiting and withheld messages that were published before this time, and returns their number.
@@ -66,7 +66,7 @@ impl Inbox {
         let groups = self.groups();
         let start =
             Arc::new(move |key, done| purge_before(groups.clone(), key, (before_ms, 0), 0, done));
-        self.count_with_safeguards(tenant, filter, start, done);
+        self.count_in_partitions(tenant, filter, start, done);
     }
 
     /// Deletes the history of a group, and returns the number of its messages. The group goes on keeping later ones.
@@ -97,19 +97,6 @@ impl Inbox {
             groups.head(&read, Box::new(answered));
         });
         self.count_in_partitions(tenant, filter, forget, done);
-    }
-
-    fn count_with_safeguards(
-        &self,
-        tenant: TenantNumber,
-        filter: TopicFilter,
-        count: Start<PartitionKey, Counted>,
-        done: Then<Counted>,
-    ) {
-        match self.hub().has_safeguards() {
-            true => self.count_in_partitions(tenant, filter, count, done),
-            false => done(Err(GroupError::OlderNode)),
-        }
     }
 }
 

@@ -98,9 +98,6 @@ impl Inbox {
         (only, limit): (Option<PeekPosition>, usize),
         done: Then<Peeked>,
     ) {
-        if !self.hub().has_safeguards() {
-            return done(Err(GroupError::OlderNode));
-        }
         let groups = self.groups();
         self.with_group(tenant, filter, done, move |first, declared, done| {
             let partitions = (0..declared.declaration.partitions)

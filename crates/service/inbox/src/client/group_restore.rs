@@ -53,8 +53,7 @@ impl Inbox {
     /// Adds consecutive messages of one partition in a backup to a queue with the declaration `target`. The result has the
     /// indexes of those that may not be stored. The caller repeats these before it goes on with later messages.
     ///
-    /// A queue stores no message of a backup twice, unless the cluster or the program that reads the backup is of release
-    /// 0.4.0.
+    /// A queue stores no message of a backup twice.
     pub fn add_saved_to_group(
         &self,
         (first, target): (&PartitionKey, &Declaration),
@@ -75,29 +74,21 @@ impl Inbox {
                     lane_hash(route, message),
                 ),
             };
-            parts
-                .entry(first.with_number(number))
-                .or_default()
-                .push((at, hash, saved.clone()));
+            let imported = ImportedMessage {
+                entry: saved.entry,
+                hash,
+                aside: saved.aside.clone(),
+                message: message.clone(),
+            };
+            let part = parts.entry(first.with_number(number)).or_default();
+            part.push((at, imported));
         }
-        let (source, has_safeguards) = (
-            (source.created, source.key.number),
-            self.hub().has_safeguards(),
-        );
-        let mut commands = Vec::new();
-        for (key, part) in parts {
-            let actions = import(source, &part)
-                .filter(|_| has_safeguards)
-                .map_or_else(|| without_entries(part), |it| vec![it]);
-            commands.extend(
-                actions
-                    .into_iter()
-                    .map(|(indexes, action)| (key.clone(), indexes, action)),
-            );
-        }
+        let source = (source.created, source.key.number);
         let groups = self.groups();
-        let store: Start<(PartitionKey, Vec<usize>, Action), Vec<usize>> =
-            Arc::new(move |(key, indexes, action), done| {
+        let store: Start<(PartitionKey, Vec<(usize, ImportedMessage)>), Vec<usize>> =
+            Arc::new(move |(key, part), done| {
+                let (indexes, messages): (Vec<_>, Vec<_>) = part.into_iter().unzip();
+                let action = Action::Import(Import { source, messages });
                 let replied = move |reply| match reply {
                     Ok(GroupReply::Done) => done(Vec::new()),
                     _ => done(indexes),
@@ -109,51 +100,6 @@ impl Inbox {
             failed.sort_unstable();
             done(failed);
         };
-        gather(commands, store, Box::new(stored));
+        gather(parts.into_iter().collect(), store, Box::new(stored));
     }
-}
-
-/// A message with its index and the hash that chooses its lane.
-type Placed = (usize, u32, SavedGroupMessage);
-
-/// `None` if the entries of the messages in the backup are not known.
-fn import(source: (u64, u8), part: &[Placed]) -> Option<(Vec<usize>, Action)> {
-    let messages = part.iter().map(|(_, hash, saved)| {
-        Some(ImportedMessage {
-            entry: saved.entry?,
-            hash: *hash,
-            aside: saved.aside.clone(),
-            message: saved.message.clone(),
-        })
-    });
-    let import = Import {
-        source,
-        messages: messages.collect::<Option<_>>()?,
-    };
-    Some((
-        part.iter().map(|(at, ..)| *at).collect(),
-        Action::Import(import),
-    ))
-}
-
-/// The commands of release 0.4.0, each with the indexes of its messages.
-fn without_entries(part: Vec<Placed>) -> Vec<(Vec<usize>, Action)> {
-    let (mut actions, mut indexes, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
-    for (at, hash, SavedGroupMessage { message, aside, .. }) in part {
-        if let Some((returns, _)) = aside {
-            actions.push((
-                vec![at],
-                Action::SetAside {
-                    hash,
-                    returns,
-                    message,
-                },
-            ));
-        } else {
-            indexes.push(at);
-            waiting.push((hash, message));
-        }
-    }
-    actions.push((indexes, Action::Adopt(waiting)));
-    actions
 }

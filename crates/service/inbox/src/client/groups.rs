@@ -16,8 +16,8 @@ use crate::store::group::{
 };
 use crate::store::{Answer, Query};
 use crate::{
-    Declaration, FullQueue, GroupError, GroupHistory, GroupMember, GroupOptions, GroupQueue,
-    GroupSize, GroupState, MeasuredPartition, PartitionKey,
+    Declaration, FullQueue, GroupError, GroupHistory, GroupMember, GroupQueue, GroupSize,
+    GroupState, MeasuredPartition, PartitionKey,
 };
 
 type Listed = Result<Vec<GroupQueue>, GroupError>;
@@ -40,9 +40,6 @@ impl Inbox {
     ) {
         if !fits(&filter, &declaration) {
             return done(Err(GroupError::Invalid));
-        }
-        if declaration.options != GroupOptions::NONE && !self.hub().has_safeguards() {
-            return done(Err(GroupError::OlderNode));
         }
         let (groups, key) = (self.groups(), PartitionKey::first(tenant, filter));
         let (first, stamp) = (key.clone(), self.hub().clock.stamp().0);
@@ -163,11 +160,6 @@ impl Inbox {
     /// Some of the queues for which this node has dropped or refused a message in the last minute, because they were full.
     pub fn full_queues(&self) -> Vec<(TenantNumber, FullQueue)> {
         self.hub().full_queues()
-    }
-
-    /// Whether groups have their [safeguards](bifrust_versions::GROUP_SAFEGUARDS), which need all nodes to be upgraded.
-    pub fn has_group_safeguards(&self) -> bool {
-        self.hub().has_safeguards()
     }
 
     /// Reads a group's declaration, and passes it to `then` with the group's first partition.

@@ -6,7 +6,7 @@ use bifrust_model::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Inbox, refusal};
-use crate::store::{BeginInbound, BeginPublish, Command, ReleaseInbound, Reply, StorePicks};
+use crate::store::{BeginInbound, Command, InboundContent, ReleaseInbound, Reply, StorePicks};
 use crate::{InboundId, InboxError, PicksError, SessionRef};
 
 impl Inbox {
@@ -21,17 +21,16 @@ impl Inbox {
         done: Then<Result<InboundId, InboxError>>,
     ) {
         let key = session.key();
-        let inbound = BeginInbound {
+        let topic_hash = xxh3_64(message.topic.as_str().as_bytes());
+        let command = Command::BeginInbound(BeginInbound {
             session: key.clone(),
             epoch: session.epoch,
             stamp: self.hub().clock.stamp(),
             packet_id,
-        };
-        let topic_hash = xxh3_64(message.topic.as_str().as_bytes());
-        let command = Command::BeginPublish(BeginPublish {
-            inbound,
-            is_repeated,
-            content_hash: xxh3_64_with_seed(&message.payload, topic_hash),
+            content: Some(InboundContent {
+                is_repeated,
+                hash: xxh3_64_with_seed(&message.payload, topic_hash),
+            }),
         });
         let (inbox, lane, epoch) = (self.clone(), key.clone(), session.epoch);
         let replied = move |result: Result<Reply, ExecuteError>| {

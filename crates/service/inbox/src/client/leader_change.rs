@@ -45,7 +45,7 @@ impl LeaderChange<'_> {
         self.inbox.read_queues_again(&sessions);
     }
 
-    /// Records the claims of a node. A node of version 0.2.0 also sends those for other leaders.
+    /// Records the claims of a node. Ignores those of sessions that this node no longer leads.
     pub fn handle_owned(&self, claims: Bytes) {
         let led = self.inbox.led_sessions();
         self.dict.restore_owned(claims, |key| led.contains(key));

@@ -191,17 +191,15 @@ impl Inbox {
         }
         let key = session.key();
         finished.extend(&expired);
-        let settle = store::Settle {
+        let wait = wait.filter(|_| expired.is_empty());
+        let command = Command::Settle(store::Settle {
             session: key.clone(),
             epoch: session.epoch,
             received,
             done: finished,
-        };
-        if expired.is_empty() {
-            return self.expect_done_within(wait, &key, Command::Settle(settle), done);
-        }
-        let settle = Box::new(settle);
-        self.expect_done(&key, Command::SettleExpired { settle, expired }, done);
+            mode: store::SettleMode::Connected { expired },
+        });
+        self.expect_done_within(wait, &key, command, done);
     }
 
     /// Removes an entry that [`Self::peek`] has found, and reports the drop. Fails with [`InboxError::Fenced`] if the
@@ -220,17 +218,18 @@ impl Inbox {
             Qos::ExactlyOnce => (vec![entry.seq], Vec::new()),
             Qos::AtMostOnce | Qos::AtLeastOnce => (Vec::new(), vec![entry.seq]),
         };
-        let settle = store::Settle {
+        let mode = if session.owner.is_none() || qos == Qos::ExactlyOnce {
+            store::SettleMode::Stored
+        } else {
+            store::SettleMode::default()
+        };
+        let command = Command::Settle(store::Settle {
             session: key.clone(),
             epoch: session.epoch,
             received,
             done: finished,
-        };
-        let command = if session.owner.is_none() || qos == Qos::ExactlyOnce {
-            Command::SettleStored(settle)
-        } else {
-            Command::Settle(settle)
-        };
+            mode,
+        });
         let inbox = self.clone();
         let removed = move |result: Result<(), InboxError>| {
             if result.is_ok() {

@@ -9,7 +9,7 @@
 //! each queue   --> its partitions and its route are stored again
 //! ```
 //!
-//! Each step can be repeated, and is safe while clients are served. It needs cluster version 5.
+//! Each step can be repeated, and is safe while clients are served.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

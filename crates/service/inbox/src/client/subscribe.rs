@@ -58,8 +58,7 @@ impl Inbox {
     }
 
     /// Like [`Self::subscribe`], for a session without a connection. Its client gets the retained messages when it
-    /// returns. Fails with [`InboxError::Fenced`] if it has returned since the session was read. The caller must check
-    /// that the cluster has version 3.
+    /// returns. Fails with [`InboxError::Fenced`] if it has returned since the session was read.
     pub fn subscribe_stored(
         &self,
         session: &StoredSession,
@@ -235,14 +234,10 @@ impl Inbox {
         done: Then<Result<Vec<Subscribed>, InboxError>>,
     ) {
         let stamp = self.hub().clock.stamp();
-        let kind = if change.is_connected {
-            Command::Subscribe
-        } else {
-            Command::SubscribeStored
-        };
-        let command = kind(store::Subscribe {
+        let command = Command::Subscribe(store::Subscribe {
             session: change.session.clone(),
             epoch: change.epoch,
+            is_connected: change.is_connected,
             stamp,
             subscriptions: subscriptions.clone(),
             max_filters,
@@ -356,14 +351,10 @@ impl Inbox {
         done: Then<Result<Vec<bool>, InboxError>>,
     ) {
         let stamp = self.hub().clock.stamp();
-        let kind = if change.is_connected {
-            Command::Unsubscribe
-        } else {
-            Command::UnsubscribeStored
-        };
-        let command = kind(store::Unsubscribe {
+        let command = Command::Unsubscribe(store::Unsubscribe {
             session: change.session.clone(),
             epoch: change.epoch,
+            is_connected: change.is_connected,
             stamp,
             filters: filters.clone(),
         });

@@ -230,10 +230,6 @@ impl Tenants for OneTenant {
     fn queued_expiry(&self, _: TenantNumber, asked: Option<u32>) -> Option<u32> {
         asked
     }
-
-    fn cluster_version(&self) -> u16 {
-        bifrust_versions::CURRENT
-    }
 }
 
 /// Sends pushes and wills to the test.
@@ -377,13 +373,13 @@ impl Bed {
     }
 
     fn open(&self, client: &str) -> Open {
-        let client = ClientInfo {
-            tenant: self.tenant.name.clone(),
-            user: None,
-            client: ClientId::new(client).unwrap(),
-            peer: None,
-            protocol: Protocol::V5,
-        };
+        let client = ClientInfo::new(
+            self.tenant.name.clone(),
+            None,
+            ClientId::new(client).unwrap(),
+            None,
+            Protocol::V5,
+        );
         let node = NodeRef {
             id: NodeId(1),
             incarnation: Incarnation(self.incarnation),

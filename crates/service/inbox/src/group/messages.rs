@@ -22,7 +22,7 @@ pub struct AsideMessage {
     pub returns: u32,
     /// The message.
     pub message: Arc<Message>,
-    /// `None` if release 0.4.0 has set the message aside.
+    /// `None` in old data.
     pub note: Option<AsideNote>,
 }
 

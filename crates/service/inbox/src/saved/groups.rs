@@ -103,8 +103,7 @@ pub struct SavedGroupMessage {
     /// The message.
     pub message: Arc<Message>,
     pub(crate) lane: u16,
-    /// `None` if the program that reads the backup is of release 0.4.0.
-    pub(crate) entry: Option<EntryId>,
+    pub(crate) entry: EntryId,
     /// How often the message has failed, and why, if it is set aside.
     pub(crate) aside: Option<(u32, Option<AsideNote>)>,
 }
@@ -115,12 +114,12 @@ impl SavedGroupMessage {
         EntryId::at_end(key).is_some_and(|id| id.lane == SET_ASIDE)
     }
 
-    /// Decodes the value of a row of [`GROUP_MESSAGES`]. `entry` is from [`SavedPartition::entry_in`], or empty.
+    /// Decodes the value of a row of [`GROUP_MESSAGES`]. `entry` is from [`SavedPartition::entry_in`].
     pub fn decode(entry: &[u8], value: Bytes, is_set_aside: bool) -> Result<Self, RecordError> {
         let value = EntryValue::from_row(value)?;
         Ok(Self {
             lane: value.home,
-            entry: EntryId::at_end(entry),
+            entry: EntryId::at_end(entry).ok_or(RecordError::Invalid("entry of a group"))?,
             aside: is_set_aside.then(|| (value.returns.blamed(), value.aside_note())),
             message: value.message,
         })

@@ -24,10 +24,10 @@ pub(crate) struct Cursor {
     /// For each reconciliation since the oldest entry, the first of the [`Self::SKIPPED`] entry numbers that it left out.
     #[prost(uint64, repeated, tag = "5")]
     pub(crate) skipped_from: Vec<u64>,
-    /// Whether the index covers all entries. Only then are new entries paged. False before cluster version 6.
+    /// Whether the index covers all entries. Only then are new entries paged.
     #[prost(bool, tag = "6")]
     pub(crate) is_indexed: bool,
-    /// Like `first_seq`, for the rows of the index. 0 before cluster version 6.
+    /// Like `first_seq`, for the rows of the index.
     #[prost(uint64, tag = "7")]
     pub(crate) first_block: u64,
 }

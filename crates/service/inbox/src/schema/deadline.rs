@@ -40,7 +40,7 @@ pub(crate) struct WillDeadline {
     pub(crate) due: Option<Hlc>,
     /// Will Delay Interval in seconds.
     pub(crate) delay_seconds: u32,
-    /// Whether `owner` keeps its claim when the session ends. Set only from cluster version 4 on.
+    /// Whether `owner` keeps its claim when the session ends.
     pub(crate) is_claim_lasting: bool,
 }
 

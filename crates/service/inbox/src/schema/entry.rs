@@ -13,7 +13,7 @@ use super::{Reader, decode_message, message_len, put_bytes, put_message, put_var
 use crate::Source;
 
 const VERSION: u8 = 1;
-/// The version of an entry with a shared payload. Needs cluster version 5.
+/// The version of an entry with a shared payload.
 const SHARING: u8 = 2;
 const RETAIN: u8 = 1 << 2;
 const GROUP: u8 = 1 << 3;
@@ -34,7 +34,7 @@ pub(crate) struct EntryHeader {
     /// The complete filter of the group, if the session was picked as its member.
     pub(crate) group: Option<TopicFilter>,
     /// Whether the queue may use its [reserve](bifrust_dist::Group::has_reserve) for the message. Only commands have
-    /// this flag, and only from cluster version 5 on.
+    /// this flag.
     pub(crate) has_reserve: bool,
 }
 
@@ -93,8 +93,7 @@ impl EntryHeader {
         })
     }
 
-    /// Whether the message may move to another member of its group. A QoS 2 message must not reach two members, which a
-    /// crash during a move could cause, and an `$oshare` group keeps the order of messages.
+    /// Whether the entry counts in [`Totals::movable`](super::Totals::movable): a QoS 1 message of a `$share` group.
     pub(crate) fn is_movable(&self) -> bool {
         let is_unordered = |group: &TopicFilter| matches!(group.scope(), FilterScope::Share(_));
         self.qos == Qos::AtLeastOnce && self.group.as_ref().is_some_and(is_unordered)

@@ -25,7 +25,7 @@ use smallvec::SmallVec;
 use super::KeyRange;
 use crate::{PartitionKey, SeatKey};
 
-/// The rows of queues, except for their messages. Empty before cluster version 6.
+/// The rows of queues, except for their messages.
 pub(crate) const GROUP: Keyspace = Keyspace("inbox_group");
 /// The messages in these queues.
 pub(crate) const GROUP_ENTRY: Keyspace = Keyspace("inbox_group_entry");
@@ -80,7 +80,7 @@ impl GroupPrefix {
     pub(crate) fn bytes_of(key: &PartitionKey) -> SmallVec<u8, 128> {
         let (tenant, filter) = (key.tenant.key(), key.filter.as_str().as_bytes());
         let end = [SEPARATOR, key.number.saturating_add(1), 0];
-        let mut bytes = smallvec::from_elem(SEPARATOR, tenant.len() + 1 + filter.len() + end.len());
+        let mut bytes = SmallVec::from_elem(SEPARATOR, tenant.len() + 1 + filter.len() + end.len());
         let (of_tenant, rest) = bytes.split_at_mut(tenant.len());
         let (of_filter, rest) = rest[1..].split_at_mut(filter.len());
         of_tenant.copy_from_slice(&tenant);

@@ -25,7 +25,7 @@ pub(crate) struct Inbound {
     /// The picked group members, encoded by `bifrust-dist`. Empty until they are picked.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) picks: Bytes,
-    /// A hash of the topic and the payload. Rows of releases before 0.3.0 have none.
+    /// A hash of the topic and the payload. Old rows have none.
     #[prost(fixed64, optional, tag = "6")]
     pub(crate) content_hash: Option<u64>,
     /// Whether a rollback may have lost the release of the packet identifier.

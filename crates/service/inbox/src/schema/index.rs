@@ -1,4 +1,4 @@
-//! The rows of a queue's index. They need cluster version 6.
+//! The rows of a queue's index.
 
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;

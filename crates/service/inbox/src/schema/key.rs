@@ -16,7 +16,7 @@ pub(crate) const SUB: Keyspace = Keyspace("inbox_sub");
 pub(crate) const META: Keyspace = Keyspace("inbox_meta");
 /// Small rows from which timers are restored.
 pub(crate) const DEADLINE: Keyspace = Keyspace("inbox_deadline");
-/// Payloads that several queued messages share. Empty before cluster version 5.
+/// Payloads that several queued messages share.
 pub(crate) const PAYLOAD: Keyspace = Keyspace("inbox_payload");
 /// A small row for each of these payloads.
 pub(crate) const HOLDERS: Keyspace = Keyspace("inbox_holders");
@@ -313,20 +313,6 @@ pub(crate) fn number_at_end(key: &[u8]) -> Option<u64> {
 /// The beginning of a key that names its tenant.
 pub(crate) fn tenant_prefix(key: &[u8]) -> &[u8] {
     &key[..key.len().min(TENANT_BYTES)]
-}
-
-/// The session and its incarnation in a key of `inbox_sub`, if the filter begins with `$share/`.
-pub(crate) fn member_of(key: &[u8]) -> Option<(SessionKey, u64)> {
-    let (tenant, rest) = key.split_first_chunk::<TENANT_BYTES>()?;
-    let zero = rest.iter().position(|byte| *byte == 0)?;
-    let (incarnation, filter) = rest[zero + 1..].split_first_chunk::<8>()?;
-    filter.strip_prefix(b"$share/")?;
-    let client = ClientId::new(std::str::from_utf8(&rest[..zero]).ok()?).ok()?;
-    let tenant = TenantNumber(u64::from_be_bytes(*tenant));
-    Some((
-        SessionKey { tenant, client },
-        u64::from_be_bytes(*incarnation),
-    ))
 }
 
 /// The largest key up to `key` that separates two sessions.

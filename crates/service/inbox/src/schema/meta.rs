@@ -50,9 +50,9 @@ pub(crate) struct Meta {
     pub(crate) limits: SessionLimits,
     /// Identifies the certificates of the latest connection.
     pub(crate) certificates: Vec<u128>,
-    /// The client's address while it is connected. `None` before cluster version 5.
+    /// The client's address while it is connected. `None` in old rows.
     pub(crate) address: Option<SocketAddr>,
-    /// The latest connection that has ended. `None` before cluster version 5.
+    /// The latest connection that has ended. `None` in old rows.
     pub(crate) last_end: Option<EndedConnection>,
 }
 
@@ -91,7 +91,7 @@ struct MetaRecord {
     /// 16 bytes for each.
     #[prost(bytes = "vec", tag = "16")]
     certificates: Vec<u8>,
-    /// The address, followed by the ended connection if there is one. Empty without both, as older programs write it.
+    /// The address, followed by the ended connection if there is one. Empty without both.
     #[prost(bytes = "bytes", tag = "17")]
     connections: Bytes,
 }

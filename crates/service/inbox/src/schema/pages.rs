@@ -1,4 +1,4 @@
-//! The rows that describe the older entries of a long queue. They need cluster version 6.
+//! The rows that describe the older entries of a long queue.
 
 use bifrust_model::record::{self, RecordError};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub(crate) struct Totals {
     pub(crate) bytes: u64,
     #[prost(uint32, tag = "6")]
     pub(crate) qos0: u32,
-    /// Number of entries that may move to another member of their group.
+    /// Number of QoS 1 messages of `$share` groups. Nothing reads this, but all replicas must write the same rows.
     #[prost(uint32, tag = "7")]
     pub(crate) movable: u32,
     /// The summary of all pages.

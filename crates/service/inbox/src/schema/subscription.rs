@@ -19,10 +19,10 @@ pub(crate) struct SubscriptionRow {
     /// Stamp of the SUBSCRIBE if its retained messages may not all be in the queue yet; otherwise
     /// 0.
     pub(crate) owed_since: u64,
-    /// `None` before cluster version 6.
+    /// `None` unless the subscription is dormant.
     pub(crate) dormant: Option<DormantMark>,
     /// Whether the session may have seats in the group's queue. The row then outlasts its route, so that the next
-    /// connection finds the unfinished loans. False before cluster version 6.
+    /// connection finds the unfinished loans.
     pub(crate) is_seated: bool,
 }
 

@@ -65,19 +65,19 @@ impl WillRow {
     pub(crate) fn decode(value: Bytes) -> Result<Self, RecordError> {
         let record: Record = record::decode(value, VERSION)?;
         let message = record.message.ok_or(RecordError::Invalid("message"))?;
-        let client = ClientInfo {
-            tenant: TenantName::new(&record.tenant).map_err(|_| RecordError::Invalid("tenant"))?,
-            user: record.user.map(Into::into),
-            client: ClientId::new(&record.client).map_err(|_| RecordError::Invalid("client"))?,
+        let client = ClientInfo::new(
+            TenantName::new(&record.tenant).map_err(|_| RecordError::Invalid("tenant"))?,
+            record.user.map(Into::into),
+            ClientId::new(&record.client).map_err(|_| RecordError::Invalid("client"))?,
             // Only used as information for the permission check.
-            peer: record.peer.parse::<SocketAddr>().ok(),
-            protocol: match record.protocol {
+            record.peer.parse::<SocketAddr>().ok(),
+            match record.protocol {
                 3 => Protocol::V31,
                 4 => Protocol::V311,
                 5 => Protocol::V5,
                 _ => return Err(RecordError::Invalid("protocol")),
             },
-        };
+        );
         Ok(Self(Will {
             message: Message::try_from(message)?,
             delay_seconds: record.delay_seconds,
@@ -100,13 +100,13 @@ mod tests {
             message in any_message(), delay_seconds: u32, user in proptest::option::of("[a-z]{0,5}"),
             client in "\\PC{1,20}", has_peer: bool, is_permitted: bool, version in 0usize..3,
         ) {
-            let client = ClientInfo {
-                tenant: TenantName::new("acme").unwrap(),
-                user: user.map(Into::into),
-                client: ClientId::new(&client).unwrap(),
-                peer: has_peer.then(|| "[::1]:1883".parse().unwrap()),
-                protocol: [Protocol::V31, Protocol::V311, Protocol::V5][version],
-            };
+            let client = ClientInfo::new(
+                TenantName::new("acme").unwrap(),
+                user.map(Into::into),
+                ClientId::new(&client).unwrap(),
+                has_peer.then(|| "[::1]:1883".parse().unwrap()),
+                [Protocol::V31, Protocol::V311, Protocol::V5][version],
+            );
             let row = WillRow(Will { message, delay_seconds, client: Arc::new(client), is_permitted });
             prop_assert_eq!(WillRow::decode(row.encode()).unwrap(), row);
         }

@@ -12,7 +12,6 @@ use bifrust_usage::Usage;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use super::absent_members::AbsentMembers;
 use super::full::FullSessions;
 
 use super::groups::{FullGroups, Lending, Watched};
@@ -49,7 +48,6 @@ pub(crate) struct Hub {
     pub(crate) long_queues: LongQueues,
     /// See [`Config::long_queue_min`].
     pub(crate) long_queue_min: u32,
-    pub(crate) absent_members: AbsentMembers,
     /// Weak, because the routes refer to this service as their deliverer.
     pub(crate) routes: Weak<dyn Routes>,
     pub(crate) passing_on: Mutex<PassingOn>,
@@ -90,7 +88,6 @@ impl Hub {
             overflows: Default::default(),
             store: node.store().clone(),
             group_work_max: config.group_work_max,
-            absent_members: Default::default(),
             led: Leads::new(node.is_replicated()),
             long_queues: Default::default(),
             long_queue_min: config.long_queue_min,
@@ -189,11 +186,6 @@ impl Hub {
                     group,
                     message,
                 } => self.member_ended(&RouteEnd::of(&member, incarnation), message, group),
-                Effect::MemberAbsent {
-                    session,
-                    incarnation,
-                    has_just_left,
-                } => self.member_absent(RouteEnd::of(&session, incarnation), has_just_left),
                 Effect::Ended {
                     session,
                     cause,

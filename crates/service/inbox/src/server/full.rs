@@ -66,7 +66,7 @@ impl Hub {
     /// Notes the full sessions that the reply to an insert names.
     #[inline]
     pub(crate) fn note_full(&self, tenant: TenantNumber, result: &Result<Reply, ExecuteError>) {
-        let Ok([sessions, _]) = result.as_ref().map(Reply::full_sessions) else {
+        let Ok(sessions) = result.as_ref().map(Reply::full_sessions) else {
             return;
         };
 

@@ -12,7 +12,6 @@ mod trim;
 mod watch;
 mod watch_memory;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,13 +26,13 @@ pub(crate) use full::FullGroups;
 pub(crate) use watch::Watched;
 
 use super::Hub;
+use crate::PartitionKey;
 use crate::gather::{Start, gather};
 use crate::schema::GroupPrefix;
 use crate::store::group::{
     Action, GroupAnswer, GroupCommand, GroupQuery, GroupReply, HeadRow, PartitionState,
 };
 use crate::store::{Answer, Command, Query, Reply, Store};
-use crate::{Declaration, PartitionKey};
 
 /// Sends commands and queries to the partitions of groups.
 #[derive(Clone)]
@@ -43,16 +42,12 @@ pub(crate) struct Groups {
 }
 
 impl Hub {
-    pub(crate) fn has_safeguards(&self) -> bool {
-        self.tenants.cluster_version() >= bifrust_versions::GROUP_SAFEGUARDS
-    }
-
     pub(crate) fn group_command(&self, key: PartitionKey, action: Action) -> Command {
         Command::Group(Box::new(GroupCommand {
             key,
             now_ms: self.expiry_time_ms(),
             work_max: self.group_work_max,
-            has_safeguards: self.has_safeguards() || action.needs_safeguards(),
+            has_safeguards: true,
             action,
         }))
     }
@@ -171,44 +166,6 @@ impl Groups {
             );
         };
         gather(keys.collect(), read, Box::new(combine));
-    }
-
-    /// Stores messages where their publishes would go now. The result has the indexes of those that may not be
-    /// stored, in order.
-    pub(crate) fn adopt(
-        &self,
-        first: &PartitionKey,
-        declaration: &Declaration,
-        messages: Vec<Arc<Message>>,
-        done: Then<Vec<usize>>,
-    ) {
-        let (route, mut parts) = (declaration.route(), BTreeMap::<_, Vec<_>>::new());
-        for (at, message) in messages.into_iter().enumerate() {
-            let number = route.partition(&message, message.stamp.millis());
-            parts
-                .entry(first.with_number(number))
-                .or_default()
-                .push((at, (lane_hash(route, &message), message)));
-        }
-        let groups = self.clone();
-        let store: Start<(PartitionKey, Vec<_>), Vec<usize>> =
-            Arc::new(move |(key, part), done| {
-                let (indexes, messages): (Vec<_>, Vec<_>) = part.into_iter().unzip();
-                let replied = move |reply| {
-                    done(if matches!(reply, Ok(GroupReply::Done)) {
-                        Vec::new()
-                    } else {
-                        indexes
-                    })
-                };
-                groups.execute(&key, Action::Adopt(messages), Box::new(replied));
-            });
-        let stored = move |failed: Vec<Vec<usize>>| {
-            let mut failed = failed.concat();
-            failed.sort_unstable();
-            done(failed);
-        };
-        gather(parts.into_iter().collect(), store, Box::new(stored));
     }
 }
 

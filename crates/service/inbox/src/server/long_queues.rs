@@ -1,4 +1,4 @@
-//! The leader's work on long queues: has those of earlier versions indexed, and measures all for the metrics.
+//! The leader's work on long queues: has those from old data indexed, and measures all for the metrics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

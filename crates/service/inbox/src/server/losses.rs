@@ -194,13 +194,13 @@ impl Hub {
             return event;
         };
         // Effects do not carry the user, the address or the protocol version.
-        event.client(&Arc::new(ClientInfo {
-            tenant: tenant.name.clone(),
-            user: None,
-            client: session.client.clone(),
-            peer: None,
-            protocol: Protocol::V5,
-        }))
+        event.client(&Arc::new(ClientInfo::new(
+            tenant.name.clone(),
+            None,
+            session.client.clone(),
+            None,
+            Protocol::V5,
+        )))
     }
 
     pub(super) fn overflowed(

@@ -14,7 +14,7 @@ use super::{Hub, Outcome, RouteEnd};
 use crate::gather::{Start, gather};
 use crate::schema::{Entry, Prefix};
 use crate::store::group::Cause;
-use crate::store::{Answer, AtEnd, Query};
+use crate::store::{Answer, Query};
 use crate::{InboxError, PartitionKey};
 
 /// Most messages that are passed on at once because their member had ended before they were queued.
@@ -136,13 +136,11 @@ impl Tasks {
     ) {
         let tasks = self.clone();
         let key = Prefix::new(&session);
-        let is_limited =
-            self.hub.tenants.cluster_version() >= bifrust_versions::LIMITED_SWEEP_READS;
         let query = Query::Shared {
             session: session.clone(),
             incarnation,
             limit: SWEEP_ROWS as usize,
-            bytes_max: AtEnd(if is_limited { PASSED_BYTES_MAX } else { 0 }),
+            bytes_max: PASSED_BYTES_MAX,
         };
         let found = move |answer| {
             let Ok(Answer::Shared { entries, cut_after }) = answer else {

@@ -97,7 +97,7 @@ impl Repairing {
         let client = self.route_repair.client.clone();
         let as_of = AsOf {
             changed_at: match self.changed_at {
-                // Not known: release 325b7c5 forgot it when the client connected again. The change was earlier.
+                // Not known: the row has lost it when the client connected again. The change was earlier.
                 0 => Hlc(self.epoch),
                 changed_at => Hlc(changed_at),
             },

@@ -117,8 +117,6 @@ pub(crate) trait Tenants: Send + Sync {
     fn sends_copy_per_id(&self, _tenant: TenantNumber) -> bool {
         false
     }
-
-    fn cluster_version(&self) -> u16;
 }
 
 impl Tenants for Registry {
@@ -132,10 +130,6 @@ impl Tenants for Registry {
 
     fn sends_copy_per_id(&self, tenant: TenantNumber) -> bool {
         self.setting(tenant, |it| it.copy_per_subscription_id)
-    }
-
-    fn cluster_version(&self) -> u16 {
-        Self::cluster_version(self)
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) enum Task {
         session: SessionKey,
         incarnation: u64,
     },
-    /// Find the long queues between two keys, and index queues from before cluster version 6.
+    /// Find the long queues between two keys, and index those that have no index.
     Survey { from: Bytes, until: Option<Bytes> },
     /// Set the metrics of long queues.
     MeasureQueues,
@@ -81,11 +81,6 @@ pub(crate) enum Task {
     },
     /// Compare a group's members with its routes and their sessions, and end an automatic queue that has none.
     ReviewGroup(PartitionKey),
-    /// Move messages from the session of an absent member into the queues of their groups.
-    Move {
-        session: SessionKey,
-        incarnation: u64,
-    },
     /// Find the partitions of groups between two keys.
     FindGroups { from: Bytes, until: Option<Bytes> },
     /// Read and measure a partition.
@@ -148,8 +143,7 @@ impl Task {
             | Self::Purge { session }
             | Self::Route { session, .. }
             | Self::CheckRoom { session, .. }
-            | Self::Enroll { session, .. }
-            | Self::Move { session, .. } => Some(session.tenant),
+            | Self::Enroll { session, .. } => Some(session.tenant),
             Self::CallRoutes { tenant } => Some(*tenant),
             Self::ReviewGroup(key)
             | Self::WatchGroup(key)
@@ -174,7 +168,6 @@ impl Task {
                 | Self::CheckRoom { .. }
                 | Self::Enroll { .. }
                 | Self::ReviewGroup(_)
-                | Self::Move { .. }
                 | Self::FindGroups { .. }
                 | Self::WatchGroup(_)
                 | Self::TendGroup(_)

@@ -83,10 +83,6 @@ impl Tasks {
                 self.reporting_success(task),
             ),
             Task::ReviewGroup(key) => self.groups().review(key, self.reporting(task)),
-            Task::Move {
-                session,
-                incarnation,
-            } => self.move_from(RouteEnd::of(&session, incarnation), self.reporting(task)),
             Task::Forget {
                 session,
                 incarnation,
@@ -331,11 +327,12 @@ impl Tasks {
         limit: u32,
         done: Then<Outcome>,
     ) {
-        let command = Command::ResumeSweep(Sweep {
+        let command = Command::Sweep(Sweep {
             session: session.clone(),
             incarnation,
             filters,
             limit,
+            resumes: true,
         });
         let tasks = self.clone();
         let lane = session.clone();

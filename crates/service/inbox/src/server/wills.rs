@@ -69,17 +69,13 @@ impl Claim {
 
 impl Hub {
     fn claim_command(&self, will: &WillId, node: NodeRef, from: Option<NodeRef>) -> Command {
-        let claim = ClaimWill {
+        Command::ClaimWill(ClaimWill {
             session: will.0.clone(),
             epoch: will.1,
             node,
             ended: from,
-        };
-        if self.others.get().is_some() {
-            Command::ClaimWillLasting(claim)
-        } else {
-            Command::ClaimWill(claim)
-        }
+            is_lasting: self.others.get().is_some(),
+        })
     }
 
     pub(crate) fn awaited(&self) -> MutexGuard<'_, Awaited> {

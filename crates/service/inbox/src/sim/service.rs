@@ -52,11 +52,6 @@ impl Service {
         Ok(Self { inbox, tasks })
     }
 
-    /// Number of messages that this node has moved between persistent members of groups.
-    pub fn moved(&self) -> u64 {
-        self.tasks.hub.reporting.metrics.moved.value()
-    }
-
     /// Begins the tasks that are due: wills, expiry, repairs of routes. To be called often.
     pub fn begin_tasks(&self) {
         while let Some(task) = self.tasks.hub.timer.next() {

@@ -13,21 +13,17 @@ pub(super) fn rows(command: &Command) -> usize {
             };
             insert.targets.len() + copies * payload
         }
-        Command::InsertMoved(insert) => insert.messages.len(),
         Command::InsertRetained(insert) => insert.messages.len(),
-        Command::Subscribe(it) | Command::SubscribeStored(it) => it.subscriptions.len(),
-        Command::Unsubscribe(it) | Command::UnsubscribeStored(it) => it.filters.len(),
+        Command::Subscribe(it) => it.subscriptions.len(),
+        Command::Unsubscribe(it) => it.filters.len(),
         Command::ConfirmRoutes(confirm) => confirm.gone.len(),
         Command::SetDormant(set) => set.filters.len(),
         Command::Forget(forget) => forget.records.len(),
         Command::Group(command) => command.action.rows(),
         Command::Purge(_) | Command::IndexQueue(_) => crate::schema::Block::ENTRIES as usize,
-        Command::SettleExpired { settle, .. } => settle.done.len().div_ceil(4),
         // Removing a row costs less than writing one.
-        Command::Settle(settle) | Command::SettleStored(settle) => {
-            (settle.received.len() + settle.done.len()).div_ceil(4)
-        }
-        Command::Attach(_) | Command::TakeOver(_) | Command::Resume(_) | Command::Detach(_) => 3,
+        Command::Settle(settle) => (settle.received.len() + settle.done.len()).div_ceil(4),
+        Command::Attach(_) | Command::Detach(_) => 3,
         _ => 1,
     }
 }
@@ -36,41 +32,30 @@ pub(super) fn rows(command: &Command) -> usize {
 /// that resumes a session, since the client will empty its queue.
 pub(super) fn frees_space(command: &Command) -> bool {
     match command {
-        Command::Attach(attach)
-        | Command::TakeOver(attach)
-        | Command::Resume(attach)
-        | Command::TakeOverAgain(attach) => !attach.clean_start && attach.will.is_none(),
+        Command::Attach(attach) => !attach.clean_start && attach.will.is_none(),
         Command::Subscribe(_)
-        | Command::SubscribeStored(_)
         | Command::EndRetained(_)
         | Command::Insert(_)
         | Command::InsertRetained(_)
         | Command::InsertMoved(_)
         | Command::BeginInbound(_)
-        | Command::BeginPublish(_)
         | Command::StorePicks(_) => false,
         Command::Group(command) => command.action.frees_space(),
         Command::Detach(_)
         | Command::Unsubscribe(_)
-        | Command::UnsubscribeStored(_)
         | Command::End(_)
         | Command::ConfirmRoutes(_)
         | Command::Settle(_)
-        | Command::SettleStored(_)
-        | Command::CheckMember(_)
         | Command::ReleaseInbound(_)
         | Command::Expire(_)
         | Command::WillSent(_)
         | Command::ClaimWill(_)
-        | Command::ClaimWillLasting(_)
         | Command::ReleaseWill(_)
         | Command::Sweep(_)
-        | Command::ResumeSweep(_)
         | Command::IndexQueue(_)
         | Command::SetLimits(_)
         | Command::CheckRoom(_)
         | Command::Reconcile(_)
-        | Command::SettleExpired { .. }
         | Command::Purge(_)
         | Command::SetDormant(_)
         | Command::Hold(_)

@@ -191,7 +191,7 @@ fn begin(prefix: Prefix, command: &Attach, incarnation: u64) -> Head {
 /// The last connection that has ended when this connect arrives. A connection that is taken over detaches first, so a
 /// session still has its owner here only if the owner's node could not report the end.
 fn end_before(meta: &Meta, command: &Attach) -> Option<EndedConnection> {
-    // The address shows that the cluster has version 5, so all replicas write the record.
+    // Old log entries have no address, and must not write the record.
     if meta.owner.is_some() && command.address.is_some() {
         return Some(meta.ended(command.stamp, EndReason::NodeFailed, None));
     }

@@ -35,56 +35,26 @@ pub(crate) enum Command {
     ReleaseWill(ReleaseWill),
     Sweep(Sweep),
     Tidy(Tidy),
-    /// For a session whose connection with this epoch has ended. Needs cluster version 3.
-    SubscribeStored(Subscribe),
-    /// Like `SubscribeStored`.
-    UnsubscribeStored(Unsubscribe),
     End(End),
-    /// Like `Attach`, and settles the wills of earlier connections. Needs cluster version 4.
-    TakeOver(Box<Attach>),
-    /// Like `ClaimWill`, but the claim stays when the session ends. Needs cluster version 4.
-    ClaimWillLasting(ClaimWill),
-    /// Repeats a `TakeOver` whose reply is lost. Refused if its connection has ended since. Needs cluster version 4.
-    TakeOverAgain(Box<Attach>),
-    /// Needs cluster version 4.
     SetLimits(SetLimits),
-    /// Deletes expired entries at most. Only commands know the size of a queue without reading it. Only sent
-    /// after [`Reply::Full`].
     CheckRoom(CheckRoom),
-    /// Like `BeginInbound`, and never confuses the publish with one from before a rollback. Needs cluster version 5.
-    BeginPublish(BeginPublish),
-    /// Needs cluster version 5.
     Reconcile(Reconcile),
-    /// Needs cluster version 5.
     InsertMoved(InsertMoved),
-    /// Like `Settle`, for a session whose connection with this epoch has ended. Needs cluster version 5.
-    SettleStored(Settle),
-    /// Like `CheckRoom`, for a member that [`Reply::FullMembers`] has named. Refused while its queue is full.
-    CheckMember(CheckRoom),
-    /// Like `Settle`, and these finished entries have expired. Needs cluster version 6, like the commands below.
-    SettleExpired {
-        settle: Box<Settle>,
-        expired: Vec<u64>,
-    },
     Purge(Purge),
     SetDormant(SetDormant),
     Hold(Hold),
     Forget(Forget),
     IndexQueue(IndexQueue),
-    /// Like `Sweep`, and continues where the previous step has ended.
-    ResumeSweep(Sweep),
     Group(Box<GroupCommand>),
     MarkSeated(MarkSeated),
-    /// Needs cluster version 6.
     MarkMember(MarkMember),
     Extend(Extend),
-    /// Changes the rows as `TakeOver` does. The reply may be [`Reply::Resumed`].
-    Resume(Box<Attach>),
 }
 
 /// Gives a session to a connection.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Attach {
+    pub(crate) mode: AttachMode,
     pub(crate) session: SessionKey,
     pub(crate) stamp: Hlc,
     pub(crate) user: Option<Arc<str>>,
@@ -93,10 +63,22 @@ pub(crate) struct Attach {
     pub(crate) expiry_seconds: u32,
     pub(crate) window: u16,
     pub(crate) will: Option<Will>,
-    /// Empty before cluster version 5.
     pub(crate) certificates: AtEnd<Vec<u128>>,
-    /// The client's address. `None` before cluster version 5, and if no client connects.
+    /// The client's address. `None` if no client connects, and in old log entries.
     pub(crate) address: Option<SocketAddr>,
+}
+
+/// What an [`Attach`] does besides giving the session to the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AttachMode {
+    /// Nothing. For a node without a cluster that knows of no will of the client.
+    Plain,
+    /// Settles the wills of earlier connections.
+    TakeOver,
+    /// Changes the rows as `TakeOver` does. The reply may be [`Reply::Resumed`].
+    Resume,
+    /// Repeats a `TakeOver` or a `Resume` whose reply is lost. Refused if its connection has ended since.
+    Repeat,
 }
 
 /// The last field of an encoding, which is left out if it has its default. So programs without the field read and write
@@ -115,7 +97,7 @@ pub(crate) struct Detach {
     /// `None` if unknown, for example after a crash.
     pub(crate) sent_before: Option<u64>,
     pub(crate) routed: Vec<u16>,
-    /// `None` before cluster version 5.
+    /// `None` in old log entries.
     pub(crate) report: AtEnd<Option<EndReport>>,
 }
 
@@ -141,6 +123,8 @@ impl WillFate {
 pub(crate) struct Subscribe {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
+    /// Whether the connection with this epoch must be open. Otherwise it must have ended.
+    pub(crate) is_connected: bool,
     pub(crate) stamp: Hlc,
     pub(crate) subscriptions: Vec<Subscription>,
     pub(crate) max_filters: u32,
@@ -151,6 +135,8 @@ pub(crate) struct Subscribe {
 pub(crate) struct Unsubscribe {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
+    /// Whether the connection with this epoch must be open. Otherwise it must have ended.
+    pub(crate) is_connected: bool,
     pub(crate) stamp: Hlc,
     pub(crate) filters: Vec<TopicFilter>,
 }
@@ -181,7 +167,7 @@ pub(crate) struct Insert {
     pub(crate) key: Option<Keyed>,
     pub(crate) bounds: Bounds,
     pub(crate) targets: Vec<Target>,
-    /// Whether the entries share one copy of the payload. False before cluster version 5.
+    /// Whether the entries share one copy of the payload.
     pub(crate) is_stored_once: AtEnd<bool>,
 }
 
@@ -211,10 +197,10 @@ pub(crate) struct Bounds {
     pub(crate) drops_oldest_qos0: bool,
     /// Whether a full queue removes held entries to accept a new one. False without `now_ms`.
     pub(crate) drops_held: bool,
-    /// The time by which entries expire. `None` before cluster version 6: the command then neither indexes nor deletes
+    /// The time by which entries expire. `None` in old log entries: the command then neither indexes nor deletes
     /// expiring entries, and skips no packet identifier.
     pub(crate) now_ms: Option<u64>,
-    /// The number of entries from which a queue is [long](super::pages). `None` before cluster version 6.
+    /// The number of entries from which a queue is [long](super::pages). `None` in old log entries.
     pub(crate) long_from: Option<u32>,
 }
 
@@ -235,7 +221,7 @@ pub(crate) struct InsertRetained {
     pub(crate) messages: Vec<(EntryHeader, Arc<Message>)>,
 }
 
-/// Queues messages that have waited at another member of their group, as many as fit.
+/// Queues messages that have waited at another member of their group, as many as fit. Only old log entries have this.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct InsertMoved {
     pub(crate) session: SessionKey,
@@ -244,13 +230,31 @@ pub(crate) struct InsertMoved {
     pub(crate) messages: Vec<(EntryHeader, Arc<Message>)>,
 }
 
-/// Removes entries that the client has acknowledged.
+/// Removes entries from a queue.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Settle {
     pub(crate) session: SessionKey,
     pub(crate) epoch: u64,
     pub(crate) received: Vec<u64>,
     pub(crate) done: Vec<u64>,
+    pub(crate) mode: SettleMode,
+}
+
+/// The state that the connection with the epoch of a [`Settle`] must have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SettleMode {
+    /// The connection is open. It has finished the `expired` entries of `done` without sending them.
+    Connected { expired: Vec<u64> },
+    /// The connection has ended.
+    Stored,
+}
+
+impl Default for SettleMode {
+    fn default() -> Self {
+        Self::Connected {
+            expired: Vec::new(),
+        }
+    }
 }
 
 /// Records a QoS 2 publish from the client.
@@ -260,15 +264,17 @@ pub(crate) struct BeginInbound {
     pub(crate) epoch: u64,
     pub(crate) stamp: Hlc,
     pub(crate) packet_id: u16,
+    /// `None` in old log entries, whose generations come from the counter alone.
+    pub(crate) content: Option<InboundContent>,
 }
 
-/// Records a QoS 2 publish from the client, with what tells a repetition from a new message.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct BeginPublish {
-    pub(crate) inbound: BeginInbound,
+/// Tells a repeated publish from a new one that reuses a packet identifier from before a rollback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct InboundContent {
     /// The DUP flag.
     pub(crate) is_repeated: bool,
-    pub(crate) content_hash: u64,
+    /// A hash of the topic and the payload.
+    pub(crate) hash: u64,
 }
 
 /// Prepares a session for its next connection after a rollback, and marks its routes as unconfirmed.
@@ -307,7 +313,7 @@ pub(crate) struct Expire {
     pub(crate) stamp: Hlc,
 }
 
-/// Ends a session whose connection with this epoch has ended. Needs cluster version 3.
+/// Ends a session whose connection with this epoch has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct End {
     pub(crate) session: SessionKey,
@@ -331,6 +337,8 @@ pub(crate) struct ClaimWill {
     pub(crate) node: NodeRef,
     /// A node that had claimed the will and loses the claim, because it has ended or takes too long.
     pub(crate) ended: Option<NodeRef>,
+    /// Whether the claim stays when the session ends.
+    pub(crate) is_lasting: bool,
 }
 
 /// A client connects while the node of its former connection may not answer. Its will is due if the node has been away for
@@ -354,6 +362,9 @@ pub(crate) struct Sweep {
     pub(crate) filters: Vec<TopicFilter>,
     /// Maximum number of other rows to delete.
     pub(crate) limit: u32,
+    /// Whether the cursor records how far the steps have come. False in old log entries, where each step passes all
+    /// deleted rows again.
+    pub(crate) resumes: bool,
 }
 
 /// Deletes records of publishers that have no unreleased publishes.
@@ -397,7 +408,7 @@ pub(crate) struct Purge {
     pub(crate) now_ms: u64,
 }
 
-/// Indexes a limited number of entries from before cluster version 6, and pages them if the queue is long.
+/// Indexes a limited number of entries that were stored without an index, and pages them if the queue is long.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct IndexQueue {
     pub(crate) session: SessionKey,
@@ -451,7 +462,8 @@ pub(crate) struct Extend {
     pub(crate) expiry_seconds: u32,
 }
 
-/// Asks whether a session still refuses publishers.
+/// Asks whether a session that [`Reply::Full`] has named still refuses publishers, and deletes expired entries. This is no
+/// query, because only commands know the size of a queue without reading it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CheckRoom {
     pub(crate) session: SessionKey,
@@ -514,12 +526,6 @@ pub(crate) enum Reply {
     /// Like `Done`, and these sessions, each with its incarnation, are full and refuse publishers. If the reply is
     /// lost, the next insert has it again.
     Full(Sessions),
-    /// Like `Full` with the sessions that are `refusing`. In addition, these `members` of groups are full. Only for targets
-    /// with a reserve.
-    FullMembers {
-        refusing: Sessions,
-        members: Sessions,
-    },
     /// These entries of a [`Hold`] are no longer in the queue.
     Gone(Vec<u64>),
     Group(GroupReply),
@@ -530,20 +536,19 @@ pub(crate) type Sessions = Vec<(ClientId, u64)>;
 
 impl Reply {
     /// The reply to an insert that has found these sessions full.
-    pub(crate) fn of_insert(refusing: Sessions, members: Sessions) -> Self {
-        match (refusing.is_empty(), members.is_empty()) {
-            (true, true) => Self::Done,
-            (false, true) => Self::Full(refusing),
-            (_, false) => Self::FullMembers { refusing, members },
+    pub(crate) fn of_insert(refusing: Sessions) -> Self {
+        if refusing.is_empty() {
+            Self::Done
+        } else {
+            Self::Full(refusing)
         }
     }
 
-    /// The arguments of [`Self::of_insert`]. Only nodes before cluster version 6 use the members.
-    pub(crate) fn full_sessions(&self) -> [&[(ClientId, u64)]; 2] {
+    /// The argument of [`Self::of_insert`].
+    pub(crate) fn full_sessions(&self) -> &[(ClientId, u64)] {
         match self {
-            Self::Full(refusing) => [refusing, &[]],
-            Self::FullMembers { refusing, members } => [refusing, members],
-            _ => [&[], &[]],
+            Self::Full(refusing) => refusing,
+            _ => &[],
         }
     }
 }

@@ -58,15 +58,6 @@ pub(super) fn apply(
     head.write_meta(rows);
     head.write_deadline(rows);
     head.write_cursor(rows);
-    head.may_have_group_entries &= head.messages() > 0;
-    head.is_absence_reported = false;
-    if head.may_have_group_entries || head.totals().is_some_and(|it| it.movable > 0) {
-        effects.push(Effect::MemberAbsent {
-            session: command.session.clone(),
-            incarnation: head.meta.incarnation,
-            has_just_left: true,
-        });
-    }
     if let Some(at_ms) = head.meta.expires_ms {
         effects.push(Effect::SessionDue {
             session: command.session.clone(),

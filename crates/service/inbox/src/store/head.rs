@@ -41,10 +41,6 @@ pub(crate) struct Head {
     /// New publishers since the last check for records that are no longer needed. Not stored in
     /// rows.
     pub(crate) new_publishers: u32,
-    /// Whether the queue may have messages of groups. Only effects depend on this.
-    pub(crate) may_have_group_entries: bool,
-    /// Whether [`Effect::MemberAbsent`](super::Effect::MemberAbsent) was reported for an entry that can move and is still queued.
-    pub(crate) is_absence_reported: bool,
     /// The cursor as it is stored.
     cursor: Cursor,
 }
@@ -65,8 +61,6 @@ impl Head {
             subscriptions: Some(0),
             left_groups: None,
             new_publishers: 0,
-            may_have_group_entries: false,
-            is_absence_reported: false,
             cursor,
         }
     }
@@ -131,7 +125,6 @@ impl Head {
         rows.each(BODY, &range, |key, value| {
             let (seq, entry) = entry_of_row(&key, &value);
             self.tail.restore(seq, entry);
-            self.may_have_group_entries |= Entry::peek_group(&value);
         });
         let after_received = self.received.last().map_or(0, |seq| seq + 1);
         self.tail.skip_to(self.cursor.next_seq.max(after_received));

@@ -242,9 +242,9 @@ impl Heads {
         if !self.share.is_short() {
             return;
         }
-        // A small head would lose the counts and flags that decide about later effects.
+        // A small head would lose the count that decides about a later effect.
         let head = self.map.get(&named).map(|used| &used.head);
-        let head = head.filter(|it| it.new_publishers == 0 && !it.is_absence_reported);
+        let head = head.filter(|it| it.new_publishers == 0);
         if let Some(small) = head.and_then(|it| SmallHead::of(it))
             && let Some(used) = self.map.remove(&named)
         {
@@ -276,6 +276,21 @@ impl Heads {
         let head = self.get(rows, session)?;
         let has_left = head.meta.epoch == epoch && head.meta.owner.is_none();
         (has_left || planted(Fault::StoredChangesUnfenced)).then_some(head)
+    }
+
+    /// [`Self::owned`] if the connection has to be open, and otherwise [`Self::left`].
+    pub(crate) fn in_epoch(
+        &mut self,
+        rows: &Rows<'_>,
+        session: &SessionKey,
+        epoch: u64,
+        is_connected: bool,
+    ) -> Option<&mut Head> {
+        if is_connected {
+            self.owned(rows, session, epoch)
+        } else {
+            self.left(rows, session, epoch)
+        }
     }
 
     /// Like [`Self::find`], for an owned key.

@@ -7,44 +7,34 @@ use bifrust_planted::{planted, ranges::Fault};
 use bytes::Bytes;
 
 use super::Reply;
-use super::command::{BeginInbound, BeginPublish, ReleaseInbound, StorePicks};
+use super::command::{BeginInbound, ReleaseInbound, StorePicks};
 use super::head::Head;
 use super::heads::Heads;
 use crate::schema::{Inbound, META};
 
 /// Assigns a generation to a packet identifier, or returns the one that it already has.
 pub(super) fn begin(heads: &mut Heads, rows: &mut Rows<'_>, command: &BeginInbound) -> Reply {
-    match heads.owned(rows, &command.session, command.epoch) {
-        Some(head) => assign(head, rows, command, None),
-        None => Reply::Fenced,
-    }
-}
-
-/// Like [`begin`], but safe after a rollback of this session's range.
-pub(super) fn begin_publish(
-    heads: &mut Heads,
-    rows: &mut Rows<'_>,
-    command: &BeginPublish,
-) -> Reply {
-    let publish = &command.inbound;
-    let Some(head) = heads.owned(rows, &publish.session, publish.epoch) else {
+    let Some(head) = heads.owned(rows, &command.session, command.epoch) else {
         return Reply::Fenced;
     };
-    let known = head.inbound.get_mut(&publish.packet_id);
-    if let Some(known) = known.filter(|known| known.is_in_doubt) {
-        // The client may have released the identifier in the lost time, and use it for another message now.
-        let has_same_content = (known.content_hash).is_none_or(|hash| hash == command.content_hash);
-        if command.is_repeated && has_same_content {
+    let known = head.inbound.get_mut(&command.packet_id);
+    if let Some(content) = command.content
+        && let Some(known) = known.filter(|known| known.is_in_doubt)
+    {
+        // The client may have released the identifier in the time that a rollback has lost, and use it for another
+        // message now.
+        let has_same_content = (known.content_hash).is_none_or(|hash| hash == content.hash);
+        if content.is_repeated && has_same_content {
             known.is_in_doubt = false;
             let key = head
                 .prefix
-                .inbound(head.meta.incarnation, publish.packet_id);
+                .inbound(head.meta.incarnation, command.packet_id);
             rows.put(META, key, known.encode());
         } else {
-            head.inbound.remove(&publish.packet_id);
+            head.inbound.remove(&command.packet_id);
         }
     }
-    assign(head, rows, publish, Some(command.content_hash))
+    assign(head, rows, command)
 }
 
 /// The lowest generation of a new publish. Receivers in other ranges remember the generations that they have accepted, so
@@ -58,13 +48,8 @@ fn lowest_generation(head: &Head, command: &BeginInbound) -> u64 {
     }
 }
 
-/// `content_hash` is `None` for the command of earlier releases, whose generations come from the counter alone.
-fn assign(
-    head: &mut Head,
-    rows: &mut Rows<'_>,
-    command: &BeginInbound,
-    content_hash: Option<u64>,
-) -> Reply {
+fn assign(head: &mut Head, rows: &mut Rows<'_>, command: &BeginInbound) -> Reply {
+    let content_hash = command.content.map(|content| content.hash);
     let incarnation = head.meta.incarnation;
     let is_kept =
         |inbound: &&Inbound| inbound.epoch == command.epoch || !planted(Fault::KeysForgotten);

@@ -1,5 +1,5 @@
 //! The index of a queue. It finds expired entries, and entries that are held for dormant subscriptions, without reading
-//! the whole queue. Only commands of cluster version 6 create an index.
+//! the whole queue. Old log entries create no index.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -78,7 +78,7 @@ pub(super) fn apply(
         }
     }
     insertion.values.finish(rows);
-    Reply::of_insert(insertion.refusing, insertion.members)
+    Reply::of_insert(insertion.refusing)
 }
 
 /// One copy of the message, for one session.
@@ -97,8 +97,6 @@ struct Insertion<'a> {
     budget: Budget,
     /// The sessions that are full and refuse publishers.
     refusing: Vec<(ClientId, u64)>,
-    /// The members of groups that are full apart from their reserve.
-    members: Vec<(ClientId, u64)>,
     /// What the queue of the latest session had before and after its copy.
     queued: Option<(Queued, Queued)>,
     has_used_absent_head: bool,
@@ -111,7 +109,6 @@ impl<'a> Insertion<'a> {
             values: EntryValues::new(&command.message, targets),
             budget: Budget::new(),
             refusing: Vec::new(),
-            members: Vec::new(),
             queued: None,
             has_used_absent_head: false,
         }
@@ -164,8 +161,7 @@ impl<'a> Insertion<'a> {
         };
         let message = (&*command.message, copy.header.qos);
         let mut bounds = limits::for_message(head, command.bounds, message, command.key);
-        let has_reserve = std::mem::take(&mut copy.header.has_reserve);
-        if has_reserve {
+        if std::mem::take(&mut copy.header.has_reserve) {
             bounds = limits::with_reserve(bounds);
         }
         self.budget.allow_step();
@@ -183,9 +179,6 @@ impl<'a> Insertion<'a> {
         place.purge(rows, is_full, &mut self.values, effects);
         if limits::refuses(place.head, command.bounds) {
             self.refusing.push((client.clone(), copy.incarnation));
-        }
-        if has_reserve && is_full(place.head) {
-            self.members.push((client.clone(), copy.incarnation));
         }
         self.queued = Some((before, Queued::of(place.head)));
         self.has_used_absent_head = place.head.meta.owner.is_none();

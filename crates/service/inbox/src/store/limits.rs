@@ -50,27 +50,6 @@ pub(super) fn check_room(
     Reply::Done
 }
 
-pub(super) fn check_member(
-    heads: &mut Heads,
-    rows: &mut Rows<'_>,
-    command: CheckRoom,
-    effects: &mut Vec<Effect>,
-) -> Reply {
-    purge::step(
-        heads,
-        rows,
-        &command.session,
-        command.bounds.now_ms,
-        effects,
-    );
-    let head = heads.get(rows, &command.session);
-    let head = head.filter(|head| head.meta.incarnation == command.incarnation);
-    if head.is_some_and(|head| is_full(head, command.bounds)) {
-        return Reply::Refused;
-    }
-    Reply::Done
-}
-
 /// The bounds of a member's queue including its reserve.
 pub(super) fn with_reserve(own: Bounds) -> Bounds {
     Bounds {

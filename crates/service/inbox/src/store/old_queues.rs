@@ -1,4 +1,4 @@
-//! Finds queues with entries from before cluster version 6, and indexes them in limited steps.
+//! Finds queues with entries that were stored without an index, and indexes them in limited steps.
 
 use std::ops::Bound;
 

@@ -134,9 +134,6 @@ impl Place<'_> {
         let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
         let is_connected = self.head.meta.owner.is_some();
         let value = values.get(&header, &row, is_connected);
-        if header.group.is_some() {
-            self.note_group_entry(&header, effects);
-        }
         if is_connected {
             // The numbers of a queue are never used again, so the row is new.
             rows.put_brief(BODY, row, value);
@@ -159,21 +156,8 @@ impl Place<'_> {
         } else if self.head.tail_reaches(long_from)
             && seq.is_multiple_of(pages::step_of(long_from).into())
         {
-            // The leader's survey may have passed the session before the last insert of an earlier version arrived.
+            // The leader's survey may have passed the session before an old log entry added an entry without an index.
             effects.push(Effect::IndexDue(self.session()));
-        }
-    }
-
-    /// Reports an absent member that gets a message which another member could take.
-    fn note_group_entry(&mut self, header: &EntryHeader, effects: &mut Vec<Effect>) {
-        self.head.may_have_group_entries = true;
-        if self.head.meta.owner.is_none() && !self.head.is_absence_reported && header.is_movable() {
-            self.head.is_absence_reported = true;
-            effects.push(Effect::MemberAbsent {
-                has_just_left: false,
-                session: self.session(),
-                incarnation: self.head.meta.incarnation,
-            });
         }
     }
 

@@ -15,13 +15,13 @@ use bytes::Bytes;
 
 use self::deadlines::{deadlines, will};
 use self::entries::shared;
-pub(super) use self::entries::{complete, entries, page_of};
+pub(super) use self::entries::{entries, page_of};
 use self::publishers::{publishers, records};
 use self::subscriptions::route_change;
 pub(super) use self::subscriptions::{subscription_page, subscriptions};
 use super::group::{self, GroupAnswer, GroupQuery};
 use super::old_queues::{self, Survey};
-use super::{AtEnd, PublisherRecord, listing, movable, skipping};
+use super::{AtEnd, PublisherRecord, listing, skipping};
 use crate::schema::{DEADLINE, Entry, META, Prefix, SessionDeadline, WillDeadline};
 use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Skipped, Will};
 
@@ -30,7 +30,7 @@ use crate::{Delivery, PageLimit, QueueSize, SessionLimits, SessionPage, Skipped,
 pub(crate) enum Query {
     /// Asks whether the client has a stored session.
     Exists(SessionKey),
-    /// Asks whether the client has a stored session or a will. Needs cluster version 4.
+    /// Asks whether the client has a stored session or a will.
     HasRows(SessionKey),
     /// Returns the latest change of a session's subscriptions.
     RouteChange(SessionKey),
@@ -43,15 +43,15 @@ pub(crate) enum Query {
     },
     /// Reads a page of a session's queue.
     Entries(Page),
-    /// Like `Entries`, but may leave out entries of dormant subscriptions. Needs cluster version 6.
+    /// Like `Entries`, but may leave out entries of dormant subscriptions.
     Skipping(Page),
     /// Reads the messages of shared subscriptions among the first entries of an ended session.
     Shared {
         session: SessionKey,
         incarnation: u64,
         limit: usize,
-        /// The answer ends before a further message would exceed this size. 0, for no limit, before cluster version 7.
-        bytes_max: AtEnd<usize>,
+        /// The answer ends before a further message would exceed this size.
+        bytes_max: usize,
     },
     /// Reads publishers of which the session has records, after the given one.
     Publishers {
@@ -60,7 +60,7 @@ pub(crate) enum Query {
         after: Option<ClientId>,
         limit: usize,
     },
-    /// Reads the session's records of publishers, after the given one. Needs cluster version 6.
+    /// Reads the session's records of publishers, after the given one.
     Records {
         session: SessionKey,
         incarnation: u64,
@@ -82,7 +82,7 @@ pub(crate) enum Query {
         from: Bytes,
         limit: usize,
     },
-    /// Like `Sessions`, but only those whose client identifiers contain `part`. Needs cluster version 5.
+    /// Like `Sessions`, but only those whose client identifiers contain `part`.
     Search {
         prefix: Bytes,
         from: Bytes,
@@ -94,24 +94,16 @@ pub(crate) enum Query {
         session: SessionKey,
         incarnation: u64,
     },
-    /// Finds long queues, and queues that are not indexed, between two keys. Needs cluster version 6.
+    /// Finds long queues, and queues that are not indexed, between two keys.
     Survey {
         from: Bytes,
         until: Option<Bytes>,
     },
-    /// Reads the limits of a long queue, and its size without the tail. Needs cluster version 6.
+    /// Reads the limits of a long queue, and its size without the tail.
     LongQueue(SessionKey),
     Group(GroupQuery),
-    /// Reads the limits of a session. Needs cluster version 4.
+    /// Reads the limits of a session.
     Limits(SessionKey),
-    /// Reads entries from `from` and below `before` that may move to another member of their group. Needs cluster version 5.
-    Movable {
-        session: SessionKey,
-        incarnation: u64,
-        from: u64,
-        before: u64,
-        limit: usize,
-    },
 }
 
 /// The part of a session's queue to read.
@@ -141,7 +133,6 @@ pub(crate) enum Answer {
         leaving: Vec<TopicFilter>,
         /// The filter after which to continue; `None` after the last page.
         last: Option<TopicFilter>,
-        /// Empty before cluster version 6.
         marks: AtEnd<Marks>,
     },
     RouteChange(Option<RouteChange>),
@@ -170,7 +161,6 @@ pub(crate) enum Answer {
     Sessions(SessionPage),
     QueueSize(QueueSize),
     Limits(SessionLimits),
-    Movable(MovablePage),
     Survey(Survey),
     LongQueue(Option<listing::LongQueue>),
     Group(GroupAnswer),
@@ -183,20 +173,8 @@ pub(crate) struct Marks {
     pub(crate) dormant: Vec<(TopicFilter, crate::DormantMark)>,
     /// The groups in which the session may have seats, including those that it has left.
     pub(crate) seated: Vec<TopicFilter>,
-    /// Whether the routes of all the session's subscriptions are confirmed. Only the first page tells. Nodes of cluster
-    /// version 6 neither send nor read this.
+    /// Whether the routes of all the session's subscriptions are confirmed. Only the first page tells.
     pub(crate) is_routed: AtEnd<bool>,
-}
-
-/// Entries that may move to another member of their group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MovablePage {
-    /// The epoch of the session's last connection, if the session exists and has no connection.
-    pub(crate) absent_epoch: Option<u64>,
-    /// The entries with their numbers.
-    pub(crate) entries: Vec<(u64, Entry)>,
-    /// Where to continue; `None` at the end of the queue.
-    pub(crate) next: Option<u64>,
 }
 
 /// The latest change of a session's subscriptions, confirmed or not.
@@ -223,13 +201,6 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             Ok(Answer::Exists(meta.is_some()))
         }
         Query::Limits(session) => listing::limits(read, &session).map(Answer::Limits),
-        Query::Movable {
-            session,
-            incarnation,
-            from,
-            before,
-            limit,
-        } => movable::page(read, &session, incarnation, from..before, limit).map(Answer::Movable),
         Query::HasRows(session) => has_rows(read, &session).map(Answer::Exists),
         Query::RouteChange(session) => route_change(read, &session).map(Answer::RouteChange),
         Query::Survey { from, until } => {
@@ -250,7 +221,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             incarnation,
             limit,
             bytes_max,
-        } => shared(read, &session, incarnation, limit, bytes_max.0),
+        } => shared(read, &session, incarnation, limit, bytes_max),
         Query::Publishers {
             session,
             incarnation,

@@ -2,18 +2,15 @@
 
 use bifrust_model::Qos;
 
-use super::{Command, InsertMoved, Reply};
+use super::{AttachMode, Command, Reply};
 
-pub(super) fn repetition(command: Command) -> Command {
-    match command {
-        Command::TakeOver(attach) | Command::Resume(attach) => Command::TakeOverAgain(attach),
-        // Nothing tells how many of the messages were taken, so the member that has them keeps all.
-        Command::InsertMoved(moved) => Command::InsertMoved(InsertMoved {
-            messages: Vec::new(),
-            ..moved
-        }),
-        other => other,
+pub(super) fn repetition(mut command: Command) -> Command {
+    if let Command::Attach(attach) = &mut command
+        && attach.mode != AttachMode::Plain
+    {
+        attach.mode = AttachMode::Repeat;
     }
+    command
 }
 
 /// Whether the command may be applied more than once. An insert adds its message to the queues each time:

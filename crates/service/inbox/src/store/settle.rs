@@ -4,7 +4,7 @@ use bifrust_kv::Rows;
 use bifrust_model::Qos;
 use bytes::Bytes;
 
-use super::command::Settle;
+use super::command::{Settle, SettleMode};
 use super::head::Head;
 use super::heads::Heads;
 use super::queue::Summary;
@@ -12,39 +12,25 @@ use super::usage_counters::Queued;
 use super::{Effect, Reply, payloads};
 use crate::schema::{BODY, Block, MARK, META};
 
-/// Settles entries for the connection that owns the session.
-pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) -> Reply {
-    let Some(head) = heads.owned(rows, &command.session, command.epoch) else {
-        return Reply::Fenced;
-    };
-    let (before, after) = settle(head, rows, command);
-    heads.change(command.session.tenant).queue(before, after);
-    Reply::Done
-}
-
-/// Like [`apply`], and counts the `expired` ones among the finished entries, unless a purge has already deleted them.
-pub(super) fn with_expired(
+pub(super) fn apply(
     heads: &mut Heads,
     rows: &mut Rows<'_>,
     command: &Settle,
-    expired: &[u64],
     effects: &mut Vec<Effect>,
 ) -> Reply {
-    if let Some(head) = heads.owned(rows, &command.session, command.epoch) {
-        let queued = expired.iter().filter_map(|seq| head.entry(rows, *seq));
-        let (session, messages) = (command.session.clone(), queued.count() as u64);
-        effects.extend((messages > 0).then_some(Effect::Expired { session, messages }));
-    }
-    apply(heads, rows, command)
-}
-
-/// Settles entries that have moved away from an absent member of a group, or that an operator removes.
-pub(super) fn stored(heads: &mut Heads, rows: &mut Rows<'_>, command: &Settle) -> Reply {
-    let Some(head) = heads.left(rows, &command.session, command.epoch) else {
+    let is_connected = matches!(command.mode, SettleMode::Connected { .. });
+    let Some(head) = heads.in_epoch(rows, &command.session, command.epoch, is_connected) else {
         return Reply::Fenced;
     };
-    // These may be the last entries that can move, and the next new one must be reported again.
-    head.is_absence_reported = false;
+    if let SettleMode::Connected { expired } = &command.mode {
+        // A purge has counted the expired entries that it has already deleted.
+        let queued = expired.iter().filter_map(|seq| head.entry(rows, *seq));
+        let messages = queued.count() as u64;
+        effects.extend((messages > 0).then(|| Effect::Expired {
+            session: command.session.clone(),
+            messages,
+        }));
+    }
     let (before, after) = settle(head, rows, command);
     heads.change(command.session.tenant).queue(before, after);
     Reply::Done

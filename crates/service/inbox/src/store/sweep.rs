@@ -13,12 +13,10 @@ use crate::schema::{
     BODY, Cursor, DEADLINE, Entry, EntryRow, KeyRange, META, Prefix, SUB, number_at_end,
 };
 
-/// With `resumes`, the cursor records how far the steps have come. Otherwise each step passes all deleted rows again.
 pub(super) fn apply(
     heads: &mut Heads,
     rows: &mut Rows<'_>,
     command: &Sweep,
-    resumes: bool,
     effects: &mut Vec<Effect>,
 ) -> Reply {
     let prefix = Prefix::new(&command.session);
@@ -36,7 +34,7 @@ pub(super) fn apply(
     let mut left = command.limit as usize;
     let stored = rows
         .get(META, &prefix.cursor(incarnation))
-        .filter(|_| resumes);
+        .filter(|_| command.resumes);
     let mut cursor = stored
         .map(|row| readable(Cursor::decode(row)))
         .unwrap_or_default();
@@ -65,7 +63,7 @@ pub(super) fn apply(
             .next()
             .is_some()
     {
-        if resumes {
+        if command.resumes {
             rows.put(META, prefix.cursor(incarnation), cursor.encode());
         }
         return Reply::Swept { more: true };

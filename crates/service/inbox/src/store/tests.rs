@@ -100,6 +100,7 @@ pub(super) fn at(ms: u64) -> Hlc {
 
 pub(super) fn attach_at(ms: u64) -> Attach {
     Attach {
+        mode: AttachMode::Plain,
         session: session(),
         stamp: at(ms),
         user: Some("u".into()),

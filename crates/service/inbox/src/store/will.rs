@@ -132,7 +132,7 @@ pub(super) fn sent(rows: &mut Rows<'_>, command: &WillSent) -> Reply {
 }
 
 /// Lets a node send a will that is due. Refused if the will is gone, or another node is sending it.
-pub(super) fn claim(rows: &mut Rows<'_>, command: &ClaimWill, is_lasting: bool) -> Reply {
+pub(super) fn claim(rows: &mut Rows<'_>, command: &ClaimWill) -> Reply {
     let prefix = Prefix::new(&command.session);
     let found = find(rows, &prefix, command.epoch).filter(|will| will.due.is_some());
     let Some(will) = found else {
@@ -144,7 +144,7 @@ pub(super) fn claim(rows: &mut Rows<'_>, command: &ClaimWill, is_lasting: bool) 
     }
     let claimed = WillDeadline {
         owner: Some(command.node),
-        is_claim_lasting: is_lasting,
+        is_claim_lasting: command.is_lasting,
         ..will
     };
     if claimed != will {

@@ -100,10 +100,8 @@ fn a_repeated_broadcast_with_a_key_is_taken_once() {
 
 #[test]
 fn a_broadcast_keeps_the_limit_of_its_tenant() {
-    let bed = Bed::with(Settings {
-        max_persistent_fanout: WINDOW as u32 + 1,
-        ..Settings::default()
-    });
+    let bed =
+        Bed::with(Settings::default().with(|it| it.max_persistent_fanout = WINDOW as u32 + 1));
     let sessions = ["a", "b"].map(|name| bed.attach(bed.open(name)));
     let real = (sessions.iter()).map(|(session, opened)| {
         target(session.client.as_str(), opened.incarnation, &[options(1)])

@@ -61,10 +61,7 @@ fn an_offline_queue_waits_across_restarts() {
 
 #[test]
 fn qos0_goes_past_the_queue_while_the_session_is_online() {
-    let bed = Bed::with(Settings {
-        qos0_offline_queue: true,
-        ..Settings::default()
-    });
+    let bed = Bed::with(Settings::default().with(|it| it.qos0_offline_queue = true));
     let (session, opened) = bed.attach(bed.open("a"));
     let targets = vec![target("a", opened.incarnation, &[options(2)])];
     bed.publish(message("1", 0), targets.clone());
@@ -186,10 +183,7 @@ fn expired_entries_are_left_out_and_settled() {
 
 #[test]
 fn retained_messages_fill_the_queue_and_no_further() {
-    let settings = Settings {
-        session_inbox_size: 2,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.session_inbox_size = 2);
     let bed = Bed::with(settings);
     let (session, _) = bed.attach(bed.open("a"));
     let messages = ["1", "2", "3"].map(|text| (message(text, 1), options(1)));
@@ -227,20 +221,14 @@ fn a_large_fan_out_reaches_all_subscribers_in_order() {
 
 #[test]
 fn a_publish_reaches_no_more_sessions_than_it_may() {
-    let by_count = Settings {
-        max_persistent_fanout: 3,
-        ..Settings::default()
-    };
+    let by_count = Settings::default().with(|it| it.max_persistent_fanout = 3);
     reaches_three(
         by_count,
         EventKind::PersistentFanoutThrottled,
         "MaxPersistentFanout is 3",
     );
     // Topic and payload have two bytes in total.
-    let by_bytes = Settings {
-        max_persistent_fanout_bytes: 7,
-        ..Settings::default()
-    };
+    let by_bytes = Settings::default().with(|it| it.max_persistent_fanout_bytes = 7);
     let kind = EventKind::PersistentFanoutBytesThrottled;
     reaches_three(by_bytes, kind, "MaxPersistentFanoutBytes is 7");
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::schema::EntryHeader;
 use crate::store::{Insert, Target};
 
-/// Queues messages as cluster version 5 does, without an index.
+/// Queues messages as old log entries do, without an index.
 fn insert_copies(
     bed: &Bed,
     session: &SessionRef,

@@ -254,10 +254,7 @@ fn retained_messages_that_are_not_queued_are_owed_after_a_restart() {
 
 #[test]
 fn a_member_that_a_full_group_has_refused_is_gone_without_a_repair() {
-    let bed = Bed::with(Settings {
-        max_shared_group_members: 0,
-        ..Settings::default()
-    });
+    let bed = Bed::with(Settings::default().with(|it| it.max_shared_group_members = 0));
     let (session, _) = bed.attach(bed.open("a"));
     bed.inbox.hub().timer.stop();
     let group = "$share/g/t";

@@ -77,6 +77,7 @@ fn lose_claim(bed: &Bed) -> (SessionRef, WillClaim, Then<bool>) {
         epoch: old.epoch,
         node: PAUSED,
         ended: Some(node),
+        is_lasting: false,
     });
     assert_eq!(execute(bed, &old, command), Reply::Done);
     (old, claim, done)
@@ -137,11 +138,12 @@ fn end_session_while_sending(end: impl FnOnce(&Bed, &SessionRef)) {
     bed.detach(&old, Cause::Lost, None);
     let _sending = bed.wills.recv_timeout(PATIENCE).unwrap();
     end(&bed, &old);
-    let command = Command::ClaimWillLasting(ClaimWill {
+    let command = Command::ClaimWill(ClaimWill {
         session: old.key(),
         epoch: old.epoch,
         node: PAUSED,
         ended: None,
+        is_lasting: true,
     });
     assert_eq!(execute(&bed, &old, command), Reply::Fenced);
 }

@@ -90,8 +90,8 @@ impl Groups {
         (self.clone()).enroll_unless(member, filter, occasion, |found, _| Some(found), done);
     }
 
-    /// Tells the queue about each persistent session that has a route to the group. A declared queue lacks the rows of
-    /// members that have subscribed before the upgrade to cluster version 6.
+    /// Tells the queue about each persistent session that has a route to the group. A declared queue may lack the rows of
+    /// members from old data.
     pub(crate) fn enroll_all(&self, first: &PartitionKey, done: Then<bool>) {
         let Some(routes) = self.hub.routes.upgrade() else {
             return done(false);

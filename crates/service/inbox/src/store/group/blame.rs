@@ -39,7 +39,7 @@ impl Work<'_, '_> {
         }
     }
 
-    /// The rule of release 0.4.0: each end of a connection counts against the oldest loan in each partition.
+    /// The rule of old log entries: each end of a connection counts against the oldest loan in each partition.
     pub(super) fn blame_without_safeguards(&mut self, seat: u64) {
         if self.has_safeguards {
             return;
@@ -101,7 +101,7 @@ impl Work<'_, '_> {
         self.drop_loan(number, cause);
     }
 
-    /// `reason` is `None` for a row that release 0.4.0 has to read.
+    /// `reason` is `None` for old log entries, which write no note.
     fn set_aside(&mut self, number: u64, reason: Option<AsideReason>) {
         let seat = self
             .queue

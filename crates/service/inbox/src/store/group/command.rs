@@ -1,4 +1,4 @@
-//! Commands to a partition of a group's queue, their replies and their effects. They need cluster version 6.
+//! Commands to a partition of a group's queue, their replies and their effects.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use super::{Checkpoint, Declared, MemberRow};
 use crate::schema::{EntryId, message_len};
 use crate::store::{Effect, Keyed, PublisherRecord};
 use crate::{
-    AsideNote, Declaration, GroupOptions, HistoryCut, Leave, LoanPush, PartitionKey, Purged,
-    Report, SeatKey, SeatRef, SeatReply,
+    AsideNote, Declaration, HistoryCut, Leave, LoanPush, PartitionKey, Purged, Report, SeatKey,
+    SeatRef, SeatReply,
 };
 
 /// A command to one partition.
@@ -22,8 +22,8 @@ pub(crate) struct GroupCommand {
     /// How many entries the command may read, move or delete on its own account.
     pub(crate) work_max: u32,
     pub(crate) action: Action,
-    /// Whether the cluster has [`bifrust_versions::GROUP_SAFEGUARDS`]. Without this flag, a command has the effect that it
-    /// has in release 0.4.0. The flag is in the command and not in the rows, so no queue has to be converted.
+    /// False only in old log entries, which keep the rules from before [`GroupOptions`](crate::GroupOptions). The flag is
+    /// in the command and not in the rows, so no queue has to be converted.
     pub(crate) has_safeguards: bool,
 }
 
@@ -83,6 +83,7 @@ pub(crate) enum Action {
         stamp: u64,
     },
     /// Stores messages that sessions or a backup have held, whatever the limits are. Each has the hash of [`GroupInsert`].
+    /// Only earlier releases send this action and the next one.
     Adopt(Vec<(u32, Arc<Message>)>),
     /// Stores a message that was set aside in a backup, whatever the limits are. `hash` is as in [`GroupInsert`].
     SetAside {
@@ -184,27 +185,11 @@ impl Action {
         }
     }
 
-    /// Whether the command has contents that only exist with [`GroupCommand::has_safeguards`]. A node can learn of a group's
-    /// options before it learns of the cluster version.
-    pub(crate) fn needs_safeguards(&self) -> bool {
-        match self {
-            Self::Declare { declaration, .. } => declaration.options != GroupOptions::NONE,
-            Self::Report { report, .. } => !report.outcomes.refused.is_empty(),
-            Self::Leave { leave, .. } => {
-                !leave.outcomes.refused.is_empty()
-                    || leave.failure.is_some_and(|it| it.has_timed_out)
-            }
-            _ => false,
-        }
-    }
-
     /// Whether the command may be applied twice. A second purge would delete newer messages.
     pub(crate) fn may_repeat(&self) -> bool {
         match self {
             Self::Insert(insert) => insert.key.is_some() || insert.message.qos == Qos::AtLeastOnce,
             Self::Purge(_) | Self::PurgeBefore { .. } => false,
-            Self::SetAside { message, .. } => message.qos == Qos::AtLeastOnce,
-            Self::Adopt(all) => all.iter().all(|(_, it)| it.qos == Qos::AtLeastOnce),
             _ => true,
         }
     }

@@ -10,7 +10,7 @@ impl Work<'_, '_> {
         stamp: u64,
     ) -> GroupReply {
         let before = self.queue.head.declared;
-        // A node that has not learned of the cluster version yet must not turn the new options off.
+        // An old log entry knows no options, and must not turn them off.
         if !self.has_safeguards && !before.is_deleted {
             declaration.options = before.declaration.options;
         }

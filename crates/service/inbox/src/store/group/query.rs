@@ -31,7 +31,7 @@ const OLDEST_READS_MAX: usize = 16;
 /// Maximum number of partitions, or of records of publishers, in one answer.
 const PAGE: usize = 256;
 
-/// Queries about groups. `Peek` and the later ones need [`bifrust_versions::GROUP_SAFEGUARDS`].
+/// Queries about groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GroupQuery {
     /// Reads the head of a partition.
@@ -89,7 +89,7 @@ pub(crate) enum GroupAnswer {
         /// The key from which to continue; `None` after the last page of the range.
         next: Option<Bytes>,
     },
-    /// The notes of the messages follow them, because release 0.4.0 reads this answer too. The list is empty without any.
+    /// `notes` has the note of each message, or is empty if no message has one.
     SetAside {
         messages: Vec<AsideMessage>,
         notes: AtEnd<Vec<Option<AsideNote>>>,

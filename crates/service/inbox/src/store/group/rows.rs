@@ -168,7 +168,7 @@ pub(crate) struct LaneRow {
     pub(crate) extension: AtEnd<Option<Box<LaneExtension>>>,
 }
 
-/// The fields of a lane that most groups never need, and that release 0.4.0 does not know.
+/// The fields of a lane that most groups never need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneExtension {
     /// Set from the first entry that is kept.
@@ -204,7 +204,7 @@ impl LaneRow {
 }
 
 /// How often a message was with a member that failed. The upper byte counts the failures for which another message was
-/// blamed; release 0.4.0 leaves it 0.
+/// blamed; old log entries leave it 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Returns(pub(crate) u32);
 

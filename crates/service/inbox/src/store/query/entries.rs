@@ -133,7 +133,7 @@ pub(super) fn shared(
             continue;
         }
         bytes += EntryRow::peek_len(&value);
-        if bytes_max > 0 && bytes > bytes_max && !entries.is_empty() {
+        if bytes > bytes_max && !entries.is_empty() {
             cut_after.0 = passed;
             break;
         }
@@ -143,9 +143,6 @@ pub(super) fn shared(
 }
 
 /// The entry with its payload; `None` if that is lost.
-pub(in crate::store) fn complete(
-    read: &dyn Read,
-    row: EntryRow,
-) -> Result<Option<Entry>, StorageError> {
+fn complete(read: &dyn Read, row: EntryRow) -> Result<Option<Entry>, StorageError> {
     row.complete(|key| read.get(PAYLOAD, key))
 }

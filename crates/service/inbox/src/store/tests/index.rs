@@ -122,16 +122,15 @@ fn a_purge_spares_messages_in_flight_and_each_expiry_counts_once() {
     }
     assert_eq!(test.purge(2_000).1[0], expired(1));
     assert_eq!(payloads(&test.queue()), ["a", "b"]);
-    let settle = Box::new(Settle {
+    let command = Command::Settle(Settle {
         session: session(),
         epoch: test.opened.epoch,
         received: Vec::new(),
         done: vec![2, 3],
+        mode: SettleMode::Connected {
+            expired: vec![2, 3],
+        },
     });
-    let command = Command::SettleExpired {
-        settle,
-        expired: vec![2, 3],
-    };
     assert_eq!(test.bed.apply_twice(command).0.1, [expired(1)]);
 }
 
@@ -173,6 +172,7 @@ fn held_entries_are_dropped_first_and_end_with_their_session() {
         stamp: at(1_000),
         subscriptions,
         max_filters: 9,
+        is_connected: true,
     }));
     test.bed.apply_twice(Command::SetDormant(SetDormant {
         session: session(),
@@ -196,6 +196,7 @@ fn held_entries_are_dropped_first_and_end_with_their_session() {
         incarnation,
         filters,
         limit: 99,
+        resumes: false,
     }));
     assert!(
         Store::KEYSPACES
@@ -214,6 +215,7 @@ fn a_new_entry_does_not_get_the_packet_identifier_of_an_unfinished_one() {
         epoch: test.opened.epoch,
         received: vec![2],
         done: Vec::new(),
+        mode: Default::default(),
     }));
     // Each reconciliation uses up 20,000 numbers.
     for rollback in 1..=3 {
@@ -288,6 +290,7 @@ fn a_read_skips_only_entries_that_are_still_dormant() {
                 stamp,
                 subscriptions: vec![subscription(name, 2)],
                 max_filters: 9,
+                is_connected: true,
             })
         };
         let set = |name, mark| {
@@ -320,6 +323,7 @@ fn a_read_skips_only_entries_that_are_still_dormant() {
                 epoch,
                 stamp,
                 filters: filters("b"),
+                is_connected: true,
             }),
             _ => subscribe("c"),
         });

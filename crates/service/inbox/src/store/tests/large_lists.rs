@@ -19,6 +19,7 @@ fn long_filters_come_in_several_pages() {
         stamp: at(2),
         subscriptions: subscriptions.collect(),
         max_filters: u32::MAX,
+        is_connected: true,
     }));
     let (mut after, mut count) = (None, 0);
     while count == 0 || after.is_some() {
@@ -67,7 +68,7 @@ fn the_large_group_messages_of_an_ended_session_come_in_steps_that_skip_none() {
             session: session(),
             incarnation: opened.incarnation,
             limit: 512,
-            bytes_max: AtEnd(512 << 10),
+            bytes_max: 512 << 10,
         });
         assert!(answer.encode().len() < ANSWER_BYTES_MAX);
         let Answer::Shared { entries, cut_after } = answer else {
@@ -77,11 +78,12 @@ fn the_large_group_messages_of_an_ended_session_come_in_steps_that_skip_none() {
             .iter()
             .map(|it| std::str::from_utf8(&it.message.payload).unwrap());
         passed.extend(texts.map(|it| it.parse::<u32>().unwrap()));
-        (reply, _) = bed.apply(Command::ResumeSweep(Sweep {
+        (reply, _) = bed.apply(Command::Sweep(Sweep {
             session: session(),
             incarnation: opened.incarnation,
             filters: Vec::new(),
             limit: if cut_after.0 > 0 { cut_after.0 } else { 512 },
+            resumes: true,
         }));
     }
     assert_eq!(passed, Vec::from_iter((0..300).filter(|it| it % 3 > 0)));
@@ -100,6 +102,7 @@ fn ended_sessions_are_left_out_of_a_count_also_if_they_are_too_many_to_list() {
             stamp: at(2),
             subscriptions: vec![subscription("a", 1), subscription("b", 1)],
             max_filters: 2,
+            is_connected: true,
         }));
         let mut insert = insert(opened.incarnation, "m", Qos::AtLeastOnce);
         insert.targets[0].client = attach.session.client.clone();

@@ -90,6 +90,7 @@ impl Test {
                     epoch,
                     received,
                     done,
+                    mode: Default::default(),
                 })
             }
             Step::Hold(at, is_held) => Command::Hold(Hold {
@@ -175,11 +176,12 @@ impl Test {
         };
         let [model, paged] = self.apply(|_, _| Command::Attach(Box::new(attach.clone())));
         assert_eq!(model, paged);
-        let sweep = Command::ResumeSweep(Sweep {
+        let sweep = Command::Sweep(Sweep {
             session: session(),
             incarnation: self.opened.incarnation,
             filters: Vec::new(),
             limit: 7,
+            resumes: true,
         });
         for bed in &mut self.beds[..2] {
             while bed.apply(sweep.clone()).0 == (Reply::Swept { more: true }) {}

@@ -44,7 +44,7 @@ struct Test {
 }
 
 impl Test {
-    /// A connected session. Without `long_from`, its inserts are those of cluster version 5.
+    /// A connected session. Without `long_from`, its inserts are those of old log entries.
     fn new(long_from: Option<u32>) -> Self {
         let mut bed = Bed::new(Salvaged::default());
         let opened = attached(bed.apply(Command::Attach(Box::new(attach_at(1_000)))));
@@ -86,6 +86,7 @@ impl Test {
             epoch: self.opened.epoch,
             received: Vec::new(),
             done: done.collect(),
+            mode: Default::default(),
         }));
     }
 
@@ -122,14 +123,6 @@ fn a_long_queue_takes_no_memory_for_each_message_and_is_not_loaded() {
         test.bed.reopen();
     }
     assert_eq!(test.messages(), 5_001);
-    let movable = test.bed.query(Query::Movable {
-        session: session(),
-        incarnation: test.opened.incarnation,
-        from: 0,
-        before: u64::MAX,
-        limit: 1,
-    });
-    assert!(matches!(movable, Answer::Movable(page) if page.next.is_none()));
 }
 
 #[test]
@@ -213,11 +206,12 @@ fn a_sweep_continues_behind_the_rows_that_it_has_deleted() {
         epoch,
         stamp: at(1_002),
     }));
-    test.bed.apply(Command::ResumeSweep(Sweep {
+    test.bed.apply(Command::Sweep(Sweep {
         session: session(),
         incarnation,
         filters: Vec::new(),
         limit: 20,
+        resumes: true,
     }));
     assert_eq!(
         listing::first_seq(test.bed.read(), &Prefix::new(&session()), incarnation).unwrap(),
@@ -355,6 +349,7 @@ fn held_entries_are_skipped_without_their_bodies_but_those_of_a_lost_page_are_re
         stamp: at(1_000),
         subscriptions: vec![subscription("t", 1)],
         max_filters: 9,
+        is_connected: true,
     }));
     test.bed.apply(Command::SetDormant(SetDormant {
         session: session(),

@@ -356,6 +356,7 @@ impl Test {
             epoch,
             received: received.clone(),
             done: done.clone(),
+            mode: Default::default(),
         };
         let reply = self.apply(Command::Settle(command));
         let Some(session) = self.attached() else {
@@ -386,6 +387,7 @@ impl Test {
             epoch: self.epoch,
             stamp: at(now_ms),
             packet_id,
+            content: None,
         };
         // Not kept in `past`: when repeated after the release, this command uses up a generation,
         // which is harmless.
@@ -452,6 +454,7 @@ impl Test {
                 .map(|n| subscription(&n.to_string(), 1))
                 .collect(),
             max_filters: 3,
+            is_connected: true,
         };
         let reply = self.apply(Command::Subscribe(command));
         let Some(session) = self.attached() else {
@@ -491,6 +494,7 @@ impl Test {
                 .iter()
                 .map(|n| subscription(&n.to_string(), 1).filter)
                 .collect(),
+            is_connected: true,
         };
         let reply = self.apply(Command::Unsubscribe(command));
         let Some(session) = self.attached() else {
@@ -554,6 +558,7 @@ impl Test {
             epoch: self.epoch,
             received: Vec::new(),
             done: Vec::new(),
+            mode: Default::default(),
         }));
         let before = rows(&self.bed);
         self.bed.apply(command.clone());

@@ -86,6 +86,7 @@ fn an_older_attach_is_fenced_and_so_is_its_owner() {
         epoch: first.epoch,
         received: Vec::new(),
         done: vec![1],
+        mode: Default::default(),
     };
     assert_eq!(bed.apply(Command::Settle(settle)).0, Reply::Fenced);
     let detach = Command::Detach(Box::new(detach_at(30, first.epoch)));
@@ -122,6 +123,7 @@ fn a_wall_clock_that_went_back_locks_no_client_out() {
         stamp: at(60),
         subscriptions: vec![subscription("a", 1)],
         max_filters: 9,
+        is_connected: true,
     };
     assert!(matches!(
         bed.apply(Command::Subscribe(subscribe)).0,
@@ -139,6 +141,7 @@ fn an_ended_session_is_swept_in_steps() {
         stamp: at(11),
         subscriptions: vec![subscription("a", 1)],
         max_filters: 3,
+        is_connected: true,
     }));
     for _ in 0..5 {
         bed.apply(Command::Insert(insert(
@@ -176,6 +179,7 @@ fn an_ended_session_is_swept_in_steps() {
                 .map(|filter| subscription(filter, 0).filter)
                 .collect(),
             limit,
+            resumes: false,
         })
     };
     assert_eq!(
@@ -247,7 +251,7 @@ fn a_session_remembers_how_its_last_connection_ended() {
         };
         (page.sessions[0].last_end).map(|it| (it.connected_ms, it.ended_ms, it.reason, it.address))
     };
-    // Before cluster version 5, the rows must be those that older programs write.
+    // Old log entries have no address, and must write the same rows as ever.
     bed.apply(Command::Attach(Box::new(attach_at(5))));
     bed.apply(Command::Attach(Box::new(attach_at(6))));
     assert_eq!(last_end(&bed), None);

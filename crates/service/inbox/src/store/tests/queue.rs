@@ -53,6 +53,7 @@ fn numbers_of_settled_entries_are_not_used_again() {
             epoch: opened.epoch,
             received: Vec::new(),
             done: vec![seq],
+            mode: Default::default(),
         };
         bed.apply_twice(Command::Settle(settle));
         if seq % 7 == 0 {

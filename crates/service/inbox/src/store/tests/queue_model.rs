@@ -53,6 +53,7 @@ fn command(step: &Step, opened: &Attached, entries: &Entries, now_ms: u64) -> Co
             epoch,
             received: Vec::new(),
             done: vec![seq(at)],
+            mode: Default::default(),
         }),
         Step::Skip => Command::Reconcile(Reconcile {
             session,

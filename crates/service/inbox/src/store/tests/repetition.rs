@@ -75,6 +75,7 @@ fn publishers_are_forgotten_once_they_have_released_all() {
         epoch,
         stamp,
         packet_id,
+        content: None,
     }));
     let mut insert = keyed(insert(opened.incarnation, "a", Qos::ExactlyOnce), 1, 1, 1);
     if let Some(keyed) = &mut insert.key {
@@ -182,6 +183,7 @@ fn a_publish_that_is_sent_again_is_as_old_as_it_was() {
             epoch: opened.epoch,
             stamp: at(begun_at),
             packet_id: 1,
+            content: None,
         }));
         let Reply::Inbound { begun, .. } = reply.0 else {
             panic!("{reply:?}");
@@ -210,6 +212,7 @@ fn a_repeated_publish_learns_the_members_that_were_picked_for_it() {
             epoch,
             stamp: at(20),
             packet_id: 1,
+            content: None,
         };
         match bed.apply(Command::BeginInbound(command)).0 {
             Reply::Inbound {

@@ -15,17 +15,13 @@ fn apply(bed: &mut Bed<Store>, command: &Command) -> Reply {
 }
 
 /// Begins a publish with the packet identifier 1, and returns its generation.
-fn begin(bed: &mut Bed<Store>, epoch: u64, ms: u64, content_hash: u64, is_repeated: bool) -> u64 {
-    let inbound = BeginInbound {
+fn begin(bed: &mut Bed<Store>, epoch: u64, ms: u64, hash: u64, is_repeated: bool) -> u64 {
+    let command = Command::BeginInbound(BeginInbound {
         session: session(),
         epoch,
         stamp: at(ms),
         packet_id: 1,
-    };
-    let command = Command::BeginPublish(BeginPublish {
-        inbound,
-        is_repeated,
-        content_hash,
+        content: Some(InboundContent { is_repeated, hash }),
     });
     match apply(bed, &command) {
         Reply::Inbound {
@@ -124,6 +120,7 @@ fn a_subscribe_that_a_reconciliation_overtakes_is_repeated_instead_of_fenced() {
             stamp: at(ms),
             subscriptions: vec![subscription("t", 1)],
             max_filters: 1,
+            is_connected: true,
         })
     };
     reconcile(&mut bed, 8_000);

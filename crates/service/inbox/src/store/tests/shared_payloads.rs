@@ -65,11 +65,12 @@ impl Fleet {
     }
 
     fn settle(&mut self, client: usize, seq: u64) {
-        self.bed.apply_twice(Command::SettleStored(Settle {
+        self.bed.apply_twice(Command::Settle(Settle {
             session: key(client),
             epoch: self.opened[client].epoch,
             received: Vec::new(),
             done: vec![seq],
+            mode: SettleMode::Stored,
         }));
     }
 
@@ -85,6 +86,7 @@ impl Fleet {
             incarnation: opened.incarnation,
             filters: Vec::new(),
             limit: 1_000,
+            resumes: false,
         }));
     }
 

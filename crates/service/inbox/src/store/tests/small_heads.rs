@@ -312,6 +312,7 @@ impl Replicas {
                     epoch: opened.epoch,
                     received: vec![opened.first_seq],
                     done: (opened.first_seq + done % 2..opened.first_seq + done).collect(),
+                    mode: Default::default(),
                 }));
                 leave(number, now_ms, if stays { 0 } else { opened.epoch })
             }

@@ -18,6 +18,7 @@ fn subscriptions_are_bounded_replaced_and_read_in_pages() {
                 .map(|filter| subscription(filter, 1))
                 .collect(),
             max_filters: 3,
+            is_connected: true,
         })
     };
     let ((reply, _), _) = bed.apply_twice(subscribe(&["b", "a"], 20));
@@ -56,6 +57,7 @@ fn subscriptions_are_bounded_replaced_and_read_in_pages() {
         epoch: opened.epoch,
         stamp: at(40),
         filters: vec![subscription("b", 0).filter, subscription("x", 0).filter],
+        is_connected: true,
     });
     let ((reply, _), _) = bed.apply_twice(unsubscribe);
     let existed = vec![true, false];
@@ -98,6 +100,7 @@ fn unconfirmed_routes_are_noted_until_the_latest_change_is_confirmed() {
             stamp: at(ms),
             subscriptions: vec![subscription("a", 1)],
             max_filters: 3,
+            is_connected: true,
         }));
     }
     for (ms, is_unrouted) in [(20, true), (30, false)] {
@@ -126,6 +129,7 @@ fn a_reconnect_keeps_the_time_of_the_latest_change() {
             stamp: at(changed),
             subscriptions: vec![subscription("a", 1)],
             max_filters: 3,
+            is_connected: true,
         }));
         bed.apply(Command::Attach(Box::new(attach_at(back))));
         let Answer::RouteChange(Some(change)) = bed.query(Query::RouteChange(session())) else {
@@ -150,6 +154,7 @@ fn what_has_ended_is_kept_until_its_route_is_known_to_be_gone() {
             stamp: at(ms),
             subscriptions: names.iter().map(|name| subscription(name, 1)).collect(),
             max_filters: 2,
+            is_connected: true,
         })
     };
     let unsubscribe = |names: &[&str], ms| {
@@ -158,6 +163,7 @@ fn what_has_ended_is_kept_until_its_route_is_known_to_be_gone() {
             epoch: opened.epoch,
             stamp: at(ms),
             filters: filters(names),
+            is_connected: true,
         })
     };
     let confirm = |names: &[&str], ms| {
@@ -205,6 +211,7 @@ fn retained_messages_are_owed_until_those_of_the_latest_subscribe_are_queued() {
             stamp: at(ms),
             subscriptions: vec![subscription],
             max_filters: 9,
+            is_connected: true,
         })
     };
     let queued = |filter: &str, ms| {

@@ -18,7 +18,11 @@ fn with_will(ms: u64, expiry_seconds: u32, delay: u32) -> Attach {
 }
 
 fn take_over(attach: Attach) -> Command {
-    Command::TakeOver(Box::new(attach))
+    with_mode(AttachMode::TakeOver, attach)
+}
+
+fn with_mode(mode: AttachMode, attach: Attach) -> Command {
+    Command::Attach(Box::new(Attach { mode, ..attach }))
 }
 
 /// The epochs of the wills that a reply names.
@@ -126,6 +130,7 @@ fn a_delayed_will_is_cancelled_unless_a_node_has_claimed_it() {
                 epoch,
                 node: connection(1, 0).node,
                 ended: None,
+                is_lasting: false,
             }));
         }
         assert_eq!(named(&bed.apply(take_over(attach_at(1_000))).0), [epoch]);
@@ -143,20 +148,20 @@ fn a_will_without_a_delay_stays_if_its_connection_ends_while_the_connect_is_unde
 }
 
 #[test]
-fn the_end_of_a_session_removes_only_the_claim_of_the_released_command() {
-    let kinds = [Command::ClaimWill, Command::ClaimWillLasting];
-    for (kind, expected) in kinds.into_iter().zip([Reply::Done, Reply::Fenced]) {
+fn the_end_of_a_session_removes_only_a_claim_that_is_not_lasting() {
+    for (is_lasting, expected) in [(false, Reply::Done), (true, Reply::Fenced)] {
         let mut bed = Bed::new(Store::default());
         let epoch = attached(bed.apply(take_over(with_will(10, 100, 0)))).epoch;
         bed.apply(Command::Detach(Box::new(detach_at(20, epoch))));
         let claim = |id| {
             let mut node = connection(1, 0).node;
             node.id = NodeId(id);
-            kind(ClaimWill {
+            Command::ClaimWill(ClaimWill {
                 session: session(),
                 epoch,
                 node,
                 ended: None,
+                is_lasting,
             })
         };
         assert_eq!(bed.apply(claim(1)).0, Reply::Done);
@@ -178,6 +183,7 @@ fn subscribed_to(filters: &[&str]) -> (Bed<Store>, Query) {
         stamp: at(20),
         subscriptions: filters.iter().map(|it| subscription(it, 1)).collect(),
         max_filters: 10,
+        is_connected: true,
     }));
     let query = Query::Subscriptions {
         session: session(),
@@ -204,11 +210,11 @@ fn the_reply_to_a_resume_has_the_reply_to_a_takeover_and_the_subscriptions() {
     };
     assert_eq!(Reply::decode(expected.encode()).unwrap(), expected);
     let (mut bed, _) = subscribed_to(&["b", "a/#"]);
-    let resume = Command::Resume(Box::new(attach_at(30)));
+    let resume = with_mode(AttachMode::Resume, attach_at(30));
     assert_eq!(bed.apply(resume.clone()), (expected, effects));
     assert_eq!(
         <Store as Coprocessor>::repetition(resume),
-        Command::TakeOverAgain(Box::new(attach_at(30)))
+        with_mode(AttachMode::Repeat, attach_at(30))
     );
 }
 
@@ -216,6 +222,6 @@ fn the_reply_to_a_resume_has_the_reply_to_a_takeover_and_the_subscriptions() {
 fn the_reply_to_a_resume_leaves_long_subscriptions_to_a_query() {
     let long = "x".repeat(3_000);
     let (mut bed, _) = subscribed_to(&["a", long.as_str()]);
-    let (reply, _) = bed.apply(Command::Resume(Box::new(attach_at(30))));
+    let (reply, _) = bed.apply(with_mode(AttachMode::Resume, attach_at(30)));
     assert_eq!(named(&reply), [at(10).0]);
 }

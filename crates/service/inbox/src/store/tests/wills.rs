@@ -9,13 +9,13 @@ pub(super) fn will(delay_seconds: u32) -> Will {
     Will {
         message: (*message("will", Qos::AtLeastOnce)).clone(),
         delay_seconds,
-        client: Arc::new(ClientInfo {
-            tenant: TenantName::new("acme").unwrap(),
-            user: None,
-            client: client(),
-            peer: None,
-            protocol: Protocol::V5,
-        }),
+        client: Arc::new(ClientInfo::new(
+            TenantName::new("acme").unwrap(),
+            None,
+            client(),
+            None,
+            Protocol::V5,
+        )),
         is_permitted: false,
     }
 }
@@ -98,6 +98,7 @@ fn only_one_node_sends_a_will() {
             epoch,
             node: node(by),
             ended: ended.map(node),
+            is_lasting: false,
         }))
         .0
     };

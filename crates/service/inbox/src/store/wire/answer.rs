@@ -12,7 +12,7 @@ use crate::schema::{
 use crate::store::AtEnd;
 use crate::store::Marks;
 use crate::store::old_queues::Survey;
-use crate::store::query::{Answer, Due, MovablePage, RouteChange};
+use crate::store::query::{Answer, Due, RouteChange};
 use crate::{QueueSize, SessionPage, Skipped, StoredSession};
 
 const VERSION: u8 = 1;
@@ -77,7 +77,6 @@ by_kind! {
         9 => Sessions(page)
         10 => QueueSize(size)
         11 => Limits(limits)
-        12 => Movable(page)
         13 => Records(records)
         14 => Survey(survey)
         15 => LongQueue(queue)
@@ -95,13 +94,12 @@ in_order! {
     RouteChange { incarnation, changed_at, epoch }
     Marks { dormant, seated, is_routed }
     Entry { header, message }
-    MovablePage { absent_epoch, entries, next }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
     Survey { long, unindexed, next }
     Skipped { count, ids }
 }
 
-/// Nodes of cluster version 5 neither send nor read `oldest_ms`, so the size must be the last part of an answer.
+/// `oldest_ms` is left out if it is `None`, so the size must be the last part of an answer.
 impl Field for QueueSize {
     fn put(&self, out: &mut BytesMut) {
         (self.messages, self.qos0_messages, self.bytes).put(out);
@@ -119,8 +117,8 @@ impl Field for QueueSize {
     }
 }
 
-/// The certificates of all sessions follow the page, and then their addresses and ended connections, because nodes of
-/// cluster version 4 read this answer too.
+/// The certificates of all sessions follow the page, and then their addresses and ended connections. Empty lists at the
+/// end are left out.
 impl Field for SessionPage {
     fn put(&self, out: &mut BytesMut) {
         self.sessions.put(out);
@@ -188,7 +186,7 @@ impl Field for StoredSession {
     }
 }
 
-/// Without `is_claim_lasting`: only commands use it, and nodes of cluster version 3 read this answer too.
+/// Without `is_claim_lasting`, which only commands use.
 impl Field for WillDeadline {
     fn put(&self, out: &mut BytesMut) {
         self.owner.put(out);

@@ -1,18 +1,20 @@
-//! The encoding of commands in the log: a version, a kind, and the fields.
+//! The encoding of commands in the log: a version, a [kind](kinds), and the fields.
+
+mod kinds;
 
 use bifrust_kv::Wire;
 use bifrust_model::record::RecordError;
 use bytes::{Bytes, BytesMut};
 
-use super::field::{Field, by_kind, in_order};
+use super::field::{Field, in_order};
 use super::{decode, encode};
 use crate::schema::{
     Reader, message_len, put_address, put_byte, put_reason, take_address, take_reason,
 };
 use crate::store::command::{
-    Attach, BeginInbound, BeginPublish, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes,
-    Detach, End, EndRetained, Expire, Extend, Forget, Hold, IndexQueue, Insert, InsertMoved,
-    InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge, Reconcile,
+    Attach, AttachMode, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach,
+    End, EndRetained, Expire, Extend, Forget, Hold, InboundContent, IndexQueue, Insert,
+    InsertMoved, InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge, Reconcile,
     ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep,
     Target, Tidy, Unsubscribe, WillFate, WillSent,
 };
@@ -68,68 +70,21 @@ impl Command {
     }
 }
 
-by_kind! {
-    Command, "kind of command" {
-        1 => Attach(attach)
-        2 => Detach(detach)
-        3 => Subscribe(subscribe)
-        4 => Unsubscribe(unsubscribe)
-        5 => ConfirmRoutes(confirm)
-        6 => Insert(insert)
-        7 => InsertRetained(insert)
-        8 => Settle(settle)
-        9 => BeginInbound(begin)
-        10 => ReleaseInbound(release)
-        11 => Expire(expire)
-        12 => WillSent(sent)
-        13 => Sweep(sweep)
-        14 => Tidy(tidy)
-        15 => StorePicks(store)
-        16 => EndRetained(end)
-        17 => ClaimWill(claim)
-        18 => ReleaseWill(release)
-        19 => SubscribeStored(subscribe)
-        20 => UnsubscribeStored(unsubscribe)
-        21 => End(end)
-        22 => TakeOver(attach)
-        23 => ClaimWillLasting(claim)
-        24 => TakeOverAgain(attach)
-        25 => SetLimits(set)
-        26 => CheckRoom(check)
-        27 => BeginPublish(begin)
-        28 => Reconcile(reconcile)
-        29 => InsertMoved(insert)
-        30 => SettleStored(settle)
-        31 => CheckMember(check)
-        32 => SettleExpired { settle, expired }
-        33 => Purge(purge)
-        34 => SetDormant(set)
-        35 => Hold(hold)
-        36 => Forget(forget)
-        37 => IndexQueue(index)
-        38 => ResumeSweep(sweep)
-        39 => Group(command)
-        40 => MarkSeated(mark)
-        41 => Extend(extend)
-        42 => MarkMember(mark)
-        43 => Resume(attach)
-    }
-}
-
+// The kind of the command stands for the fields after a semicolon.
 in_order! {
     Keyed { key, floor }
     Target { client, incarnation, header }
     Detach { session, epoch, stamp, will, expiry_seconds, sent_before, routed, report }
-    Subscribe { session, epoch, stamp, subscriptions, max_filters }
-    Unsubscribe { session, epoch, stamp, filters }
+    Subscribe { session, epoch, stamp, subscriptions, max_filters; is_connected }
+    Unsubscribe { session, epoch, stamp, filters; is_connected }
     ConfirmRoutes { session, incarnation, changed_at, gone }
     EndRetained { session, queued }
     Insert { tenant, message, key, bounds, targets, is_stored_once }
     InsertMoved { session, incarnation, bounds, messages }
     InsertRetained { session, epoch, bounds, messages }
-    Settle { session, epoch, received, done }
-    BeginInbound { session, epoch, stamp, packet_id }
-    BeginPublish { inbound, is_repeated, content_hash }
+    Settle { session, epoch, received, done; mode }
+    BeginInbound { session, epoch, stamp, packet_id; content }
+    InboundContent { is_repeated, hash }
     Reconcile { session, rollback, stamp }
     ReleaseInbound { session, epoch, stamp, packet_id }
     StorePicks { session, epoch, packet_id, generation, picks }
@@ -137,9 +92,9 @@ in_order! {
     Extend { session, incarnation, expiry_seconds }
     End { session, epoch, stamp }
     WillSent { session, epoch }
-    ClaimWill { session, epoch, node, ended }
+    ClaimWill { session, epoch, node, ended; is_lasting }
     ReleaseWill { session, stamp, user, away }
-    Sweep { session, incarnation, filters, limit }
+    Sweep { session, incarnation, filters, limit; resumes }
     Tidy { session, incarnation, publishers }
     SessionLimits { messages, bytes, refuses_publishers }
     SetLimits { session, incarnation, limits }
@@ -200,7 +155,8 @@ impl Field for Bounds {
     }
 }
 
-/// The address comes last and is left out if there is none, so commands without it keep their earlier encoding.
+/// The address comes last and is left out if there is none, as before cluster version 5. The kind of the command stands for
+/// the mode.
 impl Field for Attach {
     fn put(&self, out: &mut BytesMut) {
         self.session.put(out);
@@ -220,6 +176,7 @@ impl Field for Attach {
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         Ok(Self {
+            mode: AttachMode::Plain,
             session: Field::take(from)?,
             stamp: Field::take(from)?,
             user: Field::take(from)?,

@@ -18,7 +18,6 @@ const WAS_RETAINED: u8 = 1 << 4;
 /// An earlier connection may have sent the message.
 const SENT: u8 = 1 << 5;
 const OWN_LIMITS: u8 = 1 << 6;
-/// No entry is held before cluster version 6.
 const HELD: u8 = 1 << 7;
 
 impl Field for Delivery {

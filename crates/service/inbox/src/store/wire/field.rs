@@ -62,10 +62,12 @@ macro_rules! in_order {
 }
 
 /// Encodes an enum as the number of the variant, followed by its fields in the given order. The
-/// numbers must not change. An unknown number is an error with the given text.
+/// numbers must not change. An unknown number is an error with the given text. A number after a semicolon is only read,
+/// by the given function.
 macro_rules! by_kind {
     ($($name:ident, $what:literal {
         $($kind:literal => $variant:ident $({ $($field:ident),+ })? $(($inner:ident))?)+
+        $(; $retired:literal => $read:ident)?
     })+) => {$(
         impl Field for $name {
             fn put(&self, out: &mut BytesMut) {
@@ -83,6 +85,7 @@ macro_rules! by_kind {
                     $($kind => Self::$variant
                         $({ $($field: Field::take(from)?),+ })?
                         $(({ let $inner = Field::take(from)?; $inner }))?,)+
+                    $($retired => $read(from)?,)?
                     _ => return Err(RecordError::Invalid($what)),
                 })
             }

@@ -25,6 +25,7 @@ impl Wire for Query {
     }
 }
 
+// Number 13 is not reused: a node of release 0.5.0 asks its own ranges with it, and gives up when they have another leader.
 by_kind! {
     Query, "kind of query" {
         1 => Exists(session)
@@ -39,7 +40,6 @@ by_kind! {
         10 => QueueSize { session, incarnation }
         11 => HasRows(session)
         12 => Limits(session)
-        13 => Movable { session, incarnation, from, before, limit }
         14 => Search { prefix, from, limit, part }
         15 => Records { session, incarnation, after }
         16 => Survey { from, until }
@@ -96,7 +96,7 @@ mod tests {
                         now_ms,
                     }),
                     4 => Query::Shared {
-                        bytes_max: crate::store::AtEnd(limit / 2),
+                        bytes_max: limit / 2,
                         session,
                         incarnation,
                         limit,

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
 use crate::schema::Reader;
-use crate::store::command::{Attached, Reply};
+use crate::store::command::{Attached, Reply, Sessions};
 use crate::{EarlierWill, Subscribed};
 
 const VERSION: u8 = 1;
@@ -31,8 +31,7 @@ impl Wire for Reply {
 
     /// Only inserts are divided.
     fn merge(self, other: Self) -> Self {
-        let (one, other) = (self.full_sessions(), other.full_sessions());
-        Self::of_insert([one[0], other[0]].concat(), [one[1], other[1]].concat())
+        Self::of_insert([self.full_sessions(), other.full_sessions()].concat())
     }
 }
 
@@ -52,10 +51,10 @@ by_kind! {
         12 => TakenOver { attached, wills }
         13 => Full(sessions)
         14 => Late
-        15 => FullMembers { refusing, members }
         16 => Gone(seqs)
         17 => Group(reply)
         18 => Resumed { attached, wills, subscriptions }
+        ; 15 => take_full_members
     }
     Subscribed, "result of a subscription" {
         1 => New
@@ -63,6 +62,12 @@ by_kind! {
         3 => QuotaExceeded
         4 => Failed
     }
+}
+
+/// A leader of release 0.5.0 also lists the full members of groups, which no node uses.
+fn take_full_members(from: &mut Reader) -> Result<Reply, RecordError> {
+    let (refusing, _members): (Sessions, Sessions) = Field::take(from)?;
+    Ok(Reply::of_insert(refusing))
 }
 
 in_order! {
@@ -75,7 +80,7 @@ in_order! {
 
 #[cfg(test)]
 mod tests {
-    use bifrust_model::{Hlc, Topic};
+    use bifrust_model::{ClientId, Hlc, Topic};
     use proptest::prelude::*;
 
     use super::*;
@@ -165,6 +170,16 @@ mod tests {
             any_attached().prop_map(Reply::Attached),
             subscribed,
         ]
+    }
+
+    #[test]
+    fn a_reply_with_full_members_names_only_the_sessions_that_refuse_publishers() {
+        let decode = |bytes| Reply::decode(Bytes::from_static(bytes)).unwrap();
+        assert_eq!(decode(&[1, 15, 0, 1, 1, b'm', 4]), Reply::Done);
+        assert_eq!(
+            decode(&[1, 15, 1, 1, b'c', 3, 1, 1, b'm', 4]),
+            Reply::Full(vec![(ClientId::new("c").unwrap(), 3)])
+        );
     }
 
     proptest! {

@@ -93,13 +93,13 @@ pub(super) fn any_will() -> impl Strategy<Value = Will> {
     (any_message(), any::<u32>()).prop_map(|(message, delay_seconds)| Will {
         message,
         delay_seconds,
-        client: Arc::new(ClientInfo {
-            tenant: TenantName::new("acme").unwrap(),
-            user: Some("u".into()),
-            client: ClientId::new("c").unwrap(),
-            peer: None,
-            protocol: Protocol::V5,
-        }),
+        client: Arc::new(ClientInfo::new(
+            TenantName::new("acme").unwrap(),
+            Some("u".into()),
+            ClientId::new("c").unwrap(),
+            None,
+            Protocol::V5,
+        )),
         is_permitted: false,
     })
 }

@@ -1,4 +1,4 @@
-//! Which messages a cluster of release 0.4.0 sets aside, and when they have to make room.
+//! Which messages commands without safeguards set aside, and when they have to make room.
 
 use super::*;
 

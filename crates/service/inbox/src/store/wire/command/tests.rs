@@ -25,13 +25,14 @@ fn any_attach() -> impl Strategy<Value = Command> {
     )
         .prop_map(
             |(session, numbers, id, shorts, ints, user, will, (clean_start, kind, address))| {
-                let kind = [
-                    Command::Attach,
-                    Command::TakeOver,
-                    Command::TakeOverAgain,
-                    Command::Resume,
+                let mode = [
+                    AttachMode::Plain,
+                    AttachMode::TakeOver,
+                    AttachMode::Repeat,
+                    AttachMode::Resume,
                 ][kind];
-                kind(Box::new(Attach {
+                Command::Attach(Box::new(Attach {
+                    mode,
                     session,
                     stamp: Hlc(numbers[0]),
                     user: user.map(Into::into),
@@ -125,12 +126,14 @@ fn any_small() -> impl Strategy<Value = Command> {
                         epoch,
                         received,
                         done,
+                        mode: Default::default(),
                     }),
                     1 => Command::BeginInbound(BeginInbound {
                         session,
                         epoch,
                         stamp,
                         packet_id,
+                        content: None,
                     }),
                     9 => Command::StorePicks(StorePicks {
                         session,
@@ -155,31 +158,32 @@ fn any_small() -> impl Strategy<Value = Command> {
                         epoch,
                         stamp,
                     }),
-                    15 => Command::UnsubscribeStored(Unsubscribe {
+                    15 => Command::Unsubscribe(Unsubscribe {
                         session,
                         epoch,
                         stamp,
                         filters,
+                        is_connected: false,
                     }),
-                    16 => Command::SubscribeStored(Subscribe {
+                    16 => Command::Subscribe(Subscribe {
                         session,
                         epoch,
                         stamp,
                         subscriptions: Vec::new(),
                         max_filters: limit,
+                        is_connected: false,
                     }),
                     4 => Command::WillSent(WillSent { session, epoch }),
-                    11 => [Command::ClaimWill, Command::ClaimWillLasting][epoch as usize % 2](
-                        ClaimWill {
-                            session,
-                            epoch,
-                            node: NodeRef {
-                                id: NodeId(u128::from(epoch)),
-                                incarnation: Incarnation(stamp.0),
-                            },
-                            ended: None,
+                    11 => Command::ClaimWill(ClaimWill {
+                        session,
+                        epoch,
+                        node: NodeRef {
+                            id: NodeId(u128::from(epoch)),
+                            incarnation: Incarnation(stamp.0),
                         },
-                    ),
+                        ended: None,
+                        is_lasting: epoch % 2 == 1,
+                    }),
                     13 => Command::ReleaseWill(ReleaseWill {
                         session,
                         stamp,
@@ -197,12 +201,14 @@ fn any_small() -> impl Strategy<Value = Command> {
                         incarnation: epoch,
                         filters,
                         limit,
+                        resumes: false,
                     }),
                     6 => Command::Unsubscribe(Unsubscribe {
                         session,
                         epoch,
                         stamp,
                         filters,
+                        is_connected: true,
                     }),
                     7 => Command::ConfirmRoutes(ConfirmRoutes {
                         session,
@@ -280,6 +286,7 @@ fn any_lists() -> impl Strategy<Value = Command> {
                         .map(|filter| Subscription { filter, options })
                         .collect(),
                     max_filters: id,
+                    is_connected: true,
                 })
             },
         )
@@ -294,7 +301,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_answered(kind in 0u8..40, bytes: Vec<u8>) {
+    fn any_bytes_are_answered(kind in 0u8..45, bytes: Vec<u8>) {
         let bytes = [&[VERSION, kind][..], &bytes].concat();
         let _ = Command::decode(bytes.into()); // no panic
     }
@@ -315,16 +322,6 @@ fn the_bytes_of_commands_do_not_change() {
     assert_eq!(
         detach.encode()[..],
         [1, 2, 7, 1, b'c', 3, 4, 1, 0, 1, 5, 1, 6]
-    );
-    let settle = Command::Settle(Settle {
-        session: session(),
-        epoch: 3,
-        received: vec![5, 6],
-        done: vec![300, 299],
-    });
-    assert_eq!(
-        settle.encode()[..],
-        [1, 8, 7, 1, b'c', 3, 2, 10, 2, 2, 216, 4, 1]
     );
     let sent = Command::WillSent(WillSent {
         session: session(),

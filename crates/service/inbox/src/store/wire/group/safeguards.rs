@@ -1,5 +1,5 @@
-//! The encodings that need [`bifrust_versions::GROUP_SAFEGUARDS`]. A value that uses nothing of that version has the same
-//! bytes as in release 0.4.0.
+//! The encodings that cluster version 7 has added or extended. A value that uses nothing of that version has the same
+//! bytes as in version 6, so old rows and log entries still decode.
 
 use bifrust_model::Qos;
 use bifrust_model::record::RecordError;
