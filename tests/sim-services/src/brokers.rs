@@ -211,9 +211,6 @@ impl Brokers {
         if program.clock.is_settled() {
             program.service.begin_tasks();
         }
-        let moved = program.service.moved();
-        let moved = moved - std::mem::replace(&mut program.moved, moved);
-        self.count(|summary| summary.moved += moved);
         self.run_channels(world, running)?;
         self.look_at_debts(world, running);
         self.look_for_rollback(running);

@@ -73,8 +73,6 @@ pub(crate) struct Program {
     pub(crate) has_turn: bool,
     /// Whether a call about a rollback is under way.
     pub(crate) is_reconciling: bool,
-    /// Number of moved messages that the summary has of this process.
-    pub(crate) moved: u64,
     pub(crate) drain: Drain,
     pub(crate) outbox: Outbox,
     pub(crate) requests: Requests,
@@ -141,7 +139,6 @@ impl Program {
             skipped: Duration::ZERO,
             has_turn: false,
             is_reconciling: false,
-            moved: 0,
             running,
             node,
             host,

@@ -20,8 +20,6 @@ pub struct Summary {
     pub shared: u64,
     /// Those of them with QoS 0.
     pub unconfirmed: u64,
-    /// Messages that have moved between persistent members of a group.
-    pub moved: u64,
     /// Shared payloads that were checked.
     pub payloads: u64,
     /// Publishes that were refused.
@@ -133,7 +131,6 @@ impl Histogram {
         self.all.deliveries += seen.deliveries;
         self.all.retained += seen.retained;
         self.all.shared += seen.shared;
-        self.all.moved += seen.moved;
         self.all.payloads += seen.payloads;
         self.all.steady += seen.steady;
         self.all.unconfirmed += seen.unconfirmed;
@@ -198,7 +195,7 @@ impl fmt::Display for Histogram {
             f,
             "per seed: {} acknowledged messages, {} deliveries ({} retained, {} of groups, {} with QoS 0), {} refused publishes, {} connections, {} wills ({} deliveries in order), {} crashes\n\
              {} messages per seed that ordered groups had to give to the same member as the one before\n\
-             {} messages moved between members and {} shared payloads checked per seed\n\
+             {} shared payloads checked per seed\n\
              {} new tenants and {} refused connections of another user per seed\n\
              operators added {} and removed {} subscriptions of stored sessions, ended {}, and came too late {} times in all\n\
              {} of {} seeds had too few messages, {} a change of leaders, {} a split, {} a rollback, {} an upgrade, {} a long queue, {} a log read from disk\n\
@@ -214,7 +211,6 @@ impl fmt::Display for Histogram {
             each(self.all.ordered_wills),
             each(self.all.crashes),
             each(self.all.steady),
-            each(self.all.moved),
             each(self.all.payloads),
             each(self.all.tenants),
             each(self.all.strangers),

@@ -272,22 +272,22 @@ mod tests {
         listener.certificate_tenant = Some(CertificateTenant::Organization);
         listener.host_tenants =
             HostTenants(vec![("a.example".to_owned(), Some(tenant("by-host")))]);
-        let mut tls = PeerTls {
-            server_name: Some("A.example".to_owned()),
-            ..PeerTls::default()
-        };
+        let mut tls = PeerTls::default();
+        tls.server_name = Some("A.example".to_owned());
         assert_eq!(listener.tenant_of(None), Ok(None));
         assert_eq!(listener.tenant_of(Some(&tls)), Ok(Some(tenant("by-host"))));
         for organization in [None, Some("Not a tenant's name".to_owned())] {
-            tls.certificate = Some(PeerCertificate {
-                organization,
-                ..PeerCertificate::default()
+            tls.certificate = Some({
+                let mut certificate = PeerCertificate::default();
+                certificate.organization = organization;
+                certificate
             });
             assert_eq!(listener.tenant_of(Some(&tls)), Err(NoTenant::InCertificate));
         }
-        tls.certificate = Some(PeerCertificate {
-            organization: Some("by-certificate".to_owned()),
-            ..PeerCertificate::default()
+        tls.certificate = Some({
+            let mut changed = PeerCertificate::default();
+            changed.organization = Some("by-certificate".to_owned());
+            changed
         });
         assert_eq!(
             listener.tenant_of(Some(&tls)),
@@ -312,13 +312,12 @@ mod tests {
     #[test]
     fn the_first_method_that_a_client_tries_names_its_user() {
         let mut listener = Listener::new(ListenerKind::Tls, ([127, 0, 0, 1], 0).into());
-        let tls = PeerTls {
-            certificate: Some(PeerCertificate {
-                common_name: Some("pump-7".to_owned()),
-                ..PeerCertificate::default()
-            }),
-            ..PeerTls::default()
-        };
+        let mut tls = PeerTls::default();
+        tls.certificate = Some({
+            let mut certificate = PeerCertificate::default();
+            certificate.common_name = Some("pump-7".to_owned());
+            certificate
+        });
         assert_eq!(listener.user_of(Some(&tls), Some("bob")), "bob");
         assert_eq!(listener.user_of(None, None), "");
         listener.auth = vec![AuthMethod::Certificate, AuthMethod::Password];

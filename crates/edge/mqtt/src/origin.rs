@@ -14,9 +14,6 @@ use bytes::BytesMut;
 
 const ASKS: u32 = SubscriptionOptions::ASKS_FOR_ORIGINS;
 
-/// The last millisecond that RFC 3339 can write.
-const LAST_MS: u64 = 253_402_300_799_999;
-
 /// The value of [`SubscriptionOptions::id`] for a subscription identifier and a request for origins.
 pub fn option(subscription_id: Option<u32>, is_asked: bool) -> Option<NonZeroU32> {
     NonZeroU32::new(subscription_id.unwrap_or(0) | if is_asked { ASKS } else { 0 })
@@ -63,8 +60,8 @@ pub(crate) fn properties(message: &Message, is_allowed: bool) -> BytesMut {
         user: None,
     });
     let id = format!("{:032x}", record.id);
-    let time = UNIX_EPOCH + Duration::from_millis(record.time_ms.min(LAST_MS));
-    let time = humantime::format_rfc3339_millis(time).to_string();
+    let time = UNIX_EPOCH + Duration::from_millis(record.time_ms);
+    let time = bifrust_text::time::format_millis(time);
     let own = [
         (ID, &*id),
         (TIME, &time),

@@ -86,7 +86,7 @@ fn seeds_of_ordinary_life_have_each_scenario_and_find_nothing() {
 #[test]
 fn seeds_of_consumers_have_each_scenario_and_find_nothing() {
     let mut seen = ConsumerHistogram::default();
-    // Two have groups that are not declared, and the last three have mistakes, once during an upgrade.
+    // Two have groups that are not declared, and the last three have mistakes.
     for seed in [
         0, 1, 2, 3, 1_000_000, 1_000_001, 2_000_000, 2_000_001, 2_000_002,
     ] {

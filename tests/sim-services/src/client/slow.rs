@@ -1,4 +1,4 @@
-//! Persistent members of groups that stop acknowledging messages or stay away, so that their messages move to others.
+//! Persistent members of groups that stop acknowledging messages or stay away, so that other members get their messages.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use bifrust_sim_kv::{Broken, World};
 use crate::brokers::{Brokers, By, is_transient};
 use crate::packet::ToBroker;
 
-/// For how long a client stops acknowledging, in milliseconds. Its messages move after a second.
+/// For how long a client stops acknowledging, in milliseconds.
 const STUCK_MS: std::ops::Range<u64> = 1_000..4_000;
 
-/// For how long a client stays away, in milliseconds. Its messages move after ten seconds.
+/// For how long a client stays away, in milliseconds.
 const AWAY_MS: std::ops::Range<u64> = 9_500..12_000;
 
 /// Whether members are slow: in half of the seeds with groups.

@@ -80,13 +80,7 @@ pub async fn create_session(
         }
         Ok(Claim::Undecided) | Err(_) => return Err(Uncreated::Unavailable),
     }
-    let client = ClientInfo {
-        tenant: tenant.name.clone(),
-        user,
-        client,
-        peer: None,
-        protocol: Protocol::V5,
-    };
+    let client = ClientInfo::new(tenant.name.clone(), user, client, None, Protocol::V5);
     let open = Open {
         tenant: tenant.clone(),
         client: Arc::new(client),

@@ -21,7 +21,7 @@ use crate::operator::{BY_OPERATOR, SubscriptionChange, SubscriptionOutcome};
 use crate::services::Services;
 
 /// Changes a subscription of a session without a connection. Checks the tenant's settings and the permission of the
-/// session's user. The cluster must have version 3.
+/// session's user.
 pub async fn change_stored_subscription(
     services: &Services,
     tenant: &Tenant,
@@ -193,13 +193,13 @@ fn emit(services: &Services, kind: EventKind, client: &Arc<ClientInfo>, detail: 
 
 /// A session does not store its client's address and protocol version.
 fn client_of(tenant: &Tenant, session: &StoredSession) -> Arc<ClientInfo> {
-    Arc::new(ClientInfo {
-        tenant: tenant.name.clone(),
-        user: session.user.clone(),
-        client: session.key.client.clone(),
-        peer: None,
-        protocol: Protocol::V5,
-    })
+    Arc::new(ClientInfo::new(
+        tenant.name.clone(),
+        session.user.clone(),
+        session.key.client.clone(),
+        None,
+        Protocol::V5,
+    ))
 }
 
 pub(super) async fn call<T: Send + 'static>(

@@ -105,18 +105,14 @@ impl Client<'_, Connected> {
     /// The client has acknowledged a message that is not in the session's window, and may be a loan of a group.
     fn finish_loan(&mut self, packet: Acknowledgement, qos: Qos, ack: &Ack) -> Result<(), Ending> {
         let is_refusal = ack.reason.is_error() && packet != Acknowledgement::Pubcomp;
-        // The group's queue counts the message or sets it aside, unless it may be on a node of release 0.4.0.
-        let error = (is_refusal && self.cx.edge.services.inbox.has_group_safeguards())
-            .then_some(ack.reason.0);
+        // The group's queue counts the message or sets it aside.
+        let error = is_refusal.then_some(ack.reason.0);
         if let Some(seats) = self.state.seats_mut()
             && seats
                 .acknowledge(ack.packet_id.get(), packet, error)
                 .map_err(wrong)?
         {
             self.observe_confirmation(qos, ack);
-            if is_refusal && error.is_none() {
-                self.count_refusal(qos, ack);
-            }
             self.mark_dirty();
         }
         Ok(())

@@ -122,19 +122,19 @@ impl Client<'_, Phase> {
             !name.is_empty() || !methods.contains(&AuthMethod::Anonymous)
         };
         let user_name = connect.user_name.as_ref().filter(is_named);
-        let request = AuthRequest {
-            credentials: Credentials {
+        let mut request = AuthRequest::new(
+            Credentials {
                 user_name: user_name.map(ToString::to_string),
                 // Taken out, so that the password is not kept longer than needed.
                 password: connect.password.take(),
             },
-            client_id: connect.client_id.to_string(),
+            connect.client_id.to_string(),
             peer,
-            protocol: model_protocol(connect.version),
-            listener_tenant,
-            tls,
-            methods,
-        };
+            model_protocol(connect.version),
+        );
+        request.listener_tenant = listener_tenant;
+        request.tls = tls;
+        request.methods = methods;
         let method = connect.properties.authentication_method.take();
         let data = connect.properties.authentication_data.take();
         let is_enhanced = method.is_some();
@@ -308,13 +308,13 @@ impl Client<'_, Connecting> {
             return Err(self.refuse(&refused));
         }
         let settings = tenant.settings.load_full();
-        let mut client = ClientInfo {
-            tenant: tenant.name.clone(),
+        let mut client = ClientInfo::new(
+            tenant.name.clone(),
             user,
-            client: self.state.client_id.clone(),
-            peer: Some(peer),
-            protocol: model_protocol(self.state.connect.version),
-        };
+            self.state.client_id.clone(),
+            Some(peer),
+            model_protocol(self.state.connect.version),
+        );
         self.bind_assigned_id(&mut client, grant.as_ref());
         let habits = edge.habits(listener);
         let (client, connect) = (Arc::new(client), &self.state.connect);

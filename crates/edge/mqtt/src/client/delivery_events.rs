@@ -61,12 +61,11 @@ impl Client<'_, Connected> {
         self.cx.work += TRACE_WORK;
         let services = &self.cx.edge.services;
         services.report(Activity::Delivery(delivery), Some(self.state.epoch), || {
-            Event {
-                reason: reason.map(|reason| reason.0),
-                // `EventKind` is released and can get no variant for this. Sinks take the type from the activity.
-                ..Event::new(EventKind::SubAcked, services.clock.event_stamp())
-                    .client(&self.state.client)
-            }
+            // `EventKind` has no variant for the steps of a delivery. Sinks take the type from the activity.
+            let mut event = Event::new(EventKind::SubAcked, services.clock.event_stamp())
+                .client(&self.state.client);
+            event.reason = reason.map(|reason| reason.0);
+            event
         });
     }
 }

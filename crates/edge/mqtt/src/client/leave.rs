@@ -20,10 +20,12 @@ impl Client<'_, Closing> {
     /// Reports the end of the session's connection, to the client too, and removes its subscriptions from the shard.
     pub(super) fn end_session(&mut self, session: &mut Session, ending: &Ending) {
         let services = &self.cx.edge.services;
-        let event = || Event {
-            reason: ending.reason.map(|reason| reason.0),
-            detail: ending.detail.to_string(),
-            ..Event::new(ending.event, services.clock.event_stamp()).client(&session.client)
+        let event = || {
+            let mut event =
+                Event::new(ending.event, services.clock.event_stamp()).client(&session.client);
+            event.reason = ending.reason.map(|reason| reason.0);
+            event.detail = ending.detail.to_string();
+            event
         };
         services.events.emit(ending.event, event);
         services.report(Activity::Disconnected, Some(session.epoch), event);

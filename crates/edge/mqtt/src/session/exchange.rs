@@ -68,13 +68,10 @@ impl Exchange {
     ) -> ExchangeRequest {
         self.awaited = Awaited::Provider;
         self.steps += 1;
-        let request = ExchangeRequest {
-            method: self.method.to_string(),
-            data,
-            state: self.state.take(),
-            connect: self.connect.clone(),
-            current,
-        };
+        let mut request = ExchangeRequest::new(self.method.to_string(), self.connect.clone());
+        request.data = data;
+        request.state = self.state.take();
+        request.current = current;
         self.connect.credentials.password = None;
         request
     }

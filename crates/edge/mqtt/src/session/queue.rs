@@ -469,11 +469,10 @@ mod tests {
 
     #[test]
     fn qos0_is_dropped_and_higher_qos_overflows_at_the_bound() {
-        let settings = Settings {
-            session_inbox_size: 1,
-            qos0_drop_oldest: false,
-            ..Settings::default()
-        };
+        let settings = Settings::default().with(|it| {
+            it.session_inbox_size = 1;
+            it.qos0_drop_oldest = false;
+        });
         let mut queue = Queue::default();
         assert_eq!(
             offer(&mut queue, item(Qos::AtMostOnce, b"a"), &settings),
@@ -487,10 +486,7 @@ mod tests {
             offer(&mut queue, item(Qos::AtLeastOnce, b"c"), &settings),
             Offered::Overflow
         );
-        let drop_oldest = Settings {
-            qos0_drop_oldest: true,
-            ..settings
-        };
+        let drop_oldest = settings.with(|it| it.qos0_drop_oldest = true);
         let (newest, mut removed) = (item(Qos::AtMostOnce, b"d"), Vec::new());
         let charge = Room::of(usize::MAX).charge(&newest.body);
         let note = |oldest: Outgoing| removed.push(oldest.body.payload.clone());
@@ -505,11 +501,10 @@ mod tests {
 
     #[test]
     fn the_oldest_qos0_is_dropped_wherever_it_stands() {
-        let settings = Settings {
-            session_inbox_size: 4,
-            session_inbox_bytes: 100,
-            ..Settings::default()
-        };
+        let settings = Settings::default().with(|it| {
+            it.session_inbox_size = 4;
+            it.session_inbox_bytes = 100;
+        });
         let mut queue = Queue::default();
         for (qos, payload) in [
             (Qos::AtLeastOnce, &b"1"[..]),
@@ -534,11 +529,10 @@ mod tests {
         fn what_is_left_is_what_a_plain_list_would_have(
             steps in proptest::collection::vec((0u8..4, 0usize..12, 0usize..4), 0..200),
         ) {
-            let settings = Settings {
-                session_inbox_size: 12,
-                session_inbox_bytes: 30,
-                ..Settings::default()
-            };
+            let settings = Settings::default().with(|it| {
+                it.session_inbox_size = 12;
+                it.session_inbox_bytes = 30;
+            });
             let mut queue = Queue::default();
             let mut list: Vec<Outgoing> = Vec::new();
             for (step, at, length) in steps {
@@ -572,10 +566,7 @@ mod tests {
 
     #[test]
     fn bytes_are_bounded_too() {
-        let settings = Settings {
-            session_inbox_bytes: 6,
-            ..Settings::default()
-        };
+        let settings = Settings::default().with(|it| it.session_inbox_bytes = 6);
         let mut queue = Queue::default();
         assert_eq!(
             offer(&mut queue, item(Qos::AtLeastOnce, b"12345"), &settings),

@@ -67,17 +67,7 @@ pub(crate) fn declare(node: &Node, filter: &str, declaration: Declaration) {
 }
 
 fn declared(filter: &str, declaration: Declaration) -> Node {
-    let node = Node::start().upgraded(&[]);
-    declare(&node, filter, declaration);
-    node
-}
-
-/// A node of a cluster that has finished its upgrade, with a declared group.
-fn safeguarded(filter: &str, declaration: Declaration) -> Node {
-    let node = Node::start().upgraded(&[]);
-    node.services
-        .registry
-        .set_cluster_version(bifrust_versions::GROUP_SAFEGUARDS);
+    let node = Node::start();
     declare(&node, filter, declaration);
     node
 }
@@ -372,7 +362,7 @@ fn a_lane_goes_to_a_new_member_only_after_the_old_one_has_finished_its_messages(
 
 #[test]
 fn connected_members_follow_a_declaration_new_partitions_and_a_deletion() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     let mut members =
         [clean("a", 5), persistent("b", 5)].map(|connect| Member::join(&node, connect, GROUP));
     let mut publisher = node.client("p");

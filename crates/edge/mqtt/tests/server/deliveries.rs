@@ -33,10 +33,7 @@ fn no_more_messages_are_in_flight_than_the_clients_receive_maximum() {
 #[test]
 fn a_client_that_exceeds_the_brokers_receive_maximum_is_disconnected() {
     let node = Node::start();
-    node.set(Settings {
-        receiving_maximum: 3,
-        ..Settings::default()
-    });
+    node.set(Settings::default().with(|it| it.receiving_maximum = 3));
     let mut publisher = node.client("publisher");
     for packet in numbered("t", Qos::ExactlyOnce, 1..=3) {
         publisher.send(&packet);

@@ -49,7 +49,7 @@ pub(crate) fn allow(node: &Node) {
 #[test]
 fn a_dormant_subscription_keeps_its_messages_in_order_and_blocks_no_others() {
     for is_provider_late in [false, true] {
-        let node = Node::start().upgraded(&[]);
+        let node = Node::start();
         node.provider.defer(is_provider_late);
         subscribed(resume(&node, 1)).close();
         publish(&node, "a1 b1 a2");
@@ -76,7 +76,7 @@ fn a_dormant_subscription_keeps_its_messages_in_order_and_blocks_no_others() {
 #[test]
 fn a_transient_subscription_wakes_unless_the_client_has_removed_it() {
     for filter in ["a", "$share/g/a"] {
-        let node = Node::start().upgraded(&[]);
+        let node = Node::start();
         let [mut client, mut leaving] = ["c", "l"].map(|id| node.client(id));
         client.subscribe(filter, Qos::AtLeastOnce);
         leaving.subscribe("a", Qos::AtLeastOnce);
@@ -94,7 +94,7 @@ fn a_transient_subscription_wakes_unless_the_client_has_removed_it() {
 #[test]
 fn a_waiting_subscribe_does_not_delay_the_loss_of_a_right() {
     for (is_persistent, is_late) in [(false, false), (false, true), (true, false)] {
-        let node = Node::start().upgraded(&[]);
+        let node = Node::start();
         let mut client = subscribed(if is_persistent {
             resume(&node, 9)
         } else {
@@ -131,7 +131,7 @@ fn a_waiting_subscribe_does_not_keep_a_removed_user_connected() {
 
 #[test]
 fn a_right_that_returns_unannounced_is_found_within_a_minute() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     let clients = [resume(&node, 9), node.client("t")].map(subscribed);
     forbid(&node);
     node.provider.allow_unannounced("a");
@@ -144,7 +144,7 @@ fn a_right_that_returns_unannounced_is_found_within_a_minute() {
 
 #[test]
 fn held_messages_are_dropped_first_from_a_full_queue() {
-    let node = Node::start().upgraded(&[("SessionInboxSize", 3)]);
+    let node = Node::start().with_settings(&[("SessionInboxSize", 3)]);
     let client = subscribed(resume(&node, 9));
     forbid(&node);
     client.close();
@@ -156,7 +156,7 @@ fn held_messages_are_dropped_first_from_a_full_queue() {
 
 #[test]
 fn dormancy_ends_after_its_time_also_if_other_rules_change() {
-    let node = Node::start().upgraded(&[("DormantSubscriptionSeconds", 4)]);
+    let node = Node::start().with_settings(&[("DormantSubscriptionSeconds", 4)]);
     let [mut client, mut transient] = [resume(&node, 9), node.client("t")].map(subscribed);
     forbid(&node);
     publish(&node, "a1 a2");
@@ -174,7 +174,7 @@ fn dormancy_ends_after_its_time_also_if_other_rules_change() {
 
 /// A node with this period, and a client whose subscription has just become dormant and holds the message `a1`.
 fn holding(seconds: u32) -> (Node, Client) {
-    let node = Node::start().upgraded(&[("DormantSubscriptionSeconds", seconds)]);
+    let node = Node::start().with_settings(&[("DormantSubscriptionSeconds", seconds)]);
     let client = subscribed(resume(&node, 9));
     forbid(&node);
     publish(&node, "a1");
@@ -234,7 +234,7 @@ fn dormancy_ends_for_clients_that_connect_often_or_rarely() {
 
 #[test]
 fn a_client_that_is_offline_while_its_right_returns_loses_nothing() {
-    let node = Node::start().upgraded(&[("DormantSubscriptionSeconds", 1)]);
+    let node = Node::start().with_settings(&[("DormantSubscriptionSeconds", 1)]);
     let client = subscribed(resume(&node, 9));
     forbid(&node);
     publish(&node, "a1");
@@ -246,7 +246,7 @@ fn a_client_that_is_offline_while_its_right_returns_loses_nothing() {
 
 #[test]
 fn an_allowed_subscription_gets_the_held_messages_that_it_matches() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     let mut client = subscribed(resume(&node, 9));
     forbid(&node);
     publish(&node, "a1");
@@ -261,7 +261,7 @@ fn an_allowed_subscription_gets_the_held_messages_that_it_matches() {
 
 #[test]
 fn an_interrupted_qos_2_exchange_goes_on_with_its_identifier() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     let mut client = subscribed(resume(&node, 9));
     node.client("p")
         .publish_acked("a", Qos::ExactlyOnce, 1, "a1");
@@ -280,7 +280,7 @@ fn an_interrupted_qos_2_exchange_goes_on_with_its_identifier() {
 
 #[test]
 fn other_members_get_what_a_dormant_member_may_not_read() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     let mut dormant = resume(&node, 9);
     dormant.subscribe("$share/g/a", Qos::AtLeastOnce);
     forbid(&node);
@@ -298,7 +298,7 @@ fn other_members_get_what_a_dormant_member_may_not_read() {
 #[test]
 fn a_member_that_is_dormant_in_one_group_stays_online_in_its_others() {
     for (kind, reconnects) in [("$share", false), ("$share", true), ("$oshare", true)] {
-        let node = Node::start().upgraded(&[]);
+        let node = Node::start();
         let [a, b] = ["a", "b"].map(|topic| format!("{kind}/g/{topic}"));
         for id in ["x", "y", "z"] {
             let mut absent = node.connect(staying(Version::V5, id)).0;
@@ -349,7 +349,7 @@ fn read_all(client: &mut Client, got: &mut Vec<String>, ids: &mut Vec<u16>, is_a
 #[test]
 fn rights_that_come_and_go_lose_and_reorder_nothing() {
     for seed in 0..6 {
-        let (node, mut rng) = (Node::start().upgraded(&[]), fastrand::Rng::with_seed(seed));
+        let (node, mut rng) = (Node::start(), fastrand::Rng::with_seed(seed));
         node.provider.defer(rng.bool());
         let mut client = subscribed(resume(&node, 3));
         let (mut sent, mut got, mut ids, mut is_allowed) =

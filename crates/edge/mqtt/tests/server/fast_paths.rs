@@ -200,10 +200,11 @@ fn play(terms: &[Terms], rounds: &[Round], has_fast_paths: bool) -> Vec<Received
     if !has_fast_paths {
         node.turn_off_fast_paths();
     }
-    let settings = |maximum_qos| Settings {
-        maximum_qos,
-        receiving_maximum: 6,
-        ..Settings::default()
+    let settings = |maximum_qos| {
+        Settings::default().with(|it| {
+            it.maximum_qos = maximum_qos;
+            it.receiving_maximum = 6;
+        })
     };
     node.set(settings(2));
     let transient = |number: usize| Terms {

@@ -54,10 +54,7 @@ impl Member {
 }
 
 fn with_queues_of(messages: u32) -> Node {
-    Node::with_one_shard(Settings {
-        session_inbox_size: messages,
-        ..Settings::default()
-    })
+    Node::with_one_shard(Settings::default().with(|it| it.session_inbox_size = messages))
 }
 
 fn publish(publisher: &mut Client, numbers: RangeInclusive<u16>) {

@@ -134,12 +134,11 @@ fn run(plan: &Plan) -> (Node, Vec<Socket>, u64) {
         counts_stored: true,
         ..Setup::default()
     });
-    node.set(Settings {
-        max_topic_alias: u16::MAX.into(),
-        max_inflight: u16::MAX.into(),
-        receiving_maximum: u16::MAX.into(),
-        ..Settings::default()
-    });
+    node.set(Settings::default().with(|it| {
+        it.max_topic_alias = u16::MAX.into();
+        it.max_inflight = u16::MAX.into();
+        it.receiving_maximum = u16::MAX.into();
+    }));
     let mut quiet = node.client("quiet of neighbour");
     quiet.subscribe("t", Qos::AtLeastOnce);
     quiet.publish("t", Qos::AtMostOnce, 0, "before");

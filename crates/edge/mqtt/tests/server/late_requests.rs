@@ -19,10 +19,8 @@ fn persistent_subscriber(node: &Node) -> Client {
 fn a_qos_0_message_from_before_the_connection_arrives_unless_a_newer_one_has_overtaken_it() {
     for is_overtaken in [false, true] {
         // With this setting, a single node sends the message to the range, as nodes of a cluster always do.
-        let node = Node::with_one_shard(Settings {
-            qos0_offline_queue: true,
-            ..Settings::default()
-        });
+        let node =
+            Node::with_one_shard(Settings::default().with(|it| it.qos0_offline_queue = true));
         persistent_subscriber(&node).close();
         let mut publisher = node.client("p");
         node.hold_command_of(|| publisher.publish("t", Qos::AtMostOnce, 0, "older"));

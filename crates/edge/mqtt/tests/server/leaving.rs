@@ -75,10 +75,7 @@ fn a_connect_that_waits_is_refused_when_the_server_stops() {
 
 #[test]
 fn messages_that_waited_for_a_client_that_leaves_are_reported() {
-    let settings = Settings {
-        max_inflight: 1,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.max_inflight = 1);
     let node = Node::with_one_shard(settings);
     let mut subscriber = node.client_of(Version::V311, "s");
     subscriber.subscribe("t", Qos::AtLeastOnce);

@@ -43,10 +43,8 @@ fn v5_clients_are_told_that_no_subscriber_matches() {
 
 #[test]
 fn a_receive_maximum_holds_as_it_was_told() {
-    let of = |receiving_maximum| Settings {
-        receiving_maximum,
-        ..Settings::default()
-    };
+    let of =
+        |receiving_maximum| Settings::default().with(|it| it.receiving_maximum = receiving_maximum);
     let node = Node::with_one_shard(of(3));
     let mut client = node.client("c");
     node.set(of(1));
@@ -64,10 +62,7 @@ fn a_receive_maximum_holds_as_it_was_told() {
 
 #[test]
 fn an_older_client_is_read_no_further_than_the_receive_maximum() {
-    let settings = Settings {
-        receiving_maximum: 3,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.receiving_maximum = 3);
     let node = Node::with_one_shard(settings);
     let (mut keeper, _) = node.connect(staying(Version::V311, "keeper"));
     keeper.subscribe("held", Qos::AtLeastOnce);
@@ -83,10 +78,7 @@ fn an_older_client_is_read_no_further_than_the_receive_maximum() {
 
 #[test]
 fn durable_receivers_take_messages_up_to_their_bound() {
-    let settings = Settings {
-        max_user_payload_bytes: 32 << 20,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.max_user_payload_bytes = 32 << 20);
     let node = Node::with_one_shard(settings);
     let (mut kept, _) = node.connect(staying(Version::V5, "kept"));
     kept.subscribe("t", Qos::AtLeastOnce);
@@ -129,10 +121,7 @@ fn durable_receivers_take_messages_up_to_their_bound() {
 
 #[test]
 fn changed_limits_reach_clients_that_are_there() {
-    let limited = Settings {
-        msg_pub_per_sec: 1,
-        ..Settings::default()
-    };
+    let limited = Settings::default().with(|it| it.msg_pub_per_sec = 1);
     let node = Node::with_one_shard(Settings::default());
     let mut client = node.client("c");
     client.publish_acked("t", Qos::AtLeastOnce, 1, "");
@@ -228,11 +217,10 @@ fn a_client_whose_packet_limit_excludes_the_suback_is_closed() {
 
 #[test]
 fn an_alias_of_a_topic_over_a_limit_is_known() {
-    let settings = Settings {
-        max_topic_length: 10,
-        max_topic_level_length: 10,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| {
+        it.max_topic_length = 10;
+        it.max_topic_level_length = 10;
+    });
     let node = Node::with_one_shard(settings);
     let mut client = node.client("c");
     let mut aliased = |topic: &str, id: u16| {
@@ -282,10 +270,7 @@ fn strangers_share_the_room_for_large_connects() {
 
 #[test]
 fn an_older_client_leaves_all_filters_that_it_names() {
-    let settings = Settings {
-        max_topic_filters_per_sub: 2,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.max_topic_filters_per_sub = 2);
     let node = Node::with_one_shard(settings);
     let mut publisher = node.client("p");
     for (version, leaves_all) in [(Version::V311, true), (Version::V5, false)] {

@@ -121,20 +121,14 @@ fn messages_that_a_member_does_not_acknowledge_count_in_the_pool() {
 #[test]
 fn they_count_against_the_limit_of_its_session_until_it_acknowledges_them() {
     let node = Node::start();
-    node.set(Settings {
-        session_inbox_bytes: 100_000,
-        ..Settings::default()
-    });
+    node.set(Settings::default().with(|it| it.session_inbox_bytes = 100_000));
     let (mut member, count) = unacknowledged(&node);
     assert_eq!(count, 10);
     member.send(&Packet::Puback(ack(1)));
     member.read_publish();
     member.expect_silence();
     // It follows a changed setting.
-    node.set(Settings {
-        session_inbox_bytes: 120_000,
-        ..Settings::default()
-    });
+    node.set(Settings::default().with(|it| it.session_inbox_bytes = 120_000));
     member.send(&Packet::Puback(ack(2)));
     (0..3).for_each(|_| drop(member.read_publish()));
     member.expect_silence();
@@ -232,10 +226,7 @@ fn whole_connects_count_until_they_are_authenticated() {
 fn a_tenant_whose_topics_are_costly_to_match_does_not_keep_a_shard() {
     const MESSAGES: u16 = 100;
     let node = Node::start();
-    node.set(Settings {
-        max_topic_filters_per_inbox: 1_024,
-        ..Settings::default()
-    });
+    node.set(Settings::default().with(|it| it.max_topic_filters_per_inbox = 1_024));
     // Shards get connections in turn, so the first and the third have the same.
     let (mut costly, _other, quiet) = (
         node.client("costly"),

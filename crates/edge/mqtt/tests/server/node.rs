@@ -434,7 +434,7 @@ impl Node {
     }
 
     /// Gives the tenant these settings of the registry.
-    pub(crate) fn upgraded(self, settings: &[(&str, u32)]) -> Self {
+    pub(crate) fn with_settings(self, settings: &[(&str, u32)]) -> Self {
         let (registry, mut state) = (
             &self.services.registry,
             bifrust_registry::TenantState::default(),
@@ -456,7 +456,7 @@ impl Node {
 
     /// A node on which a forbidden subscription ends at once.
     pub(crate) fn without_dormancy() -> Self {
-        Self::start().upgraded(&[("DormantSubscriptionSeconds", 0)])
+        Self::start().with_settings(&[("DormantSubscriptionSeconds", 0)])
     }
 
     /// While the disk stalls, no write becomes durable.
@@ -502,11 +502,6 @@ impl Node {
 
     pub(crate) fn count(&self, kind: EventKind) -> u64 {
         self.events.count(kind)
-    }
-
-    /// The value of `bifrust_inbox_group_moved_total`.
-    pub(crate) fn moved(&self) -> u64 {
-        self.parts.borrow().sessions.moved()
     }
 
     /// All bytes that clients have read.

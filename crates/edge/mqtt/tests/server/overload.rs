@@ -170,11 +170,10 @@ fn the_next_connection_waits_for_a_broadcast_with_qos0() {
 
 #[test]
 fn large_subscribes_of_many_sessions_are_stored_in_steps_of_one_window() {
-    let node = Node::with_one_shard(Settings {
-        max_topic_filters_per_sub: 100,
-        max_topic_filters_per_inbox: 90,
-        ..Settings::default()
-    });
+    let node = Node::with_one_shard(Settings::default().with(|it| {
+        it.max_topic_filters_per_sub = 100;
+        it.max_topic_filters_per_inbox = 90;
+    }));
     node.contend();
     let filter = |number: usize| Subscription {
         filter: number.to_string().into(),
@@ -204,10 +203,7 @@ fn large_subscribes_of_many_sessions_are_stored_in_steps_of_one_window() {
 
 #[test]
 fn a_client_whose_ping_is_behind_a_long_pause_hears_from_the_broker() {
-    let node = Node::with_one_shard(Settings {
-        msg_pub_per_sec: 1,
-        ..Settings::default()
-    });
+    let node = Node::with_one_shard(Settings::default().with(|it| it.msg_pub_per_sec = 1));
     let mut connect = Connect::new(Version::V311, "fast");
     connect.keep_alive = 60;
     let (mut client, _) = node.connect(connect);

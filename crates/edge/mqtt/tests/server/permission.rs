@@ -9,10 +9,8 @@ use crate::node::Node;
 /// The results of failed checks of each kind, answered at once or later.
 fn try_all(by_pass_perm_check_error: bool) {
     let is_passed = by_pass_perm_check_error;
-    let settings = Settings {
-        by_pass_perm_check_error,
-        ..Settings::default()
-    };
+    let settings =
+        Settings::default().with(|it| it.by_pass_perm_check_error = by_pass_perm_check_error);
     let node = Node::with_one_shard(settings);
     let mut watcher = node.client("watcher");
     watcher.subscribe("+/watched", Qos::AtLeastOnce);
@@ -60,10 +58,7 @@ fn a_check_that_fails_is_passed_where_the_tenant_says_so() {
 
 #[test]
 fn an_answer_counts_for_the_publish_it_was_asked_for() {
-    let settings = Settings {
-        max_user_payload_bytes: 32 << 20,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.max_user_payload_bytes = 32 << 20);
     let node = Node::with_one_shard(settings);
     let mut watcher = node.client("watcher");
     watcher.subscribe("#", Qos::AtLeastOnce);

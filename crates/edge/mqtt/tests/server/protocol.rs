@@ -78,10 +78,7 @@ fn violations_end_the_connection_with_their_code() {
 
 #[test]
 fn too_much_in_flight_ends_v5() {
-    let settings = Settings {
-        receiving_maximum: 2,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.receiving_maximum = 2);
     let node = Node::with_one_shard(settings);
     let mut client = node.client("c");
     for id in 1..=3 {
@@ -142,11 +139,10 @@ fn a_will_cannot_go_where_a_publish_cannot() {
 
 #[test]
 fn each_filter_has_its_answer() {
-    let settings = Settings {
-        max_topic_filters_per_sub: 4,
-        shared_subscription_enabled: false,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| {
+        it.max_topic_filters_per_sub = 4;
+        it.shared_subscription_enabled = false;
+    });
     let node = Node::with_one_shard(settings);
     let filters = ["a", "b#", "$share/g/t", "forbidden", "one/too/many"];
     for version in [Version::V5, Version::V311] {
@@ -190,10 +186,7 @@ fn packets_behind_connect_are_held_and_served() {
 
 #[test]
 fn a_fast_publisher_is_slowed_and_loses_nothing() {
-    let settings = Settings {
-        msg_pub_per_sec: 20,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.msg_pub_per_sec = 20);
     let node = Node::with_one_shard(settings);
     let mut client = node.client("c");
     client.send_all(&numbered("t", Qos::AtLeastOnce, 1..=50));

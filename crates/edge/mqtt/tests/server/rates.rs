@@ -9,10 +9,7 @@ use crate::client::{goodbye, numbered, publish, staying, willing};
 use crate::node::{Client, Node, auth};
 
 fn publishes_per_second(msg_pub_per_sec: u32) -> Settings {
-    Settings {
-        msg_pub_per_sec,
-        ..Settings::default()
-    }
+    Settings::default().with(|it| it.msg_pub_per_sec = msg_pub_per_sec)
 }
 
 fn watched(settings: Settings) -> (Node, Client) {
@@ -30,10 +27,7 @@ fn count_arrived(client: &mut Client) -> usize {
 #[test]
 fn reconnecting_gives_a_client_no_new_rate() {
     let message = Packet::Publish(publish("t", Qos::AtMostOnce, 0, &"x".repeat(94)));
-    let bandwidth = Settings {
-        in_bound_band_width: 500,
-        ..Settings::default()
-    };
+    let bandwidth = Settings::default().with(|it| it.in_bound_band_width = 500);
     // Both allow five of these messages per second.
     for settings in [publishes_per_second(5), bandwidth] {
         let (node, mut watcher) = watched(settings);

@@ -222,10 +222,8 @@ fn the_pubacks_of_a_persistent_session_reach_its_store() {
 #[test]
 fn a_lowered_maximum_qos_applies_to_the_next_message() {
     let mut pair = Pair::new();
-    pair.node.set(Settings {
-        maximum_qos: 0,
-        ..Settings::default()
-    });
+    pair.node
+        .set(Settings::default().with(|it| it.maximum_qos = 0));
     pair.publisher.publish("t", QOS_1, 1, "");
     assert!(
         matches!(pair.publisher.read(), Packet::Disconnect(it) if it.reason == ReasonCode::QOS_NOT_SUPPORTED)
@@ -235,10 +233,7 @@ fn a_lowered_maximum_qos_applies_to_the_next_message() {
 
 #[test]
 fn every_message_counts_against_the_publishers_rate() {
-    let settings = Settings {
-        msg_pub_per_sec: 100,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.msg_pub_per_sec = 100);
     let node = Node::with_one_shard(settings);
     let [mut publisher, mut subscriber] = ["p", "s"].map(|id| node.client(id));
     subscriber.subscribe("t", QOS_1);

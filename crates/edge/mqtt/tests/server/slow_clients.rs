@@ -27,7 +27,7 @@ const SMALL: usize = 4_000;
 const GROUP: &str = "$share/g/jobs";
 
 fn fleet() -> Fleet {
-    Fleet::on(Node::cramped(POOL).upgraded(&[]))
+    Fleet::on(Node::cramped(POOL))
 }
 
 fn subscription(filter: &str, qos: Qos) -> [Packet; 1] {

@@ -8,7 +8,7 @@ use crate::dormant::resume;
 use crate::node::Node;
 
 fn with_offline_session(settings: &[(&str, u32)]) -> Node {
-    let node = Node::start().upgraded(settings);
+    let node = Node::start().with_settings(settings);
     let mut client = resume(&node, 9);
     client.subscribe("#", Qos::AtLeastOnce);
     client.close();

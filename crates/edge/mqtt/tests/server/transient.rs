@@ -216,11 +216,10 @@ fn a_newer_connection_takes_over() {
 
 #[test]
 fn a_transient_session_over_its_bound_is_disconnected() {
-    let settings = Settings {
-        session_inbox_size: 10,
-        max_inflight: 5,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| {
+        it.session_inbox_size = 10;
+        it.max_inflight = 5;
+    });
     let node = Node::with_one_shard(settings);
     let mut stuck = node.client_of(Version::V311, "s");
     stuck.subscribe("t", Qos::AtLeastOnce);
@@ -277,10 +276,7 @@ fn tenants_do_not_see_each_other() {
 
 #[test]
 fn a_group_has_room_once_a_member_was_told_that_it_left() {
-    let settings = Settings {
-        max_shared_group_members: 1,
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| it.max_shared_group_members = 1);
     let node = Node::start();
     node.set(settings);
     let mut members = ["a", "b"].map(|name| node.client(name));

@@ -55,10 +55,7 @@ fn use_other_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
 
 /// A long queue leaves out no identifiers, so its last message gets the identifier of the first one.
 fn use_identifiers_in_long_queue(node: &Node, client: &mut Client, qos: Qos, last: &str) {
-    node.set(Settings {
-        session_inbox_size: 100_000,
-        ..Settings::default()
-    });
+    node.set(Settings::default().with(|it| it.session_inbox_size = 100_000));
     let (mut publisher, batches) = (node.client("p"), roll_back(node, 1));
     for count in &batches {
         publish_batch(&mut publisher, *count);
@@ -71,7 +68,7 @@ fn use_identifiers_in_long_queue(node: &Node, client: &mut Client, qos: Qos, las
 
 #[test]
 fn a_persistent_session_leaves_out_its_packet_identifier() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     let mut client = resume(&node, 1_000);
     use_all_identifiers(&node, &mut client, 3);
     assert_eq!(client.expect("t", "next").packet_id.unwrap().get(), 2);
@@ -125,7 +122,7 @@ fn a_message_waits_for_the_packet_identifier_of_a_dormant_one() {
 
 #[test]
 fn the_packet_identifier_of_an_expired_dormant_message_is_free() {
-    let node = Node::start().upgraded(&[("DefaultQueuedExpirySeconds", 5)]);
+    let node = Node::start().with_settings(&[("DefaultQueuedExpirySeconds", 5)]);
     let mut client = resume(&node, 1_000);
     client.subscribe("a", Qos::ExactlyOnce);
     client.subscribe("t", Qos::ExactlyOnce);

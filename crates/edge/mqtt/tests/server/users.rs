@@ -37,7 +37,7 @@ fn bind_client_ids(node: &Node) {
 
 #[test]
 fn a_bound_client_gets_in_only_with_an_id_that_is_made_of_its_user_name() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     bind_client_ids(&node);
     let mut other = accepted(&node, "pump-8", "pump-8");
     for version in [Version::V311, Version::V5] {
@@ -54,7 +54,7 @@ fn a_bound_client_gets_in_only_with_an_id_that_is_made_of_its_user_name() {
 
 #[test]
 fn a_bound_client_keeps_the_id_that_the_broker_has_assigned() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     bind_client_ids(&node);
     let (mut first, connack) = node.connect(login(Version::V5, "pump-7", ""));
     assert_eq!(connack.reason, ReasonCode::SUCCESS);
@@ -72,7 +72,7 @@ fn a_bound_client_keeps_the_id_that_the_broker_has_assigned() {
 
 #[test]
 fn a_bound_id_belongs_to_one_user_although_names_have_slashes() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     bind_client_ids(&node);
     let owners = [
         ("pump", "pump/7"),
@@ -90,7 +90,7 @@ fn a_bound_id_belongs_to_one_user_although_names_have_slashes() {
 
 #[test]
 fn a_new_binding_disconnects_only_the_clients_with_other_ids() {
-    let node = Node::start().upgraded(&[]);
+    let node = Node::start();
     let [mut own, mut posing] = ["pump-7", "pump-8"].map(|id| accepted(&node, "pump-7", id));
     bind_client_ids(&node);
     node.pass(TICK_MS);
@@ -101,7 +101,7 @@ fn a_new_binding_disconnects_only_the_clients_with_other_ids() {
 
 #[test]
 fn a_user_at_its_limit_can_take_a_session_over_but_opens_no_further_one() {
-    let node = Node::start().upgraded(LIMIT_OF_TWO);
+    let node = Node::start().with_settings(LIMIT_OF_TWO);
     let [mut first, second] = ["a", "b"].map(|id| accepted(&node, "pump", id));
     assert_eq!(reason(&node, "pump", "c"), ReasonCode::QUOTA_EXCEEDED);
     let (_, of_v3) = node.connect(login(Version::V311, "pump", "c"));
@@ -124,7 +124,7 @@ fn a_user_at_its_limit_can_take_a_session_over_but_opens_no_further_one() {
 fn a_new_limit_counts_the_connected_clients_and_disconnects_none() {
     let node = Node::start();
     let mut clients = ["a", "b", "c"].map(|id| accepted(&node, "pump", id));
-    let node = node.upgraded(LIMIT_OF_TWO);
+    let node = node.with_settings(LIMIT_OF_TWO);
     node.pass(TICK_MS);
     assert_eq!(reason(&node, "pump", "d"), ReasonCode::QUOTA_EXCEEDED);
     clients.iter_mut().for_each(Client::expect_nothing);
@@ -141,7 +141,7 @@ fn the_count_for_an_ended_connection_does_not_reach_the_next_one_in_its_slot() {
         shards: 1,
         ..Setup::default()
     };
-    let node = Node::of(setup).upgraded(LIMIT_OF_TWO);
+    let node = Node::of(setup).with_settings(LIMIT_OF_TWO);
     let asked = Arc::new(Mutex::new(Vec::<oneshot::Sender<usize>>::new()));
     let questions = asked.clone();
     node.services.user_connections.share(Box::new(move |_, _| {

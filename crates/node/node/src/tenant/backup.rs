@@ -16,13 +16,8 @@ pub struct TenantBackup {
 }
 
 impl TenantBackup {
-    /// Also returns the first bytes of the file, which has the newest format.
-    pub fn begin(whole: &Header, tenant: &TenantName) -> (Self, Bytes) {
-        Self::begin_at_version(whole, tenant, bifrust_versions::CURRENT)
-    }
-
-    /// Like [`Self::begin`], with the format for the cluster version of the whole backup.
-    pub fn begin_at_version(whole: &Header, tenant: &TenantName, version: u16) -> (Self, Bytes) {
+    /// Also returns the first bytes of the file, which gets the format of the whole backup's `version`.
+    pub fn begin(whole: &Header, tenant: &TenantName, version: u16) -> (Self, Bytes) {
         let (excerpt, head) = Excerpt::begin(whole, version);
         (
             Self {

@@ -1,7 +1,6 @@
 //! Selects the rows of one tenant in a backup file.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io::{Read, Seek};
 
 use bifrust_inbox::saved::{self, SavedMessage, SavedPartition, SavedSession};
@@ -60,15 +59,6 @@ pub struct Selection {
 
 impl Selection {
     /// Reads and checks the whole backup, and finds the tenant in it. `told` is called regularly with the progress.
-    pub fn open(
-        file: File,
-        name: &TenantName,
-        told: impl FnMut(Totals),
-    ) -> Result<Self, SelectError> {
-        Self::read(file, name, told)
-    }
-
-    /// Like [`Self::open`], for a backup that is not a plain file.
     pub fn read(
         backup: impl Read + Seek + Send + 'static,
         name: &TenantName,

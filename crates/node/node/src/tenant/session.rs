@@ -208,13 +208,13 @@ impl Restoring {
     ) -> Result<Self, IntakeError> {
         let mut open = Open {
             tenant: tenant.clone(),
-            client: Arc::new(ClientInfo {
-                tenant: tenant.name.clone(),
-                user: saved.user,
-                client: saved.client.clone(),
-                peer: None,
-                protocol: Protocol::V5,
-            }),
+            client: Arc::new(ClientInfo::new(
+                tenant.name.clone(),
+                saved.user,
+                saved.client.clone(),
+                None,
+                Protocol::V5,
+            )),
             owner: claimed.connection,
             clean_start: false,
             expiry_seconds: 1,

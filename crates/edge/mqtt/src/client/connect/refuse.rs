@@ -80,13 +80,13 @@ struct Applicant {
 impl Applicant {
     /// `None` without a valid tenant name or client identifier.
     fn info(&self) -> Option<ClientInfo> {
-        Some(ClientInfo {
-            tenant: self.tenant.clone()?,
-            user: self.user.clone().filter(|user| !user.is_empty()),
-            client: ClientId::new(&self.client_id).ok()?,
-            peer: self.peer,
-            protocol: self.protocol?,
-        })
+        Some(ClientInfo::new(
+            self.tenant.clone()?,
+            self.user.clone().filter(|user| !user.is_empty()),
+            ClientId::new(&self.client_id).ok()?,
+            self.peer,
+            self.protocol?,
+        ))
     }
 }
 

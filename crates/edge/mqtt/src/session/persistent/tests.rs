@@ -53,11 +53,10 @@ pub(super) fn lent(next: u64, room: &Room) -> Persistent {
 fn acknowledgements_wait_only_while_their_messages_take_little_of_the_window_and_the_queue() {
     let held = |receive_max, (size, bytes), change_third: fn(&mut Delivery)| {
         let (mut persistent, mut window) = (persistent(1), Window::new(receive_max));
-        let settings = bifrust_model::Settings {
-            session_inbox_size: size,
-            session_inbox_bytes: bytes,
-            ..Default::default()
-        };
+        let settings = bifrust_model::Settings::default().with(|it| {
+            it.session_inbox_size = size;
+            it.session_inbox_bytes = bytes;
+        });
         persistent.session.tenant.settings.store(settings.into());
         persistent.is_behind = false;
         let is_held = |seq: &u64| {

@@ -9,11 +9,10 @@ pub(super) const VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 
 /// A node whose sessions hold this many messages, and whose members of MQTT 3 have this window.
 pub(super) fn node_with(queue: u32, window: u16) -> Node {
-    let settings = Settings {
-        session_inbox_size: queue,
-        max_inflight: window.into(),
-        ..Settings::default()
-    };
+    let settings = Settings::default().with(|it| {
+        it.session_inbox_size = queue;
+        it.max_inflight = window.into();
+    });
     Node::with_one_shard(settings)
 }
 
@@ -144,10 +143,7 @@ fn the_backlog_of_six_members_outlasts_five_of_their_sessions() {
 fn members_get_equal_shares_after_many_deploys() {
     for version in VERSIONS {
         let node = node_with(1_000, 5);
-        node.set(Settings {
-            max_shared_group_members: 20,
-            ..Settings::default()
-        });
+        node.set(Settings::default().with(|it| it.max_shared_group_members = 20));
         (0..180).for_each(|at| absent(&node, (version, &format!("w{at}")), GROUP));
         let mut members = Vec::from_iter(
             (0..6).map(|at| member(&node, (version, &format!("x{at}")), 200, GROUP)),
@@ -240,10 +236,7 @@ fn the_limits_follow_the_tenants_settings() {
         ),
         (3, 2)
     );
-    node.set(Settings {
-        session_inbox_size: 6,
-        ..Settings::default()
-    });
+    node.set(Settings::default().with(|it| it.session_inbox_size = 6));
     node.pass(6_000);
     publish(&mut publisher, "t", Qos::AtLeastOnce, 6..=10);
     assert_eq!(size(&node, GROUP).waiting, 6);

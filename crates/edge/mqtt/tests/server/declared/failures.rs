@@ -6,7 +6,7 @@ use bifrust_mqtt_codec::Ack;
 use super::*;
 
 fn with_deliveries(deliveries: u32) -> Node {
-    safeguarded(
+    declared(
         GROUP,
         Declaration {
             partitions: 8,
@@ -21,7 +21,7 @@ fn with_time_limit(filter: &str, declaration: Declaration) -> Node {
         ack_timeout_seconds: 5,
         ..GroupOptions::NONE
     };
-    safeguarded(
+    declared(
         filter,
         Declaration {
             options,
@@ -79,7 +79,7 @@ fn hang(client: &mut Client) -> (usize, Option<Option<ReasonCode>>) {
 #[test]
 fn a_member_that_acknowledges_nothing_is_named_after_a_minute_also_in_an_undeclared_group() {
     for (version, is_declared) in [(Version::V5, true), (Version::V311, false)] {
-        let node = safeguarded(
+        let node = declared(
             if is_declared { GROUP } else { "$share/other/x" },
             DECLARATION,
         );
@@ -239,7 +239,7 @@ fn refused_messages_are_deleted_or_wait_for_a_requeue() {
             sets_aside_refused,
             ..GroupOptions::NONE
         };
-        let node = safeguarded(
+        let node = declared(
             GROUP,
             Declaration {
                 partitions: 2,
@@ -282,7 +282,7 @@ fn refused_messages_are_deleted_or_wait_for_a_requeue() {
 #[test]
 fn qos_1_loans_do_not_wait_behind_a_qos_2_loan_of_a_member_without_its_right() {
     for has_left in [true, false] {
-        let node = safeguarded(GROUP, DECLARATION);
+        let node = declared(GROUP, DECLARATION);
         let mut member = Member::join(&node, persistent("m", 0), GROUP);
         let mut publisher = node.client("p");
         publish(&mut publisher, "secret", Qos::ExactlyOnce, 1..=1);
@@ -309,7 +309,7 @@ fn qos_1_loans_do_not_wait_behind_a_qos_2_loan_of_a_member_without_its_right() {
 
 #[test]
 fn a_message_that_is_too_large_for_a_resumed_session_waits_for_another_member() {
-    let node = safeguarded(GROUP, DECLARATION);
+    let node = declared(GROUP, DECLARATION);
     let mut member = Member::join(&node, persistent("m", 4), GROUP);
     node.client("p")
         .publish_acked("t", Qos::AtLeastOnce, 1, &format!("{:0>500}", 1));

@@ -10,7 +10,7 @@ fn keeping(keep_seconds: u32, keep_bytes: u64) -> Node {
         keep_bytes,
         ..GroupOptions::NONE
     };
-    safeguarded(
+    declared(
         ORDERED,
         Declaration {
             order: Order::Topic,

@@ -24,7 +24,7 @@ fn a_foreign_reader_and_a_member_with_qos_0_take_nothing() {
             (it, &[], Qos::AtMostOnce),
         ]
     }) {
-        let node = safeguarded(GROUP, DECLARATION);
+        let node = declared(GROUP, DECLARATION);
         allow(&node, users, bifrust_model::Qos::AtLeastOnce);
         publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=200);
         let mut reader = node
@@ -45,11 +45,11 @@ fn a_foreign_reader_and_a_member_with_qos_0_take_nothing() {
 
 #[test]
 fn an_excluded_member_stops_within_two_seconds_and_goes_on_when_the_rule_is_removed() {
-    for ((version, is_persistent), declared) in KINDS
+    for ((version, is_persistent), filter) in KINDS
         .into_iter()
         .flat_map(|it| [(it, GROUP), (it, "$share/other/x")])
     {
-        let node = safeguarded(declared, DECLARATION);
+        let node = declared(filter, DECLARATION);
         let mut member = Member::join(&node, connect_with(version, "m", is_persistent), GROUP);
         allow(&node, &["billing"], bifrust_model::Qos::AtMostOnce);
         node.pass(2_000);
@@ -69,7 +69,7 @@ fn an_excluded_member_stops_within_two_seconds_and_goes_on_when_the_rule_is_remo
 #[test]
 fn an_excluded_member_keeps_its_own_subscription_with_the_same_filter() {
     for (version, is_persistent) in KINDS {
-        let node = safeguarded(GROUP, DECLARATION);
+        let node = declared(GROUP, DECLARATION);
         let mut member = Member::join(&node, connect_with(version, "m", is_persistent), GROUP);
         member.client.subscribe("#", Qos::AtLeastOnce);
         allow(&node, &["billing"], bifrust_model::Qos::AtMostOnce);
@@ -84,7 +84,7 @@ fn an_excluded_member_keeps_its_own_subscription_with_the_same_filter() {
 
 #[test]
 fn a_backlog_that_a_rule_has_withheld_arrives_when_the_rule_is_removed() {
-    let node = safeguarded("$share/other/x", DECLARATION);
+    let node = declared("$share/other/x", DECLARATION);
     let mut member = Member::join(&node, persistent("m", 1), GROUP);
     publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=10);
     member.client.send(&unsubscribe(GROUP));

@@ -173,41 +173,35 @@ fn a_declaration_keeps_the_backlog_and_can_add_an_order() {
 
 #[test]
 fn after_a_deletion_all_new_messages_wait_in_a_queue_that_knows_all_members() {
-    for subscribes_before_upgrade in [false, true] {
-        let mut node = Node::start();
-        if !subscribes_before_upgrade {
-            node = node.upgraded(&[]);
-        }
-        for id in ["a", "b", "c"] {
-            absent(&node, (Version::V5, id), GROUP);
-        }
-        let node = node.upgraded(&[]);
-        declare(
-            &node,
-            GROUP,
-            Declaration {
-                partitions: 3,
-                ..DECLARATION
-            },
-        );
-        let mut publisher = node.client("p");
-        publish(&mut publisher, "t", Qos::AtLeastOnce, 101..=110);
-        call(&node, GROUP, Inbox::delete_group).unwrap();
-        publish(&mut publisher, "t", Qos::ExactlyOnce, 1..=10);
-        let state = call(&node, GROUP, Inbox::group).unwrap();
-        assert!(state.declaration.is_automatic);
-        assert_eq!(
-            (
-                state.declaration.partitions,
-                state.subscribers,
-                state.size.waiting
-            ),
-            (1, 3, 10)
-        );
-        let mut new = Member::join(&node, clean("new", 5), GROUP);
-        work(&node, &mut [&mut new]);
-        assert_each_once([&new], 10);
+    let node = Node::start();
+    for id in ["a", "b", "c"] {
+        absent(&node, (Version::V5, id), GROUP);
     }
+    declare(
+        &node,
+        GROUP,
+        Declaration {
+            partitions: 3,
+            ..DECLARATION
+        },
+    );
+    let mut publisher = node.client("p");
+    publish(&mut publisher, "t", Qos::AtLeastOnce, 101..=110);
+    call(&node, GROUP, Inbox::delete_group).unwrap();
+    publish(&mut publisher, "t", Qos::ExactlyOnce, 1..=10);
+    let state = call(&node, GROUP, Inbox::group).unwrap();
+    assert!(state.declaration.is_automatic);
+    assert_eq!(
+        (
+            state.declaration.partitions,
+            state.subscribers,
+            state.size.waiting
+        ),
+        (1, 3, 10)
+    );
+    let mut new = Member::join(&node, clean("new", 5), GROUP);
+    work(&node, &mut [&mut new]);
+    assert_each_once([&new], 10);
 }
 
 #[test]
@@ -223,7 +217,7 @@ fn an_idle_member_finds_the_queue_that_replaces_a_deleted_automatic_one() {
     assert_each_once([&member], 10);
 }
 
-/// Leaves a member as releases before 0.4.0 did: it has a route, and its group has no queue until `meanwhile` has run.
+/// Leaves a member as old data has it: it has a route, and its group has no queue until `meanwhile` has run.
 fn before_the_queue(node: &Node, id: &str, filter: &str, meanwhile: impl FnOnce()) {
     let mut member = Member::connect(node, persistent(id, 5));
     node.delay_sessions(1_000);
@@ -239,27 +233,46 @@ fn before_the_queue(node: &Node, id: &str, filter: &str, meanwhile: impl FnOnce(
     node.pass(3_000);
 }
 
+/// A node on which the session of the absent member `old` has the messages 1 to 301, and the group's queue has 302 to 320.
+fn with_backlog_in_session(filter: &str) -> Node {
+    let node = Node::start();
+    let mut publisher = node.client("p");
+    before_the_queue(&node, "old", filter, || {
+        publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=301));
+        node.pass(10);
+    });
+    publisher.expect_pubacks(1..=301);
+    publish(&mut publisher, "t", Qos::AtLeastOnce, 302..=320);
+    assert_eq!(size(&node, filter).waiting, 19);
+    node
+}
+
 #[test]
-fn after_an_upgrade_the_messages_in_sessions_come_first_or_move_into_the_queue() {
-    for (filter, is_moved) in [(GROUP, true), (ORDERED, false)] {
-        let node = Node::start();
-        let mut publisher = node.client("p");
-        before_the_queue(&node, "old", filter, || {
-            publisher.send_all(&numbered("t", Qos::AtLeastOnce, 1..=301));
-            node.pass(10);
-        });
-        publisher.expect_pubacks(1..=301);
-        publish(&mut publisher, "t", Qos::AtLeastOnce, 302..=320);
-        assert_eq!(size(&node, filter).waiting, 19);
-        let mut member = match is_moved {
-            true => Member::join(&node, persistent("new", 5), filter),
-            false => Member::connect(&node, persistent("old", 5)),
-        };
-        (0..15).for_each(|_| work(&node, &mut [&mut member]));
-        assert_each_once([&member], 320);
-        assert!(is_moved || member.got.is_sorted());
-        assert_eq!(node.moved(), if is_moved { 301 } else { 0 });
-    }
+fn messages_of_a_group_in_a_session_wait_for_its_member() {
+    let node = with_backlog_in_session(GROUP);
+    let mut new = Member::join(&node, persistent("new", 5), GROUP);
+    (0..15).for_each(|_| work(&node, &mut [&mut new]));
+    assert_eq!(new.got.len(), 19);
+    let mut old = Member::connect(&node, persistent("old", 5));
+    (0..15).for_each(|_| work(&node, &mut [&mut old]));
+    assert_each_once([&old, &new], 320);
+}
+
+#[test]
+fn messages_of_a_group_in_a_session_go_to_another_member_when_the_session_ends() {
+    let node = with_backlog_in_session(GROUP);
+    let mut new = Member::join(&node, persistent("new", 5), GROUP);
+    node.connect(clean("old", 0));
+    (0..15).for_each(|_| work(&node, &mut [&mut new]));
+    assert_each_once([&new], 320);
+}
+
+#[test]
+fn messages_of_an_ordered_group_in_a_session_come_before_those_in_the_queue() {
+    let node = with_backlog_in_session(ORDERED);
+    let mut member = Member::connect(&node, persistent("old", 5));
+    (0..15).for_each(|_| work(&node, &mut [&mut member]));
+    assert_eq!(member.got, Vec::from_iter(1..=320));
 }
 
 #[test]
@@ -283,10 +296,7 @@ fn an_ordered_message_that_reaches_the_session_after_the_queue_has_begun_still_c
 #[test]
 fn a_session_cannot_leave_more_queues_behind_than_it_may_have_subscriptions() {
     let node = node_with(1_000, 5);
-    node.set(bifrust_model::Settings {
-        max_topic_filters_per_inbox: 3,
-        ..Default::default()
-    });
+    node.set(bifrust_model::Settings::default().with(|it| it.max_topic_filters_per_inbox = 3));
     let (mut member, mut publisher) =
         (Member::connect(&node, persistent("m", 1)), node.client("p"));
     for number in 1..=3 {

@@ -190,7 +190,7 @@ fn a_message_that_is_too_large_for_one_member_waits_for_another() {
 #[test]
 fn a_queue_lends_nothing_to_a_persistent_member_that_has_its_unsuback() {
     for is_declared in [true, false] {
-        let node = Node::start().upgraded(&[]);
+        let node = Node::start();
         if is_declared {
             declare(&node, GROUP, DECLARATION);
         }

@@ -31,8 +31,8 @@ struct Fate {
     was_sent_with_qos_2: bool,
     /// Whether a connection may have ended with no other unanswered message of the group.
     may_have_failed_alone: bool,
-    /// The reasons for which it was set aside; `None` by the rule of release 0.4.0.
-    set_aside: Vec<Option<AsideReason>>,
+    /// The reasons for which it was set aside.
+    set_aside: Vec<AsideReason>,
 }
 
 pub(super) struct Rewind {
@@ -139,7 +139,7 @@ impl Ledger {
             .number;
         let (reasons, reason) = (
             &mut self.fates.entry(number).or_default().set_aside,
-            aside.note.map(|it| it.reason),
+            aside.note.expect("a set-aside message has a note").reason,
         );
         if !reasons.contains(&reason) {
             reasons.push(reason);
@@ -170,7 +170,7 @@ impl Ledger {
                 AsideReason::SessionEnded => fate.was_sent_with_qos_2 || !self.is_calm,
                 AsideReason::ConnectionEnded | AsideReason::TimedOut => fate.may_have_failed_alone,
             };
-            if let Some(reason) = fate.set_aside.iter().flatten().find(|it| !is_justified(it)) {
+            if let Some(reason) = fate.set_aside.iter().find(|it| !is_justified(it)) {
                 return Err((
                     "only culprits are set aside",
                     format!("{number} is set aside: {reason:?}"),

@@ -196,21 +196,12 @@ impl Group {
         world: &mut World,
     ) -> Option<Request> {
         let now = world.now();
-        let may_have_options = program.inbox().has_group_safeguards();
         if now + DELETES_BEFORE >= world.plan().end {
             return (!self.is_deleted).then_some(Request::Delete);
         }
         if ledger.has_options_since[usize::from(group)].is_none() {
-            let options = if may_have_options {
-                self.declaration.options
-            } else {
-                GroupOptions::NONE
-            };
-            let is_due = now > Duration::from_secs(3) && (may_have_options || !self.is_declared);
-            return is_due.then_some(Request::Declare(Declaration {
-                options,
-                ..self.declaration
-            }));
+            let is_due = now > Duration::from_secs(3);
+            return is_due.then_some(Request::Declare(self.declaration));
         }
         let ago = |world: &mut World, most_ms| {
             program
@@ -253,10 +244,9 @@ impl Group {
         now: Duration,
     ) -> Option<(Request, Duration)> {
         match request {
-            Request::Declare(declaration) => {
+            Request::Declare(_) => {
                 self.is_declared = true;
-                ledger.has_options_since[usize::from(group)] =
-                    (declaration == self.declaration).then_some(now);
+                ledger.has_options_since[usize::from(group)] = Some(now);
             }
             Request::Rewind {
                 index,
