@@ -6,7 +6,7 @@
 name: bifrust-cluster
 
 x-node: &node
-  image: ${BIFRUST_IMAGE:-bifrust:0.5.0}
+  image: ${BIFRUST_IMAGE:-bifrust:0.6.0}
   restart: unless-stopped
   healthcheck:
     test: [CMD, /usr/bin/bifrust, health]

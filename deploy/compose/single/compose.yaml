@@ -7,7 +7,7 @@ name: bifrust
 
 services:
   bifrust:
-    image: ${BIFRUST_IMAGE:-bifrust:0.5.0}
+    image: ${BIFRUST_IMAGE:-bifrust:0.6.0}
     build: ../../..
     restart: unless-stopped
     environment:

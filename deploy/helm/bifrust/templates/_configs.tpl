@@ -14,8 +14,7 @@ them. With helm.sh/resource-policy instead, they would outlive the release, and 
 {{- $namespace := .root.Release.Namespace -}}
 {{- $current := include "bifrust.configName" . -}}
 {{- $installed := dig "data" dict (lookup "v1" "ConfigMap" $namespace .name) -}}
-{{- /* The pods of charts before 0.5 mount the ConfigMap `name` itself. */ -}}
-{{- $versions := prepend (splitList " " (dig "versions" (ternary "" .name (empty $installed)) $installed)) $current | compact | uniq -}}
+{{- $versions := prepend (splitList " " (dig "versions" "" $installed)) $current | compact | uniq -}}
 {{- $kept := slice $versions 0 (min 11 (len $versions)) -}}
 {{- range .pods -}}
 {{- range dig "spec" "volumes" list (lookup "v1" "Pod" $namespace .) -}}
@@ -23,12 +22,6 @@ them. With helm.sh/resource-policy instead, they would outlive the release, and 
 {{- end -}}
 {{- end -}}
 {{- $data := set (deepCopy .data) "versions" (join " " $kept) -}}
-{{- if not $installed -}}
-{{- /* `helm template` sees no cluster, in which such pods may run. */ -}}
-{{- $_ := set $data .key .content -}}
-{{- else if and (has .name $kept) (hasKey $installed .key) -}}
-{{- $_ := set $data .key (get $installed .key) -}}
-{{- end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

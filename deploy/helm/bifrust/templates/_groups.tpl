@@ -56,19 +56,10 @@ empty. `values` are the chart's values with those of the group in their place. `
 {{- toJson $groups -}}
 {{- end -}}
 
-{{/*
-Selects the pods that have the role `mqtt`, or those that store `data`. The `label` is left out if all pods do: the pods
-of chart 0.2 lack it, and must stay in their services while an upgrade replaces them.
-*/}}
+{{/* Selects the pods with a `label`: `mqtt` for those with that role, or `data` for those that store data. */}}
 {{- define "bifrust.selectorOfPodsWith" -}}
-{{- $isNeeded := false -}}
-{{- range include "bifrust.groups" .root | fromJsonArray -}}
-{{- $isNeeded = or $isNeeded (not (ternary (has "mqtt" .roles) .data (eq $.label "mqtt"))) -}}
-{{- end -}}
 {{- include "bifrust.selector" .root }}
-{{- if $isNeeded }}
 bifrust/{{ .label }}: "true"
-{{- end -}}
 {{- end -}}
 
 {{/* Refuses a list of groups that cannot work as a broker. */}}

@@ -115,11 +115,9 @@
             - {name: BIFRUST__CLUSTER__ADVERTISE, value: "$(POD_NAME):8092"}
             - {name: BIFRUST__CLUSTER__SEEDS, value: "{{ $name }}-nodes:8092"}
             - {name: BIFRUST__CLUSTER__KEY_FILE, value: /run/bifrust/cluster/key}
-            {{- if not (hasPrefix "0.1." (toString .Values.image.tag)) }}
-            # Empty unless Kubernetes copies this label from the pod's node. Version 0.1 would refuse the variable.
+            # Empty unless Kubernetes copies this label from the pod's node.
             - name: BIFRUST__CLUSTER__ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            {{- end }}
             {{- if or .group.id (ne (sortAlpha .group.roles | join ",") "mqtt,store") }}
             - {name: BIFRUST__CLUSTER__ROLES, value: {{ sortAlpha .group.roles | join "," | quote }}}
             {{- end }}

@@ -13,9 +13,6 @@ Nothing is installed at first, and without a cluster.
 {{- if and .root.Release.IsInstall (gt (int $first.replicas) 32) (not $values.upgradeWhileUnready) -}}
 {{- fail "replicas: at most 32 nodes can form a new cluster; install with fewer and raise replicas in an upgrade, or put further nodes into groups. If the cluster exists already, set upgradeWhileUnready=true" -}}
 {{- end -}}
-{{- if and $installed (rest .groups) (not (hasKey $notes "bifrust/roles")) -}}
-{{- fail "groups: the running pods are from an earlier chart, and lack the labels by which the services tell groups apart; upgrade without groups first, and add them in an upgrade of their own" -}}
-{{- end -}}
 
 {{- $new := dict -}}
 {{- range .groups -}}
@@ -91,12 +88,6 @@ last pods include all that are `unready`, this holds the groups in `restarts`: o
 {{- end -}}
 
 {{- range ternary .restarts list (gt $left 0) -}}
-{{- /* A server-side apply cannot remove a default that nobody has applied, and OnDelete forbids this one. */ -}}
-{{- $owned := dig "metadata" "managedFields" list .installed | toJson -}}
-{{- if and (dig "spec" "updateStrategy" "rollingUpdate" "" .installed) (not (contains "f:rollingUpdate" $owned)) -}}
-{{- $patch := `[{"op":"remove","path":"/spec/updateStrategy/rollingUpdate"}]` -}}
-{{- fail (printf "upgradeWhileUnready: the StatefulSet %s is from an earlier chart, so Helm cannot keep it from stopping a healthy pod first; run this command, which stops no pod, and upgrade again: kubectl -n %s patch statefulset %s --type=json -p '%s'" .group.name $.namespace .group.name $patch) -}}
-{{- end -}}
 {{- $_ := set .group "isHeld" true -}}
 {{- /* Without a checksum, the end of the hold counts as a restart. */ -}}
 {{- $_ := set .group "notes" (pick (dig "metadata" "annotations" dict .installed) "bifrust/roles") -}}

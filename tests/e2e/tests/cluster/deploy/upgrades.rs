@@ -86,8 +86,6 @@ fn settled(release: &Manifests) -> Value {
         let mut workload = workload.clone();
         workload["spec"]["replicas"] = json!(pods);
         workload["metadata"]["generation"] = json!(7);
-        workload["metadata"]["managedFields"] =
-            json!([{"fieldsV1": {"f:spec": {"f:updateStrategy": {"f:rollingUpdate": {}}}}}]);
         workload["status"] = json!({
             "observedGeneration": 7, "replicas": pods, "readyReplicas": pods,
             "currentRevision": "a", "updateRevision": "a",
@@ -150,18 +148,6 @@ fn an_upgrade_that_could_stop_two_pods_at_once_is_refused() {
     after(&chart, &four, &repair);
     four[0]["metadata"]["annotations"][REMOVED_AT] = json!("1700000000");
     after(&chart, &four, &values(3, "1"));
-}
-
-#[test]
-fn pods_of_an_earlier_chart_are_replaced_before_groups_are_added() {
-    let chart = Chart::new();
-    let mut old = settled(&chart.render(&json!({})));
-    old[0]["metadata"]["annotations"] = json!({"checksum/pod": "of chart 0.2"});
-    let grouped = json!({"groups": {"edge": {"roles": ["mqtt"]}}});
-    refuses(&chart, &old, &grouped, "upgrade without groups first");
-    let mut new = after(&chart, &old, &json!({}));
-    new[0]["status"]["updateRevision"] = json!("b");
-    refuses(&chart, &new, &grouped, "has not finished");
 }
 
 #[test]
@@ -266,11 +252,6 @@ fn a_repair_stops_no_healthy_pod_before_the_broken_one() {
     }
     let rest = after(&chart, &held, &json!({"image": {"tag": "2"}}));
     assert_eq!(strategy(&rest[0]), "RollingUpdate");
-
-    // Chart 0.3 named no strategy, so Helm does not own the default that Kubernetes has filled in.
-    let mut old = with_unready(&three, &[0]);
-    old[0]["metadata"]["managedFields"] = json!([{"fieldsV1": {"f:spec": {}}}]);
-    refuses(&chart, &old, &repair, "patch statefulset mqtt-bifrust ");
 }
 
 #[test]

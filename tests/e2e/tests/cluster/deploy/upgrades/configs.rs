@@ -59,20 +59,3 @@ fn a_config_stays_while_a_pod_or_one_of_the_last_revisions_needs_it() {
         );
     }
 }
-
-#[test]
-fn pods_of_an_earlier_chart_keep_their_config() {
-    let chart = Chart::new();
-    let map = |name: &str, key: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {key: "old"}});
-    let mut release = Manifests(vec![
-        map("mqtt-bifrust", "bifrust.toml"),
-        map("mqtt-bifrust-connect", "connect.toml"),
-    ]);
-    for version in 1..=2 {
-        release = upgraded(&chart, &release, &[], version);
-    }
-    for name in ["mqtt-bifrust", "mqtt-bifrust-connect"] {
-        let pod = json!({"spec": {"volumes": [{"name": "config", "configMap": {"name": name}}]}});
-        assert_eq!(mounted(&release, &pod), Some("old"));
-    }
-}
