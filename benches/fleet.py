@@ -124,7 +124,6 @@ class Case:
 
     logins: str
     phases: list[str]
-    remark: str = ""
     costs: dict[str, Cost] = dataclasses.field(default_factory=dict)
 
 
@@ -149,7 +148,6 @@ def add_users(trial: testbed.Trial, nodes: restartable.Nodes, logins: str) -> li
     names = [f"device-{index}" for index in range(trial.options.devices)]
     if logins == ONE_USER:
         return [("client", PASSWORD)] * len(names)
-    nodes.wait_for_imports()
     nodes.run("tenant", "set", "fleet", f"--quota=TotalUsers={len(names)}")
     file, secrets = trial.folder / "devices.csv", trial.folder / "secrets.csv"
     if logins == SECRETS:
@@ -352,11 +350,11 @@ class Fleet:
 
 
 def run_curve(fleet: Fleet) -> None:
-    """Measures the telemetry at each rate, with each beat. The other build may be too old for a beat."""
+    """Measures the telemetry at each rate, with each beat."""
     trial, options = fleet.trial, fleet.trial.options
-    has_beats = any(options.beats) and trial.program == options.program
+    has_beats = any(options.beats)
     for rate in options.rates or [0]:
-        for beat in options.beats if has_beats else [0]:
+        for beat in options.beats:
             if has_beats:
                 trial.run("tenant", "set", "fleet", f"--setting=TelemetryBeatMilliseconds={beat or 'none'}")
             # Meanwhile, the nodes apply the setting. A device counts as silent only ten beats later.
@@ -396,7 +394,7 @@ def run_steady_phases(fleet: Fleet, operator: Client, phases: list[str]) -> None
 
 def run(case: Case, trial: testbed.Trial) -> None:
     loop, results = trial.loop, trial.results
-    results.row("logins", LOGINS[case.logins] + case.remark, "", "")
+    results.row("logins", LOGINS[case.logins], "", "")
     nodes = start_nodes(trial)
     logins, other = add_users(trial, nodes, case.logins), OtherTenant(trial)
     # The cheapest handshake for OpenSSL, which leaves more of the machine to the nodes.
@@ -424,14 +422,9 @@ def run(case: Case, trial: testbed.Trial) -> None:
         fleet.run_restarts(restarts, nodes)
 
 
-def cases_of(program: pathlib.Path, options: argparse.Namespace) -> dict[str, Case]:
+def cases_of(options: argparse.Namespace) -> dict[str, Case]:
     """The runs of a program, by their logins."""
-    cases: dict[str, Case] = {}
-    for logins in options.logins:
-        if logins == SECRETS and not restartable.generates_secrets(program):
-            cases[ONE_USER] = Case(ONE_USER, [*options.only], ", because this program cannot generate secrets")
-        else:
-            cases.setdefault(logins, Case(logins, [*options.only]))
+    cases = {logins: Case(logins, [*options.only]) for logins in options.logins}
     restarts = [name for name in RESTARTS if name in options.only]
     if restarts and not options.no_baseline:
         cases.setdefault(ONE_USER, Case(ONE_USER, restarts)).phases.append("reconnect")
@@ -473,7 +466,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--seconds", default=30.0, type=float, help="length of the phase with telemetry alone")
     parser.add_argument("--rates", type=numbers, help="messages per second in that phase, comma-separated")
     parser.add_argument("--beats", default="0", type=numbers, help=f"milliseconds, comma-separated; {default}")
-    parser.add_argument("--declared", action="store_true", help="declare the group; not with the other build")
+    parser.add_argument("--declared", action="store_true", help="declare the group")
     explanation = f"one or more of {','.join(LOGINS)}, each on new nodes; {default}"
     parser.add_argument("--logins", default=SECRETS, type=command_line.some_of([*LOGINS]), help=explanation)
     command_line.add_only(parser, PHASES, "the phases")
@@ -497,7 +490,7 @@ def main() -> None:
     count, where = (1, "one node") if options.nodes == 1 else (3, "three nodes")
 
     def run_cases(program: pathlib.Path, rows: goals.Results, prefix: str) -> dict[str, Case]:
-        cases = cases_of(program, options)
+        cases = cases_of(options)
         for number, case in enumerate(cases.values()):
             rows.prefix = f"{prefix}fleet{f' with {case.logins}' if number else ''}, {where}: "
             testbed.run_load(testbed.Load(functools.partial(run, case)), options, program, count, rows)

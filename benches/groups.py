@@ -59,9 +59,7 @@ def leaders(trial: Trial, partitions: int) -> list[str]:
 
 
 def settle(trial: Trial, send: Callable[[float], None]) -> None:
-    """A range is split only under load. The other build may be too old to have partitions."""
-    if trial.program != trial.options.program:
-        return send(trial.options.settle)
+    """A range is split only under load."""
     shown = json.loads(trial.run("group", "show", GROUP, "--tenant", "a", "-o", "json"))
     partitions, began = shown["declaration"]["partitions"], time.monotonic()
     last: list[str] = []
@@ -208,7 +206,7 @@ def main() -> None:
     parser.add_argument("--seconds", default=10.0, type=float, help="length of the full load")
     parser.add_argument("--settle", default=120.0, type=float, help="seconds of load before spread measures")
     parser.add_argument("--messages", default=5_000_000, type=int, help="size of the backlog that is rewound")
-    parser.add_argument("--declared", action="store_true", help="declare the group; not with the other build")
+    parser.add_argument("--declared", action="store_true", help="declare the group")
     options = command_line.parse(parser, seconds=0.5, settle=0.5)
     names = options.only.split(",")
     if unknown := set(names) - set(LOADS):

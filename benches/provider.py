@@ -8,7 +8,6 @@ import os
 import pathlib
 import re
 import struct
-import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -68,12 +67,6 @@ def plan(size: int) -> dict[str, Any]:
     return {"quotas": quotas, "settings": {"DenyUnnamedDirection": True}}
 
 
-def has_registry_bytes(program: pathlib.Path) -> bool:
-    """A program without the config key refuses to start with it. The flag came in the same release."""
-    done = subprocess.run([program, "doctor", "--help"], capture_output=True, text=True, timeout=PATIENCE)
-    return "--tenants" in done.stdout
-
-
 class Visitor(Client):
     """Leaves a session that lasts a day, so that none expires while the writes are measured."""
 
@@ -93,11 +86,10 @@ class Provider(restartable.Nodes):
         key_file = trial.folder.absolute() / "tenants.key"
         key_file.touch(0o600)
         key_file.write_bytes(base64.b64encode(os.urandom(32)))
-        room = f'registry_bytes = "{registry_bytes}"\n' if has_registry_bytes(trial.program) else ""
+        room = f'registry_bytes = "{registry_bytes}"\n'
         super().__init__(trial, CONFIG.format(key_file=key_file) + room + more, {}, NODE_PATIENCE)
         self.turn = trial.loop.turn
         self.tenants = 0
-        self.wait_for_imports()
         self.call("PUT", "plans/default", plan(20))
         self.call("PUT", "plans/pro", plan(1000))
         self.call("POST", "tenants", {"name": "first"})

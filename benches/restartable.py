@@ -24,15 +24,8 @@ seeds = {seeds}
 expect = {nodes}
 key = "a key for the nodes on one machine"
 """
-# The cluster versions that allow imported hashes and generated secrets.
-HASHES_VERSION, SECRETS_VERSION = 5, 6
 # An answer about the cluster costs the nodes CPU time, which is part of the figures.
 STATUS_EVERY = 0.5
-
-
-def generates_secrets(program: pathlib.Path) -> bool:
-    done = subprocess.run([program, "user", "import", "--help"], capture_output=True, text=True, timeout=PATIENCE)
-    return "--generate-secrets" in done.stdout
 
 
 def write_table(file: pathlib.Path, columns: Sequence[str], rows: Iterable[Sequence[str]]) -> pathlib.Path:
@@ -201,9 +194,3 @@ class Nodes:
     def import_users(self, tenant: str, file: pathlib.Path, *options: str | pathlib.Path) -> dict[str, Any]:
         """Returns the report of the import."""
         return dict(json.loads(self.run("user", "import", file, "--tenant", tenant, "-o", "json", *options)))
-
-    def wait_for_imports(self) -> None:
-        """Waits until the cluster version allows the hashes that the program can import or generate."""
-        version = SECRETS_VERSION if generates_secrets(self.trial.program) else HASHES_VERSION
-        if len(self.all) > 1:
-            self.wait_for_answers(f"cluster version {version}", "cluster", lambda it: (it["version"] or 0) >= version)

@@ -81,9 +81,6 @@ def main() -> None:
             done = subprocess.run(words, input=given, capture_output=True, text=True, timeout=10 * PATIENCE)
             return done.stdout if done.returncode == 0 else sys.exit(f"{command}: {done.stderr}")
 
-        deadline = time.monotonic() + PATIENCE
-        while any((json.loads(run("cluster status --json", node=it))["version"] or 0) < 6 for it in range(3)):
-            time.sleep(0.2 if time.monotonic() < deadline else sys.exit("the cluster version stays below 6"))
         run("user add --user fleet/user-0", PASSWORD)
         user = json.loads(run("get -o json"))["tenants"]["fleet"]["users"]["user-0"] | {"roles": ["devices"]}
         users = {f"user-{number}": user for number in range(max(options.users, LOGINS))}

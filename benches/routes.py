@@ -69,10 +69,7 @@ class Tenant:
         self.connect((routes - len(self.devices)) // FILTERS_PER_CLIENT, filters)
 
     def reads(self) -> float:
-        """Release 0.4.0 counts only the topics that needed reads."""
-        return self.trial.metric("bifrust_dist_reads_total") or self.trial.metric(
-            "bifrust_dist_match_cache_misses_total"
-        )
+        return self.trial.metric("bifrust_dist_reads_total")
 
     def flood(self, topic: Callable[[int], str], seconds: float) -> None:
         """`topic` gets the index of the sender."""

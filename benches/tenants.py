@@ -43,7 +43,7 @@ import nodes
 import tenant_objects
 import testbed
 from clients import Client, Failure, Ledger
-from provider import RULES, Provider, has_registry_bytes, name_of
+from provider import RULES, Provider, name_of
 
 SIGN_UPS = 30
 # The threads of a node that answer HTTP requests, follow the registry, and serve MQTT connections.
@@ -318,8 +318,6 @@ def users(trial: testbed.Trial) -> None:
 
 
 def full(trial: testbed.Trial) -> None:
-    if not has_registry_bytes(trial.program):
-        raise Failure("the program has no limits.registry_bytes")
     provider, results, number = Provider(trial, "4MiB"), trial.results, 0
     key = provider.call("POST", "keys", {"name": "owner", "role": "admin", "tenant": "first"})["secret"]
     provider.call("PATCH", "tenants/first", {"plan": "pro"})

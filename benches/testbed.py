@@ -57,8 +57,8 @@ class Trial:
         return done.stdout
 
     def declare(self, group: str, tenant: str) -> None:
-        """Follows the option --declared. The other build may be too old for that."""
-        if self.options.declared and self.program == self.options.program:
+        """Follows the option --declared."""
+        if self.options.declared:
             self.run("group", "declare", group, "--tenant", tenant)
 
     def node(self, index: int) -> compare.Broker:

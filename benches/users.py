@@ -26,7 +26,6 @@ import concurrent.futures
 import contextlib
 import dataclasses
 import functools
-import hashlib
 import itertools
 import pathlib
 import resource
@@ -158,7 +157,7 @@ class Users:
     tenant: str
     file: pathlib.Path
     options: list[str | pathlib.Path]
-    # With generated secrets, the import writes this file.
+    # The import writes the generated secrets to this file.
     passwords: pathlib.Path
 
     @staticmethod
@@ -170,18 +169,8 @@ class Users:
     def write(cls, trial: testbed.Trial, tenant: str, count: int) -> Users:
         file, passwords = trial.folder / f"{tenant}.csv", trial.folder / f"{tenant}-passwords.csv"
         names = map(cls.name, range(count))
-        if restartable.generates_secrets(trial.program):
-            restartable.write_table(file, ["user_id", "roles"], ((it, ROLE) for it in names))
-            return cls(tenant, file, ["--generate-secrets", passwords], passwords)
-
-        def row(user: str, password: str) -> list[str]:
-            salt = hashlib.sha256(user.encode()).hexdigest()[:32]
-            return [user, ROLE, hashlib.sha256(f"{password}{salt}".encode()).hexdigest(), salt]
-
-        restartable.write_table(passwords, ["user_id", "password"], ((it, f"password of {it}") for it in names))
-        rows = itertools.starmap(row, restartable.read_passwords(passwords))
-        restartable.write_table(file, ["user_id", "roles", "password_hash", "salt"], rows)
-        return cls(tenant, file, ["--algorithm", "sha256", "--salt-position", "suffix"], passwords)
+        restartable.write_table(file, ["user_id", "roles"], ((it, ROLE) for it in names))
+        return cls(tenant, file, ["--generate-secrets", passwords], passwords)
 
     def logins(self) -> Iterator[bytes]:
         return (connect_packet(self.tenant, *it) for it in restartable.read_passwords(self.passwords))
@@ -201,7 +190,6 @@ class Run:
     def __init__(self, trial: testbed.Trial, count: int, figures: Figures) -> None:
         self.trial, self.count, self.figures, self.note = trial, count, figures, trial.results.note
         self.nodes = restartable.Nodes(trial, "", {}, trial.options.patience)
-        self.nodes.wait_for_imports()
         rules = ["--publish", "devices/%u/up", "--subscribe", "devices/%u/down/#"]
         for tenant in TENANT, OTHER:
             self.nodes.run("tenant", "create", tenant, f"--quota=TotalUsers={count if tenant == TENANT else 1}")
