@@ -50,7 +50,6 @@ export function addBanner(main) {
       const serious = causes.filter((it) => it.state !== "healthy");
       show(state === "healthy" ? "" : `The cluster is ${state}.`, serious);
     } catch (error) {
-      // Behind a load balancer, a node of version 0.2.0 may have got the request, and answers 404.
       if (error instanceof ApiError && error.isTemporary)
         show(`The health of the cluster is unknown: ${error.message}.`, []);
     }

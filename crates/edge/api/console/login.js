@@ -47,7 +47,7 @@ export async function confirmLink(secret, show) {
   });
   // With --dev, the node's own user has no login.
   if (!present || present.name.startsWith("uid:")) return true;
-  // A node of version 0.2.0 cannot say whom the link is for.
+  // If the node that has made the link does not answer, the question names nobody.
   const next = await call("get", "/v1/login", { bearer: secret }).catch(() => null);
   if (next && inWords(next) === inWords(present)) return true;
   const text = `You are logged in as ${inWords(present)}. This link logs you in as ${next ? inWords(next) : "somebody else"}, in all tabs.`;

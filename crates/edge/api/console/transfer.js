@@ -201,10 +201,7 @@ async function chosenFile(chooser) {
  * @param {Schemas["UserImport"]} report
  * @param {ReturnType<ReturnType<typeof optionFields>["read"]>} options
  */
-async function confirmImport({ growth, replaced, effect }, { generate_secrets, keep_old_passwords_seconds }) {
-  // Behind a load balancer, an older node may answer. It would ignore both options, and revoke old passwords at once.
-  if (!growth && (generate_secrets || keep_old_passwords_seconds))
-    throw new Error("the node runs an older version, which neither generates secrets nor keeps old passwords");
+async function confirmImport({ replaced, effect }, { generate_secrets, keep_old_passwords_seconds }) {
   if (generate_secrets && replaced > 0 && !keep_old_passwords_seconds) {
     const text =
       `The import replaces ${counted(replaced, "user")}. Each user without a password in the file gets a new secret, ` +

@@ -24,8 +24,6 @@ pub struct Config {
     pub access: Access,
     /// Single sign-on, if the config has it.
     pub oidc: Option<Oidc>,
-    /// Whether `/cluster`, `/backup` and `/restore` answer.
-    pub has_legacy_routes: bool,
     /// The node's memory limit in bytes. The API derives its limit for requests and responses from this value.
     pub memory_limit: usize,
     /// Makes the port speak HTTPS only.

@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! Host -> who is the caller -> rate limit -> role and tenant -> query -> quotas, memory -> operation -> audit log
-//! the legacy routes, with checks of their own -------------------------------------------------> audit log
 //! ```
 
 mod audit;
@@ -13,7 +12,6 @@ mod oidc;
 mod outage;
 mod outbound;
 mod pace;
-pub(crate) mod proxy;
 mod rate;
 mod rule;
 mod subject;
@@ -111,7 +109,8 @@ impl Guard {
             Err(problem) => Err(problem),
         };
         let caller = caller.map_err(|problem| {
-            if problem.status.is_server_error() || self.may_fail(peer) {
+            let may_fail = || self.failures.lock().take(peer.ip(), Instant::now());
+            if problem.status.is_server_error() || may_fail() {
                 problem
             } else {
                 TOO_MANY_FAILURES
@@ -132,12 +131,6 @@ impl Guard {
             "more than {limit} requests per second; send fewer, or raise api.requests_per_second"
         );
         Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, why))
-    }
-
-    /// Counts a request without valid credentials. Returns whether its address is within the limit for them.
-    fn may_fail(&self, peer: Peer) -> bool {
-        let mut failures = self.failures.lock();
-        failures.take(peer.ip(), Instant::now())
     }
 
     /// Refuses unknown host names. A web page could otherwise reach this port through a name that its owner points to
@@ -225,10 +218,9 @@ impl Guard {
         Some((name.clone(), self.number_of(name)?))
     }
 
-    /// Completes the record of an operation that has run. A legacy route has the summary of its counterpart under `/v1`.
+    /// Completes the record of an operation that has run.
     fn describe(&self, record: &mut Record, method: &Method, head: Head, notes: Notes) {
-        let rule = (self.rules.of(method, &head.route))
-            .or_else(|_| self.rules.of(method, &format!("/v1{}", head.route)));
+        let rule = self.rules.of(method, &head.route);
         let operation = rule.ok().and_then(|rule| rule.summary.clone());
         record.describe(operation, head, notes, |tenant| self.number_of(tenant));
     }
@@ -360,36 +352,6 @@ impl Guard {
         let place = self.audit.reserve().ok().flatten();
         self.audit.write(record, place).await;
     }
-
-    /// Records a request to a legacy route. If the route's checks identify the caller, they put it into the response.
-    async fn record(&self, peer: Peer, request: Request, next: Next) -> Response {
-        let (mut parts, body) = request.into_parts();
-        let mut record = Record::of(peer.stranger(), peer.ip(), &parts);
-        let is_change = !parts.method.is_safe();
-        let place = match self.audit.reserve() {
-            Err(problem) if is_change => return problem.into_response(),
-            place => place.ok().flatten(),
-        };
-        let (method, head) = (parts.method.clone(), Head::of(&mut parts).await);
-        let response = next.run(Request::from_parts(parts, body)).await;
-        let status = response.status();
-        if is_change || is_denial(status) {
-            match response.extensions().get::<Caller>() {
-                Some(caller) => record.set_caller(caller),
-                // Otherwise anybody could fill the log.
-                None if !status.is_success() && !self.may_fail(peer) => {
-                    return TOO_MANY_FAILURES.into_response();
-                }
-                None => {}
-            }
-            if !is_denial(status) {
-                self.describe(&mut record, &method, head, Notes::default());
-            }
-            record.set_response(&response);
-            self.audit.write(record, place).await;
-        }
-        response
-    }
 }
 
 /// Adds a header with the tenant's name to a successful response.
@@ -420,7 +382,8 @@ fn head_bytes(parts: &Parts) -> usize {
     headers.sum::<usize>() + parts.uri.path_and_query().map_or(0, |it| it.as_str().len())
 }
 
-/// The middleware in front of all operations.
+/// The middleware in front of all operations. A request runs in its own task, so that it is completed and recorded even
+/// if the caller disconnects.
 pub(crate) async fn check(
     State(guard): State<Arc<Guard>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -428,33 +391,7 @@ pub(crate) async fn check(
     next: Next,
 ) -> Response {
     let failed = guard.outcomes.failed.clone();
-    to_its_end(
-        async move { guard.serve(peer, request, next).await },
-        failed,
-    )
-    .await
-}
-
-/// The middleware in front of the legacy routes.
-pub(crate) async fn record(
-    State(guard): State<Arc<Guard>>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let failed = guard.outcomes.failed.clone();
-    to_its_end(
-        async move { guard.record(peer, request, next).await },
-        failed,
-    )
-    .await
-}
-
-/// Serves a request in its own task, so that it is completed and recorded even if the caller disconnects.
-async fn to_its_end(
-    serve: impl Future<Output = Response> + Send + 'static,
-    failed: Counter,
-) -> Response {
+    let serve = async move { guard.serve(peer, request, next).await };
     tokio::spawn(serve).await.unwrap_or_else(|_| {
         failed.add(1);
         let why = "the operation failed unexpectedly; the node's log has the reason";
@@ -473,7 +410,7 @@ fn is_open_to_suspended(method: &Method, path: &str) -> bool {
 }
 
 /// Whether a browser sent the request for a page, and not for an address that its user typed.
-pub(crate) fn is_from_web_page(headers: &HeaderMap) -> bool {
+fn is_from_web_page(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     headers.contains_key(header::ORIGIN) || site.is_some_and(|site| site != "none")
 }

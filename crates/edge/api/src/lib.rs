@@ -3,7 +3,6 @@
 //! ```text
 //! TCP, TLS, Unix socket -> listener -> /healthz /readyz /metrics /docs /console /oidc    open
 //!                                   -> guard -> /v1, /bifromq -> the node's services     key, token, login or local user
-//!                                   -> legacy: /cluster /backup /restore                 this machine
 //! ```
 //!
 //! It runs on its own thread, so that requests do not delay clients. The number of connections, their duration and the
@@ -12,7 +11,7 @@
 //! A new operation has its request and response in `bifrust_formats::types`, its work on the cluster in `bifrust_management`,
 //! and its route, role and status codes in a handler below `v1`.
 //!
-//! Imports run one way: `server` -> `legacy`, `oidc`, `openapi` -> `guard` -> `v1` -> `compat` -> `extract` -> `handler` -> `config`.
+//! Imports run one way: `server` -> `oidc`, `openapi` -> `guard` -> `v1` -> `compat` -> `extract` -> `handler` -> `config`.
 
 mod budget;
 mod compat;
@@ -24,7 +23,6 @@ mod extract;
 mod guard;
 mod handler;
 mod hsts;
-mod legacy;
 mod listener;
 mod oidc;
 mod openapi;
@@ -59,7 +57,7 @@ pub use bifrust_management::cluster::survey::serve_survey;
 pub use bifrust_management::dashboard::{FigureSources, LastHour};
 pub use bifrust_management::metrics::meters::{Labels, MeterRegistry};
 pub use bifrust_management::metrics::scrape::scrape;
-pub use bifrust_management::metrics::usage::{UsageChanges, UsageLevels};
+pub use bifrust_management::metrics::usage::UsageLevels;
 pub use bifrust_management::metrics::values::{Distribution, Metric, Samples};
 pub use bifrust_management::node_names;
 pub use bifrust_management::nodes::{

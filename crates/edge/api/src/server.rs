@@ -26,7 +26,7 @@ use crate::guard::{self, Audit, Guard, Rules, TenantsOnly};
 use crate::handler::ApiState;
 use crate::listener::{self, Bounded, Source};
 use crate::problem::Problem;
-use crate::{compat, console, docs, hsts, legacy, oidc, openapi, socket, v1};
+use crate::{compat, console, docs, hsts, oidc, openapi, socket, v1};
 
 /// Maximum time for running requests when the server stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
@@ -40,9 +40,6 @@ BifRust
 /metrics   Prometheus text
 /docs      the management API under /v1, for people
 /openapi.json   the same as an OpenAPI document
-/cluster   nodes of the cluster; answers only this machine
-/backup    all stored data, for `bifrust backup`; answers only this machine
-/restore   takes a tenant's data, for `bifrust restore --tenant`; answers only this machine
 ";
 
 /// Why the server could not start.
@@ -197,8 +194,7 @@ fn routers(api: ApiState, audit: Audit) -> (Router, Option<Router>) {
         Rules::from_document(&json!({"paths": declared.paths})),
         audit,
     );
-    let operations =
-        operations.route_layer(middleware::from_fn_with_state(guard.clone(), guard::check));
+    let operations = operations.route_layer(middleware::from_fn_with_state(guard, guard::check));
     let json = [(header::CONTENT_TYPE, "application/json")];
     let common = Router::new()
         .route("/healthz", get(alive))
@@ -215,8 +211,7 @@ fn routers(api: ApiState, audit: Audit) -> (Router, Option<Router>) {
     });
     let for_all = common
         .route("/", get(ENDPOINTS))
-        .route("/metrics", get(metrics))
-        .merge(legacy::routes(&api, guard));
+        .route("/metrics", get(metrics));
     let complete = |routes: Router<ApiState>| {
         routes
             .fallback(unknown)
@@ -290,7 +285,6 @@ mod tests {
                 is_dev: false,
             },
             oidc: None,
-            has_legacy_routes: true,
             tenant_address: None,
             memory_limit: 128 << 20,
             tls: None,
@@ -320,12 +314,12 @@ mod tests {
     }
 
     fn ask(address: SocketAddr, path: &str) -> String {
-        request(address, &format!("GET {path}"), "")
+        request(address, &format!("GET {path}"))
     }
 
-    fn request(address: SocketAddr, what: &str, header: &str) -> String {
+    fn request(address: SocketAddr, what: &str) -> String {
         let mut stream = TcpStream::connect(address).unwrap();
-        write!(stream, "{what} HTTP/1.1\r\nHost: {address}\r\n{header}\r\n").unwrap();
+        write!(stream, "{what} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
         // The server closes the connection after its answer to this second request.
         write!(stream, "HEAD / HTTP/1.0\r\n\r\n").unwrap();
         let mut answers = String::new();
@@ -387,20 +381,21 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_is_not_steered_by_web_pages_nor_where_there_is_none() {
-        let cluster = ClusterSlot::default();
-        let server = Server::start(Config {
-            cluster: cluster.clone(),
-            ..config()
-        })
-        .unwrap();
-        let leave = |header| request(server.address(), "POST /cluster/leave", header);
-        assert!(leave("").starts_with("HTTP/1.1 503"));
-        cluster.set(None);
-        assert!(leave("").starts_with("HTTP/1.1 404"));
-        assert!(ask(server.address(), "/cluster").contains("has no cluster.bind"));
-        let page = leave("Origin: http://example.com\r\n");
-        assert!(page.starts_with("HTTP/1.1 403"), "{page}");
+    fn backups_restores_and_the_cluster_give_nothing_without_a_key() {
+        let (server, _, _) = start();
+        for (method, path) in [
+            ("POST", "/backup"),
+            ("GET", "/backup/1/1"),
+            ("POST", "/restore/acme"),
+            ("PUT", "/restore/1/1"),
+            ("GET", "/cluster"),
+            ("POST", "/cluster/leave"),
+        ] {
+            for (prefix, status) in [("", "HTTP/1.1 404"), ("/v1", "HTTP/1.1 401")] {
+                let answer = request(server.address(), &format!("{method} {prefix}{path}"));
+                assert!(answer.starts_with(status), "{prefix}{path}: {answer}");
+            }
+        }
     }
 
     #[test]

@@ -8,8 +8,9 @@ use bifrust_objects::fields::{
 use bifrust_objects::{Fields, shown_fields};
 use bifrust_providers::{decode_text, explain_lookalike};
 use bifrust_registry::{Item, Kind, Placement, Registry, Target};
+use bifrust_text::json;
 use serde::{Deserialize, Serialize};
-use toml::de::DeTable;
+use toml::de::{DeTable, DeValue};
 use utoipa::ToSchema;
 
 use crate::fields::{
@@ -303,6 +304,21 @@ pub struct Mistake {
     pub message: String,
 }
 
+/// Applies [`json::check`] to the keys of a TOML table, because they too become members of a [`serde_json::Value`].
+fn check_keys(table: &DeTable<'_>) -> serde_json::Result<()> {
+    fn check_value(value: &DeValue<'_>) -> serde_json::Result<()> {
+        match value {
+            DeValue::Table(table) => check_keys(table),
+            DeValue::Array(items) => items.iter().try_for_each(|it| check_value(it.get_ref())),
+            _ => Ok(()),
+        }
+    }
+    table.iter().try_for_each(|(key, value)| {
+        json::check(format!("{}:", serde_json::to_string(key.get_ref())?).as_bytes())?;
+        check_value(value.get_ref())
+    })
+}
+
 /// The text of a document. Its errors have the form `line 7: KEY: MESSAGE`, without the parts that are unknown.
 pub struct Source(String);
 
@@ -335,6 +351,7 @@ impl Source {
                 .map_or(&*message, |it| it.0);
             located(Some(error.line()), key, message)
         };
+        json::check(self.0.as_bytes()).map_err(|error| error.to_string())?;
         let mut parser = serde_json::Deserializer::from_str(&self.0);
         let state = serde_path_to_error::deserialize(&mut parser);
         let state = state.map_err(|error| describe(&error.path().to_string(), error.inner()))?;
@@ -349,8 +366,9 @@ impl Source {
             let message = error.message().replace('\n', "; ") + &hint.unwrap_or_default();
             located(at.map(|at| self.line(at)), key, &message)
         };
-        let parser = toml::Deserializer::parse(&self.0).map_err(|error| describe("", &error))?;
-        let state = serde_path_to_error::deserialize(parser);
+        let document = DeTable::parse(&self.0).map_err(|error| describe("", &error))?;
+        check_keys(document.get_ref()).map_err(|error| error.to_string())?;
+        let state = serde_path_to_error::deserialize(toml::Deserializer::from(document));
         state.map_err(|error| describe(&error.path().to_string(), error.inner()))
     }
 

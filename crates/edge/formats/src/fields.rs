@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bifrust_model::TenantName;
 use bifrust_providers::{AccessRule, ScramVerifier, check_acl, check_password_hash};
 use bifrust_registry::{Limits, NAME_BYTES_MAX, Overrides, Placement, Quota, TenantState};
+use bifrust_text::time::{self, TimeError};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -157,29 +158,8 @@ impl Time {
 
     /// Reads a time with the fraction of its second, as milliseconds since 1970.
     pub fn parse_ms(text: &str) -> Option<u64> {
-        let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
-        let digits = fraction
-            .chars()
-            .take_while(char::is_ascii_digit)
-            .chain("000".chars());
-        Some(Self::parse(text)?.0 * 1_000 + String::from_iter(digits.take(3)).parse::<u64>().ok()?)
-    }
-
-    /// `humantime` reads only times in UTC.
-    fn parse(text: &str) -> Option<Self> {
-        let text = text.replacen(' ', "T", 1).replace('Z', "+00:00");
-        let (local, offset) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
-        let seconds = |time: String| Some(Self::of(humantime::parse_rfc3339(&time).ok()?).0);
-        let (sign, offset) = offset.split_at_checked(1)?;
-        let (local, offset) = (
-            seconds(format!("{local}Z"))?,
-            seconds(format!("1970-01-01T{offset}:00Z"))?,
-        );
-        match sign {
-            "+" => local.checked_sub(offset).map(Self),
-            "-" => Some(Self((local + offset).min(Self::MAX.0))),
-            _ => None,
-        }
+        let since = time::parse_since_1970(text).ok()?;
+        since.as_millis().try_into().ok()
     }
 
     fn of(time: SystemTime) -> Self {
@@ -189,21 +169,19 @@ impl Time {
 }
 
 impl TryFrom<Value> for Time {
-    type Error = &'static str;
+    type Error = TimeError;
 
     fn try_from(value: Value) -> Result<Self, Self::Error> {
         // A time without quotes in TOML arrives as a table with one text.
         let inner = value.as_object().and_then(|table| table.values().next());
         let text = inner.unwrap_or(&value).as_str().unwrap_or_default();
-        Self::parse(text)
-            .ok_or("write the time as in 2030-01-31T12:00:00Z or 2030-01-31T13:00:00+01:00")
+        time::parse_since_1970(text).map(|since| Self(since.as_secs()))
     }
 }
 
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(self.0.min(Self::MAX.0));
-        humantime::format_rfc3339_seconds(time).fmt(f)
+        time::format_seconds(time::from_seconds(self.0)).fmt(f)
     }
 }
 

@@ -128,7 +128,9 @@ fn check_over_config(
     registry: &Registry,
 ) -> Result<(), String> {
     let settings = settings.over(&registry.settings_below(tenant));
-    (settings.view.check()).map_err(|error| format!("{error}; change both settings together"))
+    settings
+        .check()
+        .map_err(|error| format!("{error}; change both settings together"))
 }
 
 /// An empty plan for anything else than a plan.

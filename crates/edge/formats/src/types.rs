@@ -1,7 +1,7 @@
 //! The bodies of requests and responses of `/v1`, for the handlers and for the command line.
 //!
-//! Their comments are the descriptions in the OpenAPI document. The command line also asks older nodes, so a new field
-//! of a response needs a default.
+//! Their comments are the descriptions in the OpenAPI document. The command line also asks nodes of the previous release,
+//! so a new field of a response needs a default until the next release.
 
 #![expect(
     missing_docs,

@@ -36,7 +36,7 @@ pub struct Broker {
     pub mailboxes: Arc<Mailboxes>,
     /// Requests to the nodes of the cluster.
     pub nodes: Nodes,
-    /// The rules for ranges, if the node shares its data.
+    /// The rules for ranges, if the node is in a cluster.
     pub rule_book: Option<Arc<RuleBook>>,
     /// Asks the chain of a listener.
     pub test_auth: Box<TestAuth>,
@@ -103,7 +103,7 @@ impl BrokerSlot {
         self.broker.get().cloned()
     }
 
-    /// Sets the way to the nodes that share their data, which works while the start still waits for a majority. Further
+    /// Sets the way to the other nodes of the cluster, which works while the start still waits for a majority. Further
     /// calls have no effect.
     pub fn set_sharing_nodes(&self, nodes: Nodes) {
         let _ = self.sharing_nodes.set(nodes); // as said above

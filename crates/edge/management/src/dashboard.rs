@@ -43,8 +43,7 @@ pub struct NodeFigures {
     pub resources: NodeResources,
     /// The node's traffic.
     pub recent: Recent,
-    /// The path of each file with a certificate that is late in its life, and its expiry in seconds since 1970. A node
-    /// of version 0.3.0 lists all its files.
+    /// The path of each file with a certificate that is late in its life, and its expiry in seconds since 1970.
     pub certificates: Vec<(String, u64)>,
     /// The last backup that the node knows of.
     pub last_backup: Option<LastBackup>,
@@ -90,7 +89,7 @@ impl FigureSources {
         NodeFigures {
             resources: NodeResources {
                 connections: self.meters.sum("bifrust_connections"),
-                clients: recent.clients.last().copied(),
+                clients: recent.clients.last().copied().unwrap_or(0),
                 cpu_cores_used: recent.cpu_cores,
                 cpu_cores,
                 memory_bytes: process::resident_bytes(),

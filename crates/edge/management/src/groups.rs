@@ -36,7 +36,7 @@ pub async fn call<T: Send + 'static>(
                     "the tenant has no group {filter:?} that is declared or has a persistent member"
                 )),
                 GroupError::Invalid => Error::invalid(format!("{filter:?}: {error}")),
-                GroupError::Conflict | GroupError::OlderNode | GroupError::NoHistory => {
+                GroupError::Conflict | GroupError::NoHistory => {
                     Error::conflict(format!("{filter:?}: {error}"))
                 }
                 GroupError::Unavailable => Error::unavailable(format!("{filter:?}: {error}")),

@@ -48,7 +48,7 @@ pub fn forget(node: NodeId) {
     (PROFILES.write()).remove(&node);
 }
 
-/// `None` for a node that this process has not heard of, and for one of version 0.2.0 or earlier.
+/// `None` for a node that this process has not heard of.
 pub fn profile_of(node: NodeId) -> Option<Profile> {
     profiles().get(&node).cloned()
 }

@@ -91,7 +91,7 @@ pub struct Answers<T> {
     pub missing: Vec<(NodeId, NoAnswer)>,
 }
 
-/// The way to the nodes that share their data with this one.
+/// The way to the other nodes of the cluster.
 pub struct NodeLinks {
     /// The membership.
     pub cluster: Cluster,
@@ -101,7 +101,7 @@ pub struct NodeLinks {
     pub runtime: Handle,
 }
 
-/// This node and those that share their data with it. Clones share the handlers.
+/// This node and the other nodes of its cluster. Clones share the handlers.
 #[derive(Clone)]
 pub struct Nodes(Arc<Inner>);
 
@@ -245,9 +245,7 @@ impl Nodes {
         crate::successors::forget_succeeded(&mut status);
         let mut members = status.members;
         members.retain(|member| {
-            member.host.shares_data()
-                && member.host.node.id != self.0.own
-                && !matches!(member.state, MemberState::Departed(_))
+            member.host.node.id != self.0.own && !matches!(member.state, MemberState::Departed(_))
         });
         members
     }

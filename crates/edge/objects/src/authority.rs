@@ -26,7 +26,7 @@ pub(crate) struct DeviceAuthority {
     unknown_signers: Vec<UnknownSigner>,
     /// The warning if its complete list is too old for its delta list.
     gap: Option<String>,
-    /// The number of kept revocations that 0.3.0 may have hashed with a name that no certificate has.
+    /// The number of kept revocations that an old release may have hashed with a name that no certificate has.
     doubtful_count: usize,
     pub(crate) identity: IdentitySource,
     pub(crate) binds_client_id: bool,

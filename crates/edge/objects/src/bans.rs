@@ -53,7 +53,7 @@ impl Ban {
         let expires = fields
             .expires_at
             .as_deref()
-            .map(humantime::parse_rfc3339)
+            .map(bifrust_text::time::parse)
             .transpose();
         let expires = expires
             .map_err(in_field("expires_at"))?

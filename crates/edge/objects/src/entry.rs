@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use bifrust_model::TenantName;
 use bifrust_registry::Kind;
+use bifrust_text::time::{format_millis, format_seconds};
 use bifrust_tls_files::Issued;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::sign::CertifiedKey;
@@ -139,7 +140,7 @@ impl Entry {
 
     /// Keeps an error for the tenant to read.
     pub fn note_error(&self, why: &str) {
-        let now = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let now = format_millis(SystemTime::now());
         self.history().report.last_error = Some((now, why.chars().take(ERROR_CHARS_MAX).collect()));
     }
 
@@ -181,7 +182,7 @@ impl Entry {
         } else {
             return None;
         };
-        let at = humantime::format_rfc3339_seconds(time(at));
+        let at = format_seconds(time(at));
         Some(format!(
             "its certificate {what} {at}, so clients refuse it; set a valid certificate"
         ))
@@ -189,7 +190,7 @@ impl Entry {
 
     /// What its certificates and lists say.
     pub fn facts(&self) -> Value {
-        let written = |seconds| humantime::format_rfc3339_seconds(time(seconds)).to_string();
+        let written = |seconds| format_seconds(time(seconds));
         match &self.opened {
             Ok(Opened::Host(Some(_))) => json!({"expires_at": self.expires_at.map(written)}),
             Ok(Opened::Authority(it)) => json!({

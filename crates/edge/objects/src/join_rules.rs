@@ -47,7 +47,8 @@ pub(crate) fn open(fields: &Fields) -> Result<JoinRule, String> {
 
 /// A rule that this node cannot read admits no client.
 pub fn stored_join_rule(target: &Target, object: &Object) -> JoinRule {
-    let fields = serde_json::from_str(&object.json).map_err(|error| error.to_string());
+    let fields =
+        bifrust_text::json::parse(object.json.as_bytes()).map_err(|error| error.to_string());
     fields.and_then(|it| open(&it)).unwrap_or_else(|why| {
         tracing::warn!(
             why,

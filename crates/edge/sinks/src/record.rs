@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bifrust_model::{ClientId, ClientInfo, Event, EventKind, NodeRef, Protocol, Qos, TenantName};
 use bifrust_mqtt::{Activity, Delivery, EventType};
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_text::time::format_millis;
 use serde::Serialize;
 
 use crate::queue::Queued;
@@ -87,10 +88,11 @@ impl Report<'_> {
             return Some(client.clone());
         }
         let cut = |name| self.limited(name, CLAIMED_NAME_MAX);
-        Some(Arc::new(ClientInfo {
-            client: ClientId::new(cut(client.client.as_str())).ok()?,
-            user: client.user.as_deref().map(|user| cut(user).into()),
-            ..ClientInfo::clone(client)
+        Some(Arc::new({
+            let mut changed = ClientInfo::clone(client);
+            changed.client = ClientId::new(cut(client.client.as_str())).ok()?;
+            changed.user = client.user.as_deref().map(|user| cut(user).into());
+            changed
         }))
     }
 
@@ -268,7 +270,7 @@ pub(crate) fn write_json(event: &Queued<Record>, node: NodeRef, out: &mut Vec<u8
     );
     let json = Json {
         event_type: record.event_type.name(),
-        time: humantime::format_rfc3339_millis(time).to_string(),
+        time: format_millis(time),
         node: node.id.to_string(),
         stream: match (event.lane, record.sink) {
             (Some(tenant), Some(sink)) => {

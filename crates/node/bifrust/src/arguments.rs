@@ -115,12 +115,12 @@ pub(crate) enum Command {
     /// Grant host names to tenants, and set their certificates
     Host(manage::object::Arguments<manage::object::Host>),
     /// Register the certificate authorities of a tenant's devices, and revoke certificates
-    #[command(name = "ca", visible_alias = "authority")]
+    #[command(name = "ca")]
     Authority(manage::object::Arguments<manage::object::Authority>),
     /// Define topic roles: named sets of topic rules for users and devices
     Role(manage::object::Arguments<manage::object::TopicRole>),
     /// Set up a tenant's own JWT and HTTP authenticators
-    #[command(name = "authenticator", visible_alias = "method")]
+    #[command(name = "authenticator")]
     Method(manage::object::Arguments<manage::object::Method>),
     /// Send a tenant's events to a webhook or to $events topics
     Sink(manage::object::Arguments<manage::object::Sink>),

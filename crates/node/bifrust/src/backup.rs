@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use bifrust_backup_store::{Location, Output, Recipients, Upload};
 use bifrust_kv::backup::{Next, Reader, Totals};
-use bifrust_node::{TenantBackup, config};
-use hyper::{Method, StatusCode};
+use bifrust_node::TenantBackup;
+use hyper::Method;
 
 use self::progress::{MIB, TOLD_EVERY, in_words};
 use crate::arguments::{BackupArguments, BackupCommand};
-use crate::manage::Refusal;
+use crate::manage::Unread;
 
 /// Longest pause that keeps the rate limit: the node waits a minute for the next request. The rest
 /// of a pause follows after the next part.
@@ -45,9 +45,7 @@ fn make(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
     let mut recipients = Recipients::parse(&arguments.recipient, &arguments.recipients_file)?;
     let upload = target::open(&to, arguments)?;
     if recipients.is_empty() && matches!(to, Location::Bucket { .. }) {
-        recipients = config::backup(&arguments.sources()?.load()?.config)
-            .recipients
-            .clone();
+        recipients = arguments.sources()?.load()?.config.backup.recipients;
         if recipients.is_empty() {
             eprintln!(
                 "warning: without --recipient, everyone who can read the bucket can read all messages in this backup"
@@ -101,18 +99,12 @@ impl Transfer<'_> {
         let (client, folder) = (node.clone(), path.clone());
         let piece = move |number| client.bytes(Method::GET, &format!("{folder}/{number}"), &[]);
         let ping = piece.clone();
-        // Nodes before version 0.5.0 refuse piece 0, but the request keeps their backup alive too.
         self.upload.keep_alive_by(Box::new(move || drop(ping(0))));
         let copied = self.run(&head, piece, &mut reader);
-        let end = |partial| node.delete::<crate::manage::Unread>(&path, &[("partial", partial)]);
-        // A part must not count as the cluster's last backup. Nodes of version 0.2.0 refuse the parameter.
+        // A part must not count as the cluster's last backup.
         let is_partial = copied.is_err() || arguments.tenant.is_some();
-        let is_unknown = |error: anyhow::Error| {
-            (error.downcast_ref::<Refusal>()).is_some_and(|it| it.status == StatusCode::BAD_REQUEST)
-        };
-        if !is_partial || end(Some("true")).is_err_and(is_unknown) {
-            let _ = end(None); // if this fails, the node gives up after a minute
-        }
+        // If this fails, the node gives up after a minute.
+        let _ = node.delete::<Unread>(&path, &[("partial", is_partial.then_some("true"))]);
         Ok((reader, copied?))
     }
 
@@ -140,7 +132,7 @@ impl Transfer<'_> {
         } = self;
         let failed = |error| anyhow!("{name} cannot be written: {error}");
         let (mut of_tenant, own_head) = (arguments.tenant.as_ref())
-            .map(|it| TenantBackup::begin_at_version(reader.header(), it, reader.cluster_version()))
+            .map(|it| TenantBackup::begin(reader.header(), it, reader.cluster_version()))
             .unzip();
         let mut output = Output::new(upload, &recipients).map_err(failed)?;
         let mut write = |bytes: &[u8]| output.write(bytes).map_err(failed);

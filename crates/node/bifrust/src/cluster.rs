@@ -29,21 +29,21 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
             timeout,
             force,
         } => {
-            let (node, path, subject) = locate(node, named.as_deref())?;
+            let (path, subject) = locate(&node, named.as_deref())?;
             drain::run(&node, &path, *rate, *timeout, *force)?.replace("this node", &subject)
         }
-        ClusterCommand::Rebalance(arguments) => return rebalance::run(&node.with_v1(), arguments),
-        ClusterCommand::Check { json } => return check::run(&node.with_v1(), *json),
-        ClusterCommand::Repair(repair) => return repair::run(&node.with_v1(), repair),
+        ClusterCommand::Rebalance(arguments) => return rebalance::run(&node, arguments),
+        ClusterCommand::Check { json } => return check::run(&node, *json),
+        ClusterCommand::Repair(repair) => return repair::run(&node, repair),
         ClusterCommand::Copies { copies } => {
             let body = Copies { copies: *copies };
-            (node.with_v1()).send::<Unread>(Method::PUT, "cluster/copies", &[], &body)?;
+            node.send::<Unread>(Method::PUT, "cluster/copies", &[], &body)?;
             format!(
                 "the cluster keeps {copies} replicas of the data from now on; `bifrust cluster status` shows the progress\n"
             )
         }
         ClusterCommand::Resume { node: named } => {
-            let (node, path, subject) = locate(node, named.as_deref())?;
+            let (path, subject) = locate(&node, named.as_deref())?;
             node.post::<Unread>(&format!("{path}/resume"), &())?;
             format!("{subject} accepts clients\n")
         }
@@ -54,13 +54,7 @@ pub(crate) fn run(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
                 .to_owned()
         }
         ClusterCommand::Recover(arguments) => return crate::recover::run(&node, arguments),
-        ClusterCommand::Split(arguments) => split::run(&node.with_v1(), arguments)?,
-        ClusterCommand::Share => {
-            node.post::<Unread>("cluster/share", &())?;
-            "this node shares its data with the cluster from its next start on: restart it, then let the others \
-             join it as docs/operating/upgrades.md describes\n"
-                .to_owned()
-        }
+        ClusterCommand::Split(arguments) => split::run(&node, arguments)?,
         ClusterCommand::Evict { node: named, force } => {
             let cluster = status(&node)?;
             let id = meant(&cluster.nodes, named)?;
@@ -78,13 +72,13 @@ fn status(node: &Client) -> anyhow::Result<Cluster> {
     node.get("cluster", &[]).inspect(node_names::learn_all)
 }
 
-/// The client and the beginning of the paths for the node with this name or id, or else for the one that is asked, and how
+/// The beginning of the paths for the node with this name or id, or else for the one that is asked, and how
 /// messages name that node.
-fn locate(node: Client, named: Option<&str>) -> anyhow::Result<(Client, String, String)> {
+fn locate(node: &Client, named: Option<&str>) -> anyhow::Result<(String, String)> {
     let Some(named) = named else {
-        return Ok((node, "cluster".to_owned(), "this node".to_owned()));
+        return Ok(("cluster".to_owned(), "this node".to_owned()));
     };
-    let mut nodes = status(&node)?.nodes;
+    let mut nodes = status(node)?.nodes;
     // Only a running node can obey, and a pod that has come back empty shares its name with its former self.
     let runs = |node: &Node| matches!(&*node.state, "alive" | "suspect");
     if nodes.iter().any(|node| runs(node) && has_name(node, named)) {
@@ -92,13 +86,12 @@ fn locate(node: Client, named: Option<&str>) -> anyhow::Result<(Client, String, 
     }
     let id = meant(&nodes, named)?;
     Ok((
-        node.with_v1(),
         format!("cluster/nodes/{id}"),
         with_names(&format!("node {id}")),
     ))
 }
 
-/// The query of a command with `--force`. Older nodes know no such parameter, so it is sent only if needed.
+/// The query of a command with `--force`.
 fn forced(force: bool) -> [(&'static str, Option<&'static str>); 1] {
     [("force", force.then_some("true"))]
 }
@@ -144,13 +137,34 @@ fn meant<'a>(nodes: &'a [Node], named: &str) -> anyhow::Result<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    /// The JSON of a running node without ranges, changed by these fields.
+    pub(super) fn node_with(fields: Value) -> Value {
+        let mut node = json!({
+            "services": {}, "incarnation": 1, "address": "10.0.0.1:1", "state": "alive", "clock_ahead_seconds": 0,
+            "shares_data": true, "stores_data": true, "ranges": 0, "leads": 0, "draining": false, "differs": [],
+        });
+        let Value::Object(fields) = fields else {
+            panic!("{fields} is no object");
+        };
+        node.as_object_mut().unwrap().extend(fields);
+        node
+    }
 
     #[test]
     fn a_node_is_meant_by_its_name_or_the_beginning_of_its_id_unless_another_one_fits() {
-        let nodes = [("ab1", "pod-0"), ("ab2", "pod-1"), ("cc", "pod-1"), ("d", "c")].map(|(id, name)| {
-            let node = serde_json::json!({"id": id, "name": name, "incarnation": 1, "address": "10.0.0.1:1", "state": "down"});
-            serde_json::from_value(node).unwrap()
+        let nodes = [
+            ("ab1", "pod-0"),
+            ("ab2", "pod-1"),
+            ("cc", "pod-1"),
+            ("d", "c"),
+        ]
+        .map(|(id, name)| {
+            let fields = json!({"id": id, "name": name, "state": "down"});
+            serde_json::from_value(node_with(fields)).unwrap()
         });
         for (named, id) in [("CC", "cc"), ("ab2", "ab2"), ("Pod-0", "ab1")] {
             assert_eq!(meant(&nodes, named).unwrap(), id);

@@ -39,7 +39,7 @@ pub(crate) fn warnings(loaded: &Loaded) -> anyhow::Result<Vec<String>> {
     let mut all: Vec<String> = all.chain(certificates).chain(of_methods).collect();
     let users = UserFile::new(&config.auth.file);
     let content = users.load().map_err(StartError::from)?.unwrap_or_default();
-    if content.users.is_empty() && !config.is_dev && !config.chains.has_named_methods() {
+    if content.users.is_empty() && !config.is_dev && !config.has_named_methods() {
         all.push(format!(
             "{} has no user, so only users in the registry could connect; `bifrust user add` adds one",
             users.path().display()
@@ -55,7 +55,7 @@ pub(crate) fn warnings(loaded: &Loaded) -> anyhow::Result<Vec<String>> {
 }
 
 fn show(arguments: &NodeArguments) -> anyhow::Result<ExitCode> {
-    let loaded = arguments.sources()?.load_as_program()?;
+    let loaded = arguments.sources()?.load()?;
     for warning in &loaded.warnings.0 {
         eprintln!("warning: {warning}");
     }

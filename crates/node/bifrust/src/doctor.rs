@@ -53,7 +53,7 @@ enum Found {
 }
 
 pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
-    let loaded = arguments.node.sources()?.load_as_program()?;
+    let loaded = arguments.node.sources()?.load()?;
     let config = &loaded.config;
     if let Some(estimate) = arguments.fleet.estimate(config) {
         writeln!(io::stdout().lock(), "{estimate}")?;
@@ -81,9 +81,9 @@ pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
             .map(|seed| reach(seed, cluster.advertise))
     });
     all.extend(seeds.map(|found| ("cluster", found)));
-    let plan = bifrust_node::config::backup(config).plan.as_ref();
+    let plan = config.backup.plan.as_ref();
     all.extend(plan.map(|plan| ("backup", backups::check(plan))));
-    let issuer = bifrust_node::config::oidc(config).map(|oidc| &oidc.client.issuer);
+    let issuer = config.oidc.as_ref().map(|oidc| &oidc.client.issuer);
     all.extend(issuer.map(|issuer| ("single sign-on", discover(issuer))));
     let mut out = io::stdout().lock();
     let mut has_error = false;

@@ -42,6 +42,7 @@ mod wire;
 use std::time::Duration;
 
 use bifrust_api::types::{CallerInfo, MissingNode};
+use bifrust_text::time::parse_duration;
 use bifrust_text::units::Unit;
 use clap::Args;
 
@@ -91,7 +92,7 @@ fn checked<T: TryFrom<String, Error = String>>(text: &str) -> anyhow::Result<T> 
 
 /// Parses a time such as `30s` or `7d`. The API takes whole seconds, and rounding could turn an age into "all".
 fn whole_seconds(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let time = parse_duration(text).map_err(|error| error.to_string())?;
     if time.subsec_nanos() == 0 && u32::try_from(time.as_secs()).is_ok() {
         Ok(time)
     } else {

@@ -16,13 +16,13 @@ pub(crate) fn run(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
     let (name, mut from) = stored::open(&arguments.backup, || arguments.sources())?;
     let had_users_file = config.auth.file.exists();
     let mut told = Instant::now();
-    let restored = bifrust_node::restore_with_warnings(&config, &mut *from, |totals| {
+    let restored = bifrust_node::restore(&config, &mut *from, |totals| {
         if told.elapsed() >= TOLD_EVERY {
             told = Instant::now();
             eprintln!("{} so far", in_words(totals));
         }
     });
-    let (restored, warnings) = restored.map_err(|error| match error {
+    let restored = restored.map_err(|error| match error {
         // The exit code is the same as for a start with such a folder.
         RestoreError::Folder(error) => anyhow::Error::new(StartError::from(error)),
         RestoreError::Backup(UnknownKeyspace(it)) if it == EXCERPT_KEYSPACE => anyhow::anyhow!(
@@ -51,7 +51,7 @@ pub(crate) fn run(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
             eprintln!("the backup has no users file; only users in its registry can connect")
         }
     }
-    for warning in warnings {
+    for warning in restored.warnings {
         eprintln!("warning: {}", crate::escape::printable(&warning));
     }
     eprintln!("the config and certificates are not in a backup: copy them yourself");

@@ -53,7 +53,6 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
         return Ok(ExitCode::SUCCESS);
     }
     // The settings decide how much a queue takes. Credentials come last, so that no client starts an empty session.
-    let node = node.with_v1();
     restore_items(&node, tenant, &state)?;
     restore_data(&node, tenant, &selection, name)?;
     eprintln!(

@@ -5,10 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::api::Api;
-use bifrust_e2e::broker::{Output, run_cli, run_command};
+use bifrust_e2e::broker::{Output, run_cli};
 use bifrust_e2e::nodes::{in_state, status, wait_for, wait_for_voters};
 use bifrust_e2e::wire::Properties;
-use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, Received, Version, tools};
+use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, Received, Version};
 use serde_json::{Value, json};
 
 const WITHIN: Duration = Duration::from_secs(30);
@@ -126,15 +126,6 @@ fn steer(broker: &Broker, node: usize, words: &str) -> Output {
     run_cli(&line.split(' ').collect::<Vec<_>>(), "")
 }
 
-/// The body of the first node's answer on a legacy route. These refuse the requests of [`Api`] as those of a proxy.
-fn post_without_key(broker: &Broker, path: &str) -> String {
-    let mut curl = tools::command("curl");
-    curl.args(["--silent", "--noproxy", "*", "--max-time", "60", "-XPOST"]);
-    let output = run_command(curl.arg(format!("http://{}{path}", broker.api())), "");
-    assert_eq!(output.code, 0, "{output:?}");
-    output.stdout
-}
-
 fn id_of(broker: &Broker, node: usize) -> String {
     let seen = Api::at(broker.api_of(node)).get("/v1/cluster").ok();
     seen["node"].as_str().expect("an id").to_owned()
@@ -180,7 +171,8 @@ fn one_of_three_nodes_is_in_maintenance_until_it_is_resumed_or_restarted() {
     is_refused(&broker, second, "leave", &because);
     let evict = format!("evict {}", id_of(&broker, second));
     is_refused(&broker, 0, &evict, &because);
-    assert!(post_without_key(&broker, "/cluster/leave").contains(&because));
+    let leave = Api::of(&broker).post("/v1/cluster/leave", &json!({}));
+    assert!(leave.problem(409).contains(&because));
     assert_eq!(Api::at(broker.api_of(second)).get("/readyz").status, 200);
 
     // A drain that waits begins when the other one is over.
@@ -225,10 +217,9 @@ fn a_node_that_has_just_failed_counts_before_it_is_declared_down() {
     let api = Api::at(broker.api_of(1));
     api.post("/v1/cluster/leave?force=maybe", &json!({}))
         .problem(400);
-    assert_eq!(
-        post_without_key(&broker, "/cluster/drain/500?force=true"),
-        ""
-    );
+    Api::of(&broker)
+        .post("/v1/cluster/drain/500?force=true", &json!({}))
+        .ok();
     assert_eq!(broker.ask_api("GET", "/readyz"), "draining\n");
     succeeds(&broker, 1, "leave --force");
 }

@@ -249,6 +249,12 @@ fn records_are_listed_exported_and_kept_apart() {
         "9999-12-31T23:59:59Z",
     ]);
     assert_eq!(later["metered"]["messages_in"], 0);
+    // The period takes the same offsets as the times in a document for `apply`.
+    let period = "--from 2030-01-31T13:00:00+01:00 --to 2030-01-31T09:30:00-05:30";
+    let command = format!("usage --tenant acme {period}");
+    let shifted = api.cli_json(&Vec::from_iter(command.split(' ')));
+    assert_eq!(shifted["metered"]["from"], "2030-01-31T12:00:00Z");
+    assert_eq!(shifted["metered"]["to"], "2030-01-31T15:00:00Z");
 
     let key = api
         .post(

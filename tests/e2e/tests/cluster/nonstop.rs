@@ -54,14 +54,14 @@ fn the_majority_returns_after_a_three_way_partition() {
     fail(3, Loss::Connection, 100, [30, 30]);
 }
 
-/// With `BIFRUST_FIRST_BIN`, the first three restarts are an upgrade from a program that may not redirect clients.
+/// With `BIFRUST_FIRST_BIN`, the first three restarts are an upgrade.
 #[test]
 fn a_rolling_restart_redirects_clients() {
     let report = fail(1, Loss::Drained, 100, [3, 3]);
     assert!(report.redirected > 0);
     if is_timed() {
         assert!(report.deliveries.percentile(100) <= Duration::from_secs(3));
-        assert!(report.closed == 0 || var_os("BIFRUST_FIRST_BIN").is_some());
+        assert_eq!(report.closed, 0);
     }
 }
 

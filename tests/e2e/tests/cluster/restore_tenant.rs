@@ -383,10 +383,7 @@ fn a_restore_that_is_not_possible_names_the_reason() {
     other_user
         .args(["--api", &broker.api().to_string(), "--from"])
         .arg(&copies[1]);
-    refused(
-        &run_command(&mut other_user, ""),
-        "only the user that the node runs as",
-    );
+    refused(&run_command(&mut other_user, ""), "needs an API key");
     restored(&broker, &file, &["1 retained message"]);
     assert!(broker.terminate().success());
     refused(&restore(&broker, &file, "acme"), "no node answers at");

@@ -66,7 +66,10 @@ mod full {
         let set_copies = |broker: &Broker, copies| {
             // It is refused until all nodes are known, and have agreed on the cluster version.
             wait_for(broker, WITHIN, "the command", |_| {
-                Api::of(broker).cli(&["cluster", "copies", copies], "").code == 0
+                Api::of(broker)
+                    .cli(&["cluster", "replicas", copies], "")
+                    .code
+                    == 0
             });
         };
         set_copies(&broker, "5");

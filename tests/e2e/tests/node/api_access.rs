@@ -393,100 +393,45 @@ fn audit_logs_say_what_changed_without_secrets_and_survive_a_crash() {
     );
 }
 
-/// Sends a request over TCP with curl, which gets these options. Returns the status and the body.
-fn curl(broker: &Broker, request: &str, options: &[&str]) -> (u16, String) {
-    let (method, path) = request.split_once(' ').expect("a method and a path");
+/// The status code of a POST request over TCP.
+fn post_with_curl(broker: &Broker, path: &str) -> String {
     let mut curl = tools::command("curl");
-    curl.args(["-s", "--noproxy", "*", "-w", "%{http_code}", "-X", method]);
-    let output = curl
-        .args(options)
-        .arg(format!("http://{}{path}", broker.api()))
-        .output();
-    let text = String::from_utf8_lossy(&output.expect("curl").stdout).into_owned();
-    let (body, status) = text.split_at(text.len() - 3);
-    (status.parse().expect("a status code"), body.to_owned())
+    curl.args(["-s", "--noproxy", "*", "-o", "/dev/null", "-XPOST"]);
+    curl.args(["-w", "%{http_code}"]);
+    run_command(curl.arg(format!("http://{}{path}", broker.api())), "").stdout
 }
 
-/// Like [`curl`], but waits while the node limits the rate of refused requests.
-fn curl_patiently(broker: &Broker, request: &str, options: &[&str]) -> (u16, String) {
-    let until = Instant::now() + Duration::from_secs(30);
-    loop {
-        let answer = curl(broker, request, options);
-        if answer.0 != 429 || Instant::now() > until {
-            return answer;
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
+/// The node cannot tell curl from a TCP forwarder that runs as the node's user.
 #[test]
-fn legacy_routes_refuse_what_came_through_a_proxy_and_are_audited() {
-    let place = TempDir::new().expect("a folder");
-    let file = place.path().join("audit.jsonl");
-    let broker = start(&format!("audit_file = {:?}", file.display().to_string()));
-    let port = broker.api().port();
-    let other_address = format!("Host: 192.0.2.1:{port}");
-    let mut expected = Vec::new();
-    for (request, options) in [
-        ("POST /backup", &["-H", "X-Forwarded-For: 192.0.2.7"][..]),
-        ("POST /backup", &["-H", "X-Forwarded-Proto: http"]),
-        ("POST /backup", &["-H", "Forwarded: for=192.0.2.7"]),
-        ("POST /backup", &["--http1.0"]),
-        ("POST /backup", &["-H", "Connection: close"]),
-        ("POST /backup", &["-H", "Host: mqtt.example.com"]),
-        ("POST /backup", &["-H", &other_address]),
-        ("POST /restore/acme", &["--http1.0"]),
-        ("POST /cluster/leave", &["--http1.0"]),
-        ("GET /cluster", &["-H", "Via: 1.1 Caddy"]),
-        ("GET /backup/1/1", &["-H", "X-Real-IP: 192.0.2.7"]),
-    ] {
-        let (status, body) = curl_patiently(&broker, request, options);
-        assert!(
-            status == 403 && body.starts_with("{\"error\":") && body.contains("proxy"),
-            "{options:?}: {body}"
-        );
-        expected.push(json!([null, request, 403]));
-    }
-
-    // Commands may name the node by any name of the loopback interface.
-    let caller = format!("uid:{}", rustix::process::geteuid().as_raw());
-    let by_name = format!("Host: node-1:{port}");
-    assert_eq!(curl(&broker, "POST /backup", &["-H", &by_name]).0, 200);
-    expected.push(json!([caller, "POST /backup", 200]));
-    let seen = |record: &Value| {
-        let [method, path] = ["method", "path"].map(|name| record[name].as_str().expect("a text"));
-        json!([
-            record["caller"],
-            format!("{method} {path}"),
-            record["status"]
-        ])
-    };
-    let found = records(&file, expected.len());
-    assert_eq!(found.iter().map(seen).collect::<Vec<_>>(), expected);
-
-    // Refusals cannot fill the audit log.
-    let stranger = Api::of(&broker).over_tcp();
-    assert!((0..5000).any(|_| stranger.send("POST", "/backup", b"").status == 429));
-}
-
-#[test]
-fn legacy_routes_can_be_turned_off_while_commands_keep_working() {
-    let broker = start("legacy_routes = false");
-    for request in [
-        "POST /backup",
-        "POST /restore/acme",
-        "POST /cluster/leave",
-        "GET /cluster",
-    ] {
-        let (status, body) = curl_patiently(&broker, request, &[]);
-        assert!(
-            status == 403 && body.contains("api.legacy_routes"),
-            "{request}: {body}"
-        );
+fn the_nodes_user_gets_no_backup_over_tcp_without_a_key_but_commands_need_none() {
+    let broker = start("");
+    for path in ["/backup", "/restore/acme", "/cluster/leave"] {
+        assert_eq!(post_with_curl(&broker, path), "404", "{path}");
+        assert_eq!(post_with_curl(&broker, &format!("/v1{path}")), "401");
     }
     let file = broker.home().join("backup").display().to_string();
     let backup = Api::of(&broker).cli(&["backup", "--to", &file], "");
     assert_eq!(backup.code, 0, "{backup:?}");
+}
+
+/// With the feature `raw_value`, which a program that embeds the broker may turn on, `serde_json` parses the value of such
+/// a member without its limit of depth.
+#[test]
+fn the_reserved_names_of_serde_json_are_refused_in_bodies_and_documents() {
+    const NAME: &str = "$serde_json::private::RawValue";
+    let broker = start("");
+    let api = Api::of(&broker);
+    let settings = json!({"MaxTopicLevels": {NAME: "8"}});
+    let document = json!({"tenants": {"a": {"settings": settings}}});
+    let in_toml = format!("[tenants.a.settings]\nMaxTopicLevels = [{{'{NAME}' = '8'}}]");
+    for answer in [
+        api.post("/v1/tenants", &json!({"name": "a", "settings": settings})),
+        api.post("/v1/state/apply", &document),
+        api.send("POST", "/v1/state/apply", in_toml.as_bytes()),
+    ] {
+        let detail = answer.problem(400);
+        assert!(detail.contains("must not begin with"), "{detail}");
+    }
 }
 
 #[test]

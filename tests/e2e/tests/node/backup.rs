@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Builder, Output, START_WITHIN, bifrust, run_cli, run_command};
-use bifrust_e2e::{Broker, Client, Connect, Publish, Version, Will, tools};
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, Will, tools};
 use bifrust_fault::{Failure, LossyDisk};
 use tempfile::TempDir;
 
@@ -456,7 +456,7 @@ fn backups_are_readable_by_their_owner_only() {
     let (mut broker, file) = backed_up(&home);
     let mode = fs::metadata(&file).expect("a backup").permissions().mode();
     assert_eq!(mode & 0o077, 0, "{mode:o}");
-    let request = broker.ask_api("GET", "/backup/0123/1");
+    let request = Api::of(&broker).get("/v1/backup/0123/1").text();
     assert!(request.contains("this backup has ended"), "{request}");
     let place = TempDir::new().expect("a folder");
     let copy = place.path().join("bifrust");
@@ -468,7 +468,7 @@ fn backups_are_readable_by_their_owner_only() {
         let mut other_user = tools::as_other_user(&copy);
         other_user.args(what);
         let output = run_command(other_user.args(["--api", &broker.api().to_string()]), "");
-        refused(&output, "only the user that the node runs as");
+        refused(&output, "needs an API key");
         assert!(output.stdout.is_empty());
     }
     assert!(broker.terminate().success());

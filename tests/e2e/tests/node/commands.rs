@@ -75,8 +75,6 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("authenticator list", "", 0),
     ("authenticator show", "a.test", 0),
     ("authenticator delete", "a.test", 0),
-    ("authority list", "", 0),
-    ("method list", "", 0),
     ("sink set", "a.test --kind topic", 0),
     ("sink list", "", 0),
     ("sink show", "a.test", 0),
@@ -138,9 +136,7 @@ const CALLS: &[(&str, &str, i32)] = &[
     ("cluster rebalance", "--dry-run", 1),
     ("cluster resume", "", 1),
     ("cluster leave", "", 1),
-    ("cluster share", "", 1),
     ("cluster replicas", "3", 1),
-    ("cluster copies", "3", 1),
     ("cluster split", "sessions --tenant dev", 1),
     ("cluster evict", "ab", 1),
 ];

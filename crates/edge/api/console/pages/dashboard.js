@@ -26,16 +26,12 @@ const DAY_AND_HOUR = new Intl.DateTimeFormat("en-GB", {
 /** @param {number[]} values */
 const sum = (values) => values.reduce((all, it) => all + it, 0);
 
-/** A node of version 0.3.0 does not count its clients. @param {number | null | undefined} clients */
-const known = (clients) => (typeof clients === "number" ? count(clients) : "–");
-
 /**
- * A list of the last hour with null for each step that no node has a record of. A node of version 0.3.0 lacks some lists.
+ * A list of the last hour with null for each step that no node has a record of.
  * @param {Schemas["RecentTraffic"]} hour
- * @param {number[] | undefined} values
+ * @param {number[]} values
  */
-const withGaps = (hour, values) =>
-  hour.dropped_per_second.map((_, at) => (hour.known?.[at] === false ? null : (values?.[at] ?? null)));
+const withGaps = (hour, values) => values.map((value, at) => (hour.known[at] ? value : null));
 
 /** The banner has the causes of any other state. @param {Schemas["ClusterHealth"]} health */
 function drawHealth({ state, causes }) {
@@ -72,7 +68,7 @@ function nodeCard({ nodes, missing_nodes: missing }) {
   const column = (title, cell) => [title, (it) => (it.resources ? cell(it.resources) : "–")];
   const rows = table(nodes, [
     ["Node", (it) => [nodeLabel(it.id, it.name ?? null), " ", !it.resources && badge("bad", "no answer")]],
-    column("Clients", (it) => known(it.clients)),
+    column("Clients", (it) => count(it.clients)),
     column("Connections", (it) => count(it.connections)),
     column("CPU cores", (it) => usage(it.cpu_cores_used, it.cpu_cores, (value) => String(Number(value.toFixed(2))))),
     column("Memory", (it) => usage(it.memory_bytes, it.memory_total_bytes, bytes)),
@@ -101,9 +97,9 @@ function weekCard(week) {
  * A chart above a table of the reasons, or null if nothing was counted.
  * @param {Child} drawing
  * @param {string} unit the title of the column with the numbers
- * @param {Record<string, number>} [counts]
+ * @param {Record<string, number>} counts
  */
-function withReasons(drawing, unit, counts = {}) {
+function withReasons(drawing, unit, counts) {
   const reasons = Object.entries(counts).sort((a, b) => b[1] - a[1]);
   if (!reasons.length) return null;
   return [
@@ -184,7 +180,7 @@ function draw([dashboard, week]) {
       ["Nodes that answer", `${answering} of ${nodes.length}`, link(href("", "nodes"), "roles and ranges")],
       [
         "Logged-in clients",
-        known(traffic.clients),
+        count(traffic.clients),
         [`${counted(traffic.connections, "connection")}, `, link(href("", "tenants"), "by tenant")],
       ],
       [
@@ -208,7 +204,7 @@ function draw([dashboard, week]) {
       weekCard(week),
     ),
     nodeCard(dashboard),
-    backlogCard(dashboard.backlogs ?? []),
+    backlogCard(dashboard.backlogs),
     columns(dropCard(hour, labels), certificateCard(dashboard)),
   ];
 }

@@ -101,7 +101,7 @@ function membersCard(view, members) {
       ["Node", (it) => (it.node ? nodeLabel(it.node) : name(null))],
       ["QoS", (it) => it.qos ?? name(null), "number"],
       ["Holds", (it) => count(it.lent), "number"],
-      ["Oldest held for", (it) => (it.lent || it.held_seconds ? duration(it.held_seconds ?? 0) : name(null)), "number"],
+      ["Oldest held for", (it) => (it.lent || it.held_seconds ? duration(it.held_seconds) : name(null)), "number"],
     ],
     empty("No member", "Messages wait until a client subscribes to exactly this filter."),
   );
@@ -184,7 +184,7 @@ const totals = (group) =>
     ["Lent", count(group.lent), `${counted(group.connected_members, "member")} connected`],
     ["Oldest message", group.waiting + group.lent ? duration(group.oldest_age_seconds) : "–"],
     ["Set aside", count(group.set_aside)],
-    ["Fullest partition", `${group.fill_percent ?? 0} %`, `${bytes(group.bytes)} in all`],
+    ["Fullest partition", `${group.fill_percent} %`, `${bytes(group.bytes)} in all`],
   ]);
 
 /** @param {View} view */
@@ -194,10 +194,9 @@ export function render(view) {
     const group = await unlessMissing(call("get", "/v1/tenants/{tenant}/groups/{filter}", { path }));
     if (!group) return null;
     const query = { limit: SHOWN };
-    // Waiting messages cannot be listed during an upgrade.
     const [backlog, waiting, aside] = await Promise.all([
       unlessMissing(call("get", "/v1/tenants/{tenant}/groups/{filter}/backlog", { path })),
-      call("get", "/v1/tenants/{tenant}/groups/{filter}/messages", { path, query }).catch(() => null),
+      unlessMissing(call("get", "/v1/tenants/{tenant}/groups/{filter}/messages", { path, query })),
       group.set_aside ? call("get", "/v1/tenants/{tenant}/groups/{filter}/set-aside", { path, query }) : null,
     ]);
     return { group, backlog, waiting, aside };
@@ -214,7 +213,7 @@ export function render(view) {
       columns(backlog && backlogCard(backlog), limitsCard(group)),
       membersCard(view, group.members),
       aside && setAsideCard(view, target, aside.items, group.set_aside),
-      partitionsCard(group.partitions ?? []),
+      partitionsCard(group.partitions),
       waiting && waitingCard(waiting.items),
     ];
   });

@@ -66,7 +66,7 @@ function queuesCard(view, groups) {
         ],
         "text",
       ],
-      ["Full", (it) => `${it.fill_percent ?? 0} %`, "number"],
+      ["Full", (it) => `${it.fill_percent} %`, "number"],
       ["Declared", (it) => (it.declared ? "yes" : "no")],
       ["Waiting", (it) => count(it.waiting), "number"],
       ["Lent", (it) => count(it.lent), "number"],

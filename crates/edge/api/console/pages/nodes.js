@@ -95,8 +95,7 @@ function verdict(cluster) {
     cluster.stuck_replicas.map((it) =>
       note("warning", `Range ${it.range} on node `, nodeLabel(it.node), ` cannot follow the log: ${it.explanation}.`),
     ),
-    // Behind a load balancer, a node of the previous release may answer.
-    cluster.running_copies?.map(runningCopy),
+    cluster.running_copies.map(runningCopy),
     cluster.refused.map((it) => note("warning", `In the last 30 s, link with ${it.address} ${it.reason}.`)),
   ];
 }

@@ -128,6 +128,7 @@ impl Admitted {
         let text = if text.is_empty() { b"{}" } else { text };
         let mut parser = serde_json::Deserializer::from_slice(text);
         let refuse = |error: String| Problem::invalid(format!("invalid request: {error}"));
+        bifrust_text::json::check(text).map_err(|error| refuse(error.to_string()))?;
         let value = serde_path_to_error::deserialize(&mut parser);
         let value = value.map_err(|error| refuse(error.to_string()))?;
         parser.end().map_err(|error| refuse(error.to_string()))?;
@@ -141,7 +142,7 @@ fn declared_length(request: &Request) -> usize {
     usize::try_from(request.body().size_hint().lower()).unwrap_or(usize::MAX)
 }
 
-/// Reserves memory for a body that its operation reads itself. The legacy routes have no charge.
+/// Reserves memory for a body that its operation reads itself.
 pub(crate) fn reserve_for_body(
     request: &Request,
 ) -> impl Future<Output = Result<(), Problem>> + Send + use<> {

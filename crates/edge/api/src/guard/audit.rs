@@ -110,11 +110,7 @@ impl Audit {
             place.send(line);
         }
         // An operation on the cluster may stop this node, and must be answered before the port closes.
-        let may_wait = record.status < 400
-            && !record
-                .path
-                .trim_start_matches("/v1")
-                .starts_with("/cluster/");
+        let may_wait = record.status < 400 && !record.path.starts_with("/v1/cluster/");
         let section = record.section(is_change);
         let receipt = self.records.add(section, record.into_summaries());
         if section.has_changes() && may_wait {

@@ -1,7 +1,7 @@
 //! Finds out who sends a request: by an API key, a link, single sign-on, the cookie of a login, or as a user of this machine.
 
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use bifrust_formats::fields::Time;
 use bifrust_management::access::caller::{self, Caller, UNKNOWN_KEY};
 use bifrust_management::access::login::{self, Login, Spending};
@@ -10,7 +10,7 @@ use bifrust_management::cluster::readiness::Readiness;
 use bifrust_providers::JwtAuth;
 
 use super::oidc::ANSWER_PREFIX;
-use super::{Guard, is_from_web_page, proxy};
+use super::{Guard, is_from_web_page};
 use crate::cookie;
 use crate::extract::Running;
 use crate::listener::Peer;
@@ -39,6 +39,25 @@ const OUTAGE_PATHS: [&str; 5] = [
     "/v1/nodes",
     "/v1/nodes/names",
 ];
+
+/// How the names of headers begin that only proxies add.
+const FORWARDING: [&str; 9] = [
+    "forwarded",
+    "via",
+    "x-forwarded-",
+    "x-real-ip",
+    "x-client-ip",
+    "x-original-",
+    "x-envoy-",
+    "cf-connecting-ip",
+    "true-client-ip",
+];
+
+/// Whether a proxy has added a header. A forwarder of plain TCP leaves no such trace.
+fn is_forwarded(headers: &HeaderMap) -> bool {
+    let mut names = headers.keys().map(|name| name.as_str());
+    names.any(|name| FORWARDING.iter().any(|start| name.starts_with(start)))
+}
 
 /// Whether a node that is cut off may answer the request. A login changes no data, and has only the rights of its key.
 fn is_open_in_outage(request: &Parts) -> bool {
@@ -188,7 +207,7 @@ impl Guard {
         let headers = &request.headers;
         let is_foreign = is_from_web_page(headers) && !cookie::is_from_console(headers);
         // A proxy on this machine may run as the node's user, so its TCP connections prove nothing.
-        let is_direct = !is_foreign && proxy::forwarding_header(headers).is_none();
+        let is_direct = !is_foreign && !is_forwarded(headers);
         if peer.ip().is_none() || (self.api.access.is_dev && peer.is_local() && is_direct) {
             peer.our_user().await.map(Caller::local)
         } else {

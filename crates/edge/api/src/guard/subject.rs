@@ -53,8 +53,7 @@ impl Head {
             (parts.headers.get("tenant_id")).filter(|_| route.starts_with(compat::PREFIX));
         let headers = headers.filter(|(name, _)| is_shown(name));
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
-        // The legacy routes ignore their queries, so nothing limits those.
-        let query = query.ok().filter(|_| route.starts_with("/v1/"));
+        let query = query.ok().filter(|_| !route.starts_with(compat::PREFIX));
         let query = query.iter().flat_map(|query| &query.0);
         let caller = parts.extensions.get::<Caller>();
         Self {

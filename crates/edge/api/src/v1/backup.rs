@@ -24,7 +24,7 @@ pub(super) fn routes() -> Routes {
 /// Answers with the header of the backup, which contains its id. `bifrust backup` uses these operations.
 #[utoipa::path(post, path = "/v1/backup", tag = "backup", security(("key" = ["admin"])),
     responses((status = 200, description = "The header", content(("application/octet-stream")))))]
-pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
+async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Response, Problem> {
     Ok(slot.begin().await.map(octets)?)
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn begin_backup(State(slot): State<BackupSlot>) -> Result<Respo
     params(("id" = String, Path, description = "The id of the backup."),
         ("number" = u64, Path, description = "The number of the piece.")),
     responses((status = 200, description = "The piece", content(("application/octet-stream")))))]
-pub(crate) async fn get_backup_piece(
+async fn get_backup_piece(
     State(slot): State<BackupSlot>,
     Path((id, number)): Path<(String, u64)>,
 ) -> Result<Response, Problem> {
@@ -45,7 +45,7 @@ pub(crate) async fn get_backup_piece(
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Ending {
+struct Ending {
     /// Set this if you have kept only a part of the backup, such as one tenant, or could not save it.
     partial: Option<bool>,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Ending {
 #[utoipa::path(delete, path = "/v1/backup/{id}", tag = "backup", security(("key" = ["admin"])),
     params(("id" = String, Path, description = "The id of the backup."), Ending),
     responses((status = 204, description = "The backup has ended")))]
-pub(crate) async fn end_backup(
+async fn end_backup(
     State(slot): State<BackupSlot>,
     Path(id): Path<String>,
     Query(ending): Query<Ending>,

@@ -45,7 +45,7 @@ async fn list(
 ) -> Result<Json<ClusterPage<BusyClient>>, Problem> {
     // Each request keeps the counters of all selected connections while it watches them.
     let _turn = search::turn(caller, true).await?;
-    let listed = busiest_clients(broker, filters, order.by == Some(Measure::Bytes), limit).await?;
+    let listed = busiest_clients(broker, filters, order.by == Some(Measure::Bytes), limit).await;
     let rounded = |rate: f64| (rate * 10.0).round() / 10.0;
     let items = listed.entries.into_iter().filter_map(|(rates, found)| {
         Some(BusyClient {
@@ -64,8 +64,7 @@ async fn list(
 /// List the busiest clients of all tenants
 #[utoipa::path(get, path = "/v1/busiest-clients", tag = "clients", security(("key" = ["viewer"])),
     params(Whose, Wanted, Order, Longest),
-    responses((status = 200, description = "The clients that send the most", body = ClusterPage<BusyClient>),
-        (status = 409, description = "Some nodes run a release before 0.5.0")))]
+    responses((status = 200, description = "The clients that send the most", body = ClusterPage<BusyClient>)))]
 async fn list_all_busiest_clients(
     Running(broker): Running,
     caller: Caller,
@@ -84,8 +83,7 @@ async fn list_all_busiest_clients(
 /// one page.
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/busiest-clients", tag = "clients", security(("key" = ["viewer"])),
     params(Whose, Wanted, Order, Longest),
-    responses((status = 200, description = "The clients that send the most", body = ClusterPage<BusyClient>),
-        (status = 409, description = "Some nodes run a release before 0.5.0")))]
+    responses((status = 200, description = "The clients that send the most", body = ClusterPage<BusyClient>)))]
 async fn list_busiest_clients(
     Running(broker): Running,
     caller: Caller,

@@ -27,7 +27,7 @@ pub(super) fn routes() -> Routes {
 async fn gather(broker: &Broker) -> Result<(Vec<CheckedRange>, Vec<(NodeId, NoAnswer)>), Problem> {
     if broker.services.others.is_none() {
         return Err(Problem::conflict(
-            "this node shares its data with no other, so there are no replicas to compare",
+            "this node is in no cluster, so there are no replicas to compare",
         ));
     }
     let answers = broker.nodes.ask_all(&AskChecks).await;

@@ -4,6 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bifrust_management::broker::Broker;
 use bifrust_management::clients::{Found, wall_ms, wall_ms_of};
+use bifrust_text::time::format_seconds;
 
 use crate::types::Client;
 
@@ -56,5 +57,5 @@ pub(super) fn client_of(broker: &Broker, found: Found) -> Option<Client> {
 }
 
 fn time(ms: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+    format_seconds(UNIX_EPOCH + Duration::from_millis(ms))
 }

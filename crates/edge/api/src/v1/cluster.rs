@@ -23,7 +23,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(get_cluster))
         .routes(routes!(drain_node))
         .routes(routes!(resume_node))
-        .routes(routes!(share_data))
         .routes(routes!(leave_cluster))
         .routes(routes!(evict_node))
 }
@@ -33,15 +32,15 @@ pub(super) fn routes() -> Routes {
 /// Answers 404 if the node has no cluster.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", security(("key" = ["viewer"])),
     responses((status = 200, description = "The cluster", body = Cluster)))]
-pub(crate) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<Cluster>, Problem> {
+pub(super) async fn get_cluster(State(slot): State<ClusterSlot>) -> Result<Json<Cluster>, Problem> {
     let mut cluster = membership(&slot).await?;
     cluster.health = Some(slot.findings().assess(Some(&cluster)));
     Ok(Json(cluster))
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Copy, Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Forced {
+struct Forced {
     /// Act even if a range would lose its majority.
     force: Option<bool>,
 }
@@ -52,10 +51,9 @@ impl Forced {
     }
 }
 
-// Nodes of version 0.3.0 send and read this as `Forced`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct DrainOptions {
+pub(super) struct DrainOptions {
     /// Act even if a range would lose its majority.
     force: Option<bool>,
     /// Move clients faster than the other nodes admit them, up to `rate`, if the drain would otherwise take longer than this.
@@ -69,7 +67,7 @@ pub(crate) struct DrainOptions {
 #[utoipa::path(post, path = "/v1/cluster/drain/{rate}", tag = "cluster", security(("key" = ["operator"])),
     params(("rate" = u32, Path, minimum = 1, description = "Maximum number of clients to move per second."), DrainOptions),
     responses((status = 204, description = "The drain has begun")))]
-pub(crate) async fn drain_node(
+pub(super) async fn drain_node(
     State(slot): State<ClusterSlot>,
     Path(clients_per_second): Path<NonZeroU32>,
     Query(options): Query<DrainOptions>,
@@ -89,7 +87,7 @@ pub(crate) async fn drain_node(
 /// Let this node accept clients again
 #[utoipa::path(post, path = "/v1/cluster/resume", tag = "cluster", security(("key" = ["operator"])),
     responses((status = 204, description = "The node accepts clients")))]
-pub(crate) async fn resume_node(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
+pub(super) async fn resume_node(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
     let drains = slot.drains()?;
     match slot.gatekeeper()? {
         Some(gatekeeper) => gatekeeper.resume(|| drains.end()).await,
@@ -98,22 +96,12 @@ pub(crate) async fn resume_node(State(slot): State<ClusterSlot>) -> Result<Statu
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Make this node share its own data with the cluster from its next start on
-#[utoipa::path(post, path = "/v1/cluster/share", tag = "cluster", security(("key" = ["admin"])),
-    responses((status = 204, description = "The node must be restarted")))]
-pub(crate) async fn share_data(State(slot): State<ClusterSlot>) -> Result<StatusCode, Problem> {
-    slot.share()?;
-    // Gossip takes 100 ms a hop. The other nodes must know of the choice before the caller can ask one of them.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    Ok(StatusCode::NO_CONTENT)
-}
-
 /// Make this node leave its cluster and stop
 ///
 /// Answers 409 if a range would lose its majority.
 #[utoipa::path(post, path = "/v1/cluster/leave", tag = "cluster", security(("key" = ["admin"])), params(Forced),
     responses((status = 204, description = "The node is stopping")))]
-pub(crate) async fn leave_cluster(
+async fn leave_cluster(
     State(slot): State<ClusterSlot>,
     Query(forced): Query<Forced>,
 ) -> Result<StatusCode, Problem> {
@@ -130,7 +118,7 @@ pub(crate) async fn leave_cluster(
 #[utoipa::path(delete, path = "/v1/cluster/nodes/{node}", tag = "cluster", security(("key" = ["admin"])),
     params(("node" = String, Path, pattern = "^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$", description = "The id or name of the node."), Forced),
     responses((status = 204, description = "The node was evicted")))]
-pub(crate) async fn evict_node(
+async fn evict_node(
     State(slot): State<ClusterSlot>,
     Path(node): Path<String>,
     Query(forced): Query<Forced>,

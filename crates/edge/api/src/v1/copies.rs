@@ -43,7 +43,7 @@ async fn set_copies(
     ))?;
     let Some(book) = &broker.rule_book else {
         return Err(Problem::conflict(
-            "this node shares its data with no other, so it has the only replica",
+            "this node is in no cluster, so it has the only replica",
         ));
     };
     let (cluster, rules) = (slot.cluster()?, book.rules());

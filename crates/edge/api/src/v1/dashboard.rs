@@ -148,14 +148,8 @@ fn recent_traffic(figures: &[(NodeId, NodeFigures)], now: u64) -> RecentTraffic 
         add_steps(&mut hour.clients, recent.clients.iter().copied());
         add_by_reason(&mut hour.dropped, &recent.dropped);
         add_by_reason(&mut hour.refused_logins, &recent.refused_logins);
-        for (at, (is_known, step)) in hour.known.iter_mut().zip(&recent.steps).enumerate() {
-            // A node of version 0.3.0 reports 0 for the steps before its start, so only traffic proves that it ran.
-            let has_traffic = step.iter().any(|rate| *rate > 0.0);
-            *is_known |= recent.known.get(at).copied().unwrap_or(has_traffic);
-        }
-        if recent.clients.is_empty() {
-            // A sum without the clients of that node would look like an outage.
-            hour.clients.clear();
+        for (is_known, has_record) in hour.known.iter_mut().zip(&recent.known) {
+            *is_known |= has_record;
         }
     }
     hour
@@ -188,8 +182,7 @@ fn expiring_certificates(
 
 /// Show the traffic of all tenants in each hour of the last seven days
 ///
-/// Metering keeps these sums beside the records of the tenants, so the cost does not depend on their number. The sums
-/// lack the traffic from before release 0.3.0.
+/// Metering keeps these sums beside the records of the tenants, so the cost does not depend on their number.
 #[utoipa::path(get, path = "/v1/usage/traffic", tag = "usage", security(("key" = ["viewer"])),
     responses((status = 200, description = "The traffic", body = MeteredTraffic)))]
 async fn get_metered_traffic(Running(broker): Running) -> Result<Json<MeteredTraffic>, Problem> {
@@ -220,54 +213,34 @@ async fn get_metered_traffic(Running(broker): Running) -> Result<Json<MeteredTra
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
-    /// The answer of a node of version 0.3.0 that has received a message per second in one step.
-    fn of_old_node(step: usize) -> Value {
-        let mut steps = vec![[0.0; 3]; 120];
-        steps[step][0] = 1.0;
-        json!({
-            "resources": {"connections": 425, "cpu_cores_used": 0.0, "cpu_cores": 2, "data_bytes": 0},
-            "recent": {"cpu_cores": 0.0, "rates": [0.0, 0.0, 0.0], "steps": steps, "dropped": {"full": 3}},
-            "certificates": [],
-        })
-    }
-
-    /// A node that has a record of only this step.
-    fn of_new_node(step: usize) -> Value {
+    /// A node that has a record of only this step, in which it has received a message per second.
+    fn of_node(step: usize) -> (NodeId, NodeFigures) {
         let known = Vec::from_iter((0..120).map(|at| at == step));
         let clients = Vec::from_iter(known.iter().map(|it| 25 * u64::from(*it)));
-        let mut node = of_old_node(step);
-        node["resources"]["clients"] = json!(25);
-        node["recent"]["known"] = json!(known);
-        node["recent"]["clients"] = json!(clients);
-        node["recent"]["refused_logins"] = json!({"busy": 4});
-        node
-    }
-
-    fn sums(nodes: [Value; 2]) -> (CurrentTraffic, RecentTraffic) {
-        let figures: [(NodeId, NodeFigures); 2] =
-            nodes.map(|node| (NodeId(1), serde_json::from_value(node).unwrap()));
-        (current_traffic(&figures), recent_traffic(&figures, 3600))
+        let steps = Vec::from_iter(known.iter().map(|it| [f32::from(*it), 0.0, 0.0]));
+        let figures = json!({
+            "resources": {"connections": 425, "clients": 25, "cpu_cores_used": 0.0, "cpu_cores": 2, "data_bytes": 0},
+            "recent": {
+                "cpu_cores": 0.0, "rates": [0.0, 0.0, 0.0], "steps": steps, "dropped": {"full": 3}, "known": known,
+                "clients": clients, "refusal_rate": 0.0, "refusal_steps": [], "refused_logins": {"busy": 4},
+            },
+            "certificates": [],
+        });
+        (NodeId(1), serde_json::from_value(figures).unwrap())
     }
 
     #[test]
     fn a_step_is_known_if_any_node_has_a_record_of_it() {
-        let (current, hour) = sums([of_new_node(117), of_new_node(119)]);
-        assert_eq!((current.clients, current.connections), (Some(50), 850));
+        let figures = [of_node(117), of_node(119)];
+        let (current, hour) = (current_traffic(&figures), recent_traffic(&figures, 3600));
+        assert_eq!((current.clients, current.connections), (50, 850));
         assert_eq!(hour.known[116..], [false, true, false, true]);
         assert_eq!(hour.clients[116..], [0, 25, 0, 25]);
-        assert_eq!((hour.dropped["full"], hour.refused_logins["busy"]), (6, 8));
-    }
-
-    #[test]
-    fn a_node_of_the_previous_release_adds_its_traffic_and_leaves_the_clients_unknown() {
-        let (current, hour) = sums([of_old_node(117), of_new_node(119)]);
-        assert_eq!((current.clients, hour.clients.len()), (None, 0));
-        assert_eq!(hour.known[116..], [false, true, false, true]);
         assert_eq!(hour.messages_in_per_second[116..], [0.0, 1.0, 0.0, 1.0]);
-        assert_eq!((hour.dropped["full"], hour.refused_logins["busy"]), (6, 4));
+        assert_eq!((hour.dropped["full"], hour.refused_logins["busy"]), (6, 8));
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bifrust_model::NodeId;
 use bifrust_mqtt::{Audience, Entry, Step};
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_text::time::format_millis;
 
 use crate::types::{Happening, PayloadEncoding, Trouble};
 
@@ -75,7 +76,7 @@ pub(super) fn cause_of(entry: &Happening) -> impl Ord + use<> {
 
 /// Milliseconds since 1970 in the form of RFC 3339, always with the same length.
 pub(super) fn time(ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+    format_millis(UNIX_EPOCH + Duration::from_millis(ms))
 }
 
 /// The start of a payload of `bytes` bytes, without a last character that the cut has divided.

@@ -120,7 +120,7 @@ async fn create_key(
         hash: Sha256::digest(&secret).into(),
         role: new.role.into(),
         expires_at: new.expires_in_seconds.map(end),
-        creator: creator::of(&caller, registry),
+        creator: Some(creator::of(&caller, registry)),
     };
     let plan = || -> Result<_, Problem> {
         caller.confirm(registry, Time::now())?;

@@ -102,10 +102,7 @@ async fn list_largest_tenants(
     let prefix = ranking.prefix.unwrap_or_default();
     // These fill the list if few tenants use anything.
     let (first_by_name, total) = with_prefix(registry, &prefix, limit);
-    let totals = match broker.ledger.totals_of_all_tenants() {
-        Some(totals) => totals,
-        None => ask_totals(&broker, by, &prefix, &first_by_name).await,
-    };
+    let totals = ask_totals(&broker, by, &prefix, &first_by_name).await;
     let levels_of = |tenant: &Tenant| totals.get(&tenant.number).copied().unwrap_or_default();
     let amounts = (totals.iter()).map(|(tenant, levels)| (levels.amount(by.level()), *tenant));
     let amounts = amounts.filter(|(amount, _)| *amount > 0).collect();

@@ -5,7 +5,6 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bifrust_formats::fields::Time;
 use bifrust_management::access::caller::Caller;
-use bifrust_management::access::creator;
 use bifrust_management::access::holder::Holder;
 use bifrust_management::access::login::{IDLE_SECONDS, Login};
 use bifrust_management::broker::Broker;
@@ -148,12 +147,6 @@ async fn create_link(
     if caller.login.is_some() {
         return Err(Problem::forbidden(
             "a login cannot create links, which would outlast it; use an API key",
-        ));
-    }
-    if caller.person.is_some() && !creator::are_people_known(&broker.services.registry) {
-        return Err(Problem::new(
-            StatusCode::CONFLICT,
-            "a token of single sign-on can create links only after all nodes are upgraded",
         ));
     }
     let role = new.role.unwrap_or(caller.role);

@@ -18,7 +18,7 @@ fn nodes_of(api: &ApiState) -> Result<Nodes, Problem> {
     api.cluster.cluster()?;
     api.broker.sharing_nodes().ok_or(Problem::fixed(
         StatusCode::CONFLICT,
-        "this node has not joined a cluster yet, or shares its data with no other; use a node that has the cluster's data",
+        "this node has not joined a cluster yet; use a node that has the cluster's data",
     ))
 }
 

@@ -20,7 +20,7 @@ pub(super) fn routes() -> Routes {
 /// `bifrust restore --tenant` uses these operations.
 #[utoipa::path(post, path = "/v1/restore/{tenant}", tag = "backup", security(("key" = ["admin", "unscoped"])),
     responses((status = 200, description = "The restore has begun", body = Began)))]
-pub(crate) async fn begin_restore(
+async fn begin_restore(
     State(slot): State<IntakeSlot>,
     Path(tenant): Path<String>,
 ) -> Result<Json<Began>, Problem> {
@@ -36,7 +36,7 @@ pub(crate) async fn begin_restore(
         ("number" = u64, Path, description = "The number of the piece.")),
     request_body(content(("application/octet-stream"))),
     responses((status = 200, description = "What was restored so far", body = Restored)))]
-pub(crate) async fn put_restore_piece(
+async fn put_restore_piece(
     State(slot): State<IntakeSlot>,
     Path((id, number)): Path<(String, u64)>,
     request: Request,

@@ -36,11 +36,10 @@ fn checked_limits(
     settings: &Settings,
     caller: &Caller,
 ) -> Result<bifrust_inbox::SessionLimits, Problem> {
-    let wanted = Settings {
-        session_inbox_size: new.queued_messages.unwrap_or(settings.session_inbox_size),
-        session_inbox_bytes: new.queued_bytes.unwrap_or(settings.session_inbox_bytes),
-        ..Settings::default()
-    };
+    let wanted = Settings::default().with(|it| {
+        it.session_inbox_size = new.queued_messages.unwrap_or(settings.session_inbox_size);
+        it.session_inbox_bytes = new.queued_bytes.unwrap_or(settings.session_inbox_bytes);
+    });
     wanted.check().map_err(|error| {
         let error = error
             .to_string()

@@ -6,7 +6,7 @@ use bifrust_formats::fields::Time;
 use bifrust_formats::plans::check_settings;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::registry::update;
-use bifrust_model::{AllSettings, SettingRow, TenantName};
+use bifrust_model::{SettingRow, Settings, TenantName};
 use bifrust_registry::{Adjustable, Change, Item, Plan, Registry, Target, TenantState};
 use serde_json::{Value, json};
 
@@ -107,7 +107,7 @@ fn in_effect(registry: &Registry, name: &TenantName) -> Result<SettingList, Prob
             .iter()
             .map(|(name, value)| (name, (value, SettingLayer::Registry))),
     );
-    let (default, config) = (AllSettings::default(), registry.settings_below(name));
+    let (default, config) = (Settings::default(), registry.settings_below(name));
     let items = SettingRow::all()
         .iter()
         .map(|SettingRow { known, get, .. }| {

@@ -101,7 +101,7 @@ async fn split_range(
     let name = TenantName::new(&place.tenant).map_err(|why| Problem::invalid(why.to_string()))?;
     if broker.rule_book.is_none() {
         return Err(Problem::conflict(
-            "this node shares its data with no other, so it has one range per service; only a cluster splits ranges",
+            "this node is in no cluster, so it has one range per service; only a cluster splits ranges",
         ));
     }
     let tenant = broker.find_tenant(&name).await?.ok_or_else(|| {

@@ -11,6 +11,7 @@ use bifrust_management::broker::Broker;
 use bifrust_management::outage;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::{Kind, Quota, RECORDS_MAX, Record, RecordsWanted, Registry};
+use bifrust_text::time;
 use bifrust_usage::Level;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -47,7 +48,7 @@ pub(super) fn routes() -> Routes {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Period {
-    /// The start, as an RFC 3339 time in UTC or a date. It is rounded down to the hour. Default: the oldest record.
+    /// The start, as an RFC 3339 time or a date in UTC. It is rounded down to the hour. Default: the oldest record.
     #[param(example = "2030-01-01")]
     from: Option<String>,
     /// The end, which is not included. It is rounded up to the hour. Default: the end of the present hour.
@@ -344,21 +345,13 @@ impl Period {
 
 /// Seconds since 1970.
 fn parse(name: &str, text: &str) -> Result<u64, Problem> {
-    let time = humantime::parse_rfc3339(text)
-        .or_else(|_| humantime::parse_rfc3339(&format!("{text}T00:00:00Z")));
-    let since = time
-        .ok()
-        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    since.map(|since| since.as_secs()).ok_or_else(|| {
-        Problem::invalid(format!(
-            "{name} must be a date or a time in UTC since 1970, such as 2030-01-31 or 2030-01-31T12:00:00Z"
-        ))
-    })
+    let since = time::parse_since_1970(text);
+    (since.map(|it| it.as_secs())).map_err(|error| Problem::invalid(format!("{name}: {error}")))
 }
 
 fn time_of(hour: u32) -> String {
-    let since = Duration::from_secs(u64::from(hour.min(HOUR_MAX)) * HOUR_SECONDS);
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
+    let seconds = u64::from(hour.min(HOUR_MAX)) * HOUR_SECONDS;
+    time::format_seconds(time::from_seconds(seconds))
 }
 
 fn record_of((hour, used): Record) -> UsageRecord {

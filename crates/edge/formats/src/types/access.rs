@@ -43,7 +43,7 @@ pub struct Key {
     /// When the key stops working; null for never.
     #[schema(format = DateTime)]
     pub expires_at: Option<String>,
-    /// Who has created the key, as the audit log names the caller. Left out for a key from before release 0.5.0.
+    /// Who has created the key, as the audit log names the caller. Left out for an old key that was stored without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<String>,
     /// If the creator came by single sign-on: the issuer and the claim `sub`, as `ISSUER#SUB`.
@@ -133,16 +133,10 @@ pub struct User {
     /// Present if the user has rules for only one direction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unnamed_direction: Option<UnnamedDirection>,
-    #[serde(default)]
-    #[schema(required)]
     pub source: UserSource,
     /// Whether a users file has a user of this name, which applies again when this one is removed.
-    #[serde(default)]
-    #[schema(required)]
     pub hides_file_user: bool,
     /// Whether the users files of some nodes lack this user, or have other rules for it. Each node follows its own file.
-    #[serde(default)]
-    #[schema(required)]
     pub differs_between_nodes: bool,
     /// Whether the config's `auth.deny_without_rules` lets null in `publish` or `subscribe` allow no topic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

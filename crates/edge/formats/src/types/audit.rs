@@ -11,7 +11,7 @@ use super::Difference;
 /// A request that could change something, or was denied. Texts are cut after 256 characters.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct AuditRecord {
-    /// Identifies the request, also in `api.audit_file`. Empty if a node of version 0.2.0 has recorded it.
+    /// Identifies the request, also in `api.audit_file`. Empty in old records that were stored without an id.
     #[serde(default)]
     pub id: String,
     #[schema(format = DateTime)]

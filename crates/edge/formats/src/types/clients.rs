@@ -167,10 +167,8 @@ pub struct Subscription {
     pub retain_handling: u8,
     pub subscription_id: Option<u32>,
     /// Whether messages come with their origin.
-    #[serde(default)]
     pub origin: bool,
     /// Whether the client's topic rules forbid the subscription. It delivers nothing until they allow it again.
-    #[serde(default)]
     pub dormant: bool,
 }
 

@@ -17,53 +17,37 @@ pub struct Cluster {
     pub waiting: Option<String>,
     /// The id of the responding node.
     pub node: String,
-    /// What `GET /v1/health` answers; null from a node of version 0.2.0 or earlier.
+    /// What `GET /v1/health` answers.
     pub health: Option<ClusterHealth>,
     /// Number of nodes that can fail at present, whichever they are, without making data unavailable.
-    #[serde(default)]
-    #[schema(required)]
     pub may_fail: usize,
     /// Whether any one zone can fail at present without making data unavailable; null if no node has a zone.
     pub zone_may_fail: Option<bool>,
-    /// Number of copies that the data should have, if there are as many nodes; null until the node shares data.
+    /// Number of copies that the data should have, if there are as many nodes; null while the node starts.
     pub copies: Option<u32>,
     /// Number of copies of the range with the fewest, including those on nodes that are down.
-    #[serde(default)]
-    #[schema(required)]
     pub fewest_copies: usize,
-    /// The cluster version: the protocol version that all members which share data read; null if none does. It never decreases.
+    /// The cluster version: the protocol version that all members read; null until the node knows it. It never decreases.
     pub version: Option<u16>,
     /// Number of clients of the responding node; null while it starts.
     pub clients: Option<usize>,
     /// Whether the responding node is being drained, and still accepts clients until load balancers have noticed.
-    #[serde(default)]
-    #[schema(required)]
     pub announces_drain: bool,
     /// Whether the replicas of a range have different rows; `GET /v1/cluster/check` shows them.
-    #[serde(default)]
-    #[schema(required)]
     pub replicas_differ: bool,
     /// Replicas on running nodes that cannot follow the log of their range.
-    #[serde(default)]
-    #[schema(required)]
     pub stuck_replicas: Vec<StuckReplica>,
-    /// Copies of ranges that have run for 2 s or more. Nodes of version 0.3.0 do not report theirs.
-    #[serde(default)]
-    #[schema(required)]
+    /// Copies of ranges that have run for 2 s or more.
     pub running_copies: Vec<RunningCopy>,
     /// The sums over `nodes` for `sessions`, `retained`, `routes` and `registry`. Lacks a service whose nodes are all down.
-    #[serde(default)]
-    #[schema(required)]
     pub services: BTreeMap<String, ServiceTotal>,
     /// All known nodes by id.
     pub nodes: Vec<Node>,
     /// Links that this node or another one has refused in the last 30 s.
-    #[serde(default)]
-    #[schema(required)]
     pub refused: Vec<RefusedLink>,
 }
 
-/// The ranges and the work of a service. Nodes of version 0.2.0 and earlier do not report their part.
+/// The ranges and the work of a service.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ServiceTotal {
     /// Number of its ranges. While some have no leader, this is a lower bound.
@@ -123,16 +107,14 @@ pub struct RefusedLink {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Node {
     pub id: String,
-    /// Its `cluster.name`, or the name of its host. Several nodes may have one name. Null for a node of version 0.2.0 or
-    /// earlier.
+    /// Its `cluster.name`, or the name of its host. Several nodes may have one name. Null until the responding node has
+    /// learned the name.
     pub name: Option<String>,
     /// `mqtt` if it serves clients, and `store` or some of `sessions`, `retained` and `routes`, by its placement rule
     /// or else its config. Null if `name` is.
     pub roles: Option<Vec<String>>,
     /// Its part of `sessions`, `retained`, `routes` and `registry`, as far as it stores them. Empty while it is down or
-    /// starts, and for a node of version 0.2.0 or earlier.
-    #[serde(default)]
-    #[schema(required)]
+    /// starts.
     pub services: BTreeMap<String, ServiceShare>,
     /// The number of the node's start.
     pub incarnation: u64,
@@ -147,32 +129,18 @@ pub struct Node {
     /// The fault of the responding node's link to it: `silent`, `lossy` or `large_packets_lost`; null without one.
     pub link: Option<String>,
     /// What its system clock is ahead of those of the other nodes, in seconds; negative if it is behind, 0 up to 2 s.
-    #[serde(default)]
-    #[schema(required)]
     pub clock_ahead_seconds: i64,
-    /// Whether the node shares its data with others; false if it has data of its own.
-    #[serde(default)]
-    #[schema(required)]
+    /// Always true: all nodes of a cluster share their data.
     pub shares_data: bool,
     /// Whether it may store parts of the shared data; false if it only serves clients.
-    #[serde(default)]
-    #[schema(required)]
     pub stores_data: bool,
     /// Parts of the shared data (ranges) that the node stores.
-    #[serde(default)]
-    #[schema(required)]
     pub ranges: u32,
     /// Ranges whose changes the node orders.
-    #[serde(default)]
-    #[schema(required)]
     pub leads: u32,
     /// Whether the node moves its clients and the ranges that it leads to others.
-    #[serde(default)]
-    #[schema(required)]
     pub draining: bool,
     /// What differs from the responding node: `users`, `settings`, `chains`.
-    #[serde(default)]
-    #[schema(required)]
     pub differs: Vec<String>,
 }
 
@@ -185,7 +153,7 @@ pub struct NodeList {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct NodeReport {
     pub id: String,
-    /// Its `cluster.name`, or the name of its host; null for a node of version 0.2.0 or earlier.
+    /// Its `cluster.name`, or the name of its host; null until the responding node has learned the name.
     pub name: Option<String>,
     /// Whether this node has answered the request.
     pub is_this_node: bool,
@@ -244,13 +212,10 @@ pub struct Range {
     /// Nodes whose replica does not count yet, or no longer.
     pub learners: Vec<String>,
     /// During a change of replicas: the voters that are being added.
-    #[serde(default)]
     pub joining: Vec<String>,
     /// During a change of replicas: the voters that are being removed.
-    #[serde(default)]
     pub leaving: Vec<String>,
     /// Nodes whose replica has not stored what a majority had three seconds ago.
-    #[serde(default)]
     pub behind: Vec<String>,
     /// Upper bound of its size; null if it was not measured.
     pub bytes: Option<u64>,

@@ -23,7 +23,6 @@ pub struct Dashboard {
     /// Null if no node knows of a backup.
     pub last_backup: Option<LastBackup>,
     /// The ten groups with the most waiting and lent messages, the largest first.
-    #[serde(default)]
     pub backlogs: Vec<DashboardBacklog>,
     pub missing_nodes: Vec<MissingNode>,
 }
@@ -46,15 +45,14 @@ pub struct DashboardBacklog {
 pub struct CurrentTraffic {
     /// With or without a login.
     pub connections: u64,
-    /// Number of logged-in clients. Null while a node runs version 0.3.0.
-    pub clients: Option<u64>,
+    /// Number of logged-in clients.
+    pub clients: u64,
     /// From clients.
     pub messages_in_per_second: f64,
     /// To clients.
     pub messages_out_per_second: f64,
     /// Copies of messages that a receiver did not get.
     pub dropped_per_second: f64,
-    #[serde(default)]
     pub refused_logins_per_second: f64,
 }
 
@@ -67,28 +65,24 @@ pub struct RecentTraffic {
     pub from: String,
     pub step_seconds: u64,
     /// False for a step of which no node has a record, as when all were stopped. The other lists then have a 0.
-    #[serde(default)]
     pub known: Vec<bool>,
-    /// Number of logged-in clients at the end of each step. Empty while a node runs version 0.3.0.
-    #[serde(default)]
+    /// Number of logged-in clients at the end of each step.
     pub clients: Vec<u64>,
     pub messages_in_per_second: Vec<f32>,
     pub messages_out_per_second: Vec<f32>,
     pub dropped_per_second: Vec<f32>,
     /// Number of dropped messages by the `reason` of the metric `bifrust_messages_dropped_total`.
     pub dropped: BTreeMap<String, u64>,
-    #[serde(default)]
     pub refused_logins_per_second: Vec<f32>,
     /// Number of refused logins by the `reason` of the metric `bifrust_logins_refused_total`. `busy` includes the
     /// connections for which a node or a listener had no room.
-    #[serde(default)]
     pub refused_logins: BTreeMap<String, u64>,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct DashboardNode {
     pub id: String,
-    /// Null for a node of version 0.2.0 or earlier.
+    /// Null until the responding node has learned the name.
     pub name: Option<String>,
     /// Null if the node did not answer; `missing_nodes` has the reason.
     pub resources: Option<NodeResources>,
@@ -99,8 +93,8 @@ pub struct DashboardNode {
 pub struct NodeResources {
     /// Number of open client connections.
     pub connections: u64,
-    /// Number of logged-in clients. Null for a node of version 0.3.0.
-    pub clients: Option<u64>,
+    /// Number of logged-in clients.
+    pub clients: u64,
     /// CPU time of its process per second, as an average over the last 5 to 20 seconds.
     pub cpu_cores_used: f64,
     /// Number of cores that its process may use.

@@ -130,19 +130,14 @@ pub struct Group {
     /// The connected members, and absent ones that may still have messages. Empty in a list of groups.
     pub members: Vec<GroupMember>,
     /// Whether the queue lends no messages until it is resumed.
-    #[serde(default)]
     pub paused: bool,
     /// The used share of the limits of the fullest partition.
-    #[serde(default)]
     pub fill_percent: u64,
     /// Empty in a list of groups.
-    #[serde(default)]
     pub partitions: Vec<GroupPartition>,
     /// Null without `keep_seconds`.
-    #[serde(default)]
     pub history: Option<GroupHistory>,
     /// Null if every client may join whose topic rules allow the filter.
-    #[serde(default)]
     pub join_rule: Option<JoinRule>,
     /// What needs the attention of an operator. The answer to a declaration has instead the limits that have fallen, or are
     /// below what the queue holds. Empty in a list of groups.
@@ -159,14 +154,11 @@ pub struct GroupMember {
     /// Messages that it has not acknowledged.
     pub lent: u64,
     /// The QoS of its subscription; null while it takes no messages.
-    #[serde(default)]
     pub qos: Option<u8>,
     /// For how long its oldest unacknowledged message has been the oldest, or its window has been full. `ack_timeout_seconds`
     /// limits this time.
-    #[serde(default)]
     pub held_seconds: u64,
     /// Whether it has exceeded `ack_timeout_seconds` lately, and gets messages only while no other member takes any.
-    #[serde(default)]
     pub demoted: bool,
 }
 
@@ -253,17 +245,13 @@ pub struct SetAsideMessage {
     pub id: String,
     /// The number of failed deliveries.
     pub deliveries: u32,
-    /// `connection_ended`, `ack_timeout`, `refused` or `session_ended`. This field and the next three are null if release
-    /// 0.4.0 has set the message aside.
-    #[serde(default)]
+    /// `connection_ended`, `ack_timeout`, `refused` or `session_ended`. This field and the next three are null for an
+    /// old message that was stored without them.
     pub reason: Option<String>,
     /// The reason code with which the member refused the message.
-    #[serde(default)]
     pub reason_code: Option<u8>,
     /// The client id of the member that had the message last.
-    #[serde(default)]
     pub member: Option<String>,
-    #[serde(default)]
     #[schema(format = DateTime)]
     pub set_aside_at: Option<String>,
     pub message: QueuedMessage,

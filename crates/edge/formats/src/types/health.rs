@@ -39,7 +39,6 @@ pub struct HealthCause {
     pub kind: String,
     pub state: HealthState,
     /// Whether an operator should act although the state is `healthy`.
-    #[serde(default)]
     pub is_warning: bool,
     /// What is wrong, for people.
     pub message: String,

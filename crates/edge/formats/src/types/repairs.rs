@@ -12,8 +12,6 @@ pub struct CheckReport {
     /// Nodes that did not answer and may have replicas. A range is missing only if all its replicas are on these nodes.
     pub missing_nodes: Vec<MissingNode>,
     /// Replicas that cannot follow the log of their range. A check does not wait for them.
-    #[serde(default)]
-    #[schema(required)]
     pub stuck_replicas: Vec<StuckReplica>,
 }
 

@@ -9,12 +9,8 @@ use crate::access::oidc::NAME_PREFIX;
 const FOR: &str = " for ";
 
 /// What a key that this caller creates records about it.
-///
-/// While older nodes run, the registry refuses keys with a creator. Then a key or a local administrator creates keys
-/// without one, as before the upgrade. A person has to wait, because `key list --creator` could not find their keys.
-pub fn of(caller: &Caller, registry: &Registry) -> Option<Box<Creator>> {
-    let is_stored = are_people_known(registry);
-    let creator = || match origin_of_key(caller, registry) {
+pub fn of(caller: &Caller, registry: &Registry) -> Box<Creator> {
+    Box::new(match origin_of_key(caller, registry) {
         Some((name, person)) => Creator {
             name: format!("{}{FOR}{name}", caller.full_name()),
             person: Some(person),
@@ -23,8 +19,7 @@ pub fn of(caller: &Caller, registry: &Registry) -> Option<Box<Creator>> {
             name: caller.full_name(),
             person: caller.person.clone(),
         },
-    };
-    (is_stored || caller.person.is_some()).then(|| Box::new(creator()))
+    })
 }
 
 /// The name and the `ISSUER#SUB` of the person from whom the caller's key stems. A key that replaces their key must be
@@ -48,7 +43,7 @@ pub fn note_in(changes: &mut [Change], caller: &Caller, registry: &Registry) {
         if let Some(Item::Key(new)) = after
             && !matches!(before, Some(Item::Key(old)) if old.hash == new.hash)
         {
-            new.creator = of(caller, registry);
+            new.creator = Some(of(caller, registry));
         }
     }
 }
@@ -83,11 +78,6 @@ pub fn is_named(creator: &Creator, text: &str) -> bool {
     ];
     names.iter().any(|name| name.eq_ignore_ascii_case(text))
         || creator.person.as_deref() == Some(text)
-}
-
-/// Whether all nodes know the people of single sign-on. An older node would take their login for a local administrator's.
-pub fn are_people_known(registry: &Registry) -> bool {
-    registry.cluster_version() >= bifrust_versions::KEY_CREATORS
 }
 
 /// The tenant and the rest of the name. The name of a person may have a slash, but only after a colon.
@@ -145,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn creators_are_stored_once_all_nodes_know_them_and_pass_from_key_to_key() {
+    async fn creators_pass_from_key_to_key() {
         let fixture = Fixture::new().await;
         let registry = &fixture.registry;
         let create = async |caller: Caller, number: u8| {
@@ -153,26 +143,15 @@ mod tests {
                 hash: [number; 32],
                 role: Role::Viewer.into(),
                 expires_at: None,
-                creator: of(&caller, registry),
+                creator: Some(of(&caller, registry)),
             };
-            let has_creator = key.creator.is_some();
             let change = Change {
                 target: bifrust_registry::Target::key(None, &number.to_string()),
                 before: None,
                 after: Some(Item::Key(key)),
             };
-            let stored = crate::registry::commit(caller.author(), registry, vec![change]).await;
-            stored.map(|()| has_creator)
+            crate::registry::commit(caller.author(), registry, vec![change]).await
         };
-        registry.set_cluster_version(bifrust_versions::KEY_CREATORS - 1);
-        assert_eq!(create(Caller::local(0), 1).await, Ok(false));
-        assert_eq!(
-            create(person(None), 2).await,
-            Err(bifrust_registry::ChangeError::OlderNode)
-        );
-        registry.set_cluster_version(bifrust_versions::KEY_CREATORS);
-        assert_eq!(create(Caller::local(0), 3).await, Ok(true));
-
         // Each key creates the next one.
         create(person(None), 4).await.unwrap();
         for number in [4, 5] {

@@ -36,7 +36,7 @@ pub const LIFETIME_SECONDS: u64 = 12 * 3600;
 /// Maximum time that a person can take to log in at the issuer, in seconds.
 pub const ATTEMPT_SECONDS: u64 = 900;
 
-/// Seals the cookies of single sign-on. Older nodes cannot open them, and so do not take a person for a local administrator.
+/// Seals the cookies of single sign-on.
 const OF_PERSON: &str = "cookie of a person";
 
 /// Begins the secret of each link.
@@ -212,8 +212,6 @@ impl Logins {
                 tenant: Some(_), ..
             })) => of_tenant,
             Ok(Some(_)) => of_operator,
-            // A node of version 0.2.0 has no preview.
-            Err(NoAnswer::Unsupported) => of_tenant || of_operator,
             Ok(None) | Err(_) => false,
         };
         let answer = match preview.filter(|it| !is_spent(it)) {

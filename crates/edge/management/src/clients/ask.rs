@@ -61,8 +61,7 @@ pub async fn read<T: Send + 'static>(
 ) -> Result<T, Error> {
     call(INBOX_WITHIN, begin).await.map_err(|_| {
         Error::unavailable(
-            "the persistent sessions cannot be read now: the node that leads them is busy, cannot be reached, or runs an \
-             older program",
+            "the persistent sessions cannot be read now: the node that leads them is busy or cannot be reached",
         )
     })
 }

@@ -7,7 +7,6 @@ use super::find::Found;
 use super::list::Listed;
 use super::requests::{Filters, ListBusiest};
 use crate::broker::Broker;
-use crate::error::Error;
 use crate::nodes::Answers;
 
 /// The connected clients that send the most messages now, or with `by_bytes` the most bytes, in that order.
@@ -16,12 +15,7 @@ pub async fn busiest_clients(
     filters: Filters,
     by_bytes: bool,
     limit: usize,
-) -> Result<Listed<Rates, Found>, Error> {
-    if broker.services.registry.cluster_version() < bifrust_versions::BUSIEST_CLIENTS {
-        return Err(Error::conflict(
-            "the busiest clients can be listed once all nodes run BifRust 0.5.0 or later",
-        ));
-    }
+) -> Listed<Rates, Found> {
     let request = ListBusiest {
         filters,
         by_bytes,
@@ -40,9 +34,9 @@ pub async fn busiest_clients(
     let amount = |it: &Rates| if by_bytes { it.bytes } else { it.messages };
     entries.sort_by(|(one, _), (other, _)| amount(other).total_cmp(&amount(one)));
     entries.truncate(limit);
-    Ok(Listed {
+    Listed {
         entries,
         last: None,
         missing,
-    })
+    }
 }

@@ -235,7 +235,6 @@ impl Connection {
         };
         match broker.nodes.ask(self.node(), &request).await {
             Ok(Ok(access)) => access.map(Result::ok),
-            Err(NoAnswer::Unsupported) => None, // An older program has no such permissions.
             _ => Some(None),
         }
     }

@@ -153,10 +153,7 @@ pub async fn list_clients(
             let last = part.items.last().filter(|_| part.has_more);
             merged.goes_on(last.and_then(|last| last.key()));
             for connection in part.items {
-                let Some(key) = connection
-                    .key()
-                    .filter(|_| connection.is_found_by(&selection))
-                else {
+                let Some(key) = connection.key() else {
                     continue;
                 };
                 // During a takeover, two nodes can have the client.
@@ -221,10 +218,8 @@ pub async fn slow_subscribers(
     filters: Filters,
     limit: usize,
 ) -> Listed<SessionKey, Found> {
-    let selection = Selection::from(filters.clone());
     let Answers { answered, missing } = ask_all(broker, &ListSlow { filters, limit }).await;
     let mut all: Vec<_> = answered.into_iter().flat_map(|(_, it)| it.items).collect();
-    all.retain(|connection| connection.is_found_by(&selection));
     all.sort_by_key(|connection| Reverse(connection.queued_messages));
     let entries = all.into_iter().take(limit).filter_map(|connection| {
         let key = connection.key()?;
@@ -280,9 +275,7 @@ pub async fn list_subscriptions(
             if let (Ok(client), Some(subscription)) = (ClientId::new(client), encoded.decode()) {
                 let key = (client, Position::Filter(subscription.filter.clone()));
                 last = Some(key.clone());
-                if topic.is_none_or(|topic| subscription.filter.matches(topic.as_str())) {
-                    merged.entries.insert(key, subscription);
-                }
+                merged.entries.insert(key, subscription);
             }
         }
         merged.goes_on(last.filter(|_| part.has_more));

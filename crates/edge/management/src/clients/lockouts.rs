@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bifrust_formats::types::{LockedOutClient, Lockouts};
-use bifrust_model::{AllSettings, Settings, Tenant, control_character};
+use bifrust_model::{Settings, Tenant, control_character};
 use bifrust_mqtt::is_id_of_user;
 use bifrust_registry::{Quota, TenantState};
 
@@ -29,12 +29,11 @@ const SUSPENDED: &str = "suspended";
 
 /// Why a tenant refuses a client, those causes first that also end a connection. `level` is that of its MQTT version.
 fn causes(
-    (is_suspended, settings): (bool, &AllSettings),
+    (is_suspended, settings): (bool, &Settings),
     id: &str,
     user: Option<&str>,
     level: Option<u8>,
 ) -> impl Iterator<Item = &'static str> + use<> {
-    let view = &settings.view;
     let has_control = || {
         [id, user.unwrap_or_default()]
             .iter()
@@ -46,12 +45,12 @@ fn causes(
             BINDING,
             settings.bind_client_ids && !is_id_of_user(id, user),
         ),
-        ("MQTT3Enabled", level == Some(3) && !view.mqtt3_enabled),
-        ("MQTT4Enabled", level == Some(4) && !view.mqtt4_enabled),
-        ("MQTT5Enabled", level == Some(5) && !view.mqtt5_enabled),
+        ("MQTT3Enabled", level == Some(3) && !settings.mqtt3_enabled),
+        ("MQTT4Enabled", level == Some(4) && !settings.mqtt4_enabled),
+        ("MQTT5Enabled", level == Some(5) && !settings.mqtt5_enabled),
         (
             "MaxClientIdLength",
-            id.len() > view.max_client_id_length as usize,
+            id.len() > settings.max_client_id_length as usize,
         ),
         (
             "RefuseControlCharacters",
@@ -66,8 +65,8 @@ fn causes(
 fn locked_out(
     found: &Found,
     id: &str,
-    before: (bool, &AllSettings),
-    after: (bool, &AllSettings),
+    before: (bool, &Settings),
+    after: (bool, &Settings),
 ) -> Option<LockedOutClient> {
     let (user, connection) = (found.user(), found.connection.as_ref());
     let of = |tenant| causes(tenant, id, user, connection.map(|it| it.level));
@@ -167,7 +166,7 @@ pub async fn lockouts(
             "the tenant has {connections} connections, so TotalConnections would refuse some when they connect again"
         ));
     }
-    (result.warnings).extend(blind_spots(&old.view, &new.view, unchecked));
+    (result.warnings).extend(blind_spots(&old, &new, unchecked));
     result.warnings.extend(doubts);
     Ok(result)
 }

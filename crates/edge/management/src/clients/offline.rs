@@ -19,13 +19,13 @@ pub(super) async fn refresh_dormant(
     let Some(tenant) = tenant.filter(|_| session.owner.is_none()) else {
         return;
     };
-    let client = Arc::new(ClientInfo {
-        tenant: tenant.name.clone(),
-        user: session.user.clone(),
-        client: session.key.client.clone(),
-        peer: session.last_end.and_then(|it| it.address),
-        protocol: Protocol::V5,
-    });
+    let client = Arc::new(ClientInfo::new(
+        tenant.name.clone(),
+        session.user.clone(),
+        session.key.client.clone(),
+        session.last_end.and_then(|it| it.address),
+        Protocol::V5,
+    ));
     for it in listed {
         let (filter, qos) = (it.filter.plain(), it.options.qos);
         if let Some(is_allowed) =

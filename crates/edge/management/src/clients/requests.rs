@@ -132,10 +132,6 @@ impl Connection {
         key(self.tenant_number, &self.client)
     }
 
-    pub(super) fn is_found_by(&self, selection: &Selection) -> bool {
-        selection.finds(&self.client, self.address)
-    }
-
     fn text_bytes(&self) -> usize {
         self.client.len() + self.user.as_ref().map_or(0, String::len)
     }
@@ -195,11 +191,9 @@ pub struct Filters {
     pub user: Option<String>,
     /// Only clients whose id begins with this text.
     pub prefix: String,
-    /// A node of version 0.2.0 ignores this field and the next, so the asking node checks them again.
-    #[serde(default)]
+    /// The text of a [`Search`] in client ids.
     pub search: String,
     /// The text of [`bifrust_mqtt::Addresses`], which the asking node has checked.
-    #[serde(default)]
     pub address: Option<String>,
 }
 
@@ -333,11 +327,10 @@ requests! {
         = "clients.list", 10, Result<Part<Connection>, Stopping>;
     /// The clients with the longest queues.
     ListSlow { filters: Filters, limit: usize } = "clients.slow", 10, Result<Part<Connection>, Stopping>;
-    /// The clients that send the most, each with its messages and bytes per second. Needs cluster version 7.
+    /// The clients that send the most, each with its messages and bytes per second.
     ListBusiest { filters: Filters, by_bytes: bool, limit: usize }
         = "clients.busiest", 20, Result<Part<(Connection, f64, f64)>, Stopping>;
-    /// Subscriptions of transient sessions, after a client or after one of its filters. A node of version 0.2.0
-    /// sends no topic, and ignores one.
+    /// Subscriptions of transient sessions, after a client or after one of its filters.
     ListSubscriptions { filters: Filters, topic: Option<String>, after: Option<(String, Option<String>)>, limit: usize }
         = "clients.subscriptions", 10, Result<Part<(String, Encoded)>, Stopping>;
     /// Subscriptions of one transient session.
@@ -350,7 +343,7 @@ requests! {
     /// Whether a client may publish, if its connection has permissions of its own. The inner error is a failed check.
     MayPublish { place: Place, topic: String, qos: u8 }
         = "clients.may_publish", 5, Result<Option<Result<bool, String>>, Stopping>;
-    /// Whether the topic roles of a client let it publish and subscribe to a topic, and why. Needs cluster version 5.
+    /// Whether the topic roles of a client let it publish and subscribe to a topic, and why.
     AskRoles { place: Place, topic: String, qos: u8 } = "clients.ask_roles", 5, Result<[Option<(bool, String)>; 2], Stopping>;
     /// Adds or removes a subscription of a connected client.
     ChangeSubscription { place: Place, change: Change } = "clients.change", 20, Result<Changed, Stopping>;

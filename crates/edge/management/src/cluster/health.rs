@@ -62,12 +62,12 @@ pub(crate) struct OwnNode {
 pub(crate) struct Observation<'a> {
     pub(crate) readiness: Readiness,
     pub(crate) own: OwnNode,
-    /// `None` if this node shares its data with no other.
+    /// `None` if this node is in no cluster.
     pub(crate) cluster: Option<&'a Cluster>,
     /// `None` while the membership shows no trouble with the data, and in the first second of such trouble.
     pub(crate) survey: Option<&'a RangeSurvey>,
     pub(crate) starts: &'a Starts,
-    /// The ids of the nodes that are low on memory. Without shared data, only this node can be among them.
+    /// The ids of the nodes that are low on memory. Without a cluster, only this node can be among them.
     pub(crate) low_on_memory: &'a [String],
     pub(crate) notices: &'a AllNotices,
     /// The names of nodes by id. They include nodes that the membership has forgotten.
@@ -111,7 +111,7 @@ fn causes_of_single_node(seen: &Observation<'_>) -> Vec<HealthCause> {
     causes.into_iter().flatten().chain(noticed).collect()
 }
 
-/// The observation of a node that shares its data.
+/// The observation of a node of a cluster.
 struct ClusterView<'a> {
     seen: &'a Observation<'a>,
     cluster: &'a Cluster,
@@ -136,9 +136,8 @@ impl ClusterView<'_> {
         causes
     }
 
-    /// The members that share their data.
     fn members(&self) -> impl Iterator<Item = &Node> + Clone {
-        self.cluster.nodes.iter().filter(|node| node.shares_data)
+        self.cluster.nodes.iter()
     }
 
     fn running(&self) -> impl Iterator<Item = &Node> + Clone {
@@ -181,7 +180,7 @@ impl ClusterView<'_> {
     }
 
     fn mqtt_cause(&self, known: &[HealthCause]) -> Option<HealthCause> {
-        // Nodes of version 0.2.0 do not publish their roles.
+        // A node whose roles are not known yet may have this one.
         let has_role = |node: &&Node| {
             (node.roles.as_ref()).is_none_or(|roles| roles.iter().any(|role| role == "mqtt"))
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bifrust_formats::fields::Time;
 use bifrust_formats::types::{HealthState, Range};
@@ -11,10 +11,10 @@ use bifrust_mqtt::Services;
 use bifrust_objects::Objects;
 use bifrust_plugin_api::{Gauge, Meter, Meters as _};
 use bifrust_storage::Store;
-use bifrust_versions::{FolderFormat, OWN_COMPACTIONS};
+use bifrust_text::time;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::health::findings::{Findings, shares_data};
+use crate::cluster::health::findings::Findings;
 use crate::cluster::health::{OwnNode, RangeSurvey, Starts, needs_survey};
 use crate::cluster::membership::{current_health, membership};
 use crate::cluster::notices::{self, AllNotices, Notices, RecentCount};
@@ -60,7 +60,7 @@ pub struct HealthWatch {
     pub store: Store,
     /// Whether the node has ports for clients.
     pub has_listeners: bool,
-    /// Lists the nodes that are low on memory, among this node and the nodes that share its data.
+    /// Lists the nodes that are low on memory, including this one.
     pub low_on_memory: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
     /// Has the counters of logins, and gets the metric of the health.
     pub meters: Arc<MeterRegistry>,
@@ -96,7 +96,7 @@ impl HealthWatch {
     async fn run(self, gauges: [(HealthState, Gauge); 3], mut noticer: Noticer) {
         let (mut surveyor, mut starts) = (Surveyor::default(), Arc::<Starts>::default());
         loop {
-            let cluster = membership(&self.slot).await.ok().filter(shares_data);
+            let cluster = membership(&self.slot).await.ok();
             let mut noticed = noticer.look(&self);
             if let Some(cluster) = &cluster {
                 noticer.exchange(&self.slot, &mut noticed).await;
@@ -134,15 +134,6 @@ impl HealthWatch {
     }
 }
 
-/// A node compacts its tables itself from its first start, or from a start with the new format of its folder.
-fn needs_restart(store: &Store) -> bool {
-    let is_new = |format: FolderFormat| format.version >= Some(OWN_COMPACTIONS);
-    let at_start = store.manifest();
-    at_start.incarnation > 1
-        && is_new(store.format())
-        && !FolderFormat::of(at_start.format_version).is_some_and(is_new)
-}
-
 /// Collects the notices of this node, and exchanges them with the other nodes.
 #[derive(Default)]
 struct Noticer {
@@ -167,8 +158,7 @@ impl Noticer {
         let failed_reloads = watch.slot.failed_reloads().into_iter();
         let busy = logins::refused(&watch.meters).remove(logins::BUSY);
         let backup = watch.slot.last_backup();
-        let finished = backup.and_then(|it| humantime::parse_rfc3339(&it.finished_at).ok());
-        let finished = finished.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let finished = backup.and_then(|it| time::parse_since_1970(&it.finished_at).ok());
         let partial_tenants = watch.meters.sum(bifrust_dist::PARTIAL_TENANTS_METER);
         let reads = watch.meters.values(bifrust_dist::READS_METER);
         let missed = reads.iter().find(|(reason, _)| reason == "miss");
@@ -183,8 +173,6 @@ impl Noticer {
             stalled_members: notices::stalled_members(&watch.services),
             partial_tenants,
             missed_routes: if partial_tenants > 0 { missed } else { 0 },
-            missing_repair_bytes: watch.store.missing_repair_bytes(),
-            needs_restart: needs_restart(&watch.store),
             last_backup: finished.map(|since| since.as_secs()),
             backup_overdue_seconds: watch.backup_overdue_seconds,
             sections: notices::hashes(&watch.sections),

@@ -5,8 +5,7 @@
 //! ```
 //!
 //! Of two commands at once, one finds the record changed, and decides again. The record is read first, so that a node
-//! whose entry has ended meanwhile has to answer for itself. While the cluster version is too low for the record,
-//! nothing is checked.
+//! whose entry has ended meanwhile has to answer for itself.
 
 mod entries;
 

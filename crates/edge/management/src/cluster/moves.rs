@@ -4,8 +4,6 @@
 //! each second:  ask all nodes for their load --> pace --> drain:     the rate of this node's shards
 //!                                                     '-> rebalance: rounds --> a surplus for each crowded node
 //! ```
-//!
-//! While the cluster version is too low for these requests, a drain has the chosen rate from its beginning.
 
 mod pace;
 mod rebalance;

@@ -1,9 +1,8 @@
 //! What only one node can notice, although devices or operators suffer from it: expired or unusable certificates, logins that wait or
 //! are refused, full queues, stalled members of groups, routes that do not fit into memory,
-//! a repair that waits for disk space, and the state of backups.
+//! and the state of backups.
 //!
-//! Each node publishes its notices in the landscape, so the health asks no node. Nodes of version 0.3.0 pass that row on
-//! without reading it, and publish none.
+//! Each node publishes its notices in the landscape, so the health asks no node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -62,10 +61,6 @@ pub(crate) struct Notices {
     pub(crate) partial_tenants: u64,
     /// While there are such tenants, the pages of routes that the node has missed in memory within the last minute.
     pub(crate) missed_routes: u64,
-    /// Bytes of free space that the node lacks to repair overlapping tables.
-    pub(crate) missing_repair_bytes: u64,
-    /// Whether the node's storage engine still compacts as in 0.4.0, although a restart would end that.
-    pub(crate) needs_restart: bool,
     /// The end of the last backup that the node knows of, in seconds since 1970.
     pub(crate) last_backup: Option<u64>,
     /// `storage.backup_overdue_seconds`, if the node's config has that key.

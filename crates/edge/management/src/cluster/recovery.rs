@@ -127,7 +127,7 @@ pub fn serve_recovery(
         };
         let (first_command, node) = (Some(Registry::first_command()), examined.clone());
         async move {
-            // This node may have restarted since it halted, and release 0.4.0 asks no node to halt.
+            // This node may have restarted since it halted.
             if recovers {
                 node.halt().await;
             }
@@ -233,24 +233,13 @@ fn check_halted<T>(
 ) -> Result<(), Error> {
     for (node, why) in halted.missing.iter().filter(|it| !lost.contains(&it.0)) {
         let takes_part = examined.answered.iter().any(|(other, _)| other == node);
-        let (kind, why) = match why {
-            // It is early in its start, or stops.
-            NoAnswer::Unsupported if !takes_part => continue,
-            NoAnswer::Unsupported => (
-                ErrorKind::Conflict,
-                format!(
-                    "node {node} runs a program before 0.5.0, which would acknowledge and lose messages during a \
-                     recovery; nothing was recovered, upgrade that node and try again"
-                ),
-            ),
-            why => (
-                ErrorKind::Unavailable,
-                format!(
-                    "node {node} has to stop serving clients first, but {why}; nothing was recovered, try again"
-                ),
-            ),
-        };
-        return Err(Error::new(kind, with_names(&why)));
+        // Such a node is early in its start, or stops.
+        if *why == NoAnswer::Unsupported && !takes_part {
+            continue;
+        }
+        return Err(Error::unavailable(with_names(&format!(
+            "node {node} has to stop serving clients first, but {why}; nothing was recovered, try again"
+        ))));
     }
     Ok(())
 }
@@ -274,7 +263,7 @@ mod tests {
             check_halted(&halted, &examined, &[lost]).is_ok()
         };
         assert!(goes_on(lost, NoAnswer::Down) && goes_on(starting, NoAnswer::Unsupported));
-        assert!(!goes_on(running, NoAnswer::Unsupported), "an older program");
+        assert!(!goes_on(running, NoAnswer::Unsupported));
         assert!(!goes_on(running, NoAnswer::TimedOut) && !goes_on(starting, NoAnswer::Busy));
     }
 }

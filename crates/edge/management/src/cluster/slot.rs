@@ -43,9 +43,6 @@ pub trait Drains: Send + Sync {
     fn is_announcing(&self) -> bool;
 }
 
-/// Makes a node share its data from its next start on, or returns why it must not.
-type ShareData = dyn Fn() -> Result<(), String> + Send + Sync;
-
 /// The node's cluster membership. It is set once the node has started. Clones share it.
 #[derive(Clone, Default)]
 pub struct ClusterSlot(Arc<Inner>);
@@ -64,7 +61,6 @@ struct Inner {
     last_backup: Mutex<Option<LastBackup>>,
     schedule_status: Mutex<Option<ScheduleStatus>>,
     findings: Mutex<Findings>,
-    share: OnceLock<Box<ShareData>>,
     drains: OnceLock<Box<dyn Drains>>,
     /// Weak, because it holds the links, which hold this slot.
     gatekeeper: OnceLock<Weak<Gatekeeper>>,
@@ -115,11 +111,6 @@ impl ClusterSlot {
         *self.0.running_copies.lock() = copies;
     }
 
-    /// Sets what makes a node with data of its own share it. Further calls have no effect.
-    pub fn set_share(&self, share: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
-        let _ = self.0.share.set(Box::new(share)); // as said above
-    }
-
     /// Sets what moves clients to other nodes, and what decides how many. Further calls have no effect.
     pub fn set_drains(&self, drains: impl Drains + 'static, mover: Weak<Mover>) {
         let _ = self.0.mover.set(mover); // as said above
@@ -132,7 +123,7 @@ impl ClusterSlot {
         let drains = self.0.drains.get().map(|drains| &**drains);
         drains.ok_or(Error::fixed(
             ErrorKind::Conflict,
-            "this node has not started yet, or shares its data with no other",
+            "this node has not started yet",
         ))
     }
 
@@ -225,16 +216,6 @@ impl ClusterSlot {
         replicas.collect()
     }
 
-    /// Makes the node share its data from its next start on.
-    pub fn share(&self) -> Result<(), Error> {
-        self.cluster()?;
-        let share = self.0.share.get().ok_or(Error::fixed(
-            ErrorKind::Conflict,
-            "this node shares its data already",
-        ))?;
-        share().map_err(|why| Error::new(ErrorKind::Conflict, why))
-    }
-
     /// `None` until the node has opened replicated ranges.
     pub fn gatekeeper(&self) -> Result<Option<Arc<Gatekeeper>>, Error> {
         let gatekeeper = self.0.gatekeeper.get();
@@ -254,13 +235,13 @@ impl ClusterSlot {
         let node = node.unwrap_or(status.own.node.id);
         let may_vote = status.members.iter().any(|member| {
             let is_alive = member.state == MemberState::Alive;
-            member.host.node.id == node && member.host.shares_data() && is_alive
+            member.host.node.id == node && is_alive
         });
         match self.gatekeeper()? {
             Some(gatekeeper) => gatekeeper.let_stop(node, is_forced, stop).await?,
             None if may_vote && !is_forced => {
                 return Err(Error::conflict(with_names(&format!(
-                    "this node is starting or has data of its own, so it cannot tell whether the cluster needs node \
+                    "this node is starting, so it cannot tell whether the cluster needs node \
                      {node}; ask another node, {OR_FORCE}"
                 ))));
             }

@@ -179,7 +179,7 @@ mod tests {
             let node = NodeId(node).to_string();
             let range = json!({
                 "id": id.to_string(), "service": service, "start": "", "leader": node, "term": 1, "voters": [node],
-                "learners": [],
+                "learners": [], "joining": [], "leaving": [], "behind": [],
             });
             serde_json::from_value(range).unwrap()
         };

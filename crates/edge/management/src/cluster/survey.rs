@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use bifrust_formats::types::{NodeState, Range};
 use bifrust_kv::{RangeSummary, Role};
 use bifrust_mqtt::{Mailboxes, Services};
+use bifrust_text::time::format_seconds;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -68,7 +69,7 @@ pub fn serve_survey(
     services: &Services,
 ) {
     let (inbox, clock) = (services.inbox.clone(), services.clock.clone());
-    let started_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    let started_at = format_seconds(SystemTime::now());
     nodes.serve(move |AskState| {
         let gauge = |name| {
             meters

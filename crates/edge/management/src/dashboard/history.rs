@@ -101,8 +101,7 @@ struct Step {
     clients: u64,
 }
 
-/// What a node did recently. Each list has the steps of the last hour, from old to new. A node of version 0.3.0 sends
-/// no field that has a default.
+/// What a node did recently. Each list has the steps of the last hour, from old to new.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Recent {
     pub(crate) cpu_cores: f64,
@@ -113,19 +112,14 @@ pub struct Recent {
     /// The drops of these steps by reason.
     pub dropped: BTreeMap<String, u64>,
     /// Whether the node has a record of each step.
-    #[serde(default)]
     pub known: Vec<bool>,
     /// The logged-in clients of each step.
-    #[serde(default)]
     pub clients: Vec<u64>,
     /// The logins per second that are refused at present.
-    #[serde(default)]
     pub refusal_rate: f64,
     /// That rate in each step.
-    #[serde(default)]
     pub refusal_steps: Vec<f32>,
     /// The refused logins of these steps by reason.
-    #[serde(default)]
     pub refused_logins: BTreeMap<String, u64>,
 }
 

@@ -256,7 +256,7 @@ pub fn check_partitions<'a>(groups: impl Iterator<Item = &'a Declaration>) -> Re
     Ok(())
 }
 
-/// The fields of a declaration. Options that are off are left out, because commands of release 0.4.0 refuse unknown fields.
+/// The fields of a declaration. Options that are off are left out.
 pub fn fields_of(declaration: &Declaration) -> GroupFields {
     let options = declaration.options;
     GroupFields {

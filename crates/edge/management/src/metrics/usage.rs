@@ -5,9 +5,7 @@ pub mod statistics;
 use std::time::Duration;
 
 use bifrust_registry::Metered;
-use bifrust_usage::{
-    Changes, ChangesWanted, Ledger, Level, Levels, LevelsWanted, NodeLevels, OTHER_TENANTS, Shown,
-};
+use bifrust_usage::{Ledger, Level, Levels, LevelsWanted, NodeLevels, OTHER_TENANTS, Shown};
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::meters::Labels;
@@ -22,16 +20,6 @@ impl NodeRequest for UsageLevels {
     const NAME: &'static str = "usage.levels";
     const TIMEOUT: Duration = Duration::from_secs(1);
     type Answer = NodeLevels;
-}
-
-/// Asks a node what has changed of all its tenants' levels. Clusters before version 7 use this.
-#[derive(Serialize, Deserialize)]
-pub struct UsageChanges(pub ChangesWanted);
-
-impl NodeRequest for UsageChanges {
-    const NAME: &'static str = "usage.changes";
-    const TIMEOUT: Duration = Duration::from_secs(1);
-    type Answer = Changes;
 }
 
 /// The name, description and value of a counter per tenant.

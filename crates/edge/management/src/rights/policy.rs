@@ -67,13 +67,13 @@ pub(super) fn stored_roles(registry: &Registry, tenant: &TenantName) -> BTreeMap
 
 /// A client whose id is the placeholder itself, so that `%c` in a rule matches `%c` in a sample.
 pub(super) fn sample_client(tenant: &TenantName, user: &str) -> ClientInfo {
-    ClientInfo {
-        tenant: tenant.clone(),
-        user: Some(user.into()),
-        client: ClientId::new("%c").expect("this is a valid client id"),
-        peer: None,
-        protocol: Protocol::V5,
-    }
+    ClientInfo::new(
+        tenant.clone(),
+        Some(user.into()),
+        ClientId::new("%c").expect("this is a valid client id"),
+        None,
+        Protocol::V5,
+    )
 }
 
 impl Policy {

@@ -1,7 +1,7 @@
 //! Counts the subscriptions and queued messages that a change of rights hits.
 
 use bifrust_formats::types::RightsEffect;
-use bifrust_model::{ClientId, ClientInfo};
+use bifrust_model::ClientId;
 use bifrust_plugin_api::Action;
 
 use super::comparison::Comparison;
@@ -58,11 +58,9 @@ async fn count_client(
         return Ok(());
     };
     let target = Target::new(broker, comparison.tenant(), id.as_str()).await?;
-    let client = ClientInfo {
-        client: id,
-        peer: found.connection.as_ref().and_then(|it| it.address),
-        ..sample_client(comparison.tenant(), user)
-    };
+    let mut client = sample_client(comparison.tenant(), user);
+    client.client = id;
+    client.peer = found.connection.as_ref().and_then(|it| it.address);
     let (subjects, is_removed) = (comparison.subjects(user), comparison.removes(user));
     let (mut lost, mut position) = (0, None);
     loop {

@@ -2,9 +2,6 @@
 //!
 //! A node sends its new proofs to all others, and a node that starts asks for the proofs that it lacks. Nothing is repeated:
 //! a lost proof costs one more hash. A login never waits for another node, so its time tells nothing new about the user.
-//!
-//! The requests need no cluster version. A node of release 0.3.0 refuses them by their names, without reading them, and the
-//! upgraded nodes share their proofs during the upgrade.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -62,8 +62,8 @@ impl StoredAuthorities {
         }
     }
 
-    /// For the changes of a document. The export of an authority that was registered before 0.3.0 has no
-    /// `strict_certificates`, and its devices must also get into the cluster that the export is applied to.
+    /// For the changes of a document. The export of an authority that was stored without
+    /// `strict_certificates` lacks that field, and its devices must also get into the cluster that the export is applied to.
     #[must_use]
     pub fn for_document(mut self) -> Self {
         self.is_strict_by_default = false;

@@ -32,7 +32,7 @@ pub fn authority_warnings(authorities: &BTreeMap<String, Object>) -> BTreeMap<St
 fn warning(all: &[Named<'_>], (name, own): Named<'_>) -> Option<String> {
     let doubtful = (own.doubtful_count > 0).then(|| {
         format!(
-            "{} kept revocations have no effect if BifRust 0.3.0 took them from lists that encode the issuer's name \
+            "{} kept revocations have no effect if an old release took them from lists that encode the issuer's name \
              anew, as cfssl does; upload a list that names all revoked certificates",
             own.doubtful_count
         )

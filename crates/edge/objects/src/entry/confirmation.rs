@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bifrust_egress::{Confirmation, Endpoint};
+use bifrust_text::time::format_millis;
 
 use super::Entry;
 
@@ -19,7 +20,7 @@ impl Entry {
             Confirmation::Confirmed(at) => (at, "confirmed"),
             Confirmation::Refused(at) => (at, "refused"),
         };
-        let at = humantime::format_rfc3339_millis(at).to_string();
+        let at = format_millis(at);
         Some((at, state.to_owned()))
     }
 

@@ -62,7 +62,7 @@ pub fn needs_self_service(kind: Kind) -> bool {
 
 /// The fields of an object, with encrypted secrets.
 pub fn stored_fields(object: &Object) -> Fields {
-    serde_json::from_str(&object.json).unwrap_or_default()
+    bifrust_text::json::parse(object.json.as_bytes()).unwrap_or_default()
 }
 
 /// The fields of an object, with [`HIDDEN`] for its secrets.

@@ -53,10 +53,8 @@ struct AtListener {
 impl Chooser for AtListener {
     /// Depends on no other tenant than that of the name.
     fn choose(&self, host: Option<&str>) -> Choice {
-        let hello = PeerTls {
-            server_name: host.map(str::to_owned),
-            ..PeerTls::default()
-        };
+        let mut hello = PeerTls::default();
+        hello.server_name = host.map(str::to_owned);
         let Ok(Some(tenant)) = self.listener.tenant_of(Some(&hello)) else {
             // A browser would ask its user to choose a certificate.
             return Choice {

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use bifrust_text::time::parse_duration;
 use clap::{Args, Subcommand};
 
 use crate::manage::Remote;
@@ -57,7 +58,7 @@ pub(crate) enum ClusterCommand {
         /// Maximum time to wait, such as 90s; to end by then, the drain moves up to --rate clients per second, even if the
         /// other nodes admit fewer. A drain that has begun goes on after this time [default: no limit for the clients, 15s
         /// for a majority without this node]
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         timeout: Option<std::time::Duration>,
         /// Drain even if a range loses its majority when the node stops
         #[arg(long)]
@@ -72,7 +73,7 @@ pub(crate) enum ClusterCommand {
     /// Set the number of replicas: 3 tolerate the loss of one node, and 5 the loss of two
     ///
     /// The nodes add or remove replicas while they serve clients; `status` shows the progress.
-    #[command(name = "replicas", visible_alias = "copies")]
+    #[command(name = "replicas")]
     Copies {
         /// 3 or 5
         #[arg(value_name = "N")]
@@ -105,8 +106,6 @@ pub(crate) enum ClusterCommand {
     ///
     /// Exit code 1 if some data is still unavailable.
     Recover(crate::recover::Arguments),
-    /// Replicate this node's separate data to the cluster, from the node's next start on
-    Share,
     /// Evict another node: it stops if it still runs, and the others no longer wait for it
     Evict {
         /// Name or id of the node as `status` shows them, or a unique beginning of that id

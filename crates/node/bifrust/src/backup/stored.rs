@@ -14,7 +14,7 @@ use bifrust_backup_store::{
 };
 use bifrust_formats::fields::Time;
 use bifrust_kv::backup::{Next, Reader, RestoreError};
-use bifrust_node::config::{self, Sources};
+use bifrust_node::config::Sources;
 use serde::Serialize;
 
 use super::progress::{TOLD_EVERY, in_words};
@@ -44,7 +44,7 @@ pub(super) fn open_store(
 ) -> anyhow::Result<BackupStore> {
     let s3 = match folder {
         Location::Local(_) => S3Config::default(),
-        Location::Bucket { .. } => config::backup(&sources()?.load()?.config).s3.clone(),
+        Location::Bucket { .. } => sources()?.load()?.config.backup.s3,
     };
     Ok(BackupStore::open(folder, &s3, Arc::new(user))?)
 }
@@ -119,10 +119,8 @@ pub(super) fn list(
 ) -> anyhow::Result<ExitCode> {
     let folder = match from {
         Some(from) => Location::parse(from).context("--from")?,
-        None => (config::backup(&config.sources()?.load()?.config)
-            .target
-            .clone())
-        .context("the config has no backup.target; name a bucket or a folder with --from")?,
+        None => (config.sources()?.load()?.config.backup.target.clone())
+            .context("the config has no backup.target; name a bucket or a folder with --from")?,
     };
     let entries = open_store(&folder, || config.sources(), User(None))?.list()?;
     let listed = entries.into_iter().map(|entry| {

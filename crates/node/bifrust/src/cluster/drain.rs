@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
 use bifrust_api::types::{Cluster, ClusterHealth};
-use humantime::format_duration;
+use bifrust_text::time::format_duration;
 use hyper::{Method, StatusCode};
 
 use super::{counted, forced};
@@ -109,8 +109,7 @@ impl Drain<'_> {
         refusal.is_some_and(|refusal| refusal.status == StatusCode::CONFLICT)
             && self.status().is_ok_and(|cluster| {
                 let mut others = cluster.nodes.iter().filter(|one| one.id != cluster.node);
-                cluster.clients.is_some()
-                    && others.any(|one| one.shares_data && one.state == "alive")
+                cluster.clients.is_some() && others.any(|one| one.state == "alive")
             })
     }
 
@@ -186,7 +185,7 @@ mod tests {
     #[test]
     fn a_drain_repeats_only_the_warnings_that_a_restart_would_fail() {
         let causes = ["slow_logins", "failed_reload"]
-            .map(|kind| serde_json::json!({"kind": kind, "state": "healthy", "message": kind, "page": ""}));
+            .map(|kind| serde_json::json!({"kind": kind, "state": "healthy", "is_warning": true, "message": kind, "page": ""}));
         let health = serde_json::json!({"state": "healthy", "causes": causes});
         let health: ClusterHealth = serde_json::from_value(health).unwrap();
         assert_eq!(failing_restarts(&health), ["failed_reload"]);

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use bifrust_api::types::{
     Cluster, HealthState, Node, RefusedLink, RunningCopy, ServiceShare, StuckReplica,
 };
+use bifrust_text::time::format_duration;
 
 use super::counted;
 use crate::manage::{Answer, Client};
@@ -33,8 +34,7 @@ pub(super) fn run(node: &Client, is_json: bool, is_check: bool) -> anyhow::Resul
     }
     // A closed standard output must not turn an outage into exit code 0, so its error is ignored.
     let health = cluster.health.as_ref();
-    let health =
-        health.context("this node runs an older version, which does not report the health")?;
+    let health = health.context("the node has reported no health")?;
     Ok(cluster_health::exit_code(health))
 }
 
@@ -108,7 +108,7 @@ fn aligned(mut rows: Vec<Vec<String>>) -> String {
 }
 
 fn cells(node: &Node, cluster: &Cluster) -> Vec<String> {
-    // With a dash, the columns of a node of 0.2.0 keep their numbers among newer nodes.
+    // With a dash, the columns of a node whose name is not known yet keep their numbers.
     let has_names = cluster.nodes.iter().any(|node| node.name.is_some());
     let or_unknown = |text: Option<String>| text.or_else(|| has_names.then(|| "-".to_owned()));
     let leads = || {
@@ -138,11 +138,10 @@ fn remarks(node: &Node, cluster: &Cluster) -> String {
     } else {
         ""
     };
-    let data = match (node.shares_data, node.stores_data) {
-        (false, _) => "  (has data of its own)",
-        (true, false) if node.ranges > 0 => "  (stores data without a role for it)",
-        (true, false) if node.roles.is_none() => "  (only serves clients)",
-        (true, _) => "",
+    let data = match node.stores_data {
+        false if node.ranges > 0 => "  (stores data without a role for it)",
+        false if node.roles.is_none() => "  (only serves clients)",
+        _ => "",
     };
     let draining = if node.draining { "  (draining)" } else { "" };
     let unfit = (node.unfit.as_ref()).map_or_else(String::new, |why| {
@@ -190,8 +189,7 @@ fn share(share: &ServiceShare) -> String {
 
 /// How far a system clock is from those of the other nodes, if that is worth a word.
 fn clock(ahead_seconds: i64) -> String {
-    let by =
-        humantime::format_duration(std::time::Duration::from_secs(ahead_seconds.unsigned_abs()));
+    let by = format_duration(std::time::Duration::from_secs(ahead_seconds.unsigned_abs()));
     match ahead_seconds {
         0 => String::new(),
         1.. => format!("  (system clock {by} ahead)"),
@@ -281,20 +279,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::cluster::tests::node_with;
 
     fn cluster() -> Cluster {
         let node = |id: &str, state: &str| {
-            let shares_data = state != "suspect";
-            json!({
-                "id": id, "incarnation": 2, "address": "10.0.0.1:8092", "state": state, "shares_data": shares_data,
-                "stores_data": true,
+            node_with(json!({
+                "id": id, "incarnation": 2, "address": "10.0.0.1:8092", "state": state,
+                "stores_data": state != "suspect",
                 "differs": if state == "down" { vec!["users", "settings"] } else { vec![] },
                 "ranges": if state == "alive" { 4 } else { 0 }, "leads": 3,
                 "link": (state == "suspect").then_some("large_packets_lost"),
-            })
+            }))
         };
         serde_json::from_value(json!({
-            "cluster": "c1", "waiting": null, "node": "ab1", "may_fail": 1,
+            "cluster": "c1", "waiting": null, "node": "ab1", "may_fail": 1, "fewest_copies": 0,
+            "announces_drain": false, "replicas_differ": false, "services": {},
             "nodes": [node("ab1", "alive"), node("ab2", "suspect"), node("c", "down")],
             "stuck_replicas": [{"range": "03", "node": "ab2", "reason": "stalled", "explanation": "why"}],
             "running_copies": [{"range": "04", "node": "ab2", "fetched_bytes": 3_145_728, "percent": 7, "seconds_left": 200}],
@@ -310,7 +309,7 @@ mod tests {
             "cluster c1\n\
              any node may fail: the others have its data\n\
              ab1  10.0.0.1:8092  alive    start 2  leads 3 of 4 ranges  (this node)\n\
-             ab2  10.0.0.1:8092  suspect  start 2                       (has data of its own)\n\
+             ab2  10.0.0.1:8092  suspect  start 2                       (only serves clients)\n\
              c    10.0.0.1:8092  down     start 2                       (has other users and settings)\n\
              the link to node ab2 carries small packets and loses large ones; check the MTU\n\
              the replica of range 03 on node ab2 cannot follow the log: why\n\
@@ -322,14 +321,14 @@ mod tests {
     #[test]
     fn nodes_are_grouped_by_roles_and_those_with_data_show_their_shares() {
         let node = |id: &str, name: Option<&str>, role: &str, services| {
-            json!({
-                "id": id, "name": name, "roles": name.map(|_| [role]), "services": services, "incarnation": 1,
-                "address": "10.0.0.1:1", "state": "alive", "shares_data": true, "stores_data": role != "mqtt",
-            })
+            node_with(json!({
+                "id": id, "name": name, "roles": name.map(|_| [role]), "services": services, "stores_data": role != "mqtt",
+            }))
         };
         let part = |leads: u32, share: Option<f64>| json!({"ranges": 3, "leads": leads, "work_per_second": 0, "work_share": share});
         let cluster = json!({
-            "cluster": "c1", "node": "x",
+            "cluster": "c1", "node": "x", "may_fail": 0, "fewest_copies": 0, "announces_drain": false,
+            "replicas_differ": false, "stuck_replicas": [], "running_copies": [], "refused": [],
             "services": {"sessions": {"ranges": 3, "work_per_second": 400}, "routes": {"ranges": 1, "work_per_second": 0}},
             "nodes": [
                 node("a", Some("db-10"), "store", json!({"sessions": part(2, Some(0.75))})),

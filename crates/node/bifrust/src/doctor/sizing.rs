@@ -3,7 +3,7 @@
 //! The memory of connections and subscriptions comes from docs/reference/benchmarks.md. The sums use floating point, so no
 //! input can overflow them.
 
-use bifrust_model::{SettingTakes, Settings};
+use bifrust_model::{SettingRow, SettingTakes, Settings};
 use bifrust_node::Config;
 use bifrust_text::units::Unit;
 use clap::value_parser;
@@ -295,10 +295,8 @@ impl Fleet {
 
 /// The maximum of a setting that limits the size of a queue.
 fn maximum_of(name: &str) -> Option<f64> {
-    let known = Settings::known()
-        .into_iter()
-        .find(|it| it.name == name && name.starts_with("SessionInbox"))?;
-    match known.takes {
+    let row = SettingRow::named(name).filter(|_| name.starts_with("SessionInbox"))?;
+    match &row.known.takes {
         SettingTakes::Number(range) => Some(*range.end() as f64),
         _ => None,
     }

@@ -84,8 +84,6 @@ file = "{USERS}"
 # The management API, the web console and the metrics answer only on this machine. Set cert, key and hosts in this
 # section before you open the port to the network.
 address = "{api}"
-# This turns off the routes of version 0.1.0, which need no API key.
-legacy_routes = false
 {cluster}{SETTINGS}"#
     ))
 }

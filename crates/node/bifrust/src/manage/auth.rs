@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use bifrust_api::types::{AuthTest, AuthTestReport, MethodAnswer, UnnamedDirection};
+use bifrust_text::time::format_seconds;
 use clap::{Args, Subcommand};
 
 use super::{Answer, Common, columns};
@@ -133,5 +134,5 @@ fn unnamed(UnnamedDirection { direction, denied }: UnnamedDirection) -> String {
 /// `None` after the year 9999, which RFC 3339 cannot express.
 fn time(seconds: u64) -> Option<String> {
     let time = (seconds < 253_402_300_800).then(|| UNIX_EPOCH + Duration::from_secs(seconds))?;
-    Some(humantime::format_rfc3339_seconds(time).to_string())
+    Some(format_seconds(time))
 }

@@ -62,11 +62,10 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// The text of an error: `/v1` has it in the first member, and the legacy routes in the second.
+/// The body of an error.
 #[derive(Deserialize)]
 struct Problem {
     detail: Option<String>,
-    error: Option<String>,
 }
 
 /// The API of one node. Paths are relative to `/v1/`. An answer without a body counts as `null`.
@@ -127,20 +126,15 @@ impl Client {
         })
     }
 
-    /// Without a key or the Unix socket, uses the routes of version 0.1.0. So the commands of that version still work
-    /// with older nodes, and every user of the machine can see the cluster.
-    pub(super) fn or_legacy(mut self) -> anyhow::Result<Self> {
-        let is_local = self.target.connect_locally().is_some();
-        if self.credential.is_none() && !is_local {
-            self.prefix = "";
-        }
-        // A node that waits for its cluster or is cut off cannot check keys, and that is when operators need these commands.
+    /// Uses the Unix socket in place of the key if the node cannot check keys. That is the case while it waits for its
+    /// cluster or is cut off, and then operators need the commands for the cluster most.
+    pub(super) fn or_local(self) -> anyhow::Result<Self> {
         let is_unavailable = |error: anyhow::Error| {
             (error.downcast_ref::<Refusal>())
                 .is_some_and(|it| it.status == StatusCode::SERVICE_UNAVAILABLE)
         };
         if self.credential.is_some()
-            && is_local
+            && self.target.connect_locally().is_some()
             && self
                 .get::<IgnoredAny>("tenants", &[("limit", Some("1"))])
                 .is_err_and(is_unavailable)
@@ -156,18 +150,9 @@ impl Client {
         self
     }
 
-    /// For operations that have no route outside `/v1`.
-    pub(crate) fn with_v1(mut self) -> Self {
-        self.prefix = "v1/";
-        self
-    }
-
-    /// Asks for the names of the nodes, for [`crate::node_names`]. Older nodes have none, and then ids are shown alone.
+    /// Asks for the names of the nodes, for [`crate::node_names`]. If that fails, ids are shown alone.
     pub(crate) fn learn_node_names(&self) {
-        // The routes of version 0.1.0 have no such list.
-        if !self.prefix.is_empty()
-            && let Ok(NodeNames { names }) = self.get(NAMES_PATH, &[])
-        {
+        if let Ok(NodeNames { names }) = self.get(NAMES_PATH, &[]) {
             for (id, name) in &names {
                 crate::node_names::learn(id, name);
             }
@@ -287,7 +272,7 @@ impl Client {
         self.exchange(&method, path, body, method != Method::POST)
     }
 
-    /// Reads a file piece by piece. `path` has a query. An older node answers with the whole file.
+    /// Reads a file piece by piece. `path` has a query.
     pub(super) fn download(
         &self,
         path: &str,
@@ -385,7 +370,7 @@ impl Client {
         }
         let problem: Option<Problem> = self.json(&bytes)?;
         let node = self.target.authority();
-        let detail = match problem.and_then(|it| it.detail.or(it.error)) {
+        let detail = match problem.and_then(|it| it.detail) {
             _ if status == StatusCode::UNAUTHORIZED && self.credential.is_none() => format!(
                 "the node at {node} needs an API key: use --api-key-file, BIFRUST_API_KEY or a context; or run this \
                  command on its machine as the node's user, or on Linux as root"
@@ -396,11 +381,6 @@ impl Client {
             ),
             Some(detail) if has_names => self.sentence(&detail),
             Some(detail) => printable(&detail),
-            None if status == StatusCode::NOT_FOUND => {
-                format!(
-                    "the node at {node} does not have this operation; it may run an older version"
-                )
-            }
             None => format!("the node at {node} answers {status}"),
         };
         bail!(Refusal { status, detail })

@@ -9,6 +9,7 @@ use bifrust_api::types::{
     Dashboard, DashboardBacklog, DashboardNode, ExpiringCertificate, LastBackup, MeteredTraffic,
     NodeResources,
 };
+use bifrust_text::time::format_seconds;
 use clap::Args;
 use serde::Serialize;
 
@@ -43,7 +44,7 @@ const BACKLOGS: &[Column<DashboardBacklog>] = columns!(|it: DashboardBacklog|
 const NODES: &[Column<DashboardNode>] = columns!(|it: DashboardNode|
     "NODE" => short_id(&it.id),
     "NAME" => it.name,
-    "CLIENTS" => it.resources.as_ref().and_then(|used| used.clients),
+    "CLIENTS" => it.resources.as_ref().map(|used| used.clients),
     "CONNECTIONS" => it.resources.as_ref().map(|used| used.connections),
     "CPU CORES" => it.resources.as_ref().map(cpu),
     "MEMORY" => it.resources.as_ref().and_then(|used| part(used.memory_bytes, used.memory_total_bytes)),
@@ -130,10 +131,10 @@ fn show_week(client: &Client, output: &Output) -> anyhow::Result<()> {
 
 /// Adds up the hours of each day. The first and the last day are incomplete.
 fn days(traffic: &MeteredTraffic) -> anyhow::Result<Vec<Day>> {
-    let mut hour = humantime::parse_rfc3339(&traffic.from)?;
+    let mut hour = bifrust_text::time::parse(&traffic.from)?;
     let mut days = Vec::<Day>::new();
     for at in 0..traffic.messages_in.len() {
-        let mut date = humantime::format_rfc3339_seconds(hour).to_string();
+        let mut date = format_seconds(hour);
         date.truncate("2030-01-31".len());
         let mut day = (days.pop_if(|last| last.date == date)).unwrap_or_default();
         let value = |series: &[u64]| series.get(at).copied().unwrap_or(0);

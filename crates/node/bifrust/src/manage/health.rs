@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use bifrust_node::config::{Flags, Sources};
+use bifrust_text::time::parse_duration;
 use clap::Args;
 
 use super::client::Client;
@@ -21,7 +22,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     live: bool,
     /// Maximum time for the answer
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     timeout: Duration,
     /// Config file of the node, by default as for `bifrust start`
     #[arg(long, value_name = "FILE", conflicts_with = "api")]

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bifrust_api::types::{CheckedTenant, CreatedKey, Key, NewKey};
+use bifrust_text::time::parse_duration;
 use clap::{Args, Subcommand};
 
 use super::{Answer, Common, Unread, checked, columns, segment};
@@ -40,7 +41,7 @@ enum Command {
         #[arg(long, value_parser = ["viewer", "operator", "admin"])]
         role: String,
         /// Time after which the key stops working, such as 12h or 90d [default: never]
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         expires: Option<Duration>,
     },
     /// Delete an API key

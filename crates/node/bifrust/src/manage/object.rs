@@ -166,11 +166,6 @@ impl<F: Flags> Arguments<F> {
                     Some(count) => {
                         output.done(&object, &format!("{stored}; sessions ended: {count}"))
                     }
-                    None if flags.ends_sessions() => {
-                        anyhow::bail!(
-                            "{stored}, but ended no session; repeat this at a node of 0.3.0 or later"
-                        )
-                    }
                     None => output.done(&object, &stored),
                 }
             }

@@ -52,7 +52,7 @@ impl Preview {
             let is_refused = |it: &Refusal| it.status.is_client_error() && it.status != 429;
             match effect() {
                 Ok(effect) => ask(&self.confirm, question, &effect)?,
-                // The change itself gets the same error, unless the node is too old for previews.
+                // The change itself gets the same error.
                 Err(error) if error.downcast_ref().is_some_and(is_refused) => {}
                 Err(error) => {
                     eprintln!(

@@ -88,7 +88,7 @@ impl Remote {
     /// The client for `cluster`, `backup` and `restore`. They ignore the current context: without flags, they have always
     /// meant the node on this machine, and must not stop another one.
     pub(crate) fn client_of_own_node(&self) -> anyhow::Result<Client> {
-        self.client_of(self.named()?)?.or_legacy()
+        self.client_of(self.named()?)?.or_local()
     }
 
     fn client_of(&self, chosen: Option<Chosen>) -> anyhow::Result<Client> {

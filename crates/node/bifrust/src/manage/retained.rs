@@ -254,7 +254,7 @@ fn confirm(client: &Client, tenant: &str, flags: &Delete) -> anyhow::Result<()> 
     if !flags.confirm.is_needed() || !filter.contains(['+', '#']) {
         return Ok(());
     }
-    // A node of version 0.2.0 cannot count. The deletion reports any other error.
+    // If the count fails, the deletion reports the error.
     let messages = count(client, tenant, filter, flags.older_than).map_or_else(
         |_| "an unknown number of retained messages".to_owned(),
         |counted| in_words(&counted),

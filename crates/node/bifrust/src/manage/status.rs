@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_api::service_word;
 use bifrust_api::types::{ClusterHealth, ClusterPage, HealthState, NodeReport, Range};
+use bifrust_text::time::parse_duration;
 use clap::Args;
 use hyper::StatusCode;
 
@@ -25,7 +26,7 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with = "ranges")]
     check: bool,
     /// Wait until the check passes, also for a node that does not answer yet, but at most this long [default: 60s]
-    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
     common: Common,
@@ -50,7 +51,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(u8::from(!is_well).into())
 }
 
-/// Prints the health for people. Nodes of version 0.2.0 have none, and no failure here changes the exit code.
+/// Prints the health for people. No failure here changes the exit code.
 fn add_health(client: &Client, output: &Output, is_below_table: bool) {
     if !output.is_json()
         && let Ok(health) = client.get::<ClusterHealth>("health", &[])

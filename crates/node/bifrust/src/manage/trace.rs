@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bifrust_api::types::{Happening, NewTrace, PayloadEncoding, StartedTrace, TraceEntries};
+use bifrust_text::time::format_duration;
 use clap::{ArgGroup, Args};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -57,7 +58,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     };
     let started: StartedTrace = client.post(&traces, &wanted)?;
     let path = format!("{traces}/{}", segment(&started.trace.id));
-    let duration = humantime::format_duration(arguments.duration);
+    let duration = format_duration(arguments.duration);
     eprintln!("tracing for {duration}; Ctrl-C ends the trace");
     let followed = follow(&client, output, &path, &is_interrupted);
     let _ = client.delete::<Unread>(&path, &[]); // If this fails, the trace ends by itself.

@@ -50,7 +50,7 @@ const QUOTAS: &[Column<QuotaUse>] = columns!(|it: QuotaUse|
 pub(crate) struct Arguments {
     #[command(subcommand)]
     verb: Option<Verb>,
-    /// Start of the period in UTC, such as 2030-01-01 or 2030-01-01T12:00:00Z [default: the oldest record]
+    /// Start of the period: a date in UTC such as 2030-01-01, or a time such as 2030-01-01T13:00:00+01:00 [default: the oldest record]
     #[arg(long, value_name = "TIME", global = true)]
     from: Option<String>,
     /// End of the period, not included [default: the end of this hour]

@@ -155,8 +155,7 @@ fn put_connected_first(users: &mut [Answer<OldPasswordUser>]) -> String {
 
 fn password_of(add: &UserAdd, is_new: bool) -> anyhow::Result<Option<Vec<u8>>> {
     Ok(if add.no_password {
-        // Nodes of older versions read users of the registry too, and need a hash. So the user gets a password that
-        // nobody knows.
+        // Each user of the registry has a hash, so this one gets a password that nobody knows.
         let mut unknown = vec![0; UNKNOWN_PASSWORD_BYTES];
         getrandom::fill(&mut unknown)
             .map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;

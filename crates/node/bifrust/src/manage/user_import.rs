@@ -237,16 +237,7 @@ impl Import<'_> {
                 }
             };
             let report = self.send(&part, &format!("dry_run=true{earlier}"))?;
-            // An older node would ignore the options, and revoke the old passwords at once.
-            let has_new_options = self.arguments.changes_passwords();
-            let Some(own) = report
-                .growth
-                .or_else(|| (!has_new_options).then(Default::default))
-            else {
-                bail!(
-                    "the node runs an older version, which neither generates secrets nor keeps old passwords"
-                );
-            };
+            let own = report.growth.unwrap_or_default();
             (growth.users, growth.bytes) = (growth.users + own.users, growth.bytes + own.bytes);
             remarks.add_of_part(|line| part.original_line(line), &report, of_reader);
             all.users += report.users;

@@ -59,7 +59,7 @@ fn a_plan_denies_the_unnamed_direction_to_connected_clients_of_each_source() {
     asking.put("methods/backend", json!({"kind": "http", "url": url}));
     let ruled = own.api.cli(
         &[
-            "authority",
+            "ca",
             "set",
             "devices",
             "--tenant",

@@ -151,7 +151,7 @@ fn a_chain_chooses_the_methods_but_adds_none_that_the_listener_lacks() {
     let secret = service.file("secret", &format!("{SECRET}\r\n"));
     run(
         api,
-        &format!("method set tokens --tenant acme --kind jwt --secret-file {secret}"),
+        &format!("authenticator set tokens --tenant acme --kind jwt --secret-file {secret}"),
         "",
     );
     let logins = [
@@ -173,7 +173,12 @@ fn a_chain_chooses_the_methods_but_adds_none_that_the_listener_lacks() {
             .connect(0, "acme.mqtt.test", None, &bifrust_e2e::Connect::v5(""))
             .is_err()
     );
-    fails(api, "method delete tokens --tenant acme", "", "chain names");
+    fails(
+        api,
+        "authenticator delete tokens --tenant acme",
+        "",
+        "chain names",
+    );
     let mut client = service.broker.connect(&logins[0]);
     run(api, "chain set password --tenant acme", "");
     client.expect_disconnect(NOT_AUTHORIZED);

@@ -23,9 +23,9 @@ fn put_delete_and_apply_keep_revocations() {
         acme.put("authorities/devices", list);
     }
     assert_eq!(codes(), [Some(NOT_AUTHORIZED); 2]);
-    let both = "authority set root --tenant acme --publish a --unset publish";
+    let both = "ca set root --tenant acme --publish a --unset publish";
     fails(api, both, "", "both given and removed");
-    let typo = "authority set rot --tenant acme --publish a";
+    let typo = "ca set rot --tenant acme --publish a";
     fails(api, typo, "", "no authority named rot");
     acme.put(
         "authorities/root",
@@ -53,7 +53,7 @@ fn put_delete_and_apply_keep_revocations() {
     assert_eq!(codes(), [Some(NOT_AUTHORIZED); 2]);
     run(
         api,
-        "authority set renamed --tenant acme --unset kept_revocations",
+        "ca set renamed --tenant acme --unset kept_revocations",
         "",
     );
     assert_eq!(codes(), [None; 2]);

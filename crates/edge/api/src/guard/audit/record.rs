@@ -12,6 +12,7 @@ use bifrust_management::audit::notes::{ChangeList, Notes};
 use bifrust_management::audit::records::LogOwner;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::AuditSection;
+use bifrust_text::time::format_millis;
 use serde::Serialize;
 use serde_json::json;
 
@@ -72,7 +73,7 @@ pub(crate) struct Record {
 }
 
 pub(super) fn now() -> String {
-    humantime::format_rfc3339_millis(SystemTime::now()).to_string()
+    format_millis(SystemTime::now())
 }
 
 fn new_id() -> String {

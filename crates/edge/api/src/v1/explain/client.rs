@@ -267,15 +267,14 @@ fn add_unreported(all: &mut Findings, clock: &Clock, stored: &StoredSession) {
     }
 }
 
-/// The session's last connection ended before cluster version 5.
+/// Sessions in old data folders have no record of the end of their last connection.
 fn add_unrecorded(all: &mut Findings, clock: &Clock, stored: &StoredSession) {
     let (node, since) = (
         stored.node.id,
         time(wall_ms_of(clock, stored.connected_at.0)),
     );
     let text = format!(
-        "The last connection to node {node} began at {since}. The reason for its end is not stored, because it ended \
-         before all nodes ran version 0.3.0."
+        "The last connection to node {node} began at {since}. The reason for its end was not recorded."
     );
     all.add(Level::Warning, "no_history", text, "");
 }

@@ -19,7 +19,7 @@ pub(super) enum Whose {
     Client(String),
     /// Messages of this topic that were dropped before they had one receiver.
     Topic(String),
-    /// Messages that these groups have lost. Needs cluster version 6.
+    /// Messages that these groups have lost.
     Groups(Vec<String>),
 }
 
@@ -29,7 +29,6 @@ pub(super) struct History {
     pub(super) tenant: String,
     pub(super) of: Whose,
     /// Whether the caller has a key of one tenant.
-    #[serde(default)]
     pub(super) is_of_tenant: bool,
 }
 
@@ -38,7 +37,7 @@ impl NodeRequest for History {
     type Answer = Vec<Trouble>;
 }
 
-/// Asks a node for the groups of a client's ended sessions. Needs cluster version 6.
+/// Asks a node for the groups of a client's ended sessions.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FormerGroups {
     pub(super) tenant: String,

@@ -185,7 +185,6 @@ pub(super) fn advice_after(last: &LastDisconnect) -> &'static str {
 }
 
 /// Asks a node what it remembers of a client without a persistent session, and how far back its history reaches.
-/// Needs cluster version 5.
 #[derive(Serialize, Deserialize)]
 struct Recall {
     tenant: String,

@@ -276,17 +276,17 @@ impl Way<'_> {
 
     fn client_info(&self, client: ClientId, found: &Found) -> ClientInfo {
         let connection = found.connection.as_ref();
-        ClientInfo {
-            tenant: self.tenant.name.clone(),
-            user: found.user().map(Into::into),
+        ClientInfo::new(
+            self.tenant.name.clone(),
+            found.user().map(Into::into),
             client,
-            peer: connection.and_then(|connection| connection.address),
-            protocol: match connection.map(|connection| connection.level) {
+            connection.and_then(|connection| connection.address),
+            match connection.map(|connection| connection.level) {
                 Some(3) => Protocol::V31,
                 Some(4) => Protocol::V311,
                 _ => Protocol::V5,
             },
-        }
+        )
     }
 
     async fn check_acl(&mut self, found: &Found) {

@@ -1,5 +1,4 @@
-//! Moves a group to a time: back by a rewind, or forward by a purge. These operations have paths of their own, because a
-//! node of release 0.4.0 would ignore a parameter of its purge, and delete all messages.
+//! Moves a group to a time: back by a rewind, or forward by a purge.
 
 use bifrust_formats::fields::Time;
 use bifrust_inbox::{GroupError, GroupHistory};
@@ -33,15 +32,8 @@ pub(super) fn routes() -> Routes {
 /// Reads a time or an age, as milliseconds of the node's time.
 fn past_time(clock: &Clock, name: &str, text: &str) -> Result<u64, Problem> {
     let ago = || {
-        Some(
-            clock.now_ms().saturating_sub(
-                humantime::parse_duration(text)
-                    .ok()?
-                    .as_millis()
-                    .try_into()
-                    .ok()?,
-            ),
-        )
+        let age = bifrust_text::time::parse_duration(text).ok()?;
+        Some((clock.now_ms()).saturating_sub(age.as_millis().try_into().ok()?))
     };
     let wrong = |why: &str| Problem::invalid(format!("{name}: {why}"));
     match Time::parse_ms(text)

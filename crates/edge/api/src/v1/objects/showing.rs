@@ -176,7 +176,6 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         fields,
         unnamed_direction,
         facts,
-        // Nodes of 0.2.0 do not report an expired certificate.
         problem: entry.and_then(|it| it.lapse()).or(problem),
         warning: joined(
             of_authority

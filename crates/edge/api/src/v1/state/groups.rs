@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_formats::declared_state::{DeclaredState, Mistake};
-use bifrust_inbox::{Declaration, GroupError, GroupOptions};
+use bifrust_inbox::Declaration;
 use bifrust_management::broker::Broker;
 use bifrust_management::groups::{
     self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
@@ -118,16 +118,6 @@ pub(super) async fn add_warnings(
     changes: &mut [GroupChange],
 ) -> Result<(), Problem> {
     for change in changes {
-        let has_options = change
-            .after
-            .is_some_and(|it| it.options != GroupOptions::NONE);
-        if has_options && !broker.services.inbox.has_group_safeguards() {
-            return Err(Problem::conflict(format!(
-                "{:?}: {}",
-                change.filter.as_str(),
-                GroupError::OlderNode
-            )));
-        }
         // The document may also create the tenant.
         let tenant = broker
             .services

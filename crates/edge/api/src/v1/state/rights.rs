@@ -6,7 +6,7 @@ use bifrust_formats::declared_state::Mistake;
 use bifrust_formats::plans;
 use bifrust_management::nodes::Nodes;
 use bifrust_management::rights::{Preview, Users};
-use bifrust_model::{AllSettings, DEFAULT_TENANT, TenantName};
+use bifrust_model::{DEFAULT_TENANT, Settings, TenantName};
 use bifrust_objects::{authority_warnings, is_default_role, stored_fields};
 use bifrust_registry::{Change, DEFAULT_PLAN, Item, Kind, Registry, Target, TenantState, User};
 
@@ -258,7 +258,7 @@ fn denies(
 
 fn state_denies(
     state: &TenantState,
-    config: &AllSettings,
+    config: &Settings,
     after: impl Fn(Target) -> Option<Item>,
 ) -> bool {
     let named = state

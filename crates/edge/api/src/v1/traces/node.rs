@@ -29,7 +29,6 @@ pub(super) struct Start {
     pub(super) filter: Option<String>,
     pub(super) seconds: u32,
     /// Whether the caller has a key of one tenant.
-    #[serde(default)]
     pub(super) is_of_tenant: bool,
 }
 
@@ -54,7 +53,6 @@ impl Start {
 pub(super) struct List {
     pub(super) tenant: String,
     /// Whether the caller has a key of one tenant.
-    #[serde(default)]
     pub(super) is_of_tenant: bool,
 }
 
@@ -72,7 +70,6 @@ pub(super) struct Read {
     pub(super) from: Vec<(String, u64)>,
     pub(super) limit: usize,
     /// Whether the caller has a key of one tenant.
-    #[serde(default)]
     pub(super) is_of_tenant: bool,
 }
 
@@ -104,7 +101,6 @@ pub(super) struct Delete {
     pub(super) tenant: String,
     pub(super) id: u64,
     /// Whether the caller has a key of one tenant.
-    #[serde(default)]
     pub(super) is_of_tenant: bool,
 }
 

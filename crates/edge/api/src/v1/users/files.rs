@@ -38,7 +38,6 @@ pub(super) enum ReadFile {
         /// Whether the list ends with the tenant of the position.
         is_one_tenant: bool,
         /// The text that the names contain.
-        #[serde(default)]
         search: String,
         limit: usize,
     },
@@ -170,7 +169,7 @@ pub(super) async fn read(nodes: &Nodes, request: &ReadFile) -> Files {
     }
 }
 
-/// The users that the files have under these names. Nodes that are down or run an older program do not count.
+/// The users that the files have under these names. Nodes that are down do not count.
 pub(in crate::v1) async fn find(
     nodes: &Nodes,
     mut keys: Vec<Key>,

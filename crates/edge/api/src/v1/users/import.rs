@@ -21,6 +21,7 @@ use bifrust_management::registry;
 use bifrust_management::registry::user_imports::{self, ALREADY_RUNNING};
 use bifrust_model::{Tenant, TenantName};
 use bifrust_registry::{Change, Target};
+use bifrust_text::time::format_millis;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -158,7 +159,7 @@ async fn begin(
     }
     report.state = UserImportState::Running;
     report.revoked_passwords = 0;
-    report.started_at = Some(humantime::format_rfc3339_millis(SystemTime::now()).to_string());
+    report.started_at = Some(format_millis(SystemTime::now()));
     (report.outcomes, report.growth) = (UserImportOutcomes::default(), None);
     let (bytes, is_of_tenant) = (rows.iter().map(Row::bytes).sum(), caller.tenant.is_some());
     let progress =

@@ -1,5 +1,4 @@
-//! The resulting rights of a user, and previews of its changes. Previews have paths of their own, so that an older node
-//! cannot take one for the change.
+//! The resulting rights of a user, and previews of its changes.
 
 use bifrust_management::access::caller::Caller;
 use bifrust_management::access::holder::Holder;

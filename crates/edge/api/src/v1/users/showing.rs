@@ -115,8 +115,6 @@ pub(super) async fn page(
         limit,
     };
     let mut files = files::read(&broker.nodes, &request).await;
-    // A node of version 0.2.0 ignores the search.
-    files.users.retain(|(_, name), _| search.matches(name));
     let show = |target: Target, item| match item {
         Item::User(user) => Some(of_registry(registry, &target, user, false)),
         _ => None,

@@ -84,7 +84,7 @@ pub fn fields_of_json(json: &[u8], has_values: bool) -> Fields {
         return names.map(|name| (cut(name), HIDDEN.into())).collect();
     }
     let mut fields = Vec::new();
-    for (name, value) in serde_json::from_slice::<Fields>(json).unwrap_or_default() {
+    for (name, value) in bifrust_text::json::parse::<Fields>(json).unwrap_or_default() {
         match value {
             Value::Object(inner) if !is_secret(&name) => fields.extend(
                 (inner.into_iter().take(BODY_FIELDS_MAX))

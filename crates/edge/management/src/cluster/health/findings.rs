@@ -39,7 +39,7 @@ impl Findings {
         judge(&Observation {
             readiness: self.health.readiness(),
             own: self.own,
-            cluster: cluster.filter(|cluster| shares_data(cluster)),
+            cluster,
             survey: self.survey.as_deref(),
             starts: &self.starts,
             low_on_memory: &self.low_on_memory,
@@ -47,8 +47,4 @@ impl Findings {
             names: &node_names::all(),
         })
     }
-}
-
-pub(crate) fn shares_data(cluster: &Cluster) -> bool {
-    (cluster.nodes.iter()).any(|node| node.id == cluster.node && node.shares_data)
 }

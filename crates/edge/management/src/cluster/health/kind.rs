@@ -33,8 +33,6 @@ pub(super) enum Kind {
     BackupOverdue,
     BackupFailed,
     ConfigDiffers,
-    WaitingRepair,
-    RestartNeeded,
     FullRegistry,
 }
 
@@ -75,8 +73,6 @@ impl Kind {
             Self::FullQueue => ("full_queue", "health.md#warnings"),
             Self::StalledMember => ("stalled_member", "health.md#warnings"),
             Self::PartialRoutes => ("partial_routes", "sizing.md#routes-in-memory"),
-            Self::WaitingRepair => ("waiting_repair", "health.md#warnings"),
-            Self::RestartNeeded => ("restart_needed", "upgrades.md#upgrade"),
             Self::FullRegistry => ("full_registry", "sizing.md#tenants-and-users"),
             Self::ConfigDiffers => ("config_differs", "health.md#warnings"),
             Self::BackupOverdue => ("backup_overdue", "health.md#warnings"),

@@ -74,25 +74,6 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
     Kind::StalledMember.warning(format!("members hold up their group, because they do not acknowledge their oldest message: {members}"))
 }));
     causes.extend(partial_routes(all, name).map(|message| Kind::PartialRoutes.warning(message)));
-    let short = (all.by_node.iter()).filter(|(_, it)| it.missing_repair_bytes > 0);
-    for (node, notices) in short.take(NAMED_MAX) {
-        let (node, mib) = (
-            name(&[node]),
-            notices.missing_repair_bytes.div_ceil(1 << 20),
-        );
-        let message = format!(
-            "{node} needs {mib} MiB more free disk space to repair overlapping tables, through which deleted data could return; enlarge the disk"
-        );
-        causes.push(Kind::WaitingRepair.warning(message));
-    }
-    let unrestarted = all.by_node.iter().filter(|(_, it)| it.needs_restart);
-    let unrestarted: Vec<_> = unrestarted.map(|(node, _)| node.as_str()).collect();
-    if !unrestarted.is_empty() {
-        let nodes = name(&unrestarted);
-        let message =
-            format!("restart {nodes} once more to complete the upgrade, one node at a time");
-        causes.push(Kind::RestartNeeded.warning(message));
-    }
     causes
         .extend(differing_sections(all, name).map(|message| Kind::ConfigDiffers.warning(message)));
     causes.extend(failed_backup(all, name).map(|message| Kind::BackupFailed.warning(message)));

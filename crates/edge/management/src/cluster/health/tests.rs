@@ -40,10 +40,13 @@ impl Scene {
             json!({
                 "id": name, "name": name, "roles": Vec::from_iter(roles.split(',')), "state": state, "incarnation": 1,
                 "address": "10.0.0.1:1", "shares_data": true, "stores_data": stores_data, "ranges": u32::from(stores_data),
+                "services": {}, "clock_ahead_seconds": 0, "leads": 0, "draining": false, "differs": [],
             })
         };
         let cluster = json!({
             "cluster": "c", "node": nodes[0].0, "copies": 3, "fewest_copies": 3, "may_fail": 0,
+            "announces_drain": false, "replicas_differ": false, "stuck_replicas": [], "running_copies": [],
+            "services": {}, "refused": [],
             "nodes": Vec::from_iter(nodes.iter().map(node)),
         });
         Self {
@@ -121,7 +124,10 @@ impl Scene {
 }
 
 fn range(service: &str, voters: &[&str]) -> Range {
-    let range = json!({"id": "1", "service": service, "start": "", "term": 1, "voters": voters, "learners": []});
+    let range = json!({
+        "id": "1", "service": service, "start": "", "term": 1, "voters": voters,
+        "learners": [], "joining": [], "leaving": [], "behind": [],
+    });
     serde_json::from_value(range).unwrap()
 }
 
@@ -343,10 +349,7 @@ fn requests_give_up_only_on_a_service_that_cannot_elect_a_leader() {
 fn only_the_expired_certificate_of_a_listener_changes_the_state() {
     let mut scene = Scene::standard("alive", "alive");
     scene.notices.expired_of_tenants = 2;
-    scene.notice(
-        "a",
-        json!({"a_field_of_a_later_version": 1, "missing_repair_bytes": 5_000_000, "needs_restart": true}),
-    );
+    scene.notice("a", json!({"a_field_of_a_later_version": 1}));
     scene.notice(
         "b",
         json!({"busy_logins": 7, "expired_of_others": ["ca.pem"]}),
@@ -363,8 +366,6 @@ fn only_the_expired_certificate_of_a_listener_changes_the_state() {
             "hosts or authorities of tenants have an expired certificate (2 in all); `bifrust dashboard` lists them",
             "nodes b and c refused 37 logins as busy in the last minute",
             "9 logins on node c waited at least 2 s in the last minute",
-            "node a needs 5 MiB more free disk space to repair overlapping tables, through which deleted data could return; enlarge the disk",
-            "restart node a once more to complete the upgrade, one node at a time",
         ],
     );
     assert!(scene.health().causes.iter().all(|it| it.is_warning));

@@ -9,6 +9,7 @@ use std::time::{Instant, SystemTime};
 
 use bifrust_formats::types::{MissingNode, Rebalance, RebalanceState, RebalancedNode};
 use bifrust_model::NodeId;
+use bifrust_text::time::format_micros;
 use bifrust_threads::supervised;
 use futures_util::future::{join, join_all};
 use parking_lot::MutexGuard;
@@ -110,7 +111,7 @@ impl Mover {
         let report = Rebalance {
             state,
             message: message.to_owned(),
-            started_at: humantime::format_rfc3339_micros(SystemTime::now()).to_string(),
+            started_at: format_micros(SystemTime::now()),
             moved: 0,
             nodes: look.nodes(),
             left_out: look.left_out,

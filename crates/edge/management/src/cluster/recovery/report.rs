@@ -181,7 +181,8 @@ mod tests {
     fn range(id: &str, service: &str, (start, end): (&str, Option<&str>)) -> Range {
         let voters = [1, 2, 3].map(|node| NodeId(node).to_string());
         let range = json!({
-            "id": id, "service": service, "start": start, "end": end, "term": 1, "voters": voters, "learners": [],
+            "id": id, "service": service, "start": start, "end": end, "term": 1, "voters": voters,
+            "learners": [], "joining": [], "leaving": [], "behind": [],
         });
         serde_json::from_value(range).unwrap()
     }

@@ -168,7 +168,7 @@ fn bracketed(host: &str) -> String {
 mod tests {
     use super::*;
 
-    /// As the first release of `init` wrote it, with fewer comments and a setting of the operator.
+    /// As `init` writes it, with fewer comments and a setting of the operator.
     const OF_INIT: &str = r#"# The config of the BifRust node a.test, written by `bifrust init`.
 data = "data"
 
@@ -187,7 +187,6 @@ file = "users.toml"
 
 [api]
 address = "127.0.0.1:8091"
-legacy_routes = false
 
 [cluster]
 name = "a.test"

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow, ensure};
-use humantime::format_rfc3339_seconds;
+use bifrust_text::time::format_seconds;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyIdMethod, KeyPair};
 use x509_parser::asn1_rs::Tag;
 use x509_parser::certificate::X509Certificate;
@@ -64,13 +64,13 @@ impl Signer {
         ensure!(
             begin <= now,
             "the CA in {file} is not valid before {}; check this machine's clock",
-            format_rfc3339_seconds(begin)
+            format_seconds(begin)
         );
         ensure!(
             now < end,
             "the CA in {file} expired at {}, so clients refuse every certificate that it signs; change the CA: see \
              docs/operating/certificates.md",
-            format_rfc3339_seconds(end)
+            format_seconds(end)
         );
         let params = issuer_params(&certificate).with_context(|| {
             format!("`bifrust init` did not create the CA in {file}; sign certificates with the tools of that CA")
@@ -124,7 +124,7 @@ impl Signer {
                 "the CA in {} expires at {}, and no certificate can last longer; change the CA before then: see \
                  docs/operating/certificates.md",
                 self.path.display(),
-                format_rfc3339_seconds(self.end)
+                format_seconds(self.end)
             )
         })
     }
@@ -132,7 +132,7 @@ impl Signer {
 
 impl Signed {
     pub(super) fn in_words(&self) -> String {
-        let end = format_rfc3339_seconds(self.end);
+        let end = format_seconds(self.end);
         format!("valid until {end} for {}", self.names)
     }
 }

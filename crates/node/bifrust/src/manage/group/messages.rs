@@ -6,6 +6,7 @@ use bifrust_api::types::{
     Group, MovedMessages, Rewound, SetAsideMessage, WaitingMessage, WaitingMessageList,
     WholePayload,
 };
+use bifrust_text::time::parse_duration;
 use clap::Args;
 use hyper::Method;
 
@@ -132,7 +133,7 @@ impl Purge {
             .map(|it| it.bytes)
             .max()
             .unwrap_or(group.bytes);
-        let history_age = humantime::parse_rfc3339(&history.since)
+        let history_age = bifrust_text::time::parse(&history.since)
             .ok()
             .and_then(|it| it.elapsed().ok());
         Some(if fullest > history.max_bytes / parts {
@@ -229,7 +230,7 @@ impl Groups<'_> {
             }
             confirm.ask(&printable(&format!("Deliver {what} again?")))?;
             // An age would name a later time once the person has answered.
-            if humantime::parse_duration(&to).is_ok() {
+            if parse_duration(&to).is_ok() {
                 to.clone_from(&found.to);
             }
         }

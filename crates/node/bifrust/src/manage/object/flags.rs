@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bifrust_api::types::TenantObject;
 use bifrust_providers::decode_text;
+use bifrust_text::time::format_seconds;
 use clap::Args;
 use serde::ser::Error;
 use serde::{Serialize, Serializer};
@@ -390,6 +391,5 @@ fn list<S: Serializer>(texts: &Option<Vec<String>>, out: S) -> Result<S::Ok, S::
 /// Rounds up, so that the time is never shorter than asked.
 fn from_now<S: Serializer>(time: &Option<Duration>, out: S) -> Result<S::Ok, S::Error> {
     let end = time.map(|it| SystemTime::now() + it + Duration::from_secs(1));
-    end.map(|it| humantime::format_rfc3339_seconds(it).to_string())
-        .serialize(out)
+    end.map(|it| format_seconds(it)).serialize(out)
 }
