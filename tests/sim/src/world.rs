@@ -10,7 +10,7 @@ use std::{
 
 use bifrust_cluster::{
     ClusterId, ClusterKey, Core, CoreConfig, Effect, Event, Host, Incarnation, NodeId, NodeRef,
-    PROTOCOL_VERSION, RowKey, RowKind, RowName, ServiceName,
+    RowKey, RowKind, RowName, ServiceName,
 };
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -336,7 +336,7 @@ impl World {
             revision: 0,
             udp: node.udp,
             rpc: node.udp,
-            protocol: PROTOCOL_VERSION,
+            protocol: bifrust_versions::CURRENT,
         };
         let key = ClusterKey::new("the key of the simulation").expect("long enough");
         let config = CoreConfig {

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use bifrust_api::ClusterSlot;
 use bifrust_api::node_names::Profile;
-use bifrust_cluster::{Cluster, ClusterId, CoreConfig, Host, NodeRef, PROTOCOL_VERSION};
+use bifrust_cluster::{Cluster, ClusterId, CoreConfig, Host, NodeRef};
 use bifrust_fair_queue::Weights;
 use bifrust_plugin_api::Meters;
 use bifrust_rpc::hello::{Identity, Versions};
@@ -42,7 +42,7 @@ use self::files::Files;
 pub(crate) use self::files::Fingerprints;
 use self::greeting::Greeting;
 use self::known::Known;
-pub(crate) use self::known::knows_others;
+pub(crate) use self::known::{forget_others, knows_others};
 use self::names::Names;
 use self::numbers::Numbers;
 pub use self::surroundings::Ended;
@@ -60,6 +60,7 @@ const PORTS_TRIED: usize = 32;
 
 /// Why a node cannot take part in a cluster.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClusterError {
     /// Another process listens on this address.
     #[error("cluster address {0} is in use")]
@@ -117,8 +118,6 @@ pub(crate) struct Around<'a> {
     pub(crate) when_ended: Arc<WhenEnded>,
     /// Shows the cluster to operators.
     pub(crate) api: ClusterSlot,
-    /// Whether this node shares its data with the others.
-    pub(crate) shares_data: bool,
     /// Whether the operator has agreed to go on without damaged data.
     pub(crate) accepts_loss: bool,
     pub(crate) fingerprints: Fingerprints,
@@ -133,8 +132,7 @@ struct Opened {
     rpc: Rpc,
     numbers: Numbers,
     greeting: Greeting,
-    /// Nothing if the node has data of its own.
-    files: Option<Files>,
+    files: Files,
     known: Known,
     names: Names,
     address: SocketAddr,
@@ -238,9 +236,7 @@ impl Opened {
             self.numbers.show(&status, &counters, &hosted);
             self.greeting.look(&status, &self.rpc);
             self.names.exchange(&self.cluster, &status).await;
-            if let Some(files) = &mut self.files {
-                files.look(&self.cluster, status.own.node.id).await;
-            }
+            self.files.look(&self.cluster, status.own.node.id).await;
         }
     }
 }
@@ -252,9 +248,8 @@ async fn open(
     runtime: &tokio::runtime::Handle,
     link_threads: &[Runtime],
 ) -> Result<Opened, StartError> {
-    let named = ClusterId::new(around.store.manifest().cluster_id.0);
-    let files =
-        (around.shares_data).then(|| Files::new(around.fingerprints.clone(), around.api.clone()));
+    let named = ClusterId::new(around.store.cluster_id().0);
+    let files = Files::new(around.fingerprints.clone(), around.api.clone());
     let links = Arc::new(Links::new(around.api.clone()));
     let rpc = Rpc::new(Setup {
         config: bifrust_rpc::Config {
@@ -286,11 +281,7 @@ async fn open(
         revision: 0,
         udp: advertised,
         rpc: advertised,
-        protocol: if around.shares_data {
-            bifrust_versions::CURRENT
-        } else {
-            PROTOCOL_VERSION
-        },
+        protocol: bifrust_versions::CURRENT,
     };
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(|error| ClusterError::Io {
@@ -299,7 +290,7 @@ async fn open(
     })?;
     let core = CoreConfig {
         cluster: named,
-        version: (around.store.format().version).filter(|_| around.shares_data),
+        version: around.store.format().version,
         expect: config.expect,
         probe_period: config.times.probe,
         suspicion: config.times.suspicion,
@@ -315,7 +306,7 @@ async fn open(
     let addresses = known.addresses().iter().map(ToString::to_string);
     let seeds: Vec<String> = config.seeds.iter().cloned().chain(addresses).collect();
     let gate = Arc::default();
-    if around.shares_data && named.is_some() {
+    if named.is_some() {
         identity::check(&rpc, &seeds, [bound, advertised], &gate, &around).await?;
     }
     let surroundings = Surroundings {
@@ -324,7 +315,7 @@ async fn open(
         rpc: rpc.clone(),
         api: around.api,
         when_ended: around.when_ended.clone(),
-        replicating_node: around.shares_data.then_some(around.node.id),
+        node: around.node.id,
     };
     let (cluster, task) = Cluster::start(
         core,

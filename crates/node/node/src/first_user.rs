@@ -6,7 +6,6 @@
 use std::error::Error;
 use std::time::{Duration, Instant};
 
-use bifrust_config::internal::credentials;
 use bifrust_providers::{PasswordAuth, hash_password, is_password};
 use bifrust_registry::{Change, ChangeError, Item, Registry, Target, TenantState, User};
 
@@ -24,7 +23,7 @@ pub(crate) fn add(
     registry: &Registry,
     passwords: &PasswordAuth,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let (tenant, name, password) = credentials(first);
+    let (tenant, name, password) = (&first.tenant, &first.name, &first.password);
     let target = Target::user(tenant, name);
     if passwords.has_users() {
         let is_stored = |item| matches!(item, Item::User(user) if is_password(password.as_bytes(), &user.password_hash));

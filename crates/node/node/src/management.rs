@@ -14,7 +14,7 @@ pub(crate) struct Management {
 }
 
 impl Management {
-    /// `replicated` is the node's part in a cluster, if it shares its data.
+    /// `replicated` is the node's part in a cluster, if it has one.
     pub(crate) fn start(own: NodeId, replicated: Option<&Part>) -> std::io::Result<Self> {
         let runtime = replicated
             .map(|_| Runtime::start("management"))

@@ -69,7 +69,7 @@ pub(crate) fn start(
 ) -> io::Result<Option<Runtime>> {
     let gauge = |name, help| services.meters.gauge(Meter::new(name, help));
     let guard = Guard {
-        configured: internal::memory_ceiling(config),
+        configured: config.limits.memory_ceiling,
         allocator,
         pressure: services.memory.clone(),
         mailboxes: mailboxes.clone(),
@@ -86,10 +86,7 @@ pub(crate) fn start(
             "1 while the node restricts new work because it is low on memory.",
         ),
     };
-    if matches!(
-        (guard.configured, allocator.release),
-        (Some(0), _) | (None, None)
-    ) {
+    if guard.configured == Some(0) {
         return Ok(None);
     }
     let runtime = Runtime::start("memory-guard")?;

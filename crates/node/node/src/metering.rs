@@ -9,7 +9,6 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bifrust_api::Nodes;
-use bifrust_config::internal;
 use bifrust_kv::Clock;
 use bifrust_mqtt::Services;
 use bifrust_objects::{Accounts, Objects};
@@ -60,8 +59,8 @@ impl Metering {
             registry: services.registry.clone(),
             clock: services.clock.clone(),
             nodes: nodes.clone(),
-            rows_per_second: internal::metering_rows_per_second(config),
-            kept_hours: u32::try_from(24 * internal::metering_days(config)).unwrap_or(u32::MAX),
+            rows_per_second: config.limits.metering_rows_per_second,
+            kept_hours: u32::try_from(24 * config.limits.metering_days).unwrap_or(u32::MAX),
             backlog: Backlog::new(services.node),
             progress: None,
         };

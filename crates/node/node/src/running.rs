@@ -33,7 +33,6 @@ use crate::metering::Metering;
 use crate::probe::Probe;
 use crate::run_mark::RunMark;
 use crate::runtime::Runtime;
-use crate::sharing;
 
 /// Part of the stop's time limit that is reserved for the steps after all clients are disconnected.
 const AFTER_CLIENTS: Duration = Duration::from_secs(1);
@@ -55,7 +54,7 @@ pub struct RunningNode {
     pub(crate) backup_scheduler: Option<bifrust_api::Scheduler>,
     pub(crate) intake_slot: IntakeSlot,
     cluster: Option<Part>,
-    /// Runs what waits for other nodes, if they share their data with this one.
+    /// Runs what waits for the other nodes of a cluster.
     pub(crate) sharing: Option<Runtime>,
     pub(crate) management: Option<Management>,
     pub(crate) metering: Option<Metering>,
@@ -175,7 +174,7 @@ impl RunningNode {
         &mut self,
         config: &Config,
         node: NodeRef,
-        (shares_data, accepts_loss): (bool, bool),
+        accepts_loss: bool,
         store: &Store,
         meters: &Arc<MeterRegistry>,
     ) -> Result<(), crate::StartError> {
@@ -192,10 +191,9 @@ impl RunningNode {
             meters: meters.clone(),
             when_ended: self.when_ended.clone(),
             api: self.cluster_slot.clone(),
-            shares_data,
             accepts_loss,
             weights: self.weights.clone(),
-            link_threads: bifrust_config::internal::link_threads(config),
+            link_threads: config.limits.link_threads,
             fingerprints: Arc::new(move || {
                 let users = parts.passwords.get().map(|users| users.fingerprint());
                 [users.unwrap_or_default(), settings.fingerprint(), chains]
@@ -205,9 +203,6 @@ impl RunningNode {
             .map(|config| Part::start(config, around))
             .transpose()?;
         let cluster = self.cluster.as_ref().map(|part| part.cluster().clone());
-        if let Some(cluster) = cluster.as_ref().filter(|_| !shares_data) {
-            sharing::keep_own_data(cluster, store, &self.cluster_slot);
-        }
         self.cluster_slot.set(cluster);
         Ok(())
     }
@@ -276,10 +271,9 @@ impl RunningNode {
         self.apply_settings(bifrust_config::internal::settings(config));
     }
 
-    /// Applies new settings to all tenants at once. The settings that [`Settings`] lacks stay as they are;
-    /// [`Self::reload_settings`] changes those too.
+    /// Applies new settings to all tenants at once.
     pub fn replace_settings(&self, all: Settings, tenants: HashMap<TenantName, Settings>) {
-        self.apply_settings(self.settings.layers().with_views(all, tenants));
+        self.apply_settings(SettingLayers::new(all, tenants));
     }
 
     fn apply_settings(&self, layers: SettingLayers) {

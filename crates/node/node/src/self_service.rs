@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bifrust_config::internal;
 use bifrust_egress::Egress;
 use bifrust_objects::{Keyring, Objects, Opener};
 use bifrust_plugin_api::Meters;
@@ -25,7 +24,7 @@ pub(crate) fn open(
     config: &Config,
     meters: &dyn Meters,
 ) -> Result<Arc<Objects>, StartError> {
-    let Some(own) = internal::self_service(config) else {
+    let Some(own) = config.self_service.as_ref() else {
         return Ok(Objects::new(None));
     };
     let (files, mut own) = (getrlimit(Resource::Nofile).current, own.clone());
@@ -58,5 +57,10 @@ pub(crate) fn open(
 
 /// The keys that encrypt the secrets of tenants.
 pub(crate) fn keyring(config: &Config) -> Result<Keyring, String> {
-    Keyring::read(internal::self_service(config).and_then(|it| it.key_file.as_deref()))
+    Keyring::read(
+        config
+            .self_service
+            .as_ref()
+            .and_then(|it| it.key_file.as_deref()),
+    )
 }

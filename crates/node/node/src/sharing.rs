@@ -1,4 +1,4 @@
-//! Connects the services of this node with those of the nodes that share their data.
+//! Connects the services of this node with those of the other nodes of its cluster.
 //!
 //! ```text
 //! shards --live publishes--> channel --> mailboxes of the other node
@@ -9,7 +9,6 @@
 
 mod catch_up;
 mod checks;
-mod choice;
 mod clock_rounds;
 mod data;
 mod debts;
@@ -55,10 +54,7 @@ use tokio::time::MissedTickBehavior;
 use crate::cluster::{Ended, WhenEnded};
 
 pub(crate) use checks::Checks;
-pub(crate) use choice::keep_own_data;
-pub(crate) use data::{
-    Data, SERVICES, StartWait, reason_without_data, wait_for_cluster, wait_for_ranges,
-};
+pub(crate) use data::{Data, NO_DATA, SERVICES, StartWait, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};
 pub(crate) use leaders::{Led, watch_leaders};
 use messages::MEMBERS_WANTED;
@@ -92,7 +88,7 @@ const LOOK_FOR_GONE_EVERY: Duration = Duration::from_secs(1);
 /// Time between two looks at which leases have to be renewed.
 const TICK: Duration = Duration::from_millis(100);
 
-/// This node among those that share their data.
+/// This node among the others of its cluster.
 pub(crate) struct Sharing {
     node: NodeRef,
     cluster: Cluster,
@@ -250,7 +246,7 @@ impl Sharing {
         others
     }
 
-    /// The other nodes that the cluster can reach and that share their data.
+    /// The other nodes that the cluster can reach.
     fn live_others(&self) -> Vec<(NodeRef, SocketAddr)> {
         let mut live = self.other_members();
         live.retain(|(node, _)| !self.is_excluded(*node));
@@ -261,7 +257,7 @@ impl Sharing {
     fn other_members(&self) -> Vec<(NodeRef, SocketAddr)> {
         let topology = self.cluster.landscape().topology();
         let hosts = topology.hosts.values().map(|host| host.host);
-        let others = hosts.filter(|host| host.node.id != self.node.id && host.shares_data());
+        let others = hosts.filter(|host| host.node.id != self.node.id);
         others.map(|host| (host.node, host.rpc)).collect()
     }
 

@@ -11,7 +11,7 @@ pub struct CoreConfig {
     pub own: Host,
     /// The cluster id stored in the data folder; `None` for an empty folder.
     pub cluster: Option<ClusterId>,
-    /// The cluster version stored in the data folder, if any. Nodes that share data and read less are refused.
+    /// The cluster version stored in the data folder, if any. Nodes whose program is older are refused.
     pub version: Option<u16>,
     /// The secret that all nodes share; a node with this key may join.
     pub key: ClusterKey,

@@ -6,7 +6,7 @@ use bifrust_model::{Incarnation, NodeId, NodeRef};
 use bytes::Bytes;
 
 use crate::{
-    ClusterId, ClusterKey, Core, CoreConfig, Effect, Host, PROTOCOL_VERSION,
+    ClusterId, ClusterKey, Core, CoreConfig, Effect, Host,
     forming::Sight,
     message::{self, Message, put_departed},
     packet::{Packet, Seal, parse},
@@ -148,7 +148,7 @@ fn host(id: u8) -> Host {
         revision: 0,
         udp: ([10, 0, 0, id], 7_400).into(),
         rpc: ([10, 0, 0, id], 7_401).into(),
-        protocol: PROTOCOL_VERSION,
+        protocol: bifrust_versions::CURRENT,
     }
 }
 

@@ -69,17 +69,11 @@ pub struct Host {
     pub udp: SocketAddr,
     /// Address for links of `rpc`.
     pub rpc: SocketAddr,
-    /// Which protocols the node takes part in: 1 stands for the membership alone, [`bifrust_versions::REPLICATION`] also for
-    /// those of shared data.
+    /// The highest cluster version that the program of the node understands.
     pub protocol: u16,
 }
 
 impl Host {
-    /// Whether the node shares its data with others.
-    pub fn shares_data(&self) -> bool {
-        self.protocol >= bifrust_versions::REPLICATION
-    }
-
     /// Whether this description of a node replaces `other`.
     pub fn is_newer_than(&self, other: &Self) -> bool {
         self.rank() > other.rank()

@@ -152,7 +152,6 @@ mod tests {
     use bifrust_model::Incarnation;
 
     use super::*;
-    use crate::PROTOCOL_VERSION;
 
     #[test]
     fn agents_of_a_service_are_found_on_all_hosts() {
@@ -216,7 +215,7 @@ mod tests {
                 revision: 0,
                 udp: ([127, 0, 0, 1], 1).into(),
                 rpc: ([127, 0, 0, 1], 2).into(),
-                protocol: PROTOCOL_VERSION,
+                protocol: bifrust_versions::CURRENT,
             },
             state: HostState::Alive,
             agents: agents.collect(),

@@ -168,7 +168,7 @@ impl Cluster {
         sent.map_err(|_| Gone)
     }
 
-    /// A node that shares data and runs an older program than this one; see [`Core::older_host`].
+    /// A node that runs an older program than this one; see [`Core::older_host`].
     pub async fn older_host(&self) -> Result<Option<Host>, Gone> {
         self.call(Mail::OlderHost).await
     }

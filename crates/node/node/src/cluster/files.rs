@@ -13,7 +13,7 @@ use super::published;
 /// Under this name, nodes publish their fingerprints.
 const ROW: &str = "files";
 
-/// The same for the fingerprint of the chains, which older nodes do not publish.
+/// The fingerprint of the chains has a row of its own.
 const CHAINS_ROW: &str = "chains";
 
 /// What is compared, in the order of the fingerprints.

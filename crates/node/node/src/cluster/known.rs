@@ -18,6 +18,14 @@ pub(crate) fn knows_others(folder: &Path) -> bool {
     !Known::open(folder.to_owned()).addresses.is_empty()
 }
 
+/// Deletes the addresses of other nodes from a data folder.
+pub(crate) fn forget_others(folder: &Path) -> io::Result<()> {
+    match fs::remove_file(folder.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 /// Addresses of other nodes, most recently seen first. Only a hint: a missing or wrong address
 /// costs a few packets.
 pub(super) struct Known {
@@ -87,7 +95,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use bifrust_cluster::{Host, HostState, HostView, Incarnation, NodeRef, PROTOCOL_VERSION};
+    use bifrust_cluster::{Host, HostState, HostView, Incarnation, NodeRef};
 
     use super::*;
 
@@ -101,7 +109,7 @@ mod tests {
                 revision: 0,
                 udp: ([127, 0, 0, 1], *port).into(),
                 rpc: ([127, 0, 0, 1], *port).into(),
-                protocol: PROTOCOL_VERSION,
+                protocol: bifrust_versions::CURRENT,
             };
             let view = HostView {
                 host,

@@ -66,7 +66,6 @@ const PLAIN: [(&str, &str, Shown); 7] = [
 pub(super) struct Numbers {
     counters: Vec<(Counter, Shown)>,
     nodes: [(Gauge, MemberState); 3],
-    shares_data: Gauge,
     may_fail: Gauge,
     zones: Gauge,
     unfit: [(Gauge, Symptom); Symptom::ALL.len()],
@@ -108,6 +107,8 @@ impl Numbers {
             );
             (meters.gauge(meter.label("fault", fault.name())), fault)
         };
+        let shares_data = Meter::new("bifrust_cluster_shares_data", "Always 1 in a cluster.");
+        meters.gauge(shares_data).set(1);
         Self {
             counters: refused.chain(plain).collect(),
             nodes: [
@@ -115,10 +116,6 @@ impl Numbers {
                 (nodes("suspect"), MemberState::Suspect),
                 (nodes("down"), MemberState::Down),
             ],
-            shares_data: meters.gauge(Meter::new(
-                "bifrust_cluster_shares_data",
-                "1 if this node shares its data with the cluster, 0 if it has data of its own.",
-            )),
             may_fail: meters.gauge(Meter::new(
                 "bifrust_cluster_nodes_may_fail",
                 "Nodes that may fail at present, whichever they are, without any data becoming unavailable.",
@@ -161,7 +158,6 @@ impl Numbers {
         for (counter, shown) in &self.counters {
             counter.add(shown(counters).saturating_sub(counter.value()));
         }
-        self.shares_data.set(status.own.shares_data().into());
         let states = status.members.iter().map(|member| member.state);
         let states: Vec<_> = states.chain([MemberState::Alive]).collect();
         for (gauge, state) in &self.nodes {

@@ -111,7 +111,7 @@ pub(crate) mod tests {
                 revision: 0,
                 udp: at,
                 rpc: at,
-                protocol: bifrust_versions::REPLICATION,
+                protocol: bifrust_versions::CURRENT,
             };
             let view = HostView {
                 host,

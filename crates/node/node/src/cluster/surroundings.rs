@@ -15,6 +15,7 @@ use crate::sharing;
 
 /// Why this node, or its membership of the cluster, has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Ended {
     /// An operator made this node leave.
     Left,
@@ -90,19 +91,16 @@ pub(super) struct Surroundings {
     pub(super) rpc: Rpc,
     pub(super) api: ClusterSlot,
     pub(super) when_ended: std::sync::Arc<WhenEnded>,
-    /// This node, if it shares its data.
-    pub(super) replicating_node: Option<NodeId>,
+    pub(super) node: NodeId,
 }
 
 impl bifrust_cluster::Surroundings for Surroundings {
     fn persist(&self, cluster: ClusterId, founders: &[NodeId]) -> io::Result<()> {
-        if let Some(node) = self.replicating_node {
-            // Before the cluster's id: a folder with an id and without this mark has a cluster of its own.
-            self.store.share()?;
-            if sharing::creates_ranges(node, founders) {
-                bifrust_kv::found(&self.store, node, &sharing::SERVICES)
-                    .map_err(io::Error::other)?;
-            }
+        // Before the cluster's id: a folder with an id and without this mark has a cluster of its own.
+        self.store.share()?;
+        if sharing::creates_ranges(self.node, founders) {
+            bifrust_kv::found(&self.store, self.node, &sharing::SERVICES)
+                .map_err(io::Error::other)?;
         }
         self.store.name_cluster(Id(cluster.number()))?;
         self.rpc.set_cluster(cluster);

@@ -5,8 +5,6 @@
 //! it shares a range with. A node with replicas raises the version to the lowest one that the visible nodes agree to.
 //! The others then read the version in that node's row, and store it too.
 
-mod oldest;
-
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -19,8 +17,6 @@ use bifrust_storage::Store;
 use bifrust_versions::{CURRENT, OLDEST};
 use tokio::sync::oneshot;
 
-pub(crate) use self::oldest::wait_for_oldest;
-
 /// Under this name, a node publishes its stored version and the one that it agrees to: 2 bytes each, 0 for none.
 const ROW: &str = "version";
 
@@ -29,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(250);
 
 /// Time that a node which has been in a cluster before gives the nodes that it knew to answer. Those that only serve
 /// clients are named in no range.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long after its start a node waits for an unknown node that has replicas. The membership forgets a node that is
 /// down after the same time.
@@ -40,9 +36,9 @@ const SAY_EVERY: Duration = Duration::from_secs(60);
 
 /// How long a start waits for a version that is about to be stored, and the time between two looks meanwhile.
 const STORED_WITHIN: Duration = Duration::from_secs(10);
-const STORED_LOOK: Duration = Duration::from_millis(20);
+pub(crate) const STORED_LOOK: Duration = Duration::from_millis(20);
 
-/// Raises the version of a node that shares no data from [`OLDEST`]. This must be the last step of a start that can fail, so that the
+/// Raises the version of a node without a cluster from [`OLDEST`]. This must be the last step of a start that can fail, so that the
 /// previous release still opens the folder after a failed start.
 pub(crate) fn raise_alone(store: &Store, registry: &Registry) -> io::Result<()> {
     let is_upgrade = store.format().version < Some(CURRENT) && store.manifest().incarnation > 1;
@@ -73,8 +69,7 @@ fn highest_published(all: &[Published]) -> u16 {
 pub(crate) fn wait_until_known(cluster: &Cluster, store: &Store, registry: &Registry) {
     let coming = || {
         let seen = cluster.landscape().topology();
-        let hosts = seen.hosts.values().map(|view| view.host);
-        let programs = hosts.filter(Host::shares_data).map(|host| host.protocol);
+        let programs = seen.hosts.values().map(|view| view.host.protocol);
         let oldest = programs.fold(CURRENT, u16::min);
         let is_new = !store.manifest().is_replicated();
         let of_new_cluster = is_new.then_some(oldest);
@@ -128,7 +123,7 @@ fn state_of(status: &Status, node: NodeId) -> Option<MemberState> {
 }
 
 /// Whether most voters of a range are alive.
-fn has_majority(status: &Status, replicas: &[Replica]) -> bool {
+pub(crate) fn has_majority(status: &Status, replicas: &[Replica]) -> bool {
     let voters = replicas.iter().filter(|it| it.role == Role::Voter);
     let alive = (voters.clone()).filter(|it| state_of(status, it.node) == Some(MemberState::Alive));
     alive.count() > voters.count() / 2
@@ -136,20 +131,20 @@ fn has_majority(status: &Status, replicas: &[Replica]) -> bool {
 
 /// What a node publishes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Published {
-    stored: u16,
-    agreed: u16,
+pub(crate) struct Published {
+    pub(crate) stored: u16,
+    pub(crate) agreed: u16,
 }
 
 impl Published {
-    fn key() -> RowKey {
+    pub(crate) fn key() -> RowKey {
         RowKey {
             kind: RowKind::Topology,
             name: RowName::new(ROW).expect("the name is short"),
         }
     }
 
-    fn encode(self) -> Vec<u8> {
+    pub(crate) fn encode(self) -> Vec<u8> {
         [self.stored, self.agreed].map(u16::to_be_bytes).concat()
     }
 
@@ -163,10 +158,10 @@ impl Published {
         Self::decode(&view.rows.get(&Self::key())?.value)
     }
 
-    /// What each visible node that shares data has published, including this one.
-    fn of_all(seen: &Snapshot) -> Vec<Self> {
-        let sharing = seen.hosts.values().filter(|view| view.host.shares_data());
-        sharing
+    /// What each visible node has published, including this one.
+    pub(crate) fn of_all(seen: &Snapshot) -> Vec<Self> {
+        let views = seen.hosts.values();
+        views
             .map(|view| Self::of(view).unwrap_or_default())
             .collect()
     }
@@ -174,21 +169,21 @@ impl Published {
 
 /// The version that a node has to store. `may_raise`: the node has replicas, so that it is not alone
 /// with nodes that know no range.
-fn version_to_store(all: &[Published], may_raise: bool) -> Option<u16> {
+pub(crate) fn version_to_store(all: &[Published], may_raise: bool) -> Option<u16> {
     let raised = all.iter().map(|it| it.stored).max();
     let agreed = all.iter().map(|it| it.agreed).min().filter(|_| may_raise);
     let highest = raised.max(agreed)?;
     (highest >= OLDEST).then_some(highest.min(CURRENT))
 }
 
-fn log_raised(version: u16) {
+pub(crate) fn log_raised(version: u16) {
     tracing::info!(
         "the cluster version is {version} from now on: older programs can neither join the cluster nor open this data \
          folder"
     );
 }
 
-/// Raises and stores the cluster version of a node that shares its data, and passes it to the registry.
+/// Raises and stores the cluster version of a node in a cluster, and passes it to the registry.
 pub(crate) struct Version {
     cluster: Cluster,
     store: Store,
@@ -296,13 +291,14 @@ impl Version {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use bifrust_cluster::{ClusterId, Departure, Incarnation, MemberStatus, NodeRef};
     use bifrust_kv::{Bounds, RangeId};
+    use bifrust_versions::PREVIOUS;
 
     use super::*;
 
-    pub(super) fn host(id: u128) -> Host {
+    pub(crate) fn host(id: u128) -> Host {
         Host {
             node: NodeRef {
                 id: NodeId(id),
@@ -378,18 +374,30 @@ mod tests {
     #[test]
     fn a_backup_takes_the_version_that_another_node_may_have_raised_already() {
         let published = |stored, agreed| Published { stored, agreed };
-        assert_eq!(highest_published(&[published(6, 6); 3]), 6);
-        assert_eq!(highest_published(&[published(6, 6), published(6, 7)]), 7);
+        assert_eq!(
+            highest_published(&[published(PREVIOUS, PREVIOUS); 3]),
+            PREVIOUS
+        );
+        assert_eq!(
+            highest_published(&[published(PREVIOUS, PREVIOUS), published(PREVIOUS, CURRENT)]),
+            CURRENT
+        );
     }
 
     #[test]
-    fn a_node_of_release_0_4_keeps_the_version_at_6() {
+    fn a_node_of_the_previous_release_keeps_the_version() {
         let published = |stored, agreed| Published { stored, agreed };
-        let (older, joining) = (published(6, 6), published(0, 0));
-        assert_eq!(version_to_store(&[older, joining], false), Some(6));
-        assert_eq!(version_to_store(&[older, published(6, 7)], true), Some(6));
-        let new_cluster = [published(0, 6), published(0, 7)];
-        assert_eq!(version_to_store(&new_cluster, true), Some(6));
-        assert_eq!(version_to_store(&[published(6, 7); 3], true), Some(7));
+        let (older, joining) = (published(PREVIOUS, PREVIOUS), published(0, 0));
+        assert_eq!(version_to_store(&[older, joining], false), Some(PREVIOUS));
+        assert_eq!(
+            version_to_store(&[older, published(PREVIOUS, CURRENT)], true),
+            Some(PREVIOUS)
+        );
+        let new_cluster = [published(0, PREVIOUS), published(0, CURRENT)];
+        assert_eq!(version_to_store(&new_cluster, true), Some(PREVIOUS));
+        assert_eq!(
+            version_to_store(&[published(PREVIOUS, CURRENT); 3], true),
+            Some(CURRENT)
+        );
     }
 }

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bifrust_api::{Nodes, OtherNode, UsageChanges, UsageLevels};
+use bifrust_api::{Nodes, OtherNode, UsageLevels};
 use bifrust_model::NodeId;
-use bifrust_usage::{Answer, Exchange, Ledger, POLL_EVERY, Request};
+use bifrust_usage::{Exchange, Ledger, LevelsWanted, NodeLevels, POLL_EVERY};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep_until;
 
@@ -20,10 +20,6 @@ pub(super) fn serve(ledger: &Ledger, nodes: &Nodes) {
     let asked = ledger.clone();
     nodes.serve(move |UsageLevels(wanted)| {
         std::future::ready(asked.levels(&wanted, Instant::now()))
-    });
-    let asked = ledger.clone();
-    nodes.serve(move |UsageChanges(wanted)| {
-        std::future::ready(asked.changes(&wanted, Instant::now()))
     });
 }
 
@@ -68,25 +64,13 @@ async fn run(mut exchange: Exchange, mut polls: mpsc::Receiver<Others>, woken: A
         while let Ok((node, answer)) = answers.try_recv() {
             exchange.handle_answer(node, answer, Instant::now());
         }
-        for (id, request) in exchange.step(Instant::now()) {
+        for (id, wanted) in exchange.step(Instant::now()) {
             let (node, answered) = (others.get(&id).cloned(), answered.clone());
-            tokio::spawn(async move { drop(answered.send((id, ask(node, request).await))) });
+            tokio::spawn(async move { drop(answered.send((id, ask(node, wanted).await))) });
         }
     }
 }
 
-async fn ask(node: Option<OtherNode>, request: Request) -> Option<Answer> {
-    let node = node?;
-    let wanted = match request {
-        Request::Levels(wanted) => {
-            return (node.ask(&UsageLevels(wanted)).await.ok()).map(Answer::Levels);
-        }
-        Request::Changes(wanted) => wanted,
-    };
-    let mut changes = node.ask(&UsageChanges(wanted.clone())).await.ok()?;
-    while let Some(rest) = changes.rest(&wanted) {
-        let page = node.ask(&UsageChanges(rest)).await.ok()?;
-        changes.append(page).then_some(())?;
-    }
-    Some(Answer::Changes(changes))
+async fn ask(node: Option<OtherNode>, wanted: LevelsWanted) -> Option<NodeLevels> {
+    node?.ask(&UsageLevels(wanted)).await.ok()
 }

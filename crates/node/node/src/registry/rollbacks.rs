@@ -50,14 +50,14 @@ impl Rollbacks {
         self.registry.is_leader() && !self.lease.is_halted()
     }
 
-    /// Reconciles each rollback while this node leads the registry. A node that shares no data can only have a rollback
+    /// Reconciles each rollback while this node leads the registry. A node without a cluster can only have a rollback
     /// from before its start.
-    pub(crate) async fn run(self, shares_data: bool) {
+    pub(crate) async fn run(self, has_cluster: bool) {
         loop {
             if self.is_responsible() {
                 match ask(|done| self.registry.rollback(done)).await {
                     Ok(Some(rollback)) => self.reconcile(rollback).await,
-                    Ok(None) if !shares_data => return,
+                    Ok(None) if !has_cluster => return,
                     Ok(None) | Err(_) => {}
                 }
             }

@@ -28,7 +28,7 @@ impl RunningNode {
         objects: &Arc<bifrust_objects::Objects>,
         meters: &MeterRegistry,
     ) -> Result<(Box<dyn EventSink>, Exports), StartError> {
-        let sinks = Sinks::open(internal::sinks(config), objects, &self.weights, meters);
+        let sinks = Sinks::open(&internal::sinks(config), objects, &self.weights, meters);
         let sinks = self
             .sinks
             .insert(sinks.map_err(StartError::service("export"))?);

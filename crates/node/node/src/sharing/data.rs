@@ -1,20 +1,14 @@
-//! Whether a node of a cluster shares its data with the others, and what its start waits for.
+//! What the start of a node in a cluster waits for.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bifrust_api::ClusterSlot;
 use bifrust_cluster::Cluster;
-use bifrust_kv::{Hosted, OpenError};
-use bifrust_model::NodeId;
+use bifrust_kv::Hosted;
 use bifrust_planted::{planted, ranges::Fault};
-use bifrust_storage::{Id, Store};
 use tokio::sync::watch;
 
-use super::choice::chosen;
 use super::leaders::{Led, OPTIONAL};
-use crate::cluster::knows_others;
-use crate::start::service_keyspaces;
 use crate::{StartError, waiting};
 
 /// The services with shared ranges, by their names on disk.
@@ -32,6 +26,10 @@ const OPTIONAL_WITHIN: Duration = Duration::from_secs(3);
 /// Time between two reports of what a start waits for.
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
+/// Why a node waits if it sees no node with replicas.
+pub(crate) const NO_DATA: &str = "no node that has the cluster's data can be reached; start those nodes, or see \
+     docs/operating/damaged-data.md if their data is damaged";
+
 /// What the data folder of a node with a cluster has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Data {
@@ -39,34 +37,6 @@ pub(crate) enum Data {
     None,
     /// Data that the node shares with others, or shall share from this start on.
     Replicated,
-    /// Data of its own, beside other nodes with data of theirs. Release 325b7c5 made such clusters. An operator has to
-    /// choose the node whose data all of them shall have.
-    Own,
-}
-
-impl Data {
-    /// Looks into the store of the data folder `folder`, and creates the ranges if it was restored from a backup.
-    pub(crate) fn prepare(store: &Store, folder: &Path) -> Result<Self, OpenError> {
-        let manifest = store.manifest();
-        // Without `[cluster]`, a node has a cluster of its own from its first start on. So has a restored folder.
-        let has_others = manifest.cluster_id == Id(0) || knows_others(folder);
-        if !bifrust_kv::has_ranges(store, &SERVICES)? {
-            // Such a node never forms a cluster, which is when others create their ranges. The first condition holds
-            // for a backup without rows, the second one also after an earlier version has marked the folder as shared.
-            let is_first = (!manifest.is_replicated() && !has_others)
-                || bifrust_kv::has_restored_rows(store, &service_keyspaces())?;
-            if !is_first {
-                return Ok(Self::None);
-            }
-            bifrust_kv::found(store, NodeId(manifest.node_id.0), &SERVICES)?;
-            return Ok(Self::Replicated);
-        }
-        Ok(if !manifest.is_replicated() && has_others {
-            Self::Own
-        } else {
-            Self::Replicated
-        })
-    }
 }
 
 /// Waits until this node belongs to a cluster.
@@ -91,13 +61,12 @@ pub(crate) fn wait_for_ranges(
     let why_wait = |may_lack_optional: bool| {
         let hosted = Hosted::of(&cluster.landscape().load());
         if hosted.holder().is_none() {
-            return Some(reason_without_data(cluster));
+            return Some(NO_DATA.to_owned());
         }
         let services = SERVICES.into_iter().zip(*led.borrow());
         let needed = services.filter(|(name, _)| !(may_lack_optional && *name == OPTIONAL));
         let needed: Vec<_> = needed.map(|(_, is_led)| is_led).collect();
-        let reason = reason_to_wait(hosted, &needed, expect, is_creator)?;
-        Some(chosen_reason(cluster).unwrap_or(reason))
+        reason_to_wait(hosted, &needed, expect, is_creator)
     };
     let mut usable_since: Option<Instant> = None;
     while let Some(reason) = why_wait(false) {
@@ -110,25 +79,6 @@ pub(crate) fn wait_for_ranges(
         waiting::sleep(LOOK_EVERY)?;
     }
     Ok(())
-}
-
-/// Why a node waits if it sees no node with shared data.
-pub(crate) fn reason_without_data(cluster: &Cluster) -> String {
-    let seen = cluster.landscape().topology();
-    if let Some(reason) = chosen_reason(cluster) {
-        reason
-    } else if seen.hosts.values().any(|view| !view.host.shares_data()) {
-        "no node of the cluster shares its data; run `bifrust cluster share` on the node whose data all of them shall have"
-            .to_owned()
-    } else {
-        "no node that has the cluster's data can be reached; start those nodes, or see docs/operating/damaged-data.md if \
-         their data is damaged"
-            .to_owned()
-    }
-}
-
-fn chosen_reason(cluster: &Cluster) -> Option<String> {
-    chosen(cluster).map(|node| format!("node {node} is chosen to share its data; start it again"))
 }
 
 /// Tells operators what a start waits for, until it is dropped.
@@ -192,6 +142,7 @@ fn reason_to_wait(
 #[cfg(test)]
 mod tests {
     use bifrust_kv::Shares;
+    use bifrust_model::NodeId;
 
     use super::*;
 

@@ -241,7 +241,7 @@ mod tests {
                 revision: 0,
                 udp: at,
                 rpc: at,
-                protocol: bifrust_versions::REPLICATION,
+                protocol: bifrust_versions::CURRENT,
             },
             state: HostState::Alive,
             agents: BTreeMap::new(),

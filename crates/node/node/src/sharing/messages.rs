@@ -17,7 +17,7 @@ pub(super) const KICK: u8 = 2;
 pub(super) const MEMBERS: u8 = 3;
 /// A node that has started asks for the others' members of groups.
 pub(super) const MEMBERS_WANTED: u8 = 4;
-/// A node leads these ranges of sessions from now on. Version 0.2.0 names none, and ignores them.
+/// A node leads these ranges of sessions from now on.
 pub(super) const LEADS: u8 = 5;
 /// The answer: sessions that connections of a node own.
 const OWNED: u8 = 6;
@@ -27,9 +27,9 @@ pub(super) const STAMP: u8 = 7;
 pub(super) const MISSED: u8 = 8;
 /// Another user was refused because of a connection. If that has ended, its node releases the session again.
 pub(super) const CHECK: u8 = 9;
-/// Live messages that a node may have missed. Needs cluster version 4.
+/// Live messages that a node may have missed.
 pub(super) const DEBTS: u8 = 10;
-/// Makes an idle channel fetch a token. Needs cluster version 6.
+/// Makes an idle channel fetch a token.
 pub(super) const WAKE: u8 = 11;
 
 /// First byte of a parcel with messages for persistent sessions. Live publishes never begin with it.

@@ -76,7 +76,7 @@ impl Reach {
         self.has_shards.load(Ordering::SeqCst)
     }
 
-    /// Number of the nodes that share their data, including this one and those that are down.
+    /// Number of the nodes, including this one and those that are down.
     pub(super) fn known(&self) -> usize {
         self.known.load(Ordering::Relaxed)
     }
@@ -156,13 +156,12 @@ fn tell(may_serve: bool, is_excluded: bool, nodes: &[(StoredServices, bool)]) {
     }
 }
 
-/// What the nodes that share their data store, and whether this node reaches them. The list includes this node, but none
+/// What the nodes store, and whether this node reaches them. The list includes this node, but none
 /// that has left, was evicted or was replaced.
 fn nodes(status: &Status, stores: &KnownStores) -> Vec<(StoredServices, bool)> {
     let stored = |host: Host| stores.of(host.node.id);
-    let members = status.members.iter().filter(|member| {
-        member.host.shares_data() && !matches!(member.state, MemberState::Departed(_))
-    });
+    let members = status.members.iter();
+    let members = members.filter(|member| !matches!(member.state, MemberState::Departed(_)));
     // Suspects do not answer. A node that is cut off suspects all others within seconds, but declares
     // them down much later, because its own network may be the cause.
     let members = members.map(|one| (stored(one.host), one.state == MemberState::Alive));

@@ -48,7 +48,7 @@ impl NodeClock for StampClock {
         if self.warns_at_ms.load(Ordering::Relaxed) <= now_ms {
             self.warns_at_ms
                 .store(now_ms + WARN_EVERY_MS, Ordering::Relaxed);
-            tracing::warn!(node = %from.id, %error, "the times of two nodes differ too much, so requests of clients may be refused; a node corrects its time by itself once all run version 0.2.0 or later and a majority agrees (docs/operating/time.md)");
+            tracing::warn!(node = %from.id, %error, "the times of two nodes differ too much, so requests of clients may be refused; a node corrects its time by itself once a majority agrees (docs/operating/time.md)");
         }
     }
 }

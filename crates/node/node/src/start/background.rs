@@ -29,10 +29,7 @@ pub(super) fn start(
 ) -> Result<Runtime, StartError> {
     let (services, nodes, store) = (&connected.services, &connected.nodes, &storage.store);
     let background = Runtime::start("registry").map_err(StartError::service("registry"))?;
-    let cluster = node
-        .part()
-        .filter(|_| storage.shares)
-        .map(|part| part.cluster());
+    let cluster = node.part().map(|part| part.cluster());
     start_watches(node, config, front, store, connected, cluster, &background);
     replication::start_checks(node, services, nodes, &storage.ranges, store, &background);
     if let Some(cluster) = cluster {
@@ -120,7 +117,7 @@ fn start_watches(
         meters: front.meters.clone(),
         objects: front.objects.clone(),
         services: services.clone(),
-        backup_overdue_seconds: internal::backup_overdue_seconds(config),
+        backup_overdue_seconds: config.storage.backup_overdue_seconds,
         sections: internal::shared_sections(config).to_vec(),
     };
     background.spawn("health", health_watch.start());
@@ -211,6 +208,6 @@ fn reconcile_rollbacks(
     if storage.store.has_accepted_loss() {
         rollbacks.record_loss(&storage.store)?;
     }
-    background.spawn("rollbacks", rollbacks.clone().run(storage.shares));
+    background.spawn("rollbacks", rollbacks.clone().run(node.part().is_some()));
     rollbacks.wait_until_reconciled(&node.cluster_slot)
 }

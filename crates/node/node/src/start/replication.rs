@@ -2,7 +2,6 @@
 
 use bifrust_api::Nodes;
 use bifrust_cluster::Cluster;
-use bifrust_config::internal;
 use bifrust_kv::{Clock, Placement};
 use bifrust_model::NodeRef;
 use bifrust_mqtt::Services;
@@ -21,7 +20,7 @@ use crate::sharing::{self, Data, SERVICES};
 use crate::test_variables::TEST_VARIABLES;
 use crate::timing::Timing;
 
-/// Opens the ranges that this node shares with the others of its cluster, once it has one. Also returns whether this
+/// Opens the ranges that this node shares with the others of its cluster. Also returns whether this
 /// node has just created them.
 pub(super) fn open(
     node: &mut RunningNode,
@@ -36,11 +35,9 @@ pub(super) fn open(
     let Some(part) = node.part() else {
         unreachable!("only nodes of a cluster share their ranges");
     };
-    sharing::wait_for_cluster(part.cluster())?;
     // Asked before the ranges are open: afterwards, other nodes may add replicas.
     let has_ranges = bifrust_kv::has_ranges(store, &SERVICES).map_err(StartError::service("kv"))?;
     let is_creator = data == Data::None && has_ranges;
-    bifrust_kv::adopt(store, &SERVICES).map_err(StartError::service("kv"))?;
     part.rpc().share_clock(sharing::clock(clock, events));
     let others = bifrust_kv::OtherNodes {
         node: this,
@@ -51,7 +48,7 @@ pub(super) fn open(
         leads_for: TEST_VARIABLES.leads_for,
         placement: (config.cluster.as_ref())
             .map_or_else(Placement::default, |cluster| cluster.placement.clone()),
-        zone: internal::zone(config).map(str::to_owned),
+        zone: config.cluster.as_ref().and_then(|it| it.zone.clone()),
         has_stored_replicas: has_ranges,
         has_stored_time: data == Data::Replicated,
     };

@@ -31,7 +31,7 @@ pub(super) struct Connected {
     pub(super) mailboxes: Arc<Mailboxes>,
     pub(super) nodes: Nodes,
     pub(super) ledger: Ledger,
-    /// `None` unless the node shares its data.
+    /// `None` without a cluster.
     pub(super) others: Option<Arc<Sharing>>,
 }
 
@@ -81,7 +81,7 @@ pub(super) fn open(
     )
     .map_err(StartError::service("retain"))?;
     // In a cluster, a stored stamp that is far ahead is from a wrong clock.
-    if !storage.shares {
+    if node.part().is_none() {
         clock.resume_after(retain.latest_stamp().max(dist.latest_stamp()));
     }
     let inbox = Inbox::open(
@@ -140,7 +140,7 @@ pub(super) fn connect(
         services.others = Some(others.clone());
         services.lease = others.reach();
     }
-    let part = node.part().filter(|_| storage.shares);
+    let part = node.part();
     let management =
         Management::start(storage.this.id, part).map_err(StartError::service("management"))?;
     let nodes = management.nodes.clone();

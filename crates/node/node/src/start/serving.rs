@@ -59,7 +59,7 @@ pub(super) fn start(
         passwords: node.passwords(),
         rule_book: ranges.rule_book(),
     };
-    if !storage.shares {
+    if node.part().is_none() {
         crate::waiting::check()?;
         version::raise_alone(&storage.store, &services.registry)
             .map_err(StartError::service("storage"))?;
@@ -82,7 +82,7 @@ pub(super) fn start(
     node.server = Some(server);
 
     let section = (internal::shared_sections(&config).iter()).find(|(name, _)| *name == "backup");
-    let schedule = (internal::backup(&config).plan.clone()).map(|plan| BackupSchedule {
+    let schedule = config.backup.plan.clone().map(|plan| BackupSchedule {
         plan,
         section: section.map(|(_, text)| text.clone()).unwrap_or_default(),
         cluster: storage.store.cluster_id().to_string(),

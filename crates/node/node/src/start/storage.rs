@@ -8,10 +8,9 @@ use bifrust_storage::{SetAside, Store};
 use super::configs::kv_config;
 use super::front::Front;
 use super::replication;
-use crate::cluster::version;
 use crate::run_mark::RunMark;
-use crate::sharing::{Data, FetchingMark};
-use crate::{Config, RunningNode, StartError, damage};
+use crate::sharing::FetchingMark;
+use crate::{Config, RunningNode, StartError, conversion, damage};
 
 /// The node's data.
 pub(super) struct Storage {
@@ -19,8 +18,6 @@ pub(super) struct Storage {
     pub(super) this: NodeRef,
     pub(super) clock: Clock,
     pub(super) ranges: bifrust_kv::Node,
-    /// Whether the node shares its data with other nodes.
-    pub(super) shares: bool,
     /// Whether the node has just created the ranges of its cluster.
     pub(super) is_creator: bool,
     /// Damaged files that wait for their replacement.
@@ -51,28 +48,22 @@ pub(super) fn open(
         id: NodeId(store.manifest().node_id.0),
         incarnation: Incarnation(store.manifest().incarnation),
     };
-    let data = match config.cluster {
-        Some(_) => Data::prepare(&store, &config.data).map_err(StartError::service("kv"))?,
-        None => Data::Own,
-    };
-    let shares = data != Data::Own;
-    let fetching = FetchingMark::of(&config.data, data);
+    let data = (config.cluster.is_some())
+        .then(|| conversion::before_joining(&store, &config.data))
+        .transpose()?;
+    let fetching = data.map_or(Ok(None), |data| FetchingMark::of(&config.data, data));
     let fetching = fetching.map_err(StartError::service("kv"))?;
-    node.join(config, this, (shares, accepts_loss), &store, &front.meters)?;
-    // Before any command. The previous release still opens a folder of this version.
-    match node.part().filter(|_| shares) {
-        Some(part) => version::wait_for_oldest(part.cluster(), &store, &node.cluster_slot)?,
-        None => (store.raise_version(bifrust_versions::OLDEST))
-            .map_err(StartError::service("storage"))?,
-    }
+    node.join(config, this, accepts_loss, &store, &front.meters)?;
+    let cluster = node.part().map(|part| part.cluster());
+    conversion::before_opening_ranges(&store, cluster, &node.cluster_slot)?;
     let clock = Clock::new();
-    if shares {
+    if data.is_some() {
         // Before the timekeeper or a link reads it.
         clock.unsettle();
     }
     let timekeeper = Timekeeper::start(&store, &clock, bifrust_inbox::last_attached);
     node.timekeeper = Some(timekeeper.map_err(StartError::service("clock"))?);
-    let (ranges, is_creator) = if shares {
+    let (ranges, is_creator) = if let Some(data) = data {
         replication::open(node, &store, config, &clock, &front.events, this, data)?
     } else {
         let ranges = bifrust_kv::Node::open(
@@ -88,7 +79,6 @@ pub(super) fn open(
         this,
         clock,
         ranges,
-        shares,
         is_creator,
         set_aside,
         fetching,

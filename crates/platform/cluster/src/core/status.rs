@@ -31,27 +31,12 @@ pub struct Status {
     pub own: Host,
     /// The cluster's id, if this node has a cluster.
     pub cluster: Option<ClusterId>,
-    /// The cluster version in this node's data folder, if it has one.
+    /// The cluster version in this node's data folder, if the folder has one. It never decreases.
     pub stored_version: Option<u16>,
     /// Why this node has no cluster.
     pub waiting: Option<Waiting>,
     /// All other known nodes.
     pub members: Vec<MemberStatus>,
-}
-
-impl Status {
-    /// The cluster version: all nodes that share data read it, and it never decreases. `None` until this node has stored it.
-    ///
-    /// A node with separate data stores none. It shows the lowest version that a node with shared data announces.
-    pub fn version(&self) -> Option<u16> {
-        if self.own.shares_data() {
-            return self.stored_version;
-        }
-        let evicted = MemberState::Departed(Departure::Evicted);
-        let members = (self.members.iter()).filter(|member| member.state != evicted);
-        let sharing = members.map(|member| member.host).filter(Host::shares_data);
-        sharing.map(|host| host.protocol).min()
-    }
 }
 
 impl Core {

@@ -1,8 +1,9 @@
 use bifrust_model::Incarnation;
+use bifrust_versions::{CURRENT, OLDEST, PREVIOUS};
 
 use super::*;
 use crate::{
-    ClusterKey, PROTOCOL_VERSION, Refusal,
+    ClusterKey, Refusal,
     packet::{Hello, Packet},
 };
 
@@ -19,7 +20,7 @@ fn host(id: u8, incarnation: u64) -> Host {
         revision: 0,
         udp: ([10, 0, 0, id], 7_400).into(),
         rpc: ([10, 0, 0, id], 7_401).into(),
-        protocol: PROTOCOL_VERSION,
+        protocol: CURRENT,
     }
 }
 
@@ -309,12 +310,21 @@ fn program(id: u8, protocol: u16, version: Option<u16>) -> Core {
 
 #[test]
 fn a_program_that_is_older_than_the_stored_version_is_refused_and_both_say_so() {
-    let (mut old, mut new) = (program(1, 6, Some(6)), program(2, 7, Some(7)));
+    let (mut old, mut new) = (
+        program(1, PREVIOUS, Some(PREVIOUS)),
+        program(2, CURRENT, Some(CURRENT)),
+    );
     let asked = timeout(&mut old, at(0));
     let (_, told) = settle(at(0), &mut [&mut old, &mut new], asked);
     let (host, address) = (old.own(), new.own().udp);
-    let reason = Refusal::Version { min: 7, max: 7 };
-    let too_old = Event::TooOld(crate::TooOld { host, version: 7 });
+    let reason = Refusal::Version {
+        min: CURRENT,
+        max: CURRENT,
+    };
+    let too_old = Event::TooOld(crate::TooOld {
+        host,
+        version: CURRENT,
+    });
     assert!(told.contains(&too_old), "{told:?}");
     assert!(told.contains(&Event::RefusedBy { address, reason }));
     // The other direction: the old program is a seed.
@@ -325,13 +335,19 @@ fn a_program_that_is_older_than_the_stored_version_is_refused_and_both_say_so() 
 }
 
 #[test]
-fn a_node_with_an_older_folder_neither_joins_nor_evicts_a_program_before_version_6() {
-    for stored in [None, Some(5)] {
-        let (mut old, mut new) = (program(2, 5, None), program(1, 7, stored));
+fn a_node_with_an_older_folder_neither_joins_nor_evicts_an_unsupported_program() {
+    for stored in [None, Some(OLDEST - 1)] {
+        let (mut old, mut new) = (program(2, OLDEST - 1, None), program(1, CURRENT, stored));
         let hello = timeout(&mut new, at(0));
         let (_, told) = settle(at(0), &mut [&mut old, &mut new], hello);
-        let (address, reason) = (old.own().udp, Refusal::Version { min: 6, max: 7 });
-        let version = Some(5);
+        let (address, reason) = (
+            old.own().udp,
+            Refusal::Version {
+                min: OLDEST,
+                max: CURRENT,
+            },
+        );
+        let version = Some(OLDEST - 1);
         assert_eq!(
             told,
             [Event::Refused {
@@ -346,7 +362,7 @@ fn a_node_with_an_older_folder_neither_joins_nor_evicts_a_program_before_version
         );
         assert_eq!(old.stopped, None);
         assert_eq!(new.older_host(at(1_000)), Some(old.own()));
-        new.handle_version(at(1_000), 6, &mut Vec::new());
+        new.handle_version(at(1_000), OLDEST, &mut Vec::new());
         assert_eq!(
             new.older_host(at(1_000)),
             None,
@@ -356,46 +372,32 @@ fn a_node_with_an_older_folder_neither_joins_nor_evicts_a_program_before_version
 }
 
 #[test]
-fn a_node_with_data_of_its_own_accepts_any_program() {
-    let (mut own, mut old) = (program(1, 1, None), program(2, 3, None));
-    let asked = timeout(&mut own, at(0));
-    settle(at(0), &mut [&mut own, &mut old], asked);
-    assert_eq!(own.status().version(), Some(3));
-}
-
-#[test]
-fn a_node_with_data_of_its_own_is_never_too_old() {
-    let (mut own, mut new) = (program(1, 1, None), program(2, 7, None));
-    let asked = timeout(&mut own, at(0));
-    settle(at(0), &mut [&mut own, &mut new], asked);
-    assert_eq!(new.status().members[0].state, MemberState::Alive);
-    assert_eq!(new.older_host(at(0)), None);
-}
-
-#[test]
 fn an_old_program_that_joined_just_before_the_version_was_stored_is_stopped() {
-    let (mut old, mut new) = (program(1, 6, Some(6)), program(2, 7, Some(6)));
-    assert_eq!(new.status().version(), Some(6));
+    let (mut old, mut new) = (
+        program(1, PREVIOUS, Some(PREVIOUS)),
+        program(2, CURRENT, Some(PREVIOUS)),
+    );
+    assert_eq!(new.status().stored_version, Some(PREVIOUS));
     let asked = timeout(&mut old, at(0));
     settle(at(0), &mut [&mut old, &mut new], asked);
     assert_eq!(new.older_host(at(0)), Some(old.own()));
 
     let (mut effects, from) = (Vec::new(), new.own().udp);
-    new.handle_version(at(1), 7, &mut effects);
-    new.handle_version(at(1), 6, &mut effects);
+    new.handle_version(at(1), CURRENT, &mut effects);
+    new.handle_version(at(1), PREVIOUS, &mut effects);
     let effects = effects.into_iter().map(|effect| (from, effect)).collect();
     let (_, told) = settle(at(1), &mut [&mut old, &mut new], effects);
     assert!(told.iter().any(|event| matches!(event, Event::TooOld(_))));
     assert_eq!(old.stopped, Some(Departure::Evicted));
     assert_eq!(new.topology().hosts.len(), 1);
-    assert_eq!(new.status().version(), Some(7));
+    assert_eq!(new.status().stored_version, Some(CURRENT));
 }
 
 #[test]
 fn an_old_program_counts_from_its_handshake_on() {
     let mut empty = config(1, 1, None);
-    empty.own.protocol = 6;
-    let (mut old, mut new) = (Core::new(empty, at(0), 1), program(2, 7, None));
+    empty.own.protocol = PREVIOUS;
+    let (mut old, mut new) = (Core::new(empty, at(0), 1), program(2, CURRENT, None));
     let asked = timeout(&mut old, at(0));
     settle(at(0), &mut [&mut old, &mut new], asked);
     assert_eq!(new.status().members, [], "it still writes the cluster's id");

@@ -16,7 +16,7 @@ impl Core {
         self.settle(now, effects);
     }
 
-    /// The node with the oldest program among those that share data, if that program is older than this one. Members
+    /// The node with the oldest program, if that program is older than this one. Members
     /// count unless they were evicted, and so do nodes that are about to join. Until this node has stored [`OLDEST`],
     /// the running nodes that it has refused count too.
     pub fn older_host(&self, now: Duration) -> Option<Host> {
@@ -30,7 +30,7 @@ impl Core {
         let own = self.swim.own().protocol;
         let older = hosts.filter(|host| {
             let is_evicted = self.departures.ended(host.node) == Some(crate::Departure::Evicted);
-            host.shares_data() && host.protocol < own && !is_evicted
+            host.protocol < own && !is_evicted
         });
         older.min_by_key(|host| host.protocol)
     }
@@ -40,20 +40,16 @@ impl Core {
         self.config.version >= Some(OLDEST)
     }
 
-    /// The cluster version, if the program of this host is too old for it. Nodes with data of their own read nothing
-    /// that the others write, so any program may run on them.
+    /// The cluster version, if the program of this host is too old for it.
     pub(super) fn version_above(&self, host: &Host) -> Option<u16> {
-        let version = self.config.version;
-        version.filter(|version| host.shares_data() && host.protocol < *version)
+        (self.config.version).filter(|version| host.protocol < *version)
     }
 
     /// The refusal of a host whose program is too old, in the form that all programs can read.
     pub(super) fn refusal_as_too_old(&self, host: &Host) -> Option<Refusal> {
-        let own = self.swim.own();
         let min = self.config.version.unwrap_or_default().max(OLDEST);
-        let max = own.protocol.max(min);
-        let is_too_old = own.shares_data() && host.shares_data() && host.protocol < min;
-        is_too_old.then_some(Refusal::Version { min, max })
+        let max = self.swim.own().protocol.max(min);
+        (host.protocol < min).then_some(Refusal::Version { min, max })
     }
 
     /// Evicts members whose program is too old. They joined through a node that did not know the version yet, or

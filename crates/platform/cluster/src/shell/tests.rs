@@ -6,7 +6,7 @@ use std::{
 use bifrust_model::Incarnation;
 
 use super::*;
-use crate::{ClusterKey, Host, PROTOCOL_VERSION};
+use crate::{ClusterKey, Host};
 
 /// Links that call the receiving cluster directly.
 #[derive(Default)]
@@ -70,7 +70,7 @@ async fn nodes(count: u8) -> Vec<Node> {
             revision: 0,
             udp,
             rpc: udp,
-            protocol: PROTOCOL_VERSION,
+            protocol: bifrust_versions::CURRENT,
         };
         let key = ClusterKey::new("the key of these tests").unwrap();
         let config = CoreConfig {

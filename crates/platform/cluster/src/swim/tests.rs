@@ -3,7 +3,7 @@ use std::collections::VecDeque;
 use bifrust_model::Incarnation;
 
 use super::*;
-use crate::{ClusterKey, PROTOCOL_VERSION};
+use crate::ClusterKey;
 
 fn host(id: u8) -> Host {
     Host {
@@ -14,7 +14,7 @@ fn host(id: u8) -> Host {
         revision: 0,
         udp: ([10, 0, 0, id], 7_400).into(),
         rpc: ([10, 0, 0, id], 7_401).into(),
-        protocol: PROTOCOL_VERSION,
+        protocol: bifrust_versions::CURRENT,
     }
 }
 

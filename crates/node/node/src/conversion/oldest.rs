@@ -1,7 +1,7 @@
 //! Gives a new or older data folder the version [`OLDEST`], before the node opens its ranges. This program sends commands
 //! of that version without a check, so it must never share data with a cluster that has a lower one.
 //!
-//! Until then the node changes neither the format nor the ranges of its folder, so that its old program still opens it.
+//! Until then the node changes neither the format nor the ranges of its folder, so that the previous release still opens it.
 
 use std::time::{Duration, Instant};
 
@@ -11,23 +11,22 @@ use bifrust_kv::Replica;
 use bifrust_storage::Store;
 use bifrust_versions::OLDEST;
 
-use super::{ANSWERS_WITHIN, Published, STORED_LOOK, has_majority, log_raised, version_to_store};
-use crate::sharing::{SERVICES, StartWait, reason_without_data};
+use crate::cluster::version::{
+    ANSWERS_WITHIN, Published, STORED_LOOK, has_majority, log_raised, version_to_store,
+};
+use crate::sharing::{NO_DATA, SERVICES, StartWait};
 use crate::{StartError, waiting};
 
-/// How long nodes of release 0.4.0 may object to the version. They do so for [`ANSWERS_WITHIN`] after each start.
-const OBJECTS_FOR: Duration = Duration::from_secs(15);
+const NO_MAJORITY: &str = "the data folder has a cluster version below that of release 0.5.0, and is upgraded once most \
+     nodes that store data run this program, and no node runs another; stop all nodes and start them with this program, or \
+     see docs/operating/upgrades.md if most nodes are lost for good";
 
-const NO_MAJORITY: &str = "the data folder is from a release before 0.4.0, and is upgraded once most nodes that store \
-     data run this program; start them with it, or run `bifrust cluster recover` with the old program if they are lost \
-     for good";
-
-/// A running node whose cluster version is too low.
+/// A running node whose program is too old.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {} at {} runs with a cluster version below {OLDEST}, so this program cannot share data with it. Start this \
-     node with its old program again, which still opens the data folder. Then upgrade all nodes to 0.4.0 first, or stop \
-     all nodes and start them with this program (docs/operating/upgrades.md)",
+    "node {} at {} runs with a cluster version below {OLDEST}, so this program cannot share data with it. Stop all \
+     nodes, and start them with this program. A cluster of release 0.4.0 can instead be upgraded node by node to 0.5.0 \
+     first, which still opens this data folder (docs/operating/upgrades.md)",
     .0.node.id,
     .0.udp
 )]
@@ -67,15 +66,17 @@ impl Admission {
             && status.cluster.is_some()
             && !self.ranges.is_empty()
             && self.ranges.iter().all(|it| has_majority(status, it));
-        if let Some(version) = version_to_store(&Published::of_all(seen), may_raise) {
+        // The first node of a cluster has the only data, so it needs nobody's consent. Empty nodes of the previous
+        // release would not give theirs before they have seen a version.
+        let of_first_node = (may_raise && !self.was_replicated).then_some(OLDEST);
+        let of_cluster = version_to_store(&Published::of_all(seen), may_raise);
+        if let Some(version) = of_cluster.or(of_first_node) {
             return (agreed, Step::Store(version));
         }
         // An old program may be a straggler of a cluster that has the version, so the other nodes get time to answer.
-        let blocker = too_old.map(|host| (host, ANSWERS_WITHIN));
-        let blocker = blocker.or_else(|| Some((objector(seen)?, OBJECTS_FOR)));
-        self.blocked_since = blocker.map(|_| self.blocked_since.unwrap_or(running));
-        match blocker.zip(self.blocked_since) {
-            Some(((host, patience), since)) if running >= since + patience => {
+        self.blocked_since = too_old.map(|_| self.blocked_since.unwrap_or(running));
+        match too_old.zip(self.blocked_since) {
+            Some((host, since)) if running >= since + ANSWERS_WITHIN => {
                 (agreed, Step::Refuse(OlderCluster(host)))
             }
             _ => (agreed, Step::Wait),
@@ -83,18 +84,8 @@ impl Admission {
     }
 }
 
-/// A node of release 0.4.0 that keeps a lower version, because it misses a node or knows an older one.
-fn objector(seen: &Snapshot) -> Option<Host> {
-    let mut views = seen
-        .hosts
-        .values()
-        .filter(|view| view.host.protocol == OLDEST);
-    let objector = views.find(|view| Published::of(view).is_some_and(|it| it.agreed < OLDEST));
-    objector.map(|view| view.host)
-}
-
-/// Returns when the folder of a node that shares its data has at least the version [`OLDEST`].
-pub(crate) fn wait_for_oldest(
+/// Returns when the folder of a node in a cluster has at least the version [`OLDEST`].
+pub(super) fn wait_for_oldest(
     cluster: &Cluster,
     store: &Store,
     operators: &ClusterSlot,
@@ -133,11 +124,8 @@ pub(crate) fn wait_for_oldest(
             Ok(Step::Refuse(older)) => return Err(StartError::service("this node")(older)),
             // Without a cluster, the membership reports what it waits for.
             Ok(Step::Wait) if cluster.landscape().topology().cluster.is_some() => {
-                wait.report(if admission.ranges.is_empty() {
-                    reason_without_data(cluster)
-                } else {
-                    NO_MAJORITY.to_owned()
-                });
+                let has_ranges = !admission.ranges.is_empty();
+                wait.report(if has_ranges { NO_MAJORITY } else { NO_DATA }.to_owned());
             }
             Ok(Step::Wait) | Err(Gone) => {}
         }
@@ -188,8 +176,8 @@ mod tests {
     use bifrust_kv::Role;
     use bifrust_versions::CURRENT;
 
-    use super::super::tests::host;
     use super::*;
+    use crate::cluster::version::tests::host;
 
     /// The program of another node, its stored version, and the version that it agrees to.
     type Other = (u16, u16, u16);
@@ -278,14 +266,14 @@ mod tests {
         };
         assert_eq!(step(&mut empty, 60, &[AGREES, AGREES], None), Step::Wait);
         assert_eq!(
-            step(&mut empty, 60, &[(OLDEST, 6, 6)], None),
-            Step::Store(6)
+            step(&mut empty, 60, &[(OLDEST, OLDEST, OLDEST)], None),
+            Step::Store(OLDEST)
         );
     }
 
     #[test]
     fn a_running_older_node_is_refused_also_by_a_majority() {
-        let (mut admission, old) = (admission(), program(3, 5));
+        let (mut admission, old) = (admission(), program(3, OLDEST - 1));
         assert_eq!(step(&mut admission, 10, &[AGREES], Some(old)), Step::Wait);
         assert_eq!(
             step(&mut admission, 15, &[AGREES], Some(old)),
@@ -295,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_late_node_follows_its_cluster_although_an_old_program_runs() {
-        let (raised, old) = ((CURRENT, CURRENT, CURRENT), program(3, 5));
+        let (raised, old) = ((CURRENT, CURRENT, CURRENT), program(3, OLDEST - 1));
         assert_eq!(
             step(&mut admission(), 0, &[raised], Some(old)),
             Step::Store(CURRENT)
@@ -303,18 +291,13 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_0_4_0_are_refused_only_if_they_keep_a_lower_version() {
-        let (mut admission, previous) = (admission(), program(2, OLDEST));
-        let mut at = |seconds, agreed| {
-            step(
-                &mut admission,
-                seconds,
-                &[(OLDEST, 5, agreed)],
-                Some(previous),
-            )
+    fn only_the_first_node_of_a_cluster_overrules_a_node_that_agrees_to_less() {
+        let hesitant = [(OLDEST, 0, OLDEST - 1)];
+        assert_eq!(step(&mut admission(), 60, &hesitant, None), Step::Wait);
+        let mut first = Admission {
+            was_replicated: false,
+            ..admission()
         };
-        assert_eq!([at(0, 5), at(14, 5)], [Step::Wait, Step::Wait]);
-        assert_eq!(at(15, 5), Step::Refuse(OlderCluster(previous)));
-        assert_eq!(at(16, OLDEST), Step::Store(OLDEST));
+        assert_eq!(step(&mut first, 0, &hesitant, None), Step::Store(OLDEST));
     }
 }
