@@ -234,9 +234,6 @@ impl Broker {
             command.env(WAITS_PERCENT, "50");
         }
         command.envs(self.builder.env.iter().map(|(name, value)| (name, value)));
-        if self.starts == 0 && binary::first().is_some() {
-            command.env_remove("BIFRUST__LISTEN__ADVERTISE"); // The earlier program may refuse this key.
-        }
         self.child = Some(command.spawn().expect("the broker is started"));
         self.starts += 1;
     }

@@ -244,13 +244,7 @@ fn fail(plan: &Plan, broker: &mut Broker, nodes: &Nodes) {
         }
         nodes.begin_fault(round, &kill);
         kill.begin(broker);
-        // An upgrade starts the new program at once. The earlier one may not return its leases, so SUBACK waits for
-        // that start, or for 3 s.
-        let is_upgrade =
-            std::env::var_os("BIFRUST_FIRST_BIN").is_some() && (round as usize) < plan.nodes;
-        if !is_upgrade {
-            thread::sleep(Duration::from_secs(3) + kill.longer);
-        }
+        thread::sleep(Duration::from_secs(3) + kill.longer);
         nodes.end_fault();
         kill.end(broker).expect("the nodes start");
         nodes.serve(broker);

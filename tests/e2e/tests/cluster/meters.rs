@@ -76,10 +76,6 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/declared_groups.rs",
     ),
     (
-        "bifrust_inbox_group_moved_total",
-        "tests/e2e/tests/cluster/released/contents.rs",
-    ),
-    (
         "bifrust_inbox_long_queue_age_seconds",
         "crates/service/inbox/src/client/tests/long_queues.rs",
     ),

@@ -3,7 +3,8 @@
 //! file with every setting that has a default; and a users file. The modules test the later releases.
 
 mod a8edb4e;
-pub(crate) mod contents;
+mod configs;
+mod contents;
 mod load;
 mod long_queue;
 mod previous_release;
@@ -11,13 +12,15 @@ mod release;
 mod v0_2_0;
 mod v0_3_0;
 mod v0_4_0;
+mod v0_5_0;
+mod versions;
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::thread;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
-use bifrust_e2e::broker::{Builder, Output, START_WITHIN};
-use bifrust_e2e::nodes::{config, free_address, restart_all, status, wait_for, wait_formed};
+use bifrust_e2e::broker::{Builder, START_WITHIN};
+use bifrust_e2e::nodes::{config, free_address, in_state, status, wait_for, wait_formed};
 use bifrust_e2e::{Broker, Client, Connect, Publish, Version, tools};
 use bifrust_fault::WallClock;
 use tempfile::TempDir;
@@ -118,9 +121,9 @@ fn check_data_of(number: usize, node: &Broker) {
     assert_eq!(retained, texts);
 }
 
-/// The nodes go on as before, until an operator chooses the one whose data all of them shall have.
+/// The configs still name all nodes as seeds, as they did with that release.
 #[test]
-fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_until_one_is_chosen() {
+fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_and_refuse_each_other() {
     let folders = unpacked("cluster-0.1.0.tar.xz", 0);
     let addresses = [free_address(), free_address(), free_address()];
     let clock = WallClock::new(folders.path().join("wall")).expect("a C compiler");
@@ -133,58 +136,37 @@ fn nodes_of_a_cluster_of_0_1_0_keep_their_own_data_until_one_is_chosen() {
             .config(config(address, seeds, Some(3), KEY))
     };
     let node = |number: usize| {
-        builder(addresses[number], &addresses[..1])
+        builder(addresses[number], &addresses[..])
             .data(folders.path().join(format!("node{}", number + 1)))
     };
-    let mut nodes = [0, 1, 2].map(|number| node(number).start());
-    wait_formed(&nodes.iter().collect::<Vec<_>>());
+    let mut nodes = [0, 1, 2].map(|number| node(number).begin());
+    nodes.iter_mut().for_each(Broker::wait_ready);
+    let mut clusters = Vec::new();
     for (number, node) in (1..).zip(&nodes) {
+        let seen = wait_for(node, START_WITHIN, "a refusal", |_| {
+            node.log().contains("belongs to another cluster")
+        });
+        assert_eq!(in_state(&seen, "alive").len(), 1, "{seen}");
+        clusters.push(seen["cluster"].as_str().expect("an id").to_owned());
+        assert!(!node.data().join("known-nodes").exists());
         check_data_of(number, node);
-        let own = status(node)["nodes"].to_string();
-        assert_eq!(own.matches("\"shares_data\":false").count(), 3, "{own}");
+    }
+    assert_eq!(BTreeSet::from_iter(&clusters).len(), 3, "{clusters:?}");
+
+    nodes[1].kill();
+    nodes[1].restart();
+    assert_eq!(status(&nodes[1])["cluster"], clusters[1]);
+    for node in &nodes {
+        let advice = "Remove its former peers from cluster.seeds";
+        assert_eq!(node.log().matches(advice).count(), 1, "{}", node.log());
     }
 
-    let share = |node: &Broker| -> Output {
-        node.run_cli(&["cluster", "--api", &node.api().to_string(), "share"])
-    };
-    let chosen = share(&nodes[1]);
-    assert_eq!(chosen.code, 0, "{}", chosen.stderr);
-    let second = share(&nodes[2]);
-    assert!(second.stderr.contains("to join it"), "{second:?}");
-    let mut empty = builder(free_address(), &addresses[..1]).begin();
-    wait_for(&empty, START_WITHIN, "the chosen node", |status| {
-        (status["waiting"].as_str()).is_some_and(|it| it.ends_with("its data; start it again"))
-    });
-    let again = share(&nodes[1]);
-    assert!(again.stderr.contains("chosen already"), "{again:?}");
-    empty.terminate();
-    nodes[1].terminate();
-    restart_all(&mut nodes[1..2]);
-    wait_formed(&nodes.iter().collect::<Vec<_>>());
-    for (node, reason) in [(1, "shares its data already"), (2, "to join it")] {
-        let deadline = Instant::now() + START_WITHIN;
-        loop {
-            let refused = share(&nodes[node]);
-            assert!(
-                refused.code == 1 && Instant::now() < deadline,
-                "{refused:?}"
-            );
-            if refused.stderr.contains(reason) {
-                break;
-            }
-            // A node learns within seconds what another one has after its start.
-            assert!(refused.stderr.contains("try again"), "{refused:?}");
-            thread::sleep(Duration::from_millis(200));
-        }
-    }
-
-    // The other two go on alone, until they are emptied one after the other.
-    check_retained(1, &nodes[0]);
-    for number in [0, 2] {
-        nodes[number].terminate();
-        nodes[number] = builder(addresses[number], &addresses[1..2]).begin();
-        nodes[number].wait_ready();
-        check_retained(2, &nodes[number]);
+    // The third node joins the second as the log advises, and the first goes on alone.
+    nodes[2].terminate();
+    nodes[2] = builder(addresses[2], &addresses[1..2]).start();
+    assert_eq!(wait_formed(&[&nodes[1], &nodes[2]]), clusters[1]);
+    for (node, number) in nodes.iter().zip([1, 2, 2]) {
+        check_retained(number, node);
     }
     let keeper = Connect::persistent(Version::V5, "keeper").user("shared/a");
     assert!(nodes[2].connect(&keeper).is_present);

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,18 +9,13 @@ use bifrust_cluster::{
     ClusterId, ClusterKey, Core, CoreConfig, Effect, Event, Host, Incarnation, NodeId, NodeRef,
     Refusal,
 };
-use bifrust_e2e::broker::{Builder, START_WITHIN, bifrust, run_cli};
+use bifrust_e2e::broker::{Builder, START_WITHIN, bifrust};
 use bifrust_e2e::nodes::{
     KEY, begin, config, free_address, in_state, restart_all, status, wait_for, wait_for_all,
 };
 use bifrust_e2e::{Api, Broker};
 use bifrust_versions::{CURRENT, PREVIOUS};
 use serde_json::Value;
-
-use crate::released::contents::{check_queues, cluster_builders};
-
-/// The advice of a node that refuses to share data with an older cluster.
-pub(crate) const OLDER_CLUSTER: &str = "Start this node with its old program again";
 
 /// Makes a whole backup and a backup of one tenant, in the node's home. Returns their paths.
 pub(crate) fn back_up(node: &Broker, tenant: &str) -> [String; 2] {
@@ -33,11 +27,11 @@ pub(crate) fn back_up(node: &Broker, tenant: &str) -> [String; 2] {
     })
 }
 
-fn backup_format(path: &str) -> u8 {
+pub(crate) fn backup_format(path: &str) -> u8 {
     fs::read(path).expect("a backup")["bifrust-backup".len() + 1]
 }
 
-fn backup_formats(node: &Broker, tenant: &str) -> [u8; 2] {
+pub(crate) fn backup_formats(node: &Broker, tenant: &str) -> [u8; 2] {
     back_up(node, tenant).map(|path| backup_format(&path))
 }
 
@@ -52,19 +46,19 @@ pub(crate) fn wait_for_current_version(nodes: &[Broker]) {
         it["version"] == CURRENT
     });
     for node in nodes {
-        assert_eq!(manifest(node)["format_version"], 7);
+        assert_eq!(manifest(node)["format_version"], 9);
     }
 }
 
 /// The membership of a node whose program reads this protocol version.
-struct OlderNode {
+pub(crate) struct OlderNode {
     socket: UdpSocket,
     core: Core,
     began: Instant,
 }
 
 impl OlderNode {
-    fn new(
+    pub(crate) fn new(
         protocol: u16,
         address: SocketAddr,
         key: &str,
@@ -97,7 +91,7 @@ impl OlderNode {
     }
 
     /// Runs for a moment, and returns why another node has refused this one meanwhile.
-    fn step(&mut self) -> Option<Refusal> {
+    pub(crate) fn step(&mut self) -> Option<Refusal> {
         assert!(self.began.elapsed() < 2 * START_WITHIN, "no end");
         let (mut effects, mut packet, mut refusal) = (Vec::new(), [0; 1_500], None);
         self.core.handle_timeout(self.began.elapsed(), &mut effects);
@@ -119,49 +113,6 @@ impl OlderNode {
     }
 }
 
-/// Two of three nodes would be a majority, but the third one still runs release 0.3.0.
-#[test]
-fn nodes_refuse_a_running_cluster_before_version_6_and_leave_their_folders_as_they_are() {
-    let release = crate::released::unpacked("released-0.3.0.tar.xz", 1);
-    let key = fs::read_to_string(release.path().join("cluster.key")).expect("the key");
-    let (builders, addresses) =
-        cluster_builders(release.path(), || crate::released::builder(&release));
-    let [first, second, _] = builders.map(Builder::prepare);
-    let before = manifest(&first);
-    let cluster = before["cluster_id"].as_str().expect("an id").parse().ok();
-    let mut old = OlderNode::new(5, addresses[2], key.trim(), cluster, Vec::new());
-    let empty = config(free_address(), &addresses[2..], None, key.trim());
-    let mut nodes = [first, second, Broker::builder().config(empty).prepare()];
-
-    let have_ended = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !have_ended.load(Ordering::Relaxed) {
-                old.step();
-            }
-        });
-        nodes.iter_mut().for_each(Broker::begin_restart);
-        let ends = nodes.each_mut().map(|node| node.wait_end(START_WITHIN));
-        have_ended.store(true, Ordering::Relaxed);
-        assert_eq!(ends.map(|it| it.code()), [Some(1); 3]);
-    });
-    for (node, format) in nodes.iter().zip([4, 4, 1]) {
-        let log = node.log();
-        assert!(log.contains(OLDER_CLUSTER), "{log}");
-        assert!(
-            log.contains(&format!("a8edb4e at {}", addresses[2])),
-            "{log}"
-        );
-        assert_eq!(manifest(node)["format_version"], format);
-    }
-
-    // All nodes are stopped now.
-    drop(old);
-    restart_all(&mut nodes[..2]);
-    assert_eq!(status(&nodes[0])["version"], 6);
-    check_queues(&nodes[0]);
-}
-
 #[test]
 fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
     let addresses = [free_address(), free_address(), free_address()];
@@ -176,14 +127,14 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
     for node in &mut nodes {
         node.kill();
         let mut older = manifest(node);
-        older["format_version"] = 5.into();
+        older["format_version"] = 7.into();
         fs::write(node.data().join("manifest.json"), older.to_string()).expect("it is writable");
     }
     restart_all(&mut nodes[..2]);
     thread::sleep(Duration::from_secs(7)); // Longer than nodes wait for answers after their start.
     for node in &nodes[..2] {
         assert_eq!(status(node)["version"], PREVIOUS);
-        assert_eq!(manifest(node)["format_version"], 5);
+        assert_eq!(manifest(node)["format_version"], 7);
     }
     assert_eq!(
         Api::of(&nodes[0])
@@ -191,10 +142,10 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
             .code,
         0
     );
-    assert_eq!(backup_formats(&nodes[0], "red"), [2, 2]);
+    assert_eq!(backup_formats(&nodes[0], "red"), [4, 4]);
     restart_all(&mut nodes[2..]);
     wait_for_current_version(&nodes);
-    assert_eq!(backup_formats(&nodes[0], "red"), [4, 4]);
+    assert_eq!(backup_formats(&nodes[0], "red"), [7, 7]);
 
     // A node knows the version from its folder alone.
     nodes.iter_mut().for_each(Broker::kill);
@@ -216,7 +167,7 @@ fn the_version_waits_for_every_node_and_then_keeps_older_programs_out() {
             max: CURRENT
         })
     );
-    let why = "a8edb4e is too old for this cluster: it reads protocol version 6";
+    let why = "a8edb4e is too old for this cluster: it reads protocol version 7";
     let shown = wait_for(&nodes[0], START_WITHIN, "the refusal", |status| {
         status["refused"].to_string().contains(why)
     });
@@ -235,46 +186,4 @@ pub(crate) fn fail_to_start(builder: Builder) {
         !status.success() && log.contains(&address) && log.contains("in use"),
         "{log}"
     );
-}
-
-#[test]
-fn a_single_node_and_its_backups_take_the_new_format_once_it_has_started() {
-    let succeed = |args: &[&str]| {
-        let output = run_cli(args, "");
-        assert_eq!(output.code, 0, "{output:?}");
-    };
-    let release = crate::released::unpacked("released-0.3.0.tar.xz", 1);
-    let [data, file] =
-        ["single", "stopped.backup"].map(|name| release.path().join(name).display().to_string());
-    let builder = Broker::builder().data(&data).nodes(1);
-    let mut node = builder.clone().prepare();
-    let assert_formats = |node: &Broker, folder: u64, backup: u8| {
-        succeed(&["backup", "--data", &data, "--to", &file]);
-        assert_eq!(manifest(node)["format_version"], folder);
-        assert_eq!(backup_format(&file), backup);
-        let copy = Broker::builder().nodes(1).prepare();
-        let target = copy.data().display().to_string();
-        succeed(&["restore", "--from", &file, "--data", &target]);
-        assert_eq!(manifest(&copy)["format_version"], folder);
-    };
-    assert_formats(&node, 1, 1);
-    // A start sends commands of version 6, which the previous release reads too.
-    fail_to_start(builder);
-    assert_formats(&node, 6, 2);
-
-    node.restart();
-    assert_eq!(backup_formats(&node, "red"), [4, 4]);
-    node.kill();
-    assert_formats(&node, 8, 4);
-
-    // The cluster of such a node has its version from the start.
-    let address = free_address();
-    let cluster = config(address, &[], Some(1), KEY);
-    let first = Broker::builder()
-        .data(&data)
-        .config(cluster)
-        .nodes(1)
-        .start();
-    assert_eq!(status(&first)["version"], CURRENT);
-    assert_eq!(manifest(&first)["format_version"], 7);
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Builder, START_WITHIN};
@@ -24,7 +23,7 @@ const JOBS: usize = 30;
 const UNRELEASED: u16 = 60_000;
 
 /// The nodes for the folders `node1` to `node3` of a release, and their new addresses.
-pub(crate) fn cluster_builders(
+pub(super) fn cluster_builders(
     release: &Path,
     builder: impl Fn() -> Builder,
 ) -> ([Builder; 3], [SocketAddr; 3]) {
@@ -49,7 +48,7 @@ pub(super) fn start_cluster(release: &Path, builder: impl Fn() -> Builder) -> [B
     nodes
 }
 
-/// Starts the nodes one by one. The last one returns after the others have written data of version 6.
+/// Starts the nodes one by one. The last one returns after the others have written data of the oldest version that this program writes.
 pub(super) fn start_cluster_with_late_node(
     release: &Path,
     builder: impl Fn() -> Builder,
@@ -65,7 +64,7 @@ pub(super) fn start_cluster_with_late_node(
     nodes[0].wait_ready();
     for node in &nodes[..2] {
         assert_eq!(status(node)["version"], OLDEST);
-        assert_eq!(manifest(node)["format_version"], 5);
+        assert_eq!(manifest(node)["format_version"], 7);
     }
 
     let (filter, user) = ("$share/late/news", format!("{}/a", super::load::TENANTS[0]));
@@ -122,7 +121,7 @@ fn check_registry(node: &Broker, printed: &Path) {
 }
 
 /// Checks the length of all queues, without taking a message.
-pub(crate) fn check_queues(node: &Broker) {
+pub(super) fn check_queues(node: &Broker) {
     for tenant in TENANTS {
         let clients = Api::of(node).list(&format!("/v1/tenants/{tenant}/clients"));
         let groups = Api::of(node).list(&format!("/v1/tenants/{tenant}/groups"));
@@ -140,15 +139,8 @@ pub(crate) fn check_queues(node: &Broker) {
     }
 }
 
-/// Number of messages that have moved from one member of a group to another.
-fn moved(nodes: &[Broker]) -> f64 {
-    let of_node = |node: &Broker| node.metric("bifrust_inbox_group_moved_total");
-    nodes.iter().map(of_node).sum()
-}
-
 /// Takes all queued and retained messages of a tenant. Each session connects to the next of the nodes.
 pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
-    let moved_before = moved(nodes);
     let mut publisher = resume(&nodes[0], tenant, "pub");
     // The old subscriptions must get new messages too.
     assert_eq!(
@@ -178,18 +170,12 @@ pub(super) fn check_messages(nodes: &[Broker], tenant: &str) {
         assert_eq!(texts, expected);
         members.push(client);
     }
-    // The jobs of absent members move to the connected ones, so a job may come behind a member's last message.
+    // A job from the group's queue may come behind a member's last message.
     take_all(&mut members, jobs, |message| {
         arrivals.push(message.topic.clone());
         message.topic
     });
-    // A job arrives twice only if it was moving while its member connected.
-    let doubled = (arrivals.len() - (JOBS + 1)) as f64;
-    let deadline = Instant::now() + START_WITHIN;
-    while moved(nodes) - moved_before < doubled {
-        assert!(Instant::now() < deadline, "doubled: {arrivals:?}");
-        thread::sleep(Duration::from_millis(50));
-    }
+    assert_eq!(arrivals.len(), JOBS + 1, "doubled: {arrivals:?}");
     members.into_iter().for_each(Client::disconnect);
 
     publisher.subscribe("state/#", 1);

@@ -1,4 +1,4 @@
-//! A long queue that the previous release fills. This program continues it, and first indexes one of cluster version 5.
+//! A long queue that the previous release fills, and this program continues.
 
 use std::ops::Range;
 use std::thread;
@@ -11,7 +11,6 @@ use super::contents::resume;
 
 const TENANT: &str = super::load::TENANTS[0];
 
-/// Indexing this many messages takes three steps.
 const OLD: usize = 9_000;
 const ALL: usize = OLD + 500;
 

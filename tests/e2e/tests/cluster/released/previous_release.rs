@@ -6,19 +6,19 @@ mod groups;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use bifrust_e2e::Broker;
 use bifrust_e2e::broker::{Builder, Output, START_WITHIN, bifrust, previous_release, run_command};
-use bifrust_e2e::nodes::{KEY, config, free_address, restart_all, status, wait_formed};
-use bifrust_e2e::{Api, Broker};
+use bifrust_e2e::nodes::{KEY, config, free_address, restart_all, status, wait_for, wait_formed};
 use bifrust_versions::PREVIOUS;
 
 use super::contents::{check_queues, cluster_builders, start_cluster};
 use super::load::{self, Load};
 use super::long_queue;
 use super::release::{Release, assert_replicas_equal};
-use super::v0_4_0::release;
-use crate::version::{OLDER_CLUSTER, back_up, fail_to_start, manifest};
+use super::v0_5_0::release;
+use crate::version::{back_up, fail_to_start, manifest};
 
 /// Longer than a node waits after its start before it agrees to a version.
 const AGREES_WITHIN: Duration = Duration::from_secs(7);
@@ -75,11 +75,21 @@ fn restart_with(program: &Path, nodes: &mut [Broker; 3], number: usize, loads: &
     wait_formed(&nodes.each_ref());
 }
 
+/// Operators do not upgrade their commands at the same moment as the nodes.
+fn check_previous_commands(node: &Broker) {
+    let shown = run_previous(&["cluster", "status", "--api", &node.api().to_string()]);
+    assert!(
+        shown.code == 0 && !shown.stdout.contains("data of its own"),
+        "{shown:?}"
+    );
+}
+
 /// Checks a cluster in which a node runs the previous release.
 fn check_mixed(nodes: &[Broker], asked: usize, loads: &[Load]) {
     loads.iter().for_each(Load::wait_for_progress);
     assert_replicas_equal(&nodes[asked]);
     check_queues(&nodes[asked]);
+    check_previous_commands(&nodes[asked]);
     for node in nodes {
         assert_eq!(status(node)["version"], PREVIOUS);
     }
@@ -105,10 +115,12 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
         restart_with(program, &mut nodes, number, &loads);
         check_mixed(&nodes, number, &loads);
     }
+    // This is the last restart that the upgrade needs.
     restart_with(new, &mut nodes, 0, &loads);
     release.check_upgraded(&nodes, loads.into());
     long_queue::check(&nodes);
     assert_replicas_equal(&nodes[0]);
+    check_previous_commands(&nodes[0]);
     assert_refused(&release, &mut nodes[0]);
 
     // The previous release restores the backups of the half-upgraded cluster.
@@ -129,29 +141,14 @@ fn a_single_node_can_go_back_until_it_has_started() {
     node.kill();
     node.set_executable(bifrust());
     node.restart();
-    let asks_for_restart = |node: &Broker| {
-        Api::of(node)
-            .get("/v1/health")
-            .text()
-            .contains("restart_needed")
-    };
-    let begun = Instant::now();
-    while !asks_for_restart(&node) {
-        assert!(
-            begun.elapsed() < START_WITHIN,
-            "the health asks for no restart"
-        );
-        thread::sleep(Duration::from_millis(100));
-    }
     assert_refused(&release, &mut node);
-    assert!(!asks_for_restart(&node));
     release.check_all(&[node], "single");
 }
 
-/// Release 0.4.0 keeps the version of the folders of 0.3.0 while it misses one of their nodes.
+/// Release 0.5.0 keeps the version of the folders of 0.4.0 while it misses one of their nodes.
 #[test]
-fn a_node_refuses_a_running_cluster_of_version_5_and_can_go_back() {
-    let (release, old) = (super::v0_3_0::release(), previous_release());
+fn a_node_waits_beside_a_running_cluster_of_version_6_and_can_go_back() {
+    let (release, old) = (super::v0_4_0::release(), previous_release());
     let builder = || release.builder().executable(&old);
     let mut nodes = cluster_builders(release.folder.path(), builder)
         .0
@@ -160,18 +157,21 @@ fn a_node_refuses_a_running_cluster_of_version_5_and_can_go_back() {
     nodes[1].terminate();
     nodes[1].set_executable(bifrust());
     nodes[1].begin_restart();
-    assert_eq!(nodes[1].wait_end(START_WITHIN).code(), Some(1));
-    assert!(nodes[1].log().contains(OLDER_CLUSTER), "{}", nodes[1].log());
+    thread::sleep(AGREES_WITHIN);
+    wait_for(&nodes[1], START_WITHIN, "the advice", |status| {
+        (status["waiting"].as_str()).is_some_and(|it| it.contains("stop all nodes"))
+    });
+    nodes[1].terminate();
 
     nodes[1].set_executable(&old);
     nodes[1].restart();
     for node in &nodes[..2] {
-        assert_eq!(status(node)["version"], 5);
-        assert_eq!(manifest(node)["format_version"], 4);
+        assert_eq!(status(node)["version"], 6);
+        assert_eq!(manifest(node)["format_version"], 5);
     }
     check_queues(&nodes[1]);
 
-    // With the last node, the cluster takes version 6, and may have this program.
+    // With the last node, the cluster takes version 7, and may have this program.
     nodes[2].set_executable(bifrust());
     nodes[2].restart();
     assert_eq!(status(&nodes[2])["version"], PREVIOUS);
@@ -179,37 +179,20 @@ fn a_node_refuses_a_running_cluster_of_version_5_and_can_go_back() {
 }
 
 #[test]
-fn a_long_queue_of_version_5_is_indexed_after_all_nodes_were_stopped() {
-    let (release, old) = (super::v0_3_0::release(), previous_release());
-    let builder = || release.builder().executable(&old);
-    let mut nodes = cluster_builders(release.folder.path(), builder)
-        .0
-        .map(Builder::prepare);
-    restart_all(&mut nodes[..2]);
-    long_queue::fill(&nodes[0]);
-    assert_eq!(status(&nodes[0])["version"], 5);
-    nodes[..2].iter_mut().for_each(Broker::kill);
-    nodes.iter_mut().for_each(|it| it.set_executable(bifrust()));
-    restart_all(&mut nodes);
-    long_queue::check(&nodes);
-}
-
-#[test]
 fn empty_nodes_of_both_releases_form_a_cluster() {
-    let addresses = [free_address(), free_address(), free_address()];
-    let programs = [
-        previous_release(),
-        bifrust().to_owned(),
-        bifrust().to_owned(),
-    ];
-    let mut nodes = [0, 1, 2].map(|number| {
-        let builder = Broker::builder().executable(&programs[number]);
-        builder
-            .config(config(addresses[number], &addresses, Some(3), KEY))
-            .begin()
-    });
-    for node in &mut nodes {
-        node.wait_ready();
-        assert_eq!(status(node)["version"], PREVIOUS);
+    let previous = previous_release();
+    let (old, new) = (previous.as_path(), bifrust());
+    for programs in [[old, new, new], [old, old, new]] {
+        let addresses = [free_address(), free_address(), free_address()];
+        let mut nodes = [0, 1, 2].map(|number| {
+            let builder = Broker::builder().executable(programs[number]);
+            builder
+                .config(config(addresses[number], &addresses, Some(3), KEY))
+                .begin()
+        });
+        for node in &mut nodes {
+            node.wait_ready();
+            assert_eq!(status(node)["version"], PREVIOUS);
+        }
     }
 }

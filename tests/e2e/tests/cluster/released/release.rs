@@ -113,7 +113,7 @@ impl Release {
 }
 
 /// Checks the objects of the tenant `acme`, and its session with limits and with messages that have origins.
-fn check_acme(node: &Broker) {
+pub(super) fn check_acme(node: &Broker) {
     let api = Api::of(node);
     for kind in ["hosts", "authorities", "sinks"] {
         let objects = api.list(&format!("/v1/tenants/acme/{kind}"));

@@ -10,7 +10,7 @@ use super::release::Release;
 
 const NOT_AUTHORIZED: u8 = 0x87;
 
-pub(super) fn release() -> Release {
+fn release() -> Release {
     Release::unpack("0.3.0", check_additions)
 }
 

@@ -17,15 +17,15 @@ pub(super) fn release() -> Release {
     Release::unpack("0.4.0", check_additions)
 }
 
-fn check_additions(release: &Release, node: &Broker) {
+pub(super) fn check_additions(release: &Release, node: &Broker) {
     super::v0_3_0::check_additions(release, node);
     let api = Api::of(node);
     let device = api.get("/v1/tenants/acme/users/device").ok();
     assert!(device["old_password_until"].is_string(), "{device}");
     let groups = api.list("/v1/tenants/acme/groups");
-    assert_eq!(groups[0]["filter"], GROUP);
-    assert_eq!(groups[0]["declaration"]["partitions"], 2);
-    assert_eq!(groups[0]["waiting"], QUEUED);
+    let group = groups.iter().find(|it| it["filter"] == GROUP).expect(GROUP);
+    assert_eq!(group["declaration"]["partitions"], 2);
+    assert_eq!(group["waiting"], QUEUED);
 
     let expected = Vec::from_iter((1..=QUEUED).map(|number| number.to_string()));
     assert!(resume(node, "acme", "long").receive_texts(QUEUED) == expected);

@@ -134,7 +134,7 @@ fn the_bills_of_1000_tenants_are_exact_through_an_upgrade_under_load() {
             scope.spawn(|| visits.run());
         }
         visits.wait_for_round();
-        // The last turn stops a node that has version 7.
+        // The last turn stops a node that has the current version.
         for (turn, number) in [0, 1, 2, 0].into_iter().enumerate() {
             if turn == 3 {
                 wait_for_current_version(&nodes);
