@@ -14,7 +14,6 @@ mod dormant;
 mod events;
 mod fast_paths;
 mod groups;
-mod hostile;
 mod keep_alive;
 mod late_connects;
 mod late_requests;
@@ -29,8 +28,6 @@ mod overload;
 mod packet_order;
 mod permission;
 mod persistent;
-#[cfg(debug_assertions)]
-mod planted;
 mod protocol;
 mod providers;
 mod qos2;

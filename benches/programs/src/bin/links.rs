@@ -1,7 +1,7 @@
 //! Measures the CPU time of links on loopback, for both ends together.
 //!
 //! ```text
-//! cargo run --release -p bifrust-rpc --example links
+//! cargo run --release -p bifrust-benches --bin links
 //! ```
 //!
 //! Both ends are threads of this process. They run first on two CPU cores, if there are two, and

@@ -1,6 +1,6 @@
 //! Measures commands per CPU second through one range on disk.
 //!
-//! `cargo run --release -p bifrust-kv --example kv_throughput -- [commands] [value bytes]
+//! `cargo run --release -p bifrust-benches --bin kv_throughput -- [commands] [value bytes]
 //! [outstanding] [replicas]`
 //!
 //! Without a number of replicas, commands take the path of a node without a cluster. With a number,

@@ -2,7 +2,7 @@
 
 use bifrust_planted::charges::Fault;
 
-use crate::hostile::{Resource, exceeds};
+use crate::search::{Resource, exceeds};
 
 /// Random plans in the search of `./verify`, which has to find each fault.
 const PLANS: usize = 40;

@@ -1,6 +1,6 @@
 //! Compares what a client costs on a node with few and with many connections.
 //!
-//! `cargo run --profile measure -p bifrust-mqtt --example connections -- 100000 1000000`
+//! `cargo run --profile measure -p bifrust-benches --bin connections -- 100000 1000000`
 //!
 //! The connections are in memory, because a process may not open so many sockets. One thread runs the shards and the
 //! clients; the services have their usual threads and a disk. Each client has a subscription, a will and a keep alive of

@@ -1,10 +1,10 @@
 //! Measures ranges with replicas on several nodes: processes with links on loopback and real disks.
 //!
 //! ```text
-//! cargo run --profile measure -p bifrust-kv --example replicated -- rates [commands] [rounds]
-//! cargo run --release -p bifrust-kv --example replicated -- split [MiB]
-//! cargo run --release -p bifrust-kv --example replicated -- move [MiB] [rounds]
-//! cargo run --release -p bifrust-kv --example replicated -- idle [ranges] [seconds]
+//! cargo run --profile measure -p bifrust-benches --bin replicated -- rates [commands] [rounds]
+//! cargo run --release -p bifrust-benches --bin replicated -- split [MiB]
+//! cargo run --release -p bifrust-benches --bin replicated -- move [MiB] [rounds]
+//! cargo run --release -p bifrust-benches --bin replicated -- idle [ranges] [seconds]
 //! ```
 //!
 //! This process starts the nodes on free ports, with temporary folders below `TMPDIR`, sends them

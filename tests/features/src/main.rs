@@ -1,0 +1,3 @@
+//! Cargo needs a target in each package. `Cargo.toml` says what this package is for.
+
+fn main() {}
