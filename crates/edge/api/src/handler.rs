@@ -1,13 +1,12 @@
 //! The state that handlers get, and the routers that hold them.
 
-use std::sync::Arc;
-
 use axum::extract::{FromRef, Request};
 use axum::handler::Handler;
 use axum::response::Response;
 use bifrust_management::backup::BackupSlot;
 use bifrust_management::backup::intake::IntakeSlot;
 use bifrust_management::cluster::slot::ClusterSlot;
+use bifrust_management::erased::Erased;
 use futures_util::future::BoxFuture;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -46,7 +45,7 @@ pub(crate) use routes;
 
 /// The state of all handlers.
 #[derive(Clone)]
-pub(crate) struct ApiState(pub(crate) Arc<Config>);
+pub(crate) struct ApiState(pub(crate) Erased<Config>);
 
 impl std::ops::Deref for ApiState {
     type Target = Config;

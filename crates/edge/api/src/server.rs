@@ -4,7 +4,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -14,6 +14,7 @@ use axum::routing::get;
 use axum::{Extension, Router, middleware};
 use bifrust_kv::fitness::{Fitness, Symptom};
 use bifrust_management::cluster::readiness::Readiness;
+use bifrust_management::erased::Erased;
 use bifrust_management::metrics::scrape::scrape;
 use bifrust_management::metrics::text;
 use bifrust_threads::{Supervisor, Thread, supervised};
@@ -117,7 +118,7 @@ impl Server {
             .map_err(io)?;
         let (stop, stopped) = oneshot::channel();
         let thread = Thread::service("api", move |_| {
-            let api = ApiState(Arc::new(config));
+            let api = ApiState(Erased::new(config));
             let served = runtime.block_on(serve(
                 (listener, of_tenants),
                 socket.ok(),

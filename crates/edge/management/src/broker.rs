@@ -3,6 +3,7 @@
 mod publish;
 mod retained;
 
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use bifrust_plugin_api::Later;
 
 use crate::access::login::Logins;
 use crate::audit::records::AuditRecords;
+use crate::erased::Erased;
 use crate::error::Error;
 use crate::nodes::Nodes;
 use crate::outage::{self, answer};
@@ -22,8 +24,19 @@ use crate::registry::user_imports::UserImports;
 /// Maximum time to wait for the changes of the registry.
 const REGISTRY_WITHIN: Duration = Duration::from_secs(15);
 
+/// The services of a running node.
+pub struct Broker(Erased<Handles>);
+
+impl Deref for Broker {
+    type Target = Handles;
+
+    fn deref(&self) -> &Handles {
+        &self.0
+    }
+}
+
 /// Handles of a node's services.
-pub struct Broker {
+pub struct Handles {
     /// The services that connections use.
     pub services: Services,
     /// What tenants use on this node.
@@ -94,8 +107,8 @@ pub struct BrokerSlot {
 
 impl BrokerSlot {
     /// Sets the services. Further calls have no effect.
-    pub fn set(&self, broker: Broker) {
-        let _ = self.broker.set(Arc::new(broker)); // as said above
+    pub fn set(&self, handles: Handles) {
+        let _ = self.broker.set(Arc::new(Broker(Erased::new(handles)))); // as said above
     }
 
     /// The services; `None` while the node starts.

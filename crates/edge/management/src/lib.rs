@@ -15,7 +15,7 @@
 //! | [`access`], [`audit`], [`backup`] | callers and logins; the audit log; backups and restores |
 //! | [`nodes`] | requests between nodes, for what only another node knows or can do |
 //! | [`outage`], [`node_names`], [`parse`] | calls of services with a time limit; names and values in requests |
-//! | [`error`] | why an operation has failed |
+//! | [`error`], [`erased`] | why an operation has failed; a shared pointer that keeps the build fast |
 
 pub mod access;
 pub mod audit;
@@ -24,6 +24,7 @@ pub mod broker;
 pub mod clients;
 pub mod cluster;
 pub mod dashboard;
+pub mod erased;
 pub mod error;
 pub mod groups;
 pub mod metrics;

@@ -35,6 +35,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::erased::Erased;
 use crate::outage;
 
 /// The number of this service on the links between nodes.
@@ -103,7 +104,7 @@ pub struct NodeLinks {
 
 /// This node and the other nodes of its cluster. Clones share the handlers.
 #[derive(Clone)]
-pub struct Nodes(Arc<Inner>);
+pub struct Nodes(Erased<Inner>);
 
 /// Another node, as the membership showed it at one moment.
 #[derive(Clone)]
@@ -156,7 +157,7 @@ impl Nodes {
         if let Some(links) = &inner.links {
             links.rpc.register(SERVICE, 0, inner.clone());
         }
-        Self(inner)
+        Self(inner.into())
     }
 
     /// The id of this node.

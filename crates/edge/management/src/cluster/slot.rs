@@ -18,6 +18,7 @@ use crate::cluster::maintenance::{Gatekeeper, OR_FORCE};
 use crate::cluster::moves::Mover;
 use crate::cluster::notices::FileCertificate;
 use crate::cluster::notices::ScheduleStatus;
+use crate::erased::Erased;
 use crate::error::{Error, ErrorKind, LEFT_CLUSTER};
 use crate::node_names::with_names;
 use crate::nodes::Nodes;
@@ -45,7 +46,7 @@ pub trait Drains: Send + Sync {
 
 /// The node's cluster membership. It is set once the node has started. Clones share it.
 #[derive(Clone, Default)]
-pub struct ClusterSlot(Arc<Inner>);
+pub struct ClusterSlot(Erased<Inner>);
 
 #[derive(Default)]
 struct Inner {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_api::{BackupSchedule, Broker};
+use bifrust_api::{BackupSchedule, Handles};
 use bifrust_config::internal;
 use bifrust_mqtt::{Listener, Services, SysConfig, SysTopics};
 
@@ -44,7 +44,7 @@ pub(super) fn start(
         ..listener
     });
     let listeners: Vec<_> = bound.collect();
-    let running = Broker {
+    let running = Handles {
         test_auth: tester(
             listeners.iter().cloned().zip(front.chains).collect(),
             services.clone(),

@@ -15,6 +15,9 @@ use crate::{Declaration, GroupError, GroupState, PartitionKey};
 /// Milliseconds for which a restored automatic queue waits for a persistent member: a week.
 const RESTORED_KEPT_MS: u64 = 7 * 86_400_000;
 
+/// The messages for one partition, each with its index in the request.
+type IndexedMessages = Vec<(usize, ImportedMessage)>;
+
 impl Inbox {
     /// Makes sure that a group has a queue for the messages of an automatic one in a backup, and returns its options.
     /// `from` is 0 before the messages are added, and afterwards [`SavedPartition::created`].
@@ -85,7 +88,7 @@ impl Inbox {
         }
         let source = (source.created, source.key.number);
         let groups = self.groups();
-        let store: Start<(PartitionKey, Vec<(usize, ImportedMessage)>), Vec<usize>> =
+        let store: Start<(PartitionKey, IndexedMessages), Vec<usize>> =
             Arc::new(move |(key, part), done| {
                 let (indexes, messages): (Vec<_>, Vec<_>) = part.into_iter().unzip();
                 let action = Action::Import(Import { source, messages });

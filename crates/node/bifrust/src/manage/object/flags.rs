@@ -391,5 +391,5 @@ fn list<S: Serializer>(texts: &Option<Vec<String>>, out: S) -> Result<S::Ok, S::
 /// Rounds up, so that the time is never shorter than asked.
 fn from_now<S: Serializer>(time: &Option<Duration>, out: S) -> Result<S::Ok, S::Error> {
     let end = time.map(|it| SystemTime::now() + it + Duration::from_secs(1));
-    end.map(|it| format_seconds(it)).serialize(out)
+    end.map(format_seconds).serialize(out)
 }
