@@ -27,6 +27,12 @@ const REGISTRY_WITHIN: Duration = Duration::from_secs(15);
 /// The services of a running node.
 pub struct Broker(Erased<Handles>);
 
+impl From<Handles> for Broker {
+    fn from(handles: Handles) -> Self {
+        Self(Erased::new(handles))
+    }
+}
+
 impl Deref for Broker {
     type Target = Handles;
 
@@ -107,8 +113,8 @@ pub struct BrokerSlot {
 
 impl BrokerSlot {
     /// Sets the services. Further calls have no effect.
-    pub fn set(&self, handles: Handles) {
-        let _ = self.broker.set(Arc::new(Broker(Erased::new(handles)))); // as said above
+    pub fn set(&self, broker: Broker) {
+        let _ = self.broker.set(Arc::new(broker)); // as said above
     }
 
     /// The services; `None` while the node starts.

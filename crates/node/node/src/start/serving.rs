@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_api::{BackupSchedule, Handles};
+use bifrust_api::{BackupSchedule, Broker, Handles};
 use bifrust_config::internal;
 use bifrust_mqtt::{Listener, Services, SysConfig, SysTopics};
 
@@ -44,7 +44,7 @@ pub(super) fn start(
         ..listener
     });
     let listeners: Vec<_> = bound.collect();
-    let running = Handles {
+    let running = Broker::from(Handles {
         test_auth: tester(
             listeners.iter().cloned().zip(front.chains).collect(),
             services.clone(),
@@ -58,7 +58,7 @@ pub(super) fn start(
         objects: front.objects,
         passwords: node.passwords(),
         rule_book: ranges.rule_book(),
-    };
+    });
     if node.part().is_none() {
         crate::waiting::check()?;
         version::raise_alone(&storage.store, &services.registry)
