@@ -24,5 +24,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          # tests/areas.py reads the last day of commits.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: .ci/run

@@ -1,8 +1,8 @@
 //! A generated hostile tenant (guarantee C11). A search tries random plans, and then changes the most costly one step by
 //! step. Each plan runs on a new node, beside a quiet tenant that must still be served at the end.
 //!
-//! An unoptimised build needs seconds for a plan, so the search is short unless `BIFRUST_HOSTILE_PLANS` is set, as in
-//! `./verify hostile_tenant`. `BIFRUST_HOSTILE_SEED` gives another search.
+//! `BIFRUST_HOSTILE_PLANS` sets the length of the search, as in `./verify full seeds`.
+//! `BIFRUST_HOSTILE_SEED` gives another search.
 
 mod attack;
 mod plan;
