@@ -59,7 +59,7 @@ impl fmt::Display for Violation {
         write!(
             f,
             "seed {seed} after {at:.3?}: {name}: {what}\n\
-             see it again: cargo run --profile quick --bin bifrust-sim-kv -- replay {seed}"
+             see it again: cargo run --profile quick -p bifrust-sim-kv -- replay {seed}"
         )
     }
 }

@@ -65,7 +65,7 @@ impl fmt::Display for Violation {
             f,
             "seed {} after {:.3?}: {}: {}
 \
-             see it again: cargo run --profile quick --bin bifrust-sim-services -- replay {}",
+             see it again: cargo run --profile quick -p bifrust-sim-services -- replay {}",
             found.seed, found.at, found.name, found.what, found.seed
         )
     }

@@ -57,7 +57,7 @@ impl fmt::Display for Violation {
         } = self;
         write!(
             f,
-            "seed {seed} at {at:?}: {name}: {what}\nagain: cargo run --profile quick --bin bifrust-sim -- replay {seed}"
+            "seed {seed} at {at:?}: {name}: {what}\nagain: cargo run --profile quick -p bifrust-sim -- replay {seed}"
         )
     }
 }

@@ -1,4 +1,4 @@
-//! The runs of the three simulators that need an optimised build. Each simulator's own tests run a few of its seeds.
+//! The runs of the three simulators that need an optimised build.
 
 mod membership;
 #[cfg(debug_assertions)]

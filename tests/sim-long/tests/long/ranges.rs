@@ -1,5 +1,7 @@
 //! The fixed seeds of the simulated ranges.
 
+mod short;
+
 use std::time::Duration;
 
 use bifrust_sim::seeds::Seen as _;

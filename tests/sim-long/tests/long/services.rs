@@ -1,5 +1,7 @@
 //! The fixed seeds of the simulated services.
 
+mod short;
+
 use std::env;
 use std::ops::Range;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! A few seeds with a short plan, which an unoptimised build runs in seconds. `tests/sim-long` has the whole plans.
+//! Short plans, each of which scripts one case.
 
 use std::time::Duration;
 
