@@ -241,8 +241,7 @@ impl Plan {
         }
     }
 
-    /// Three nodes of which one crashes, and clients that work for only a few seconds. An unoptimised build needs up to
-    /// two minutes for the plan of a seed.
+    /// Three nodes of which one crashes, and clients that work for only a few seconds.
     pub fn short(seed: u64) -> Self {
         let crash = Duration::from_millis(2_000 + seed % 10 * 100);
         Self {
