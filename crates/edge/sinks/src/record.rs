@@ -24,9 +24,6 @@ const CLAIMED_NAME_MAX: usize = 256;
 /// Maximum length of the detail of its event, which may quote these names, in bytes.
 const CLAIMED_DETAIL_MAX: usize = 1024;
 
-/// The last millisecond that RFC 3339 can express, at the end of the year 9999.
-const TIME_MS_MAX: u64 = 253_402_300_799_999;
-
 /// An event as it is reported.
 #[derive(Clone, Copy)]
 pub(crate) struct Report<'a> {
@@ -263,7 +260,7 @@ struct Json<'a> {
 /// Appends the event as one JSON object, without a line break.
 pub(crate) fn write_json(event: &Queued<Record>, node: NodeRef, out: &mut Vec<u8>) {
     let (record, client) = (&event.item, event.item.client.as_deref());
-    let time = UNIX_EPOCH + Duration::from_millis(record.at_ms.min(TIME_MS_MAX));
+    let time = UNIX_EPOCH + Duration::from_millis(record.at_ms);
     let has_cause = matches!(
         record.event_type,
         EventType::Refused | EventType::Disconnected

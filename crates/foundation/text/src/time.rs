@@ -7,13 +7,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, Time, datetime};
-use jiff::fmt::friendly::{SpanParser, SpanPrinter};
+use jiff::fmt::friendly::SpanParser;
 use jiff::fmt::temporal::Pieces;
 
 use crate::units::{UnitError, scale};
 
 const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
-const DAY_SECONDS: u64 = 86_400;
 /// 30.44 days.
 const MONTH_SECONDS: i64 = 2_630_016;
 /// 365.25 days.
@@ -41,7 +40,18 @@ pub enum DurationError {
 ///
 /// A time of day without `Z` or an offset is refused, because its writer may mean local time.
 pub fn parse(text: &str) -> Result<SystemTime, TimeError> {
-    let pieces = Pieces::parse(text).map_err(|_| TimeError)?;
+    // RFC 3339 allows a fraction of any length, and stored bans may have one. `jiff` reads up to nine digits.
+    let text = text.split_once('.').map_or_else(
+        || text.to_owned(),
+        |(whole, rest)| {
+            let offset = rest.trim_start_matches(|it: char| it.is_ascii_digit());
+            format!(
+                "{whole}.{:0<9.9}{offset}",
+                &rest[..rest.len() - offset.len()]
+            )
+        },
+    );
+    let pieces = Pieces::parse(&text).map_err(|_| TimeError)?;
     // ISO 8601 also allows `20300131`, which may as well be a number that lacks its unit.
     if text.get(4..5) != Some("-") || pieces.time_zone_annotation().is_some() {
         return Err(TimeError);
@@ -55,6 +65,13 @@ pub fn parse(text: &str) -> Result<SystemTime, TimeError> {
     let since = local - SignedDuration::from_secs(offset.into());
     let since = since.min(DateTime::MAX.duration_since(EPOCH));
     Ok(UNIX_EPOCH + Duration::try_from(since).map_err(|_| TimeError)?)
+}
+
+/// Whether a text is a time in the form that every reader of RFC 3339 accepts: with `T` and seconds, and in UTC.
+pub fn is_plain_utc(text: &str) -> bool {
+    let has = |at, separator| text.as_bytes().get(at) == Some(&separator);
+    let is_complete = has(10, b'T') && has(13, b':') && has(16, b':') && !text.contains(',');
+    is_complete && (text.ends_with('Z') || text.ends_with("+00:00")) && parse(text).is_ok()
 }
 
 /// Like [`parse`], but returns the time that has passed since 1970.
@@ -102,7 +119,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
         let (number, tail) = rest.split_at(rest.find(char::is_alphabetic).unwrap_or(rest.len()));
         rest = tail.trim_start_matches(char::is_alphabetic);
         let unit = unit_nanos(&tail[..tail.len() - rest.len()]).ok_or(DurationError::Form)?;
-        let (numerator, denominator) = scale(number.trim(), unit).map_err(|error| match error {
+        let number = number.replace(char::is_whitespace, "");
+        let (numerator, denominator) = scale(&number, unit).map_err(|error| match error {
             UnitError::TooLarge => DurationError::TooLong,
             _ => DurationError::Form,
         })?;
@@ -128,17 +146,21 @@ fn unit_nanos(name: &str) -> Option<u128> {
     length.as_nanos().try_into().ok()
 }
 
-/// Writes a duration as in `1m 30s` or `2days 12h`.
+/// Writes a duration as in `1m 30s` or `1month 2days 12h`, with the months and years of [`parse_duration`].
 pub fn format_duration(duration: Duration) -> String {
-    let days = duration.as_secs() / DAY_SECONDS;
-    let rest = duration - Duration::from_secs(days * DAY_SECONDS);
-    let within_day = SpanPrinter::new().unsigned_duration_to_string(&rest);
-    let plural = if days == 1 { "" } else { "s" };
-    match days {
-        0 => within_day,
-        _ if rest.is_zero() => format!("{days}day{plural}"),
-        _ => format!("{days}day{plural} {within_day}"),
+    let (mut rest, mut parts) = (duration.as_nanos(), Vec::new());
+    for name in ["year", "month", "day", "h", "m", "s", "ms", "us", "ns"] {
+        if let Some(unit) = unit_nanos(name).filter(|unit| *unit <= rest) {
+            let count = rest / unit;
+            let plural = if count > 1 && name.len() > 2 { "s" } else { "" };
+            parts.push(format!("{count}{name}{plural}"));
+            rest %= unit;
+        }
     }
+    if parts.is_empty() {
+        return "0s".to_owned();
+    }
+    parts.join(" ")
 }
 
 #[cfg(test)]
@@ -155,6 +177,8 @@ mod tests {
             ("2030-01-31T13:00:00+01:00", NOON * 1000),
             ("2030-01-31t06:30:00.25-05:30", NOON * 1000 + 250),
             ("2030-01-31", (NOON - 12 * 3600) * 1000),
+            ("2030-01-31T12:00:00.123456789999Z", NOON * 1000 + 123),
+            ("2030-01-31T11:59:60Z", (NOON - 1) * 1000),
             ("1970-01-01T00:00:00Z", 0),
             ("9999-12-31T23:59:59Z", 253_402_300_799_000),
             ("9999-12-31T23:59:59-01:00", 253_402_300_799_999),
@@ -172,6 +196,24 @@ mod tests {
             "1970-01-01T00:00:00+01:00",
         ] {
             assert_eq!(parse(text), Err(TimeError), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_complete_times_in_utc_are_plain() {
+        for end in ["T12:00:00Z", "T12:00:00.25Z", "T12:00:00+00:00"] {
+            assert!(is_plain_utc(&format!("2030-01-31{end}")), "{end}");
+        }
+        for end in [
+            "",
+            " 12:00:00Z",
+            "T12:00Z",
+            "T12+00:00",
+            "T12:00:00,5Z",
+            "T12:00:00+01:00",
+            "T25:00:00Z",
+        ] {
+            assert!(!is_plain_utc(&format!("2030-01-31{end}")), "{end}");
         }
     }
 
@@ -199,6 +241,7 @@ mod tests {
             ("1h30m", 5400),
             ("30min 1hr", 5400),
             ("1.5d", 129_600),
+            ("86 400 s", 86_400),
             ("2 weeks", 1_209_600),
             ("1M", 2_630_016),
             ("1year 1month", 34_187_616),
@@ -217,7 +260,15 @@ mod tests {
 
     #[test]
     fn a_written_duration_reads_back() {
-        for text in ["0s", "1s 500ms", "1m 30s", "1day", "400days 12h"] {
+        for text in [
+            "0s",
+            "1s 500ms",
+            "1m 30s",
+            "2ms 3us 4ns",
+            "1day",
+            "30days 10h",
+            "1year 2months 3days 12h",
+        ] {
             assert_eq!(format_duration(parse_duration(text).unwrap()), text);
         }
     }

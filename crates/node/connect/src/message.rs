@@ -192,8 +192,8 @@ impl Message {
         if !id.map(str::as_bytes).is_some_and(is_first_id) {
             return;
         }
-        // Targets get the text unchanged, and expect a date with a time of day.
-        let time = time.filter(|it| it.contains('T') && bifrust_text::time::parse(it).is_ok());
+        // Targets get the text unchanged, and expect the form in which the broker writes times.
+        let time = time.filter(|it| bifrust_text::time::is_plain_utc(it));
         let [time, client_id, user] = [time, client_id, user]
             .map(|value| Some(range_in(&self.properties, value?.as_bytes())));
         self.index.is_mixed = time.is_none();
@@ -372,7 +372,7 @@ pub(crate) mod tests {
         assert_eq!(origin("bridge", &all[..3]), ["1", EARLY, "d", "-"]);
         assert_eq!(origin("alice", &all), ["2", LATE, "edge", "alice"]);
         assert_eq!(origin("bridge", &all[1..]), ["2", LATE, "edge", "bridge"]);
-        for wrong_time in ["noon", "2026-01-31"] {
+        for wrong_time in ["noon", "2026-01-31", "2026-01-31T12Z"] {
             let claims = [(id, "1"), (time, wrong_time), (client_id, "d")];
             assert_eq!(origin("bridge", &claims), ["1", LATE, "d", "-"]);
         }

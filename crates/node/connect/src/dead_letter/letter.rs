@@ -139,7 +139,7 @@ impl Letters {
 
 /// What a dead letter says about its message.
 pub(crate) struct Explanation {
-    /// `None` in the letters of version 0.2.0.
+    /// `None` in old letters, which name no route.
     pub(crate) route: Option<String>,
     pub(crate) is_inward: bool,
     /// `None` if the letter lacks a part of the topic, or the message was no valid packet.
