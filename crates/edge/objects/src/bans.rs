@@ -10,11 +10,13 @@ use bifrust_egress::{IpNet, network};
 use bifrust_model::{ClientId, ClientInfo, TenantName};
 use bifrust_mqtt::Bans;
 use bifrust_registry::{Object, Target};
+use bifrust_text::time;
 use parking_lot::RwLock;
+use serde_json::Value;
 
 use crate::fields::BanFields;
 use crate::objects::entering::parse;
-use crate::{Fields, in_field, stored_fields, time};
+use crate::{Fields, in_field, stored_fields};
 
 /// Maximum length of the reason of a ban.
 const REASON_BYTES_MAX: usize = 1024;
@@ -50,15 +52,22 @@ impl Ban {
                 "reason: it is longer than {REASON_BYTES_MAX} bytes"
             ));
         }
-        let expires = fields
-            .expires_at
-            .as_deref()
-            .map(bifrust_text::time::parse)
-            .transpose();
+        let expires = fields.expires_at.as_deref().map(time::parse).transpose();
         let expires = expires
             .map_err(in_field("expires_at"))?
-            .unwrap_or_else(|| time(u64::MAX));
+            .unwrap_or_else(|| time::from_seconds(u64::MAX));
         Ok(Self { subject, expires })
+    }
+
+    /// Checks a new ban, and rewrites its end in UTC. A node of release 0.5.0 ignores a ban whose end has another form.
+    pub(crate) fn enter(fields: &mut Fields) -> Result<(), String> {
+        let expires = Self::open(fields)?.expires;
+        if let Some(Value::String(text)) = fields.get_mut("expires_at")
+            && !time::is_plain_utc(text)
+        {
+            *text = time::format_seconds(expires);
+        }
+        Ok(())
     }
 }
 
@@ -198,6 +207,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_end_of_a_new_ban_is_stored_in_utc() {
+        for (given, stored) in [
+            ("2030-01-31", "2030-01-31T00:00:00Z"),
+            ("2030-01-31T13:00:00+01:00", "2030-01-31T12:00:00Z"),
+            ("2030-01-31T12:00:00.5Z", "2030-01-31T12:00:00.5Z"),
+        ] {
+            let fields = [("user", "pump"), ("expires_at", given)];
+            let mut fields = Fields::from_iter(fields.map(|(name, it)| (name.into(), it.into())));
+            Ban::enter(&mut fields).unwrap();
+            assert_eq!(fields["expires_at"], stored);
+        }
+    }
+
+    #[test]
     fn a_network_is_banned_until_the_last_of_its_bans_ends() {
         let mut list = List::default();
         for (name, text, end) in [
@@ -209,11 +232,13 @@ mod tests {
                 name.into(),
                 Ban {
                     subject: Subject::Network(network(text).unwrap()),
-                    expires: time(end),
+                    expires: time::from_seconds(end),
                 },
             );
         }
-        let has = |list: &List, text: &str, at| list.has_address(text.parse().unwrap(), time(at));
+        let has = |list: &List, text: &str, at| {
+            list.has_address(text.parse().unwrap(), time::from_seconds(at))
+        };
         assert!(has(&list, "::ffff:10.1.2.3", 19) && has(&list, "fd00::1", 19));
         assert!(!has(&list, "10.1.2.3", 20) && !has(&list, "10.2.0.0", 0));
         list.remove("b");

@@ -8,16 +8,16 @@ use std::time::SystemTime;
 
 use bifrust_model::TenantName;
 use bifrust_registry::Kind;
-use bifrust_text::time::{format_millis, format_seconds};
+use bifrust_text::time::{format_millis, format_seconds, from_seconds};
 use bifrust_tls_files::Issued;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::Sink;
 use crate::authority::DeviceAuthority;
 use crate::method::Method;
-use crate::{Sink, time};
 
 /// Maximum number of characters of an error that are kept.
 const ERROR_CHARS_MAX: usize = 400;
@@ -175,14 +175,14 @@ impl Entry {
             return None;
         };
         let (own, now) = (Issued::read(identity.cert.first()?)?, SystemTime::now());
-        let (what, at) = if time(own.expires_at) < now {
+        let (what, at) = if from_seconds(own.expires_at) < now {
             ("expired at", own.expires_at)
-        } else if now < time(own.valid_from) {
+        } else if now < from_seconds(own.valid_from) {
             ("is not valid before", own.valid_from)
         } else {
             return None;
         };
-        let at = format_seconds(time(at));
+        let at = format_seconds(from_seconds(at));
         Some(format!(
             "its certificate {what} {at}, so clients refuse it; set a valid certificate"
         ))
@@ -190,7 +190,7 @@ impl Entry {
 
     /// What its certificates and lists say.
     pub fn facts(&self) -> Value {
-        let written = |seconds| format_seconds(time(seconds));
+        let written = |seconds| format_seconds(from_seconds(seconds));
         match &self.opened {
             Ok(Opened::Host(Some(_))) => json!({"expires_at": self.expires_at.map(written)}),
             Ok(Opened::Authority(it)) => json!({

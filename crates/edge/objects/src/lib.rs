@@ -42,18 +42,11 @@ pub use secrets::Keyring;
 pub use sink::{Sink, Webhook};
 pub use traffic::{Accounts, Traffic};
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 /// In a chain: the tenant's authorities.
 pub const CERTIFICATE: &str = "certificate";
 
 /// The names in a chain that are not those of a tenant's methods.
 pub const BUILT_IN: [&str; 3] = [CERTIFICATE, "password", "anonymous"];
-
-/// Converts seconds since 1970. Later times than RFC 3339 can write become its last.
-fn time(seconds: u64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_secs(seconds.min(253_402_300_799))
-}
 
 /// Puts the name of a field before an error.
 fn in_field<E: std::fmt::Display>(field: &str) -> impl Fn(E) -> String {

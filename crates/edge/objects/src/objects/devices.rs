@@ -10,13 +10,14 @@ use bifrust_mqtt::{Grant, Offered, Permissions, RoleVerdict};
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Granted, PeerCertificate, Review};
 use bifrust_providers::{Decision, TenantRoles};
 use bifrust_registry::Kind;
+use bifrust_text::time::from_seconds;
 use bifrust_tls_files::{Flaw, Issued, Issuer, Serial, Untrusted, subject_and_issuer};
 use bifrust_transport::read_certificate;
 use parking_lot::RwLock;
 
 use crate::authority::{DeviceAuthority, overlap};
 use crate::fields::IdentitySource;
-use crate::{CERTIFICATE, Entry, Objects, Owned, time};
+use crate::{CERTIFICATE, Entry, Objects, Owned};
 
 /// Maximum number of a client's certificates that are used: its own, and three intermediate authorities.
 const CHAIN_MAX: usize = 4;
@@ -234,7 +235,7 @@ impl Objects {
             signers,
             binds_client_id,
             serials,
-            expires: time(issued.expires_at),
+            expires: from_seconds(issued.expires_at),
             has_flaw: flaw.is_some(),
             certificate: Some(Arc::new(certificate)),
         })
@@ -312,7 +313,8 @@ fn linked(offered: Offered, now: SystemTime) -> (Offered, Vec<Issued>) {
         next = named.max_by_key(|at| {
             let it = &rest[*at].1;
             let has_key = (it.subject_key.zip(issued.issuer_key)).is_none_or(|(a, b)| a == b);
-            let is_valid = (time(it.valid_from)..=time(it.expires_at)).contains(&now);
+            let is_valid =
+                (from_seconds(it.valid_from)..=from_seconds(it.expires_at)).contains(&now);
             // Otherwise the order of the client decides, as with an authority that several roots have signed.
             (has_key, is_valid, Reverse(*at))
         });
