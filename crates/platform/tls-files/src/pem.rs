@@ -38,11 +38,11 @@ pub(crate) fn text(mut bytes: &[u8]) -> io::Result<String> {
             let error = TextError::after(&text[..at]);
             Err(invalid(format!("line {}: {error}", error.line)))
         }
-        None => Ok(text),
+        None => Ok(without_zeros(&text)),
     }
 }
 
-/// A text from the API or the registry. Stored texts can have the zero bytes of UTF-16, and must stay readable.
+/// Removes zero bytes, which carry nothing in PEM: the padding of a file, or those of UTF-16 in a stored text.
 pub(crate) fn without_zeros(text: &str) -> String {
     text.replace('\0', "")
 }

@@ -127,6 +127,13 @@ fn files_that_were_joined_with_their_byte_order_marks_are_read_whole() {
 }
 
 #[test]
+fn zero_bytes_that_pad_the_lines_of_a_file_are_skipped() {
+    let one = text("a.pem");
+    let padded = saved(one.replace('\n', "\0\n"), certificates).unwrap();
+    assert_eq!(padded, saved(one, certificates).unwrap());
+}
+
+#[test]
 fn a_block_in_an_encoding_that_no_mark_names_is_refused_instead_of_skipped() {
     let one = text("a.pem");
     let (little, big) = (utf16(&one, u16::to_le_bytes), utf16(&one, u16::to_be_bytes));
