@@ -58,11 +58,8 @@ pub use bifrust_management::dashboard::{FigureSources, LastHour};
 pub use bifrust_management::metrics::meters::{Labels, MeterRegistry};
 pub use bifrust_management::metrics::scrape::scrape;
 pub use bifrust_management::metrics::usage::UsageLevels;
-pub use bifrust_management::metrics::values::{Distribution, Metric, Samples};
 pub use bifrust_management::node_names;
-pub use bifrust_management::nodes::{
-    Answers, NODE_MESSAGE_BYTES_MAX, NoAnswer, NodeLinks, NodeRequest, Nodes, OtherNode,
-};
+pub use bifrust_management::nodes::{Answers, NodeLinks, Nodes, OtherNode};
 
 pub use bifrust_management::users::connections::share_user_connections;
 pub use bifrust_management::users::proofs::ProofExchange;

@@ -146,14 +146,9 @@ fn declared_length(request: &Request) -> usize {
 pub(crate) fn reserve_for_body(
     request: &Request,
 ) -> impl Future<Output = Result<(), Problem>> + Send + use<> {
-    let charge = request.extensions().get::<Arc<Charge>>().cloned();
+    let admitted = Admitted::of(request);
     let bytes = declared_length(request).saturating_mul(COPIES);
-    async move {
-        match charge {
-            Some(charge) => charge.reserve(bytes).await,
-            None => Ok(()),
-        }
-    }
+    async move { admitted?.charge.reserve(bytes).await }
 }
 
 /// The memory that the values of a JSON text may need besides their texts. `0,` can become 32 bytes or more.

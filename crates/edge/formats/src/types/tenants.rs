@@ -196,13 +196,10 @@ pub struct MeteredUse {
     /// The size of queued and retained messages, times the hours for which they were stored.
     pub stored_byte_hours: f64,
     /// Bytes of the API's responses to the tenant's keys, and of retained messages that the operator reads.
-    #[schema(required = true)]
     pub api_bytes_out: u64,
     /// Bytes of requests to the tenant's webhooks.
-    #[schema(required = true)]
     pub webhook_bytes_out: u64,
     /// Bytes of requests to the servers of the tenant's authenticators.
-    #[schema(required = true)]
     pub auth_bytes_out: u64,
 }
 
