@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use bifrust_model::{SettingRow, Settings, TenantName};
 use bifrust_plugin_api::SettingsSource;
+use parking_lot::Mutex;
 
 use crate::fingerprint;
 
@@ -27,6 +28,19 @@ impl SettingLayers {
             all: Arc::new(all),
             named: named.collect(),
         }
+    }
+
+    fn of(&self, tenant: &TenantName) -> &Arc<Settings> {
+        self.named.get(tenant).unwrap_or(&self.all)
+    }
+
+    /// These layers, in which each tenant keeps the [safeguards](Settings::with_safeguards_of) that it has in `other`.
+    #[must_use]
+    pub fn with_safeguards_of(&self, other: &Self) -> Self {
+        let guarded = |own: &Settings, other: &Settings| own.clone().with_safeguards_of(other);
+        let names = self.named.keys().chain(other.named.keys());
+        let named = names.map(|name| (name.clone(), guarded(self.of(name), other.of(name))));
+        Self::new(guarded(&self.all, &other.all), named.collect())
     }
 
     fn fingerprint(&self) -> u64 {
@@ -52,6 +66,8 @@ impl SettingLayers {
 #[derive(Debug, Default)]
 pub struct ConfigSettings {
     layers: ArcSwap<SettingLayers>,
+    /// The layers of the latest config, also after a program has replaced them.
+    configured: Mutex<SettingLayers>,
     fingerprint: AtomicU64,
     version: AtomicU64,
 }
@@ -63,8 +79,20 @@ impl ConfigSettings {
         self.fingerprint.load(Ordering::Relaxed)
     }
 
-    /// Replaces all settings.
+    /// Replaces all settings by those of a config.
     pub fn replace(&self, layers: SettingLayers) {
+        let mut configured = self.configured.lock();
+        *configured = layers.clone();
+        self.store(layers);
+    }
+
+    /// Replaces all settings by those of an embedding program, but keeps the safeguards of the config.
+    pub fn replace_keeping_safeguards(&self, layers: &SettingLayers) {
+        let configured = self.configured.lock();
+        self.store(layers.with_safeguards_of(&configured));
+    }
+
+    fn store(&self, layers: SettingLayers) {
         (self.fingerprint).store(layers.fingerprint(), Ordering::Relaxed);
         self.layers.store(Arc::new(layers));
         self.version.fetch_add(1, Ordering::Release);
@@ -73,8 +101,7 @@ impl ConfigSettings {
 
 impl SettingsSource for ConfigSettings {
     fn settings(&self, tenant: &TenantName) -> Arc<Settings> {
-        let layers = self.layers.load();
-        layers.named.get(tenant).unwrap_or(&layers.all).clone()
+        self.layers.load().of(tenant).clone()
     }
 
     fn version(&self) -> u64 {
@@ -114,6 +141,27 @@ mod tests {
         changed.retain(|name, value| default.get(name) != Some(value));
         let layers = SettingLayers::new(all, HashMap::new());
         assert_eq!(layers.fingerprint(), fingerprint(&changed.to_string()));
+    }
+
+    #[test]
+    fn each_tenant_keeps_the_safeguards_that_the_config_gives_it() {
+        let names = ["exempt", "own", "other"].map(|it| TenantName::new(it).unwrap());
+        let only = |name: &TenantName| HashMap::from([(name.clone(), Settings::default())]);
+        let bound = Settings::default().with(|it| it.bind_client_ids = true);
+        let source = ConfigSettings::default();
+        let are_bound = || {
+            names
+                .each_ref()
+                .map(|it| source.settings(it).bind_client_ids)
+        };
+        source.replace(SettingLayers::new(bound.clone(), only(&names[0])));
+
+        source.replace_keeping_safeguards(&SettingLayers::new(bound, HashMap::new()));
+        assert_eq!(are_bound(), [true, true, true]);
+        // The program may lift what only the program has turned on.
+        let defaults = SettingLayers::new(Settings::default(), only(&names[1]));
+        source.replace_keeping_safeguards(&defaults);
+        assert_eq!(are_bound(), [false, true, true]);
     }
 
     #[test]

@@ -124,6 +124,33 @@ impl Settings {
         self
     }
 
+    /// These settings, but at least as strict as `other` in each safeguard.
+    ///
+    /// The safeguards are the restrictions that are off by default. A program that builds settings from the defaults
+    /// leaves them off without meaning to, so that must not lift those that the operator has turned on.
+    #[must_use]
+    pub fn with_safeguards_of(mut self, other: &Self) -> Self {
+        self.bind_client_ids |= other.bind_client_ids;
+        self.deny_unnamed_direction |= other.deny_unnamed_direction;
+        self.limit_group_inflight |= other.limit_group_inflight;
+        self.refuse_control_characters |= other.refuse_control_characters;
+        self.replace_weak_hashes |= other.replace_weak_hashes;
+        for (own, other) in [
+            (&mut self.max_user_connections, other.max_user_connections),
+            (
+                &mut self.max_queued_expiry_seconds,
+                other.max_queued_expiry_seconds,
+            ),
+            (
+                &mut self.max_retained_expiry_seconds,
+                other.max_retained_expiry_seconds,
+            ),
+        ] {
+            *own = own.iter().copied().chain(other).min();
+        }
+        self
+    }
+
     /// All errors: first values out of range, then contradictions between two settings.
     pub fn errors(&self) -> Vec<SettingError> {
         let mut errors = Vec::new();
@@ -265,6 +292,26 @@ mod tests {
             ..Settings::default()
         };
         assert_eq!(settings.errors().len(), 4);
+    }
+
+    #[test]
+    fn of_two_safeguards_the_stricter_one_applies() {
+        let strict = Settings::default().with(|it| {
+            it.bind_client_ids = true;
+            it.deny_unnamed_direction = true;
+            it.limit_group_inflight = true;
+            it.refuse_control_characters = true;
+            it.replace_weak_hashes = true;
+            it.max_user_connections = Some(1);
+            it.max_queued_expiry_seconds = Some(2);
+            it.max_retained_expiry_seconds = Some(3);
+        });
+        let lax = Settings::default().with(|it| it.max_user_connections = Some(9));
+        assert_eq!(lax.clone().with_safeguards_of(&strict), strict);
+        assert_eq!(strict.clone().with_safeguards_of(&lax), strict);
+
+        let other = Settings::default().with(|it| it.by_pass_perm_check_error = true);
+        assert_eq!(lax.clone().with_safeguards_of(&other), lax);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bifrust_model::TenantName;
 use bifrust_mqtt::TcpKeepAlive;
+use bifrust_providers::SettingLayers;
 
 use crate::effective::Effective;
 use crate::keys;
@@ -139,6 +140,7 @@ impl Assembly<'_> {
             storage: self.storage(&memory),
             memory,
             data,
+            loaded_settings: SettingLayers::new(settings.clone(), tenants.clone()),
             settings,
             tenants,
             tenants_must_exist: values.switch(keys::TENANTS_MUST_EXIST),

@@ -35,6 +35,7 @@ pub fn shared_sections(config: &Config) -> &[(&'static str, String)] {
 /// The settings of all tenants.
 pub fn settings(config: &Config) -> SettingLayers {
     SettingLayers::new(config.settings.clone(), config.tenants.clone())
+        .with_safeguards_of(&config.loaded_settings)
 }
 
 /// Equal on nodes with the same chains and methods; 0 on a node without listeners.

@@ -43,5 +43,5 @@ pub use problem::{Place, Problem, Problems};
 pub use sources::{DEFAULT_FILE, Flags, Loaded, Sources};
 pub use types::{
     Advertised, Auth, ClientFiles, Cluster, ClusterFiles, ClusterTimes, Config, HostFiles,
-    IdentityFiles, Limits, Listener, Log, LogFormat, Options, Storage, Sys, TlsFiles, Transport,
+    IdentityFiles, Limits, Listener, Log, LogFormat, Storage, Sys, TlsFiles, Transport,
 };

@@ -11,6 +11,7 @@ use bifrust_kv::Placement;
 use bifrust_model::{Settings, TenantName};
 use bifrust_mqtt::{CertificateTenant, Habits, Proxies, TcpKeepAlive, WebSocketRules};
 use bifrust_plugin_api::AuthMethod;
+use bifrust_providers::SettingLayers;
 use bifrust_rpc::Encryption;
 
 use crate::advertised_name::AdvertisedName;
@@ -75,6 +76,9 @@ pub struct Config {
     pub settings: Settings,
     /// Settings of individual tenants.
     pub tenants: HashMap<TenantName, Settings>,
+    /// The settings as they were loaded. A program that changes the two fields above cannot lift their
+    /// [safeguards](Settings::with_safeguards_of).
+    pub(crate) loaded_settings: SettingLayers,
     /// Whether clients of a tenant that does not exist are refused. Otherwise the first one creates it.
     pub tenants_must_exist: bool,
     /// Development mode: anonymous clients, loopback only.
@@ -94,17 +98,7 @@ impl Config {
     pub fn all_chains(&self) -> impl Iterator<Item = &ChainNames> {
         self.chains.all(&self.listeners)
     }
-
-    /// Returns an empty value for `Builder::options`.
-    #[deprecated = "every key has a field in `Config`; remove this call"]
-    pub fn options(&self) -> Options {
-        Options
-    }
 }
-
-/// An empty value, which lets programs for 0.5.0 that call `Config::options` and `Builder::options` compile.
-#[derive(Clone, Debug, Default)]
-pub struct Options;
 
 /// The transport of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,6 @@ use bifrust_plugin_api::{
     Auth, Balancer, EventSink, NoRedirect, Quotas, SettingsSource, Unlimited,
 };
 
-use crate::config::Options;
 use crate::guarded::Guarded;
 use crate::memory_guard::Allocator;
 use crate::{Config, Ended, Failure, RunningNode, StartError};
@@ -66,12 +65,6 @@ impl Builder {
         }
     }
 
-    /// Has no effect.
-    #[deprecated = "every key has a field in `Config`; remove this call"]
-    pub fn options(self, _: Options) -> Self {
-        self
-    }
-
     /// Authenticates and authorises clients with `provider` instead of the users of the file and the registry.
     pub fn auth(mut self, provider: Arc<dyn Auth>) -> Self {
         self.providers.auth = Some(Arc::new(Guarded(provider)));
@@ -94,7 +87,8 @@ impl Builder {
 
     /// Takes the settings of tenants from `provider` instead of the config. Settings that an operator sets through the
     /// API override them. The node notices a new [`SettingsSource::version`] within a second. A tenant whose settings
-    /// are invalid gets those of the config, and the log says why.
+    /// are invalid gets those of the config, and the log says why. The config's
+    /// [safeguards](bifrust_model::Settings::with_safeguards_of) stay in force.
     pub fn settings(mut self, provider: Arc<dyn SettingsSource>) -> Self {
         self.providers.settings = Some(provider);
         self

@@ -8,7 +8,7 @@ pub use bifrust_config::internal::is_temporary;
 pub use bifrust_config::{
     Advertised, Auth, BackupConfig, ChainNames, Chains, ClientFiles, Cluster, ClusterFiles,
     ClusterTimes, Config, DEFAULT_FILE, Documented, Effective, Export, FirstUser, Flags, HostFiles,
-    IdentityFiles, Limits, Listener, Loaded, Log, LogFormat, MethodConfig, Options, Place, Problem,
+    IdentityFiles, Limits, Listener, Loaded, Log, LogFormat, MethodConfig, Place, Problem,
     Problems, Sources, Storage, Sys, TlsFiles, Transport, documented,
 };
 pub use bifrust_mqtt::{CertificateTenant, Habits, Network, Proxies, TcpKeepAlive, WebSocketRules};

@@ -268,16 +268,19 @@ impl RunningNode {
 
     /// Applies the settings of a newly loaded config to all tenants at once. Other keys need a restart.
     pub fn reload_settings(&self, config: &crate::Config) {
-        self.apply_settings(bifrust_config::internal::settings(config));
-    }
-
-    /// Applies new settings to all tenants at once.
-    pub fn replace_settings(&self, all: Settings, tenants: HashMap<TenantName, Settings>) {
-        self.apply_settings(SettingLayers::new(all, tenants));
-    }
-
-    fn apply_settings(&self, layers: SettingLayers) {
+        let layers = bifrust_config::internal::settings(config);
         self.settings.replace(layers);
+        self.refresh_settings();
+    }
+
+    /// Applies new settings to all tenants at once. The config's [safeguards](Settings::with_safeguards_of) stay in force.
+    pub fn replace_settings(&self, all: Settings, tenants: HashMap<TenantName, Settings>) {
+        let layers = SettingLayers::new(all, tenants);
+        self.settings.replace_keeping_safeguards(&layers);
+        self.refresh_settings();
+    }
+
+    fn refresh_settings(&self) {
         if let Some(registry) = self.parts.registry.get() {
             registry.refresh_settings();
         }

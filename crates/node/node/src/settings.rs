@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// Time between two checks of the provider's version.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The settings of a provider where they are valid, otherwise those of the config.
+/// The settings of a provider with the safeguards of the config. If they are invalid, those of the config apply.
 pub(crate) struct ProvidedSettings {
     provider: Arc<dyn SettingsSource>,
     config: Arc<ConfigSettings>,
@@ -56,7 +56,14 @@ impl SettingsSource for ProvidedSettings {
             return self.config.settings(tenant);
         };
         let Err(error) = settings.check() else {
-            return settings;
+            let guarded =
+                Settings::clone(&settings).with_safeguards_of(&self.config.settings(tenant));
+            // Tenants that get the same settings from the provider go on sharing them.
+            return if guarded == *settings {
+                settings
+            } else {
+                Arc::new(guarded)
+            };
         };
         let version = self.provided_version();
         let mut reported = self.reported.lock();

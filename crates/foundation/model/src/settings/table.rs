@@ -4,7 +4,8 @@
 //! and the reference all read this table, so a new setting needs only its row and its use.
 //!
 //! Add a new row at the end, with the cluster version of the coming release. The registry then refuses the setting, and
-//! holds back its value in the config, until all nodes know it.
+//! holds back its value in the config, until all nodes know it. A restriction that is off by default also belongs into
+//! [`Settings::with_safeguards_of`].
 
 use std::sync::LazyLock;
 

@@ -17,8 +17,13 @@ use bifrust_plugin_api::{Auth, DefaultSettings};
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) fn config(data: &Path) -> Config {
+    config_with(data, None)
+}
+
+fn config_with(data: &Path, file: Option<&str>) -> Config {
     let free = || Some("127.0.0.1:0".to_owned());
     let sources = Sources {
+        file: file.map(|text| ("b.toml".into(), text.to_owned())),
         flags: Flags {
             data: Some(data.to_owned()),
             tcp: free(),
@@ -111,14 +116,12 @@ fn a_locked_data_folder_and_a_taken_port_are_told_apart() {
 }
 
 #[test]
-#[expect(deprecated, reason = "the manual of 0.5.0 shows these calls")]
 fn new_chains_change_no_other_key() {
     let folder = tempfile::tempdir().unwrap();
     let mut config = config(folder.path());
     config.settings.bind_client_ids = true;
-    let options = config.options();
     config.chains = Chains::default();
-    let node = Builder::new(config).options(options).start().unwrap();
+    let node = start(config).unwrap();
     assert_ne!(connect(&node, "unbound"), 0);
     node.stop(WITHIN);
 }
@@ -187,6 +190,26 @@ fn a_provider_a_replacement_and_a_reload_each_give_every_setting() {
 
     let node = start(config(folder.path())).unwrap();
     node.replace_settings(bound, HashMap::new());
+    assert_ne!(connect(&node, "unbound"), 0);
+    node.reload_settings(&config(folder.path()));
+    assert_eq!(connect(&node, "unbound"), 0);
+    node.stop(WITHIN);
+}
+
+#[test]
+fn a_program_cannot_lift_a_safeguard_of_the_config() {
+    let folder = tempfile::tempdir().unwrap();
+    let bound = || config_with(folder.path(), Some("[settings]\nBindClientIds = true\n"));
+    let provider = Arc::new(DefaultSettings::default());
+    let node = Builder::new(bound()).settings(provider).start().unwrap();
+    assert_ne!(connect(&node, "unbound"), 0);
+    node.stop(WITHIN);
+
+    let mut changed = bound();
+    changed.settings = Settings::default();
+    let node = start(changed).unwrap();
+    assert_ne!(connect(&node, "unbound"), 0);
+    node.replace_settings(Settings::default(), HashMap::new());
     assert_ne!(connect(&node, "unbound"), 0);
     node.reload_settings(&config(folder.path()));
     assert_eq!(connect(&node, "unbound"), 0);
