@@ -122,19 +122,8 @@ fn compile(filter: &str) -> Option<Vec<u8>> {
 }
 
 impl AccessRule {
-    /// Whether the rule allows this client to publish to the topic.
-    pub fn allows_topic(&self, client: &ClientInfo, topic: &str) -> bool {
-        self.covers(client, topic)
-    }
-
-    /// Whether the rule covers every topic that `filter` matches. The filter must not have a shared
-    /// prefix.
-    pub fn allows_filter(&self, client: &ClientInfo, filter: &str) -> bool {
-        self.covers(client, filter)
-    }
-
-    // A topic name is a filter without wildcards, so one function handles both.
-    fn covers(&self, client: &ClientInfo, asked: &str) -> bool {
+    /// Whether the rule covers every topic that `asked` matches: a topic name, or a filter without a shared prefix.
+    pub fn covers(&self, client: &ClientInfo, asked: &str) -> bool {
         let codes = Codes {
             bytes: &self.code,
             // A topic filter has at most 65,535 bytes.
@@ -237,8 +226,8 @@ mod tests {
             let rule = TopicFilter::new(rule.into()).unwrap();
             let filter = TopicFilter::new(asked.clone().into()).unwrap();
             let client = client("c", None);
-            prop_assert_eq!(parsed.allows_topic(&client, &topic), rule.matches(&topic));
-            if parsed.allows_filter(&client, &asked) && filter.matches(&topic) {
+            prop_assert_eq!(parsed.covers(&client, &topic), rule.matches(&topic));
+            if parsed.covers(&client, &asked) && filter.matches(&topic) {
                 prop_assert!(rule.matches(&topic));
             }
         }

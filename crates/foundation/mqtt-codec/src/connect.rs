@@ -200,12 +200,6 @@ static WILL_RULES: Rules = Rules {
     repeatable: set(&[USER_PROPERTY]),
 };
 
-/// The version in the body of a CONNECT; `None` if it cannot be read or is not supported.
-pub fn connect_version(body: &[u8]) -> Option<Version> {
-    let (version, _) = decode_version(&mut Reader::borrowed(body)).ok()?;
-    Some(version)
-}
-
 /// Decodes a CONNECT with the first byte `first`. The fields share one new allocation.
 pub fn decode_connect(first: u8, body: &[u8]) -> Result<Connect, ConnectError> {
     decode_connect_owned(first, Bytes::copy_from_slice(body))

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    DecodeError, ForwardProperties, Packet, PublishHead, Version, connect_version, decode,
-    decode_connect, decode_owned, decode_publish, encode, encode_publish, peek, validate_forward,
+    DecodeError, ForwardProperties, Packet, PublishHead, Version, decode, decode_connect,
+    decode_owned, decode_publish, encode, encode_publish, peek, validate_forward,
 };
 
 /// Reads packets from a stream like a connection. Each one is decoded or refused.
@@ -34,7 +34,6 @@ pub fn check_packet(version: Version, first: u8, body: &[u8]) {
             assert_eq!(decoded.map(Packet::Publish), copied);
         }
     }
-    let _ = connect_version(body); // no panic
     let _ = decode_connect(first, body); // no panic
     let Ok(packet) = copied else { return };
     let mut out = BytesMut::new();

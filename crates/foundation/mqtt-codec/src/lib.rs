@@ -52,9 +52,7 @@ mod tests;
 
 pub use ack::{Ack, AckProperties};
 pub use connack::{Connack, ConnackProperties};
-pub use connect::{
-    Connect, ConnectProperties, Will, connect_version, decode_connect, decode_connect_owned,
-};
+pub use connect::{Connect, ConnectProperties, Will, decode_connect, decode_connect_owned};
 pub use disconnect::{Auth, AuthProperties, Disconnect, DisconnectProperties};
 pub use encode::{encode, encode_within};
 pub use error::{ConnectError, DecodeError, EncodeError};

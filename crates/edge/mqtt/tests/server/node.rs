@@ -350,11 +350,13 @@ impl Node {
     }
 
     /// Frees the memory that stands for the disk. The node must not run afterwards.
+    #[allow(dead_code, reason = "only `tests/hostile` uses this")]
     pub(crate) fn erase_disk(&self) {
         self.parts.borrow().ranges.erase_disk();
     }
 
     /// A connection whose client does not make the node run.
+    #[allow(dead_code, reason = "only `tests/hostile` uses this")]
     pub(crate) fn socket(&self, room: usize) -> Socket {
         let peer = (Ipv4Addr::LOCALHOST, 50_000).into();
         self.parts.borrow().server.connect(0, peer, room)

@@ -74,7 +74,7 @@ impl RoleRule {
 
     /// Whether the rule's filter has all topics of `filter`.
     pub fn covers(&self, client: &ClientInfo, filter: &str) -> bool {
-        self.filter.allows_filter(client, filter)
+        self.filter.covers(client, filter)
     }
 
     /// Whether the rule decides the action. A rule that allows must cover all topics of a subscription, but a rule that
@@ -89,9 +89,9 @@ impl RoleRule {
         let holds = |it: &Condition| it.holds(client, action).unwrap_or(!self.allows);
         self.conditions.iter().all(holds)
             && match (self.allows, self.is_exact) {
-                (true, false) => self.filter.allows_filter(client, asked),
+                (true, false) => self.filter.covers(client, asked),
                 (true, true) => {
-                    self.pattern.equals(client, asked) && self.filter.allows_filter(client, asked)
+                    self.pattern.equals(client, asked) && self.filter.covers(client, asked)
                 }
                 (false, false) => self.pattern.overlaps(client, asked),
                 (false, true) => self.pattern.equals(client, asked),

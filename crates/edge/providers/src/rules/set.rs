@@ -148,7 +148,7 @@ mod tests {
                 for (text, rule) in texts.iter().zip(&rules) {
                     let expected = reference::covers(text, &client, asked);
                     prop_assert_eq!(found.contains(&set.index_of(rule)), expected, "{} for {}", text, asked);
-                    prop_assert_eq!(rule.allows_filter(&client, asked), expected, "{} for {}", text, asked);
+                    prop_assert_eq!(rule.covers(&client, asked), expected, "{} for {}", text, asked);
                 }
                 prop_assert_eq!(set.covers(&client, asked), !found.is_empty());
             }

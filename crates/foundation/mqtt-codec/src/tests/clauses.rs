@@ -6,9 +6,7 @@ mod subscription;
 
 use super::{decoded, packet};
 use crate::DecodeError as E;
-use crate::{
-    DecodeError, PacketType, ReasonCode, Version, connect_version, decode, decode_connect, peek,
-};
+use crate::{DecodeError, PacketType, ReasonCode, Version, decode, decode_connect, peek};
 use Version::{V5, V31, V311};
 
 const MALFORMED: ReasonCode = ReasonCode::MALFORMED_PACKET;

@@ -309,7 +309,6 @@ fn connect_errors_tell_the_version() {
         decode_connect(0x10, &v5).map_err(|error| error.version),
         Err(Some(V5))
     );
-    assert_eq!(connect_version(&v5), Some(V5));
     let v4 = body(&connect4(0x03, &[0, 0]));
     assert_eq!(
         decode_connect(0x10, &v4).map_err(|error| error.version),
@@ -320,7 +319,6 @@ fn connect_errors_tell_the_version() {
         decode_connect(0x10, &v9).map_err(|error| error.version),
         Err(None)
     );
-    assert_eq!(connect_version(&v9), None);
 }
 
 #[test]
