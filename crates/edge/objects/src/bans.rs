@@ -12,7 +12,6 @@ use bifrust_mqtt::Bans;
 use bifrust_registry::{Object, Target};
 use bifrust_text::time;
 use parking_lot::RwLock;
-use serde_json::Value;
 
 use crate::fields::BanFields;
 use crate::objects::entering::parse;
@@ -57,17 +56,6 @@ impl Ban {
             .map_err(in_field("expires_at"))?
             .unwrap_or_else(|| time::from_seconds(u64::MAX));
         Ok(Self { subject, expires })
-    }
-
-    /// Checks a new ban, and rewrites its end in UTC. A node of release 0.5.0 ignores a ban whose end has another form.
-    pub(crate) fn enter(fields: &mut Fields) -> Result<(), String> {
-        let expires = Self::open(fields)?.expires;
-        if let Some(Value::String(text)) = fields.get_mut("expires_at")
-            && !time::is_plain_utc(text)
-        {
-            *text = time::format_seconds(expires);
-        }
-        Ok(())
     }
 }
 
@@ -205,20 +193,6 @@ impl Bans for BanLists {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_end_of_a_new_ban_is_stored_in_utc() {
-        for (given, stored) in [
-            ("2030-01-31", "2030-01-31T00:00:00Z"),
-            ("2030-01-31T13:00:00+01:00", "2030-01-31T12:00:00Z"),
-            ("2030-01-31T12:00:00.5Z", "2030-01-31T12:00:00.5Z"),
-        ] {
-            let fields = [("user", "pump"), ("expires_at", given)];
-            let mut fields = Fields::from_iter(fields.map(|(name, it)| (name.into(), it.into())));
-            Ban::enter(&mut fields).unwrap();
-            assert_eq!(fields["expires_at"], stored);
-        }
-    }
 
     #[test]
     fn a_network_is_banned_until_the_last_of_its_bans_ends() {

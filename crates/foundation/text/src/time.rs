@@ -40,7 +40,7 @@ pub enum DurationError {
 ///
 /// A time of day without `Z` or an offset is refused, because its writer may mean local time.
 pub fn parse(text: &str) -> Result<SystemTime, TimeError> {
-    // RFC 3339 allows a fraction of any length, and stored bans may have one. `jiff` reads up to nine digits.
+    // RFC 3339 allows a fraction of any length, but `jiff` reads only up to nine digits.
     let text = text.split_once('.').map_or_else(
         || text.to_owned(),
         |(whole, rest)| {

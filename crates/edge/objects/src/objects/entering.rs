@@ -166,7 +166,7 @@ impl Objects {
             match target.kind {
                 Kind::Role => roles::open(&fields).map(drop),
                 Kind::JoinRule => join_rules::open(&fields).map(drop),
-                _ => Ban::enter(&mut fields),
+                _ => Ban::open(&fields).map(drop),
             }?;
             return Ok(Entered {
                 object: object(target.kind, fields),
