@@ -270,6 +270,7 @@ async fn metrics(State(config): State<ApiState>) -> impl IntoResponse {
 mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::TcpStream;
+    use std::sync::Arc;
 
     use bifrust_plugin_api::{Events, Meter, Meters as _};
 
