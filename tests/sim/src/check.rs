@@ -338,17 +338,9 @@ impl Checks {
 }
 
 fn rows_of(host: &HostView) -> BTreeMap<RowKey, Bytes> {
-    let agents = host.agents.iter().map(|((service, instance), agent)| {
-        let name = format!("{service}/{instance}");
-        let key = RowKey {
-            kind: RowKind::Agent,
-            name: bifrust_cluster::RowName::new(&name).expect("short"),
-        };
-        (key, agent.detail.clone())
-    });
     let rows = host.rows.values();
-    let rows = rows.map(|row| (row.key.clone(), row.value.clone()));
-    agents.chain(rows).collect()
+    rows.map(|row| (row.key.clone(), row.value.clone()))
+        .collect()
 }
 
 fn view_hash(host: &HostView) -> u64 {

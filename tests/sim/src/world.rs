@@ -10,7 +10,7 @@ use std::{
 
 use bifrust_cluster::{
     ClusterId, ClusterKey, Core, CoreConfig, Effect, Event, Host, Incarnation, NodeId, NodeRef,
-    RowKey, RowKind, RowName, ServiceName,
+    RowKey, RowKind, RowName,
 };
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};

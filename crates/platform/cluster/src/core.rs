@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::{
     ClusterId, CoreConfig, Counters, Departure, Effect, Event, Host, RowError, RowKey, RowKind,
-    RowName, ServiceName, Snapshot,
+    Snapshot,
     departures::Departures,
     forming::{Forming, Step},
     message::{MEMBERS_MAX, Message, Part},
@@ -44,7 +44,7 @@ const ASK: Duration = Duration::from_millis(500);
 const ASK_AT_START: Duration = Duration::from_millis(100);
 const START: Duration = Duration::from_secs(5);
 
-/// Limits for the agents and topology rows of one host.
+/// Limits for the topology rows of one host.
 const TOPOLOGY: Bounds = Bounds {
     rows_max: 4_096,
     bytes_max: 1024 * 1024,
@@ -254,29 +254,6 @@ impl Core {
         }
     }
 
-    /// Announces an instance of a service on this host, or changes its details.
-    pub fn announce_agent(
-        &mut self,
-        now: Duration,
-        service: &ServiceName,
-        instance: u32,
-        detail: Bytes,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), RowError> {
-        self.put_row(now, agent_key(service, instance), detail, effects)
-    }
-
-    /// Removes an instance of a service on this host; the host and its other agents stay.
-    pub fn leave_agent(
-        &mut self,
-        now: Duration,
-        service: &ServiceName,
-        instance: u32,
-        effects: &mut Vec<Effect>,
-    ) {
-        self.remove_row(now, agent_key(service, instance), effects);
-    }
-
     /// Writes a row of this host.
     pub fn put_row(
         &mut self,
@@ -479,16 +456,8 @@ impl Core {
 
 fn part_of(kind: RowKind) -> Part {
     match kind {
-        RowKind::Agent | RowKind::Topology => Part::Topology,
+        RowKind::Topology => Part::Topology,
         RowKind::Load => Part::Load,
-    }
-}
-
-fn agent_key(service: &ServiceName, instance: u32) -> RowKey {
-    let name = format!("{service}/{instance}");
-    RowKey {
-        kind: RowKind::Agent,
-        name: RowName::new(&name).expect("a service's name and a number are short"),
     }
 }
 

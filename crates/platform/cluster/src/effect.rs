@@ -32,7 +32,7 @@ pub enum Effect {
         /// The founding nodes if this node has just formed the cluster, else empty.
         founders: Vec<NodeId>,
     },
-    /// Publish this snapshot of hosts, agents and topology rows.
+    /// Publish this snapshot of hosts and topology rows.
     Topology(Arc<Snapshot>),
     /// Publish this snapshot of load rows.
     Load(Arc<Snapshot>),

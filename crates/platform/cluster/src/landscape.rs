@@ -3,10 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bifrust_model::{NodeId, NodeRef};
-use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::{AgentAddress, ClusterId, Host, Row, RowKey, RowKind, ServiceName};
+use crate::{ClusterId, Host, Row, RowKey, RowKind};
 
 /// Whether a visible host answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,24 +16,13 @@ pub enum HostState {
     Suspect,
 }
 
-/// An instance of a service, with its details for callers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Agent {
-    /// The address for calls to this agent.
-    pub address: AgentAddress,
-    /// Details for callers, in the service's own format.
-    pub detail: Bytes,
-}
-
-/// A visible host with its agents and rows.
+/// A visible host with its rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostView {
     /// The host's identity and addresses.
     pub host: Host,
     /// Whether the host answers.
     pub state: HostState,
-    /// Its agents, by service and instance.
-    pub agents: BTreeMap<(ServiceName, u32), Agent>,
     /// Its topology rows or its load rows, depending on the snapshot.
     pub rows: BTreeMap<RowKey, Row>,
 }
@@ -64,14 +52,6 @@ impl Snapshot {
         host.is_some_and(|host| host.host.node == node)
     }
 
-    /// All agents of a service, ordered by node and instance.
-    pub fn agents<'a>(&'a self, service: &'a ServiceName) -> impl Iterator<Item = &'a Agent> {
-        self.hosts.values().flat_map(move |host| {
-            let of_service = (service.clone(), 0)..=(service.clone(), u32::MAX);
-            host.agents.range(of_service).map(|(_, agent)| agent)
-        })
-    }
-
     /// All rows with this key, at most one per host.
     pub fn rows<'a>(&'a self, key: &'a RowKey) -> impl Iterator<Item = &'a Row> {
         let hosts = self.hosts.values();
@@ -91,7 +71,7 @@ impl Snapshot {
     }
 }
 
-/// The reading side; each part of a node that looks for services holds a clone.
+/// The reading side; each part of a node that looks for other nodes holds a clone.
 #[derive(Clone, Debug)]
 pub struct Landscape {
     topology: watch::Receiver<Arc<Snapshot>>,
@@ -111,12 +91,12 @@ impl Landscape {
         (writer, Self { topology, load })
     }
 
-    /// The current hosts with their agents and topology rows.
+    /// The current hosts with their topology rows.
     pub fn topology(&self) -> Arc<Snapshot> {
         self.topology.borrow().clone()
     }
 
-    /// The current hosts with their load rows, without agents.
+    /// The current hosts with their load rows.
     pub fn load(&self) -> Arc<Snapshot> {
         self.load.borrow().clone()
     }
@@ -154,19 +134,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_of_a_service_are_found_on_all_hosts() {
-        let (dist, inbox) = (name("dist"), name("inbox"));
+    fn only_the_visible_incarnation_is_live() {
         let mut snapshot = Snapshot::default();
-        for node in 1..=3 {
-            let view = host(node, &[(&dist, 0), (&dist, 1), (&inbox, 0)]);
-            snapshot.hosts.insert(NodeId(node), Arc::new(view));
-        }
-        let found: Vec<(u128, u32)> = snapshot
-            .agents(&dist)
-            .map(|agent| (agent.address.host.id.0, agent.address.instance))
-            .collect();
-        assert_eq!(found, [(1, 0), (1, 1), (2, 0), (2, 1), (3, 0), (3, 1)]);
-        assert_eq!(snapshot.agents(&name("dis")).count(), 0);
+        snapshot.hosts.insert(NodeId(1), Arc::new(host(1)));
         let first = NodeRef {
             id: NodeId(1),
             incarnation: Incarnation(1),
@@ -191,24 +161,11 @@ mod tests {
         assert!(watcher.has_changed().is_err());
     }
 
-    fn name(name: &str) -> ServiceName {
-        ServiceName::new(name).unwrap()
-    }
-
-    fn host(id: u128, agents: &[(&ServiceName, u32)]) -> HostView {
+    fn host(id: u128) -> HostView {
         let node = NodeRef {
             id: NodeId(id),
             incarnation: Incarnation(1),
         };
-        let agents = agents.iter().map(|(service, instance)| {
-            let address = AgentAddress {
-                service: (*service).clone(),
-                host: node,
-                instance: *instance,
-            };
-            let detail = Bytes::new();
-            (((*service).clone(), *instance), Agent { address, detail })
-        });
         HostView {
             host: Host {
                 node,
@@ -218,7 +175,6 @@ mod tests {
                 protocol: bifrust_versions::CURRENT,
             },
             state: HostState::Alive,
-            agents: agents.collect(),
             rows: BTreeMap::new(),
         }
     }

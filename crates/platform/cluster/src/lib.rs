@@ -1,16 +1,14 @@
-//! Cluster membership: nodes find each other, detect failures, and tell each other which services
-//! run where.
+//! Cluster membership: nodes find each other, detect failures, and tell each other what they
+//! store and lead.
 //!
 //! ```text
 //! host       a process with a node id and an incarnation, found over UDP
-//!   agent    one instance of a service on it; starts and stops independently
 //!   rows     what the host says about itself, written only by the host
-//! landscape  the living hosts with their agents and rows, as this node sees them
+//! landscape  the living hosts with their rows, as this node sees them
 //! ```
 //!
-//! This crate carries no service requests. `rpc` does, and finds the services in the landscape.
+//! This crate carries no service requests. `rpc` does, and finds the nodes in the landscape.
 
-mod agent;
 mod config;
 mod core;
 mod departures;
@@ -31,7 +29,6 @@ mod shell;
 mod swim;
 mod wire;
 
-pub use agent::{AgentAddress, InvalidServiceName, ServiceName};
 pub use bifrust_model::{Incarnation, NodeId, NodeRef};
 pub use config::CoreConfig;
 pub use core::{Core, EvictError, MemberState, MemberStatus, Status};
@@ -40,7 +37,7 @@ pub use effect::{Counters, Effect, Event, TooOld};
 pub use forming::{EXPECT_MAX, Waiting};
 pub use host::{ClusterId, Host, InvalidClusterId, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 pub use key::{ClusterKey, WeakKey};
-pub use landscape::{Agent, HostState, HostView, Landscape, LandscapeWriter, Snapshot};
+pub use landscape::{HostState, HostView, Landscape, LandscapeWriter, Snapshot};
 pub use link::{LINK_MESSAGE_BYTES_MAX, LinkSender};
 pub use packet::Refusal;
 pub use row::{

@@ -248,8 +248,8 @@ fn put_delta(out: &mut Vec<u8>, delta: &Delta) {
     out.put_u64(delta.floor);
     out.put_list(&delta.writes, |out, write| {
         out.put_u64(write.sequence);
+        // Kind 0 is retired.
         out.put_u8(match write.key.kind {
-            RowKind::Agent => 0,
             RowKind::Topology => 1,
             RowKind::Load => 2,
         });
@@ -283,7 +283,6 @@ fn delta(bytes: &Bytes, reader: &mut Reader<'_>) -> Option<Delta> {
 fn row_write(bytes: &Bytes, reader: &mut Reader<'_>) -> Option<RowWrite> {
     let sequence = reader.u64()?;
     let kind = match reader.u8()? {
-        0 => RowKind::Agent,
         1 => RowKind::Topology,
         2 => RowKind::Load,
         _ => return None,

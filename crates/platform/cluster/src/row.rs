@@ -15,8 +15,6 @@ pub const ROW_VALUE_BYTES_MAX: usize = 64 * 1024;
 /// readers that wait for changes of the topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum RowKind {
-    /// An instance of a service on the host; written by `announce_agent`.
-    Agent,
     /// Placement: ranges, roles, weights.
     Topology,
     /// Current load; useful only while it is fresh.

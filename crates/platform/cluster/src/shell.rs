@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::{
     ClusterId, Core, CoreConfig, Counters, Departure, Effect, Event, EvictError, Host, Landscape,
-    LandscapeWriter, LinkSender, RowError, RowKey, ServiceName, Status,
+    LandscapeWriter, LinkSender, RowError, RowKey, Status,
 };
 
 /// Maximum number of queued calls and link messages. When the queue is full, calls wait and
@@ -58,13 +58,6 @@ enum Mail {
     LinkReset(NodeRef),
     PutRow(RowKey, Bytes, oneshot::Sender<Result<(), RowError>>),
     RemoveRow(RowKey, oneshot::Sender<()>),
-    AnnounceAgent(
-        ServiceName,
-        u32,
-        Bytes,
-        oneshot::Sender<Result<(), RowError>>,
-    ),
-    LeaveAgent(ServiceName, u32, oneshot::Sender<()>),
     Leave(oneshot::Sender<()>),
     Evict(NodeId, oneshot::Sender<Result<(), EvictError>>),
     Status(oneshot::Sender<(Status, Counters)>),
@@ -113,7 +106,7 @@ impl Cluster {
         (Self { mailbox, landscape }, task)
     }
 
-    /// The visible hosts with their agents and rows.
+    /// The visible hosts with their rows.
     pub fn landscape(&self) -> &Landscape {
         &self.landscape
     }
@@ -137,23 +130,6 @@ impl Cluster {
     /// Removes a row of this host.
     pub async fn remove_row(&self, key: RowKey) -> Result<(), Gone> {
         self.call(|done| Mail::RemoveRow(key, done)).await
-    }
-
-    /// Announces an instance of a service on this host, or changes its details.
-    pub async fn announce_agent(
-        &self,
-        service: ServiceName,
-        instance: u32,
-        detail: Bytes,
-    ) -> Result<Result<(), RowError>, Gone> {
-        self.call(|done| Mail::AnnounceAgent(service, instance, detail, done))
-            .await
-    }
-
-    /// Removes an instance of a service on this host; the host and its other agents stay.
-    pub async fn leave_agent(&self, service: ServiceName, instance: u32) -> Result<(), Gone> {
-        self.call(|done| Mail::LeaveAgent(service, instance, done))
-            .await
     }
 
     /// Sets the cluster version, which must be on disk. Older programs are refused from then on.
@@ -264,14 +240,6 @@ impl Shell {
             }
             Mail::RemoveRow(key, done) => {
                 core.remove_row(now, key, effects);
-                let _ = done.send(());
-            }
-            Mail::AnnounceAgent(service, instance, detail, done) => {
-                let result = core.announce_agent(now, &service, instance, detail, effects);
-                let _ = done.send(result);
-            }
-            Mail::LeaveAgent(service, instance, done) => {
-                core.leave_agent(now, &service, instance, effects);
                 let _ = done.send(());
             }
             Mail::Leave(done) => {

@@ -279,11 +279,6 @@ impl<W> Link<W> {
         self.pump(now_ms);
     }
 
-    /// Whether there is a connection.
-    pub fn is_connected(&self) -> bool {
-        self.agreed.is_some()
-    }
-
     /// Handles the end of the connection: calls that were sent fail, queued calls stay for the next
     /// connection.
     pub fn disconnect(&mut self, effects: &mut Vec<Effect<W>>) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bifrust_cluster::{Event, ServiceName};
+use bifrust_cluster::{Event, RowKind};
 use bifrust_sim::{Fault, Plan, Violation, World};
 
 /// Fixed seeds beyond the first hundred: each has found a fault.
@@ -158,29 +158,28 @@ fn a_node_that_left_finds_back_though_no_seed_is_where_it_was() {
 }
 
 #[test]
-fn a_stopped_node_is_removed_everywhere_within_two_seconds_and_no_other_is() {
-    let dist = ServiceName::new("dist").unwrap();
+fn a_removed_row_is_gone_everywhere_within_two_seconds_and_no_other_is() {
     for seed in 0..4 {
         let mut now = Duration::from_secs(20);
         let mut world = World::new(Plan::calm(3, now), seed);
         holds(world.run_until(now));
-        let mut shows_soon = |world: &mut World, expected: &[u32]| {
+        let mut shows_soon = |world: &mut World, expected: &[&str]| {
             now += Duration::from_secs(2);
             holds(world.run_until(now));
             for node in world.nodes() {
                 let topology = node.core().expect("it runs").topology();
-                let agents = topology.agents(&dist);
-                let instances: Vec<u32> = agents.map(|agent| agent.address.instance).collect();
-                assert_eq!((topology.hosts.len(), &instances[..]), (3, expected));
+                let rows = topology.rows_under(RowKind::Topology, "dist/");
+                let names: Vec<_> = rows.map(|row| row.key.name.as_str()).collect();
+                assert_eq!((topology.hosts.len(), &names[..]), (3, expected));
             }
         };
-        holds(world.announce_agent(0, &dist, 0));
-        holds(world.announce_agent(0, &dist, 1));
-        shows_soon(&mut world, &[0, 1]);
-        holds(world.leave_agent(0, &dist, 0));
-        shows_soon(&mut world, &[1]);
-        holds(world.announce_agent(0, &dist, 0));
-        shows_soon(&mut world, &[0, 1]);
+        holds(world.put_row(0, "dist/0", ""));
+        holds(world.put_row(0, "dist/1", ""));
+        shows_soon(&mut world, &["dist/0", "dist/1"]);
+        holds(world.remove_row(0, "dist/0"));
+        shows_soon(&mut world, &["dist/1"]);
+        holds(world.put_row(0, "dist/0", ""));
+        shows_soon(&mut world, &["dist/0", "dist/1"]);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rows and services that nodes announce.
+//! Rows that nodes announce.
 
 use super::*;
 
@@ -14,28 +14,6 @@ impl World {
         self.write(node, row_key(RowKind::Topology, name), None)
     }
 
-    /// Makes a node announce an instance of a service.
-    pub fn announce_agent(
-        &mut self,
-        node: usize,
-        service: &ServiceName,
-        instance: u32,
-    ) -> Result<(), Violation> {
-        let key = row_key(RowKind::Agent, &format!("{service}/{instance}"));
-        self.write(node, key, Some(Bytes::new()))
-    }
-
-    /// Makes a node remove an instance of a service.
-    pub fn leave_agent(
-        &mut self,
-        node: usize,
-        service: &ServiceName,
-        instance: u32,
-    ) -> Result<(), Violation> {
-        let key = row_key(RowKind::Agent, &format!("{service}/{instance}"));
-        self.write(node, key, None)
-    }
-
     pub(super) fn write_something(&mut self) -> Result<(), Violation> {
         if self.now < self.plan.calm {
             let next = self
@@ -47,7 +25,7 @@ impl World {
         let node = self.rng.random_range(0..self.nodes.len());
         let row = self.rng.random_range(0..6u8);
         let key = match row {
-            0 | 1 => row_key(RowKind::Agent, &format!("dist/{row}")),
+            0 | 1 => row_key(RowKind::Topology, &format!("{row}/dist")),
             2 => row_key(RowKind::Load, "busy"),
             row => row_key(RowKind::Topology, &row.to_string()),
         };
@@ -67,31 +45,11 @@ impl World {
         }
         self.checks
             .wrote(self.nodes[node].start(), &key, value.clone());
-        let agent = agent(&key);
-        self.with(node, |core, now, effects| {
-            let result = match (agent, value) {
-                (Some((service, instance)), Some(detail)) => {
-                    core.announce_agent(now, &service, instance, detail, effects)
-                }
-                (Some((service, instance)), None) => {
-                    core.leave_agent(now, &service, instance, effects);
-                    Ok(())
-                }
-                (None, Some(value)) => core.put_row(now, key, value, effects),
-                (None, None) => {
-                    core.remove_row(now, key, effects);
-                    Ok(())
-                }
-            };
-            result.expect("far from its bounds");
+        self.with(node, |core, now, effects| match value {
+            Some(value) => (core.put_row(now, key, value, effects)).expect("far from its bounds"),
+            None => core.remove_row(now, key, effects),
         })
     }
-}
-
-pub(super) fn agent(key: &RowKey) -> Option<(ServiceName, u32)> {
-    let name = (key.kind == RowKind::Agent).then_some(key.name.as_str())?;
-    let (service, instance) = name.split_once('/')?;
-    Some((ServiceName::new(service).ok()?, instance.parse().ok()?))
 }
 
 pub(super) fn row_key(kind: RowKind, name: &str) -> RowKey {

@@ -114,7 +114,6 @@ mod tests {
             let view = HostView {
                 host,
                 state: HostState::Alive,
-                agents: BTreeMap::new(),
                 rows: BTreeMap::new(),
             };
             (host.node.id, Arc::new(view))

@@ -116,7 +116,6 @@ pub(crate) mod tests {
             let view = HostView {
                 host,
                 state: HostState::Alive,
-                agents: BTreeMap::new(),
                 rows: [(key, row)].into(),
             };
             (owner.id, Arc::new(view))

@@ -169,7 +169,6 @@ async fn publish(cluster: &Cluster, own: Published) -> Result<(), Gone> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use bifrust_cluster::{ClusterId, HostState, HostView, MemberState, MemberStatus, NodeId, Row};
@@ -224,7 +223,6 @@ mod tests {
             let view = HostView {
                 host,
                 state: HostState::Alive,
-                agents: BTreeMap::new(),
                 rows: [(key, row)].into(),
             };
             (host.node.id, Arc::new(view))

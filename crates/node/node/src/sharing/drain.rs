@@ -208,7 +208,6 @@ impl Drains for Drainer {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use bifrust_cluster::{Host, HostState, Incarnation, NodeId, NodeRef, Row};
 
@@ -244,7 +243,6 @@ mod tests {
                 protocol: bifrust_versions::CURRENT,
             },
             state: HostState::Alive,
-            agents: BTreeMap::new(),
             rows: [(row.key.clone(), row)].into(),
         }
     }

@@ -6,8 +6,7 @@ use bifrust_model::NodeId;
 use bifrust_planted::{membership::Fault, planted};
 
 use crate::{
-    Agent, AgentAddress, Core, Effect, Host, HostState, HostView, Row, RowKey, RowKind,
-    ServiceName, Snapshot,
+    Core, Effect, Host, HostState, HostView, Row, Snapshot,
     message::{Liveness, Part},
 };
 
@@ -101,7 +100,6 @@ impl Core {
                 Part::Topology => state,
                 Part::Load => HostState::Alive,
             },
-            agents: BTreeMap::new(),
             rows: BTreeMap::new(),
         };
         let owner = if planted(Fault::RowsOfAnyStart) {
@@ -115,19 +113,6 @@ impl Core {
             host.node
         };
         for (key, sequence, value) in table.rows(owner) {
-            if key.kind == RowKind::Agent {
-                if let Some((service, instance)) = agent(key) {
-                    let address = AgentAddress {
-                        service: service.clone(),
-                        host: host.node,
-                        instance,
-                    };
-                    let detail = value.clone();
-                    view.agents
-                        .insert((service, instance), Agent { address, detail });
-                }
-                continue;
-            }
             let row = Row {
                 owner: host.node,
                 key: key.clone(),
@@ -138,10 +123,4 @@ impl Core {
         }
         view
     }
-}
-
-/// The service and instance in the name of an agent's row; `None` if the name is invalid.
-fn agent(key: &RowKey) -> Option<(ServiceName, u32)> {
-    let (service, instance) = key.name.as_str().split_once('/')?;
-    Some((ServiceName::new(service).ok()?, instance.parse().ok()?))
 }

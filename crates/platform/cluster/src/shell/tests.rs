@@ -6,7 +6,7 @@ use std::{
 use bifrust_model::Incarnation;
 
 use super::*;
-use crate::{ClusterKey, Host};
+use crate::{ClusterKey, Host, RowKind, RowName};
 
 /// Links that call the receiving cluster directly.
 #[derive(Default)]
@@ -132,24 +132,27 @@ async fn three_nodes_on_real_sockets_form_a_cluster_and_one_leaves() {
 }
 
 #[tokio::test]
-async fn an_agent_comes_and_goes_without_its_host_and_its_neighbour() {
+async fn a_row_comes_and_goes_without_its_host_and_its_neighbour() {
     let nodes = nodes(3).await;
-    let dist = ServiceName::new("dist").unwrap();
-    let all_show = async |instances: &[u32]| {
+    let key = |name| RowKey {
+        kind: RowKind::Topology,
+        name: RowName::new(name).unwrap(),
+    };
+    let all_show = async |names: &[&str]| {
         for node in &nodes {
             until(node, |shown| {
-                let shown_instances = shown.agents(&dist).map(|agent| agent.address.instance);
-                shown.hosts.len() == 3 && shown_instances.eq(instances.iter().copied())
+                let rows = shown.rows_under(RowKind::Topology, "dist/");
+                let shown_names = rows.map(|row| row.key.name.as_str());
+                shown.hosts.len() == 3 && shown_names.eq(names.iter().copied())
             })
             .await;
         }
     };
     let own = &nodes[0].cluster;
-    for instance in [0, 1] {
-        let announced = own.announce_agent(dist.clone(), instance, Bytes::new());
-        assert_eq!(announced.await, Ok(Ok(())));
+    for name in ["dist/0", "dist/1"] {
+        assert_eq!(own.put_row(key(name), Bytes::new()).await, Ok(Ok(())));
     }
-    all_show(&[0, 1]).await;
-    own.leave_agent(dist.clone(), 0).await.unwrap();
-    all_show(&[1]).await;
+    all_show(&["dist/0", "dist/1"]).await;
+    own.remove_row(key("dist/0")).await.unwrap();
+    all_show(&["dist/1"]).await;
 }

@@ -7,11 +7,6 @@ use super::{
 };
 
 impl Call {
-    /// Bytes that [`write_head`](Self::write_head) appends.
-    pub fn head_len(&self) -> usize {
-        HEAD + Kind::Request.fixed() + self.header.len()
-    }
-
     /// Appends the frame without its payload.
     #[inline]
     pub fn write_head(&self, out: &mut BytesMut) {
@@ -31,11 +26,6 @@ impl Call {
 }
 
 impl Answer {
-    /// Bytes that [`write_head`](Self::write_head) appends.
-    pub fn head_len(&self) -> usize {
-        HEAD + Kind::Answer.fixed() + self.header.len()
-    }
-
     /// Appends the frame without its payload.
     #[inline]
     pub fn write_head(&self, out: &mut BytesMut) {

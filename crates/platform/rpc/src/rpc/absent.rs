@@ -92,7 +92,6 @@ mod tests {
                 protocol: PROTOCOL_VERSION,
             },
             state: HostState::Alive,
-            agents: BTreeMap::new(),
             rows: BTreeMap::new(),
         };
         let hosts = nodes.iter().map(|node| (node.id, Arc::new(view(node))));

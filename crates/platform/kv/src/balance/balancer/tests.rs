@@ -51,7 +51,6 @@ fn without_loads(nodes: &[u128]) -> Snapshot {
                 protocol: bifrust_versions::CURRENT,
             },
             state: HostState::Alive,
-            agents: BTreeMap::new(),
             rows: BTreeMap::new(),
         };
         (node.id, Arc::new(view))
