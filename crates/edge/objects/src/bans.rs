@@ -10,11 +10,12 @@ use bifrust_egress::{IpNet, network};
 use bifrust_model::{ClientId, ClientInfo, TenantName};
 use bifrust_mqtt::Bans;
 use bifrust_registry::{Object, Target};
+use bifrust_text::time;
 use parking_lot::RwLock;
 
 use crate::fields::BanFields;
 use crate::objects::entering::parse;
-use crate::{Fields, in_field, stored_fields, time};
+use crate::{Fields, in_field, stored_fields};
 
 /// Maximum length of the reason of a ban.
 const REASON_BYTES_MAX: usize = 1024;
@@ -50,14 +51,10 @@ impl Ban {
                 "reason: it is longer than {REASON_BYTES_MAX} bytes"
             ));
         }
-        let expires = fields
-            .expires_at
-            .as_deref()
-            .map(bifrust_text::time::parse)
-            .transpose();
+        let expires = fields.expires_at.as_deref().map(time::parse).transpose();
         let expires = expires
             .map_err(in_field("expires_at"))?
-            .unwrap_or_else(|| time(u64::MAX));
+            .unwrap_or_else(|| time::from_seconds(u64::MAX));
         Ok(Self { subject, expires })
     }
 }
@@ -209,11 +206,13 @@ mod tests {
                 name.into(),
                 Ban {
                     subject: Subject::Network(network(text).unwrap()),
-                    expires: time(end),
+                    expires: time::from_seconds(end),
                 },
             );
         }
-        let has = |list: &List, text: &str, at| list.has_address(text.parse().unwrap(), time(at));
+        let has = |list: &List, text: &str, at| {
+            list.has_address(text.parse().unwrap(), time::from_seconds(at))
+        };
         assert!(has(&list, "::ffff:10.1.2.3", 19) && has(&list, "fd00::1", 19));
         assert!(!has(&list, "10.1.2.3", 20) && !has(&list, "10.2.0.0", 0));
         list.remove("b");
