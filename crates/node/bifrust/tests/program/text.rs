@@ -86,7 +86,9 @@ fn people_see_escapes_and_programs_get_the_text() {
         "queued_messages": 0, "in_flight_messages": 0, "qos": 0, "payload_bytes": 1, "publisher": "p",
         "published_at": time, "level": "ok", "code": "c", "at": time, "node": "n", "step": "received",
         "tenant_number": 1, "from": time, "to": time, "connects": 0, "connection_minutes": 0, "messages_in": 0,
-        "bytes_in": 0, "messages_out": 0, "bytes_out": 0, "stored_byte_hours": 0});
+        "bytes_in": 0, "messages_out": 0, "bytes_out": 0, "stored_byte_hours": 0, "api_bytes_out": 0,
+        "webhook_bytes_out": 0, "auth_bytes_out": 0, "source": "registry", "hides_file_user": false,
+        "differs_between_nodes": false, "origin": false, "dormant": false});
     let answer = json!({"items": [item], "findings": [item], "missing_nodes": [], "lost": 0, "id": "1",
         "remaining_seconds": 1});
     let in_json = r#""a\n\u001b[2J\u007f\u009b\u2028\u202e\"b""#;

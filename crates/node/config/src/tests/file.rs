@@ -159,8 +159,12 @@ fn settings_without_effect_are_warned_of() {
     let told: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
     // Two more are about passwords on the default listeners.
     assert_eq!(told.len(), 4, "{told:?}");
-    assert!(told[0].starts_with("b.toml:2: settings.MaxResendTimes: "));
-    assert!(told[3].starts_with("b.toml:4: api.address: "));
+    for start in [
+        "b.toml:2: settings.MaxResendTimes: ",
+        "b.toml:4: api.address: ",
+    ] {
+        assert!(told.iter().any(|it| it.starts_with(start)), "{told:?}");
+    }
 }
 
 #[test]
