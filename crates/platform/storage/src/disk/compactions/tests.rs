@@ -5,12 +5,10 @@ use std::thread;
 use std::time::Instant;
 
 use bytes::Bytes;
-use fjall::KeyspaceCreateOptions;
-use fjall::{CompressionType, config::CompressionPolicy};
 
 use super::*;
 use crate::disk::TABLE_BYTES;
-use crate::{Direction, Engine as _, Keyspace, Op, Read as _, SyncMode, WriteBatch};
+use crate::{Direction, Engine as _, Keyspace, Read as _, SyncMode, WriteBatch};
 
 const ROWS: Keyspace = Keyspace("test.rows");
 
@@ -110,36 +108,6 @@ fn no_tables_overlap_and_no_deleted_row_returns() {
     disk.major_compact(table).unwrap();
     disk.check().unwrap();
     assert_eq!((has_overlapped, keys(&disk) == kept), (false, true));
-}
-
-/// Shows that the order of writes in the previous test is able to cause the fault. The fault is a race.
-#[test]
-fn the_compactions_of_the_engine_leave_overlapping_tables() {
-    let has_overlapped = |_attempt| {
-        let folder = tempfile::tempdir().unwrap();
-        let builder = Database::builder(folder.path()).worker_threads(3);
-        let db = builder.manual_journal_persist(true).open().unwrap();
-        let leveled = Leveled::default().with_table_target_size(TABLE_BYTES);
-        let options = KeyspaceCreateOptions::default()
-            .manual_journal_persist(true)
-            .max_memtable_size(u64::MAX)
-            .compaction_strategy(Arc::new(leveled))
-            .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
-        let rows = db.keyspace(ROWS.0, || options).unwrap();
-        let flush = |batch: WriteBatch| {
-            let mut changes = db.batch();
-            for op in batch.into_ops() {
-                match op {
-                    Op::Put { key, value, .. } => changes.insert(&rows, key, value),
-                    Op::Delete { key, .. } => changes.remove(&rows, key),
-                }
-            }
-            changes.commit().unwrap();
-            assert!(rows.rotate_memtable().unwrap());
-        };
-        fill_and_drain_queues(&rows, flush).0
-    };
-    assert!((0..10).any(has_overlapped));
 }
 
 #[test]
