@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs each benchmark in this folder with --short, and checks that it prints its figures. It judges no speed.
 
-    cargo build && benches/smoke.py --program target/debug/bifrust
+    cargo build -p bifrust -p bifrust-connect && benches/smoke.py --program target/debug/bifrust
     benches/smoke.py --program target/debug/bifrust nodes.py stuck.py
 
 It goes on after a failure, and lists all failures at the end. tests/install installs what the benchmarks need.

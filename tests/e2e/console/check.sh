@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the web console: its format, lints and types, and then all its pages in a browser against running nodes.
-# BIFRUST_BIN names the program. With --fix, it first formats the files. With --few, it opens only the main pages.
+# BIFRUST_BIN names the program. With --fix, it first formats the files. With --few, it opens only a few pages.
 set -uo pipefail
 cd "$(dirname "$0")/../../.." || exit
 here=tests/e2e/console
@@ -26,7 +26,7 @@ command -v mosquitto_pub >/dev/null || lacks "the program mosquitto_pub"
 /usr/bin/python3 -c 'import paho.mqtt' 2>/dev/null || lacks python3-paho-mqtt
 command -v openssl >/dev/null || lacks "the program openssl"
 cmp -s tests/e2e/clients/oidc/package-lock.json target/tools/oidc/installed || lacks "the current version of oidc-provider"
-suites=(snippets console)
-if [[ "${1:-}" != --few ]]; then suites+=(objects jobs oidc); fi
+suites=(snippets objects)
+if [[ "${1:-}" != --few ]]; then suites+=(console jobs oidc); fi
 for tests in "${suites[@]}"; do node --test-reporter spec "$here/$tests.test.js" || status=1; done
 exit "$status"

@@ -109,7 +109,7 @@ impl Node {
     /// Runs `pub` or `sub` as the first user, over TLS if the node has it. Returns the output.
     fn run_client(&mut self, args: &[&str]) -> String {
         let ready = self.wait_ready();
-        let address = ready["tls"].as_str().or(ready["tcp"].as_str());
+        let address = ready["tls"].as_str().or_else(|| ready["tcp"].as_str());
         let (_, port) = (address.and_then(|it| it.rsplit_once(':'))).expect("a listener");
         let [ca, password] =
             ["ca.pem", "password"].map(|name| self.home.path().join(name).display().to_string());

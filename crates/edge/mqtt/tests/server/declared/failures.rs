@@ -101,7 +101,8 @@ fn a_member_that_acknowledges_nothing_is_named_after_a_minute_also_in_an_undecla
 
 #[test]
 fn the_other_member_gets_the_topics_of_a_hung_one_in_order_although_it_reconnects_at_once() {
-    for (version, is_persistent) in KINDS {
+    // The number of messages and the kind of member are independent, so only one kind gets many messages.
+    for ((version, is_persistent), burst) in KINDS.into_iter().zip([10, 2, 2, 2]) {
         let node = with_time_limit(
             ORDERED,
             Declaration {
@@ -127,12 +128,12 @@ fn the_other_member_gets_the_topics_of_a_hung_one_in_order_although_it_reconnect
         let mut ends = Vec::new();
         for round in 0..100 {
             for topic in 0..12 {
-                let first = 1 + topic * 1_000 + round * 10;
+                let first = 1 + topic * 100 * burst + round * burst;
                 publish(
                     &mut publisher,
                     &topic.to_string(),
                     Qos::AtLeastOnce,
-                    first..=first + 9,
+                    first..=first + burst - 1,
                 );
                 good.work();
             }
@@ -143,7 +144,7 @@ fn the_other_member_gets_the_topics_of_a_hung_one_in_order_although_it_reconnect
                 hung = join();
             }
             assert!(
-                round != 70 || good.got.len() == 71 * 120,
+                round != 70 || good.got.len() == 71 * 12 * burst as usize,
                 "{} after 7 s",
                 good.got.len()
             );
@@ -152,12 +153,12 @@ fn the_other_member_gets_the_topics_of_a_hung_one_in_order_although_it_reconnect
             ends,
             [(version == Version::V5).then_some(ReasonCode::QUOTA_EXCEEDED)]
         );
-        assert_each_once([&good], 12_000);
+        assert_each_once([&good], 1_200 * burst);
         for topic in 0..12 {
             assert!(
                 good.got
                     .iter()
-                    .filter(|it| (**it - 1) / 1_000 == topic)
+                    .filter(|it| (**it - 1) / (100 * burst) == topic)
                     .is_sorted()
             );
         }

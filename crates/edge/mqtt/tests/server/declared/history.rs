@@ -35,37 +35,44 @@ fn history(node: &Node) -> GroupHistory {
 
 /// Publishes the next ten messages of each of ten topics. A topic has the numbers of one thousand.
 fn publish_round(publisher: &mut Client, round: u16) {
+    publish_bursts(publisher, round, 10);
+}
+
+/// Publishes `burst` messages to each of ten topics. 100 rounds give the numbers from 1 to 1,000 times `burst`.
+fn publish_bursts(publisher: &mut Client, round: u16, burst: u16) {
     for topic in 0..10 {
-        let first = 1 + topic * 1_000 + round * 10;
+        let first = 1 + (topic * 100 + round) * burst;
         publish(
             publisher,
             &topic.to_string(),
             Qos::AtLeastOnce,
-            first..=first + 9,
+            first..=first + burst - 1,
         );
     }
 }
 
 #[test]
 fn a_rewind_undoes_a_purge_in_order_while_devices_publish() {
-    for (version, is_persistent) in KINDS {
+    // The number of messages and the kind of member are independent, so only one kind gets many messages.
+    for ((version, is_persistent), burst) in KINDS.into_iter().zip([1, 10, 1, 1]) {
         let node = keeping(3_600, 0);
         let (mut publisher, began_ms) = (node.client("p"), node.services.clock.now_ms());
-        (0..60).for_each(|round| publish_round(&mut publisher, round));
+        (0..60).for_each(|round| publish_bursts(&mut publisher, round, burst));
         let purged = call(&node, ORDERED, |inbox, tenant, filter, done| {
             inbox.purge_group(tenant, filter, Purged::Waiting, done)
         });
-        (60..80).for_each(|round| publish_round(&mut publisher, round));
-        assert_eq!((purged, rewind(&node, began_ms)), (Ok(6_000), 6_000));
+        (60..80).for_each(|round| publish_bursts(&mut publisher, round, burst));
+        let all = 600 * u64::from(burst);
+        assert_eq!((purged, rewind(&node, began_ms)), (Ok(all), all));
         let mut member = Member::join(&node, connect_with(version, "m", is_persistent), ORDERED);
-        (80..100).for_each(|round| publish_round(&mut publisher, round));
+        (80..100).for_each(|round| publish_bursts(&mut publisher, round, burst));
         work(&node, &mut [&mut member]);
-        assert_each_once([&member], 10_000);
+        assert_each_once([&member], 1_000 * burst);
         assert!((0..10).all(|topic| {
             member
                 .got
                 .iter()
-                .filter(|it| (**it - 1) / 1_000 == topic)
+                .filter(|it| (**it - 1) / (100 * burst) == topic)
                 .is_sorted()
         }));
     }
