@@ -155,7 +155,7 @@ fn put_connected_first(users: &mut [Answer<OldPasswordUser>]) -> String {
 
 fn password_of(add: &UserAdd, is_new: bool) -> anyhow::Result<Option<Vec<u8>>> {
     Ok(if add.no_password {
-        // Each user of the registry has a hash, so this one gets a password that nobody knows.
+        // Each user of the registry has a hash, so this user gets a random password, which is discarded.
         let mut unknown = vec![0; UNKNOWN_PASSWORD_BYTES];
         getrandom::fill(&mut unknown)
             .map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;

@@ -66,7 +66,7 @@ impl Admission {
             && status.cluster.is_some()
             && !self.ranges.is_empty()
             && self.ranges.iter().all(|it| has_majority(status, it));
-        // The first node of a cluster has the only data, so it needs nobody's consent. Empty nodes of the previous
+        // The first node of a cluster has the only data, so it asks no other node. Empty nodes of the previous
         // release would not give theirs before they have seen a version.
         let of_first_node = (may_raise && !self.was_replicated).then_some(OLDEST);
         let of_cluster = version_to_store(&Published::of_all(seen), may_raise);
