@@ -67,7 +67,7 @@ impl Admission {
             && !self.ranges.is_empty()
             && self.ranges.iter().all(|it| has_majority(status, it));
         // The first node of a cluster has the only data, so it asks no other node. Empty nodes of the previous
-        // release would not give theirs before they have seen a version.
+        // release would not agree before they have seen a version.
         let of_first_node = (may_raise && !self.was_replicated).then_some(OLDEST);
         let of_cluster = version_to_store(&Published::of_all(seen), may_raise);
         if let Some(version) = of_cluster.or(of_first_node) {
