@@ -15,7 +15,7 @@ const VERSION: u8 = 1;
 pub(crate) enum Command {
     /// Adds a connection shard to the live route under `key`.
     SetShard { key: Bytes, shard: u16, stamp: Hlc },
-    /// Adds shards to several live routes. Without a cluster, the reply has the mask of shards of each, in 8 bytes.
+    /// Adds a shard to several live routes. Without a cluster, the reply has the mask of shards of each, in 8 bytes.
     SetShards {
         keys: Vec<Bytes>,
         shard: u16,
