@@ -31,6 +31,14 @@ const CLIENT_ID: u8 = 0xFB;
 /// `%u`.
 const USER: u8 = 0xFC;
 
+/// The rules that allow all topics in one direction. `#` alone leaves out the topics that begin with `$`.
+pub const ALL_TOPICS: [&str; 4] = ["#", "$SYS/#", "$events/#", "$connect/#"];
+
+/// [`ALL_TOPICS`] as a `publish` or `subscribe` list.
+pub fn all_topics() -> Vec<String> {
+    ALL_TOPICS.map(str::to_owned).into()
+}
+
 /// Whether a rule has the placeholder `%c`.
 pub fn has_client_id<'a>(mut rules: impl Iterator<Item = &'a String>) -> bool {
     rules.any(|rule| rule.split("%%").any(|part| part.contains("%c")))
