@@ -11,6 +11,7 @@ mod console_logins;
 mod console_views;
 mod damaged_data;
 mod declared_groups;
+mod defaults;
 mod demo;
 mod deploy;
 mod diagnosis;
