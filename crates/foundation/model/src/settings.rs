@@ -134,7 +134,6 @@ impl Settings {
         self.deny_unnamed_direction |= other.deny_unnamed_direction;
         self.limit_group_inflight |= other.limit_group_inflight;
         self.refuse_control_characters |= other.refuse_control_characters;
-        self.replace_weak_hashes |= other.replace_weak_hashes;
         for (own, other) in [
             (&mut self.max_user_connections, other.max_user_connections),
             (
@@ -301,7 +300,6 @@ mod tests {
             it.deny_unnamed_direction = true;
             it.limit_group_inflight = true;
             it.refuse_control_characters = true;
-            it.replace_weak_hashes = true;
             it.max_user_connections = Some(1);
             it.max_queued_expiry_seconds = Some(2);
             it.max_retained_expiry_seconds = Some(3);

@@ -148,8 +148,9 @@ settings! {
     /// A client with topic rules only for subscribing may not publish, and one with rules only for publishing may not
     /// subscribe.
     5 "DenyUnnamedDirection" deny_unnamed_direction: bool = false;
-    /// After a user's login, replace its imported password hash with argon2id if that hash is quick to crack.
-    5 "ReplaceWeakHashes" replace_weak_hashes: bool = false;
+    /// After a user's login, replace its imported password hash with argon2id if that hash is quick to crack. Turn it off
+    /// only for a large fleet with long random passwords, whose logins argon2id would slow down.
+    5 "ReplaceWeakHashes" replace_weak_hashes: bool = true;
     /// MaxInflight also limits an MQTT 5 client without Receive Maximum once it joins a shared subscription, so that one
     /// member cannot take all jobs.
     6 "LimitGroupInflight" limit_group_inflight: bool = false;
