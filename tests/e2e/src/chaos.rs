@@ -463,7 +463,8 @@ pub fn run(plan: &Plan) -> Report {
 pub fn anonymous(home: &Path) -> String {
     let users = home.join("users.toml").display().to_string();
     let args = ["user", "add", "--file", &users, "--tenant", "default"];
-    let added = run_cli(&[&args[..], &["--user", "anonymous"]].concat(), "unused\n");
+    let user = ["--user", "anonymous", "--all-topics"];
+    let added = run_cli(&[&args[..], &user].concat(), "unused\n");
     assert_eq!(added.code, 0, "{added:?}");
     format!("[auth]\nfile = {users:?}\n\n[listen]\nauth = [\"anonymous\"]\n")
 }

@@ -3,13 +3,12 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use bifrust_e2e::authority::Authority;
-use bifrust_e2e::{Broker, Client, Version, tools};
+use bifrust_e2e::slapd::{Slapd, person};
+use bifrust_e2e::{Broker, Client, Version};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use tempfile::TempDir;
 
 use crate::auth_methods::{Bed, NOT_AUTHORIZED, UNAVAILABLE, WRONG, login, publish, wait_until};
 
@@ -18,20 +17,8 @@ const SEARCH: &str = "search_base = \"ou=%t,dc=test\"\nsearch_filter = \"(&(uid=
                       bind_dn = \"cn=admin,dc=test\"\nbind_password = \"admin\"";
 
 /// A directory in which all passwords are `secret`.
-struct Slapd {
-    child: Child,
-    plain: SocketAddr,
-    tls: SocketAddr,
-    folder: TempDir,
-}
-
-fn entries() -> String {
-    let mut text = "dn: dc=test\nobjectClass: domain\n\n\
-        dn: cn=policy,dc=test\nobjectClass: device\nobjectClass: pwdPolicy\npwdAttribute: userPassword\n\
-        pwdMaxAge: 86400\npwdLockout: TRUE\n\n\
-        dn: ou=default,dc=test\nobjectClass: organizationalUnit\n\n\
-        dn: ou=acme,dc=test\nobjectClass: organizationalUnit\n\n"
-        .to_owned();
+fn directory() -> Slapd {
+    let mut text = String::new();
     let member = "businessCategory: mqtt\n";
     for (name, tenant, more) in [
         ("bob", "default", member),
@@ -59,106 +46,27 @@ fn entries() -> String {
         ),
         ("eve", "acme", member),
     ] {
-        text += &format!(
-            "dn: uid={name},ou={tenant},dc=test\nobjectClass: inetOrgPerson\ncn: c\nsn: s\nuserPassword: secret\n{more}\n"
-        );
+        text += &person(name, tenant, more);
     }
-    text
+    Slapd::start(&text)
 }
 
-impl Slapd {
-    fn start() -> Self {
-        let folder = TempDir::new().unwrap();
-        let home = folder.path();
-        let authority = Authority::new("directory");
-        let (cert, key) = authority.of_localhost().write(home, "server");
-        // `bind_anon_dn` makes a bind with an empty password succeed, as it does in Active Directory.
-        let config = format!(
-            "include /etc/ldap/schema/core.schema\ninclude /etc/ldap/schema/cosine.schema\n\
-             include /etc/ldap/schema/inetorgperson.schema\n\
-             modulepath /usr/lib/ldap\nmoduleload back_mdb\nmoduleload ppolicy\nallow bind_anon_dn\n\
-             TLSCertificateFile {cert:?}\nTLSCertificateKeyFile {key:?}\n\
-             database mdb\ndbnosync\nsuffix dc=test\ndirectory {home:?}\nrootdn cn=admin,dc=test\nrootpw admin\n\
-             access to attrs=entry,uid,objectClass by self read by anonymous auth\n\
-             access to * by anonymous auth\n\
-             overlay ppolicy\nppolicy_default cn=policy,dc=test\nppolicy_use_lockout\n"
-        );
-        for (name, text) in [
-            ("slapd.conf", config),
-            ("entries", entries()),
-            ("ca.pem", authority.pem()),
-        ] {
-            fs::write(home.join(name), text).unwrap();
-        }
-        let mut add = tools::command("slapadd");
-        let added = add
-            .args(["-f", "slapd.conf", "-l", "entries"])
-            .current_dir(home)
-            .output()
-            .unwrap();
-        assert!(added.status.success(), "{added:?}");
-        let [plain, tls] = [(); 2].map(|()| bifrust_e2e::localhost::reserve());
-        Self {
-            child: Self::run(&folder, plain, tls),
-            plain,
-            tls,
-            folder,
-        }
-    }
+/// Users may publish to `users/NAME`.
+const RULES: &str = "publish = [\"users/%u\"]\nsubscribe = []";
 
-    fn run(folder: &TempDir, plain: SocketAddr, tls: SocketAddr) -> Child {
-        let mut slapd = tools::command("slapd");
-        slapd.args([
-            "-d",
-            "0",
-            "-f",
-            "slapd.conf",
-            "-h",
-            &format!("ldap://{plain} ldaps://{tls}"),
-        ]);
-        let mut child = slapd
-            .current_dir(folder)
-            .stdin(Stdio::null())
-            .spawn()
-            .unwrap();
-        wait_until("slapd listens", || {
-            assert_eq!(child.try_wait().unwrap(), None, "slapd has ended");
-            TcpStream::connect(tls).is_ok()
-        });
-        child
-    }
-
-    fn kill(&mut self) {
-        let _ = self.child.kill(); // It may have ended.
-        let _ = self.child.wait();
-    }
-
-    fn restart(&mut self) {
-        self.kill();
-        self.child = Self::run(&self.folder, self.plain, self.tls);
-    }
-
-    fn bed(&self, more: &str) -> Bed {
-        Bed::new(
-            &["dir"],
-            &format!("[auth.ldap.dir]\nurl = \"ldap://{}\"\n{more}\n", self.plain),
-        )
-    }
-}
-
-impl Drop for Slapd {
-    fn drop(&mut self) {
-        self.kill();
-    }
+fn bed_with(slapd: &Slapd, more: &str) -> Bed {
+    let url = format!("ldap://{}", slapd.plain);
+    Bed::new(
+        &["dir"],
+        &format!("[auth.ldap.dir]\nurl = {url:?}\n{RULES}\n{more}\n"),
+    )
 }
 
 #[test]
 fn a_bind_tells_right_from_wrong_and_expired_passwords() {
-    let slapd = Slapd::start();
+    let slapd = directory();
     for entry in [USER_DN, SEARCH] {
-        let mut bed = slapd.bed(&format!(
-            "{entry}\ntimeout_ms = 30000\npublish = [\"users/%u\"]"
-        ));
+        let mut bed = bed_with(&slapd, &format!("{entry}\ntimeout_ms = 30000"));
         let mut bob = bed.broker.connect(&login("bob", "secret"));
         assert_eq!(
             [
@@ -227,7 +135,7 @@ fn a_bind_tells_right_from_wrong_and_expired_passwords() {
         }
         bed.expect_others_served();
     }
-    let bed = slapd.bed(&SEARCH.replace("\"admin\"", "\"outdated\""));
+    let bed = bed_with(&slapd, &SEARCH.replace("\"admin\"", "\"outdated\""));
     bed.expect_refusal(
         &login("bob", "secret"),
         "default",
@@ -238,7 +146,7 @@ fn a_bind_tells_right_from_wrong_and_expired_passwords() {
 
 #[test]
 fn tls_accepts_only_a_certificate_of_the_configured_authority() {
-    let slapd = Slapd::start();
+    let slapd = directory();
     let (right, other) = (
         slapd.folder.path().join("ca.pem"),
         slapd.folder.path().join("other.pem"),
@@ -251,7 +159,7 @@ fn tls_accepts_only_a_certificate_of_the_configured_authority() {
     for server in servers {
         let bed = |ca_file| {
             let config = format!(
-                "[auth.ldap.dir]\n{server}\n{USER_DN}\ntimeout_ms = 30000\nca_file = {ca_file:?}"
+                "[auth.ldap.dir]\n{server}\n{USER_DN}\n{RULES}\ntimeout_ms = 30000\nca_file = {ca_file:?}"
             );
             Bed::new(&["dir"], &config)
         };
@@ -267,14 +175,14 @@ fn tls_accepts_only_a_certificate_of_the_configured_authority() {
 
 #[test]
 fn the_authorities_of_the_system_are_read_like_other_pem_files() {
-    let slapd = Slapd::start();
+    let slapd = directory();
     let right = fs::read_to_string(slapd.folder.path().join("ca.pem")).unwrap();
     let (file, other) = (
         slapd.folder.path().join("system.pem"),
         Authority::new("other").pem(),
     );
     let config = format!(
-        "[listen]\nauth = [\"dir\"]\n[auth.ldap.dir]\nurl = \"ldaps://{}\"\n{USER_DN}\ntimeout_ms = 30000",
+        "[listen]\nauth = [\"dir\"]\n[auth.ldap.dir]\nurl = \"ldaps://{}\"\n{USER_DN}\n{RULES}\ntimeout_ms = 30000",
         slapd.tls
     );
     for (before, code) in [("\u{feff}", 0), ("#", UNAVAILABLE)] {
@@ -293,9 +201,9 @@ fn the_authorities_of_the_system_are_read_like_other_pem_files() {
 
 #[test]
 fn a_directory_that_is_slow_down_or_no_directory_refuses_until_it_is_back() {
-    let mut slapd = Slapd::start();
+    let mut slapd = directory();
     let more = "timeout_ms = 1500\ncache_seconds = 0\nconcurrency = 1\nbreaker_failures = 6\nbreaker_seconds = 1";
-    let mut bed = slapd.bed(&format!("{USER_DN}\n{more}"));
+    let mut bed = bed_with(&slapd, &format!("{USER_DN}\n{more}"));
     let bob = || login("bob", "secret");
     let mut connected = bed.broker.connect(&bob());
     slapd.restart();
@@ -337,7 +245,7 @@ fn a_directory_that_is_slow_down_or_no_directory_refuses_until_it_is_back() {
             .metric("bifrust_auth_breaker_open{method=\"dir\"}"),
         1.0
     );
-    assert_eq!(publish(&mut connected, "t"), 0);
+    assert_eq!(publish(&mut connected, "users/bob"), 0);
     bed.expect_others_served();
     slapd.restart();
     wait_until("the breaker closes", || bed.code(&bob()) == 0);
@@ -366,11 +274,11 @@ fn forgetful_proxy(to: SocketAddr, idle_max: Duration) -> SocketAddr {
 
 #[test]
 fn no_login_is_refused_after_a_load_balancer_has_dropped_idle_connections() {
-    let slapd = Slapd::start();
+    let slapd = directory();
     let idle_max = Duration::from_secs(2);
     let proxy = forgetful_proxy(slapd.plain, idle_max);
     let config = format!(
-        "[auth.ldap.dir]\nurl = \"ldap://{proxy}\"\n{USER_DN}\ncache_seconds = 0\ntimeout_ms = 4000"
+        "[auth.ldap.dir]\nurl = \"ldap://{proxy}\"\n{USER_DN}\n{RULES}\ncache_seconds = 0\ntimeout_ms = 4000"
     );
     let bed = Bed::new(&["dir"], &config);
     let address = bed.broker.tcp();
@@ -387,9 +295,9 @@ fn no_login_is_refused_after_a_load_balancer_has_dropped_idle_connections() {
 
 #[test]
 fn all_spellings_of_a_name_are_the_user_that_the_entry_names() {
-    let slapd = Slapd::start();
+    let slapd = directory();
     for entry in [USER_DN, SEARCH] {
-        let bed = slapd.bed(&format!("{entry}\nname_attribute = \"UID\""));
+        let bed = bed_with(&slapd, &format!("{entry}\nname_attribute = \"UID\""));
         // The last one comes from the cache.
         let _clients =
             ["bob ", "BOB", "ｂｏｂ", "BOB"].map(|name| bed.broker.connect(&login(name, "secret")));
@@ -407,8 +315,8 @@ fn all_spellings_of_a_name_are_the_user_that_the_entry_names() {
 
 #[test]
 fn the_reason_of_the_directory_reaches_the_operator() {
-    let slapd = Slapd::start();
-    let bed = slapd.bed(&SEARCH.replace("ou=%t", "ou=misspelt"));
+    let slapd = directory();
+    let bed = bed_with(&slapd, &SEARCH.replace("ou=%t", "ou=misspelt"));
     bed.expect_refusal(
         &login("bob", "secret"),
         "default",
