@@ -119,10 +119,10 @@ impl PasswordAuth {
         })?;
         // Taken first, so that an edit during the read is read again instead of missed.
         let stamp = watch::stamp(file.path());
-        let content = file.load()?.unwrap_or_default();
+        let content = file.load_for_node()?.unwrap_or_default();
         watch::warn(&content);
         let inner = Arc::new(Inner {
-            fingerprint: file.fingerprint(&content.users).into(),
+            fingerprint: UserFile::fingerprint(&content.users).into(),
             file,
             accounts: Accounts::new(&content.users),
             unknown_users_key,

@@ -6,8 +6,8 @@
 //! name = "alice"
 //! password = "$argon2id$v=19$m=19456,t=2,p=1$..."
 //! scram = "SCRAM-SHA-256$..."        # left out: no enhanced authentication
-//! publish = ["devices/%u/up"]        # left out: everything
-//! subscribe = ["devices/%u/#"]       # left out: everything
+//! publish = ["devices/%u/up"]        # a user needs one of these three lists, or `default_roles_only = true`
+//! subscribe = ["devices/%u/#"]
 //! acl = ["deny a/b", "read a/#"]     # checked for each message; left out: no such check
 //! ```
 //!
@@ -28,7 +28,7 @@ use toml::Spanned;
 use crate::acl::Acl;
 use crate::rules::{AccessRule, has_client_id, placeholder_warning};
 use crate::scram::ScramVerifier;
-use crate::{decode_text, explain_lookalike};
+use crate::{ALL_TOPICS, decode_text, explain_lookalike};
 
 /// The user name of clients without credentials, if the listener accepts them.
 pub const ANONYMOUS: &str = "anonymous";
@@ -41,6 +41,8 @@ pub const ANY_PASSWORD: &str = "any";
 
 /// Maximum size in bytes, enough for more than a million users. Larger files are refused.
 const FILE_BYTES_MAX: u64 = 512 << 20;
+/// Maximum number of further users that an error names.
+const NAMED_MAX: usize = 5;
 /// Maximum length of a user name in bytes, as in CONNECT.
 const NAME_BYTES_MAX: usize = u16::MAX as usize;
 
@@ -53,12 +55,13 @@ const HEADER: &str = "\
 # Passwords are hashes: set them with `bifrust user add`, which rewrites this file.
 # scram: what SCRAM-SHA-256 needs; `bifrust user add --scram` makes it.
 # publish, subscribe: topic filters that a user may use; %c is its client id, %u its user name;
-# left out, it may use every topic of its tenant.
+# '#' leaves out the topics that begin with $. A user may do only what a rule allows.
 # acl: rules for each message that a user publishes or receives; the first that applies decides.
+# default_roles_only = true: in place of these lists, for a user whose rules are its tenant's default roles.
 ";
 
 /// A user in the file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct User {
     /// The user's tenant.
@@ -71,18 +74,30 @@ pub struct User {
     /// authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scram: Option<String>,
-    /// Topic filters that the user may publish to; `None` allows all topics.
+    /// Topic filters that the user may publish to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish: Option<Vec<String>>,
-    /// Topic filters that the user may subscribe to; `None` allows all topics.
+    /// Topic filters that the user may subscribe to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscribe: Option<Vec<String>>,
     /// Ordered rules that each message from or to the user must also pass; `None` for no such check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acl: Option<Vec<String>>,
+    /// Whether the user has no list on purpose. An empty list cannot say that, because it shuts out the default roles.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub default_roles_only: bool,
 }
 
 impl User {
+    /// Whether the user has no list, and does not say that this is meant. A node refuses a file with such a user.
+    pub fn lacks_rules(&self) -> bool {
+        !(self.has_list() || self.default_roles_only)
+    }
+
+    fn has_list(&self) -> bool {
+        self.publish.is_some() || self.subscribe.is_some() || self.acl.is_some()
+    }
+
     /// The password hash; `None` if the user has no password.
     pub(crate) fn hash(&self) -> Option<&str> {
         Some(&self.password[..]).filter(|text| ![NO_PASSWORD, ANY_PASSWORD].contains(text))
@@ -126,9 +141,10 @@ pub enum UserFileError {
 pub struct UserFileContent {
     /// All users, in the order of the file.
     pub users: Vec<User>,
-    /// A warning that the last user may have lost its rules, if the file has no end line, or about the first user
-    /// with a placeholder of EMQX in its rules, and the first with `%c`.
+    /// A warning about the first user with a placeholder of EMQX in its rules, and the first with `%c`.
     pub warning: Option<String>,
+    /// The line of the first user that [lacks rules](User::lacks_rules).
+    lacking_line: Option<usize>,
 }
 
 #[derive(Default, Deserialize)]
@@ -190,6 +206,19 @@ impl UserFile {
             return Ok(None);
         }
         self.parse(&text).map(Some)
+    }
+
+    /// Like [`load`](Self::load), but fails if a user [lacks rules](User::lacks_rules). Backups and the commands that
+    /// repair such a file must still read it.
+    pub fn load_for_node(&self) -> Result<Option<UserFileContent>, UserFileError> {
+        match self.load()? {
+            Some(UserFileContent {
+                users,
+                lacking_line: Some(line),
+                ..
+            }) => Err(self.invalid(line, missing_rules(&users))),
+            content => Ok(content),
+        }
     }
 
     /// The users as the text of a file, for backups; `None` if there are none.
@@ -302,7 +331,8 @@ impl UserFile {
         let mut seen = hashbrown::HashSet::new();
         let mut users = Vec::with_capacity(body.user.len());
         let (mut foreign, mut unbound) = (None, None);
-        let last = body.user.last().map_or(0, |user| user.span().start);
+        let lacking = body.user.iter().find(|it| it.get_ref().lacks_rules());
+        let lacking_line = lacking.map(|it| line_of(text, it.span().start));
         for user in body.user {
             // Lines are counted only for invalid users, because it is slow.
             let at = user.span().start;
@@ -323,19 +353,18 @@ impl UserFile {
             }
             users.push(user);
         }
-        let has_end = text.get(last..).is_some_and(ending::is_in);
-        let warning = users.last().filter(|_| !has_end).and_then(without_rules);
-        let warning = warning.map(|told| self.invalid(line_of(text, last), told).to_string());
-        let warning = (warning.into_iter().chain(foreign).chain(unbound))
+        let warning = (foreign.into_iter().chain(unbound))
             .reduce(|one, other| format!("{one}. Also, {other}"));
-        Ok(UserFileContent { users, warning })
+        Ok(UserFileContent {
+            users,
+            warning,
+            lacking_line,
+        })
     }
 
     /// A hash of the users in any order.
-    pub(crate) fn fingerprint(&self, users: &[User]) -> u64 {
-        let texts = users
-            .iter()
-            .map(|user| self.format(std::slice::from_ref(user)));
+    pub(crate) fn fingerprint(users: &[User]) -> u64 {
+        let texts = users.iter().map(toml::to_string);
         let hashes = texts.map(|text| crate::fingerprint(&text.unwrap_or_default()));
         hashes.fold(0, u64::wrapping_add)
     }
@@ -424,22 +453,22 @@ fn cut() -> String {
     )
 }
 
-/// A warning about a last user without rules: what it may do, and how to fix the file.
-fn without_rules(user: &User) -> Option<String> {
-    let missing = match (&user.publish, &user.subscribe) {
-        _ if user.acl.is_some() => return None,
-        (None, None) => "publish to and subscribe to",
-        (None, Some(_)) => "publish to",
-        (Some(_), None) => "subscribe to",
-        (Some(_), Some(_)) => return None,
+/// The error for a file in which users lack rules. It names the lines to add.
+fn missing_rules(users: &[User]) -> String {
+    let lacking = users.iter().filter(|it| it.lacks_rules());
+    let mut names = lacking.map(|it| format!("{}/{}", it.tenant, it.name));
+    let first = names.next().unwrap_or_default();
+    let further: Vec<_> = names.by_ref().take(NAMED_MAX).collect();
+    let further = match (further.join(", "), names.count()) {
+        (named, _) if named.is_empty() => named,
+        (named, 0) => format!(". These users have none either: {named}"),
+        (named, more) => format!(". These users have none either: {named} and {more} more"),
     };
-    Some(format!(
-        "the last user, {}/{}, may {missing} every topic of its tenant, because no rules follow it. If the file was \
-         cut off there, restore it. If it is complete, add this line at its end: {}",
-        user.tenant,
-        user.name,
-        ending::END_LINE
-    ))
+    format!(
+        "user {first} has no topic rules; add lines such as `publish = [\"devices/%u/up\"]` and `subscribe = []` to it. \
+         For all topics, add `publish = {ALL_TOPICS:?}` and `subscribe = {ALL_TOPICS:?}`. If the default roles of its \
+         tenant are its rules, add `default_roles_only = true`{further}"
+    )
 }
 
 fn check(user: &User) -> Result<(), String> {
@@ -448,6 +477,12 @@ fn check(user: &User) -> Result<(), String> {
         return Err(format!(
             "user name {:?} is empty, too long or contains U+0000",
             user.name.chars().take(80).collect::<String>()
+        ));
+    }
+    if user.default_roles_only && user.has_list() {
+        return Err(format!(
+            "user {}/{} has both topic rules and default_roles_only = true; remove one of the two",
+            user.tenant, user.name
         ));
     }
     (user.hash().map_or(Ok(()), crate::check_file_hash))

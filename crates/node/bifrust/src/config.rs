@@ -38,7 +38,10 @@ pub(crate) fn warnings(loaded: &Loaded) -> anyhow::Result<Vec<String>> {
     let all = loaded.warnings.0.iter().map(ToString::to_string);
     let mut all: Vec<String> = all.chain(certificates).chain(of_methods).collect();
     let users = UserFile::new(&config.auth.file);
-    let content = users.load().map_err(StartError::from)?.unwrap_or_default();
+    let content = users
+        .load_for_node()
+        .map_err(StartError::from)?
+        .unwrap_or_default();
     if content.users.is_empty() && !config.is_dev && !config.has_named_methods() {
         all.push(format!(
             "{} has no user, so only users in the registry could connect; `bifrust user add` adds one",

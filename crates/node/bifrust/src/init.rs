@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use bifrust_model::tenant_of;
-use bifrust_providers::{User, UserFile, hash_password};
+use bifrust_providers::{User, UserFile, all_topics, hash_password};
 use clap::Args;
 use clap::error::ErrorKind;
 
@@ -41,7 +41,7 @@ const PASSWORD: &str = "first-user.password";
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   bifrust init --to etc
-  bifrust init --to etc --host mqtt.example.com --user alice --deny-without-rules
+  bifrust init --to etc --host mqtt.example.com --user alice
   bifrust init --to etc --host mqtt.example.com --cert fullchain.pem --key privkey.pem
   bifrust init --to etc --host a.example.com,b.example.com,c.example.com --alias mqtt.example.com")]
 pub(crate) struct Arguments {
@@ -66,15 +66,12 @@ pub(crate) struct Arguments {
     /// PEM file with the private key of --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// The first user, as clients name it: NAME, or TENANT/NAME for another tenant than the default one
+    /// The first user, who may use all topics of its tenant, as clients name it: NAME, or TENANT/NAME for another tenant than the default one
     #[arg(long, value_name = "USER", default_value = "client", value_parser = Login::parse)]
     user: Login,
     /// File with the password of the first user [default: a random password, saved as first-user.password]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Let users do only what their topic rules or roles allow. Otherwise a user without rules may use all topics of its tenant
-    #[arg(long)]
-    deny_without_rules: bool,
     /// Data folder of each node; the systemd service needs /var/lib/bifrust [default: data, beside the config; in the image, its volume]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -205,15 +202,15 @@ fn first_user(arguments: &Arguments, files: &mut Files) -> anyhow::Result<String
             password.into_bytes()
         }
     };
-    let all_topics = arguments.deny_without_rules.then(|| vec!["#".to_owned()]);
     let user = User {
         tenant: arguments.user.tenant.clone(),
         name: arguments.user.name.clone(),
         password: hash_password(&password)?,
         scram: None,
-        publish: all_topics.clone(),
-        subscribe: all_topics,
+        publish: Some(all_topics()),
+        subscribe: Some(all_topics()),
         acl: None,
+        default_roles_only: false,
     };
     Ok(UserFile::new(USERS).format(&[user])?)
 }

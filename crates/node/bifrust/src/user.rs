@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use bifrust_api::types::{self, Direction, UnnamedDirection};
 use bifrust_providers::{
     ListedUser, NO_PASSWORD, OTHER_USERS, ScramVerifier, User, UserFile, UserFileContent,
-    hash_password, is_password,
+    all_topics, hash_password, is_password,
 };
 use bifrust_text::search::Search;
 use serde_json::{Value, json};
@@ -64,10 +64,15 @@ pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<Exit
 }
 
 fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
-    ask_before_all_topics(file, add)?;
-    let password = (!add.no_password).then(|| password::read(add.password_file.as_deref()));
-    let password = password.transpose()?;
     let file = UserFile::new(file);
+    let all = || add.all_topics.then(all_topics);
+    let publish = all().or_else(|| rules(&add.publish, add.publish_nothing));
+    let subscribe = all().or_else(|| rules(&add.subscribe, add.subscribe_nothing));
+    let has_list = publish.is_some() || subscribe.is_some();
+    check_new(&file, add, has_list)?;
+    let reads_password = !(add.no_password || add.keep_password);
+    let password = reads_password.then(|| password::read(add.password_file.as_deref()));
+    let password = password.transpose()?;
     warn(file.load()?.as_ref());
     let is_created = !file.path().exists();
     let (tenant, name) = add.name.named();
@@ -81,15 +86,24 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
         password: (password.as_deref())
             .map_or_else(|| Ok(NO_PASSWORD.to_owned()), hash_password)?,
         scram: scram.clone().filter(|_| add.scram),
-        publish: rules(&add.publish, add.publish_nothing),
-        subscribe: rules(&add.subscribe, add.subscribe_nothing),
+        publish,
+        subscribe,
+        default_roles_only: add.default_roles_only,
         acl: None,
     };
     let is_new = file.merge(user, |user, old| {
         // Rules that were not given stay: a new password must not remove them.
-        user.publish = user.publish.take().or(old.publish);
-        user.subscribe = user.subscribe.take().or(old.subscribe);
-        user.acl = old.acl;
+        if !(add.all_topics || add.default_roles_only) {
+            user.publish = user.publish.take().or(old.publish);
+            user.subscribe = user.subscribe.take().or(old.subscribe);
+            user.acl = old.acl;
+            user.default_roles_only = old.default_roles_only && !has_list;
+        }
+        if add.keep_password {
+            user.password = old.password;
+            user.scram = old.scram.filter(|_| !add.no_scram);
+            return;
+        }
         let Some(password) = &password else { return };
         if let Some(old) = old.scram.filter(|_| !add.no_scram && !add.scram) {
             // A verifier of the same password stays, because clients may depend on the one that an
@@ -114,25 +128,35 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
     if let Some(user) = find(&file, tenant, name)? {
         print_rights(&user);
     }
+    warn_if_refused(&file);
     Ok(())
 }
 
-/// A misspelt name in a command for a new password would add a user without rules.
-fn ask_before_all_topics(file: &Path, add: &UserAdd) -> anyhow::Result<()> {
-    let has_rules = rules(&add.publish, add.publish_nothing).is_some()
-        || rules(&add.subscribe, add.subscribe_nothing).is_some();
-    let (confirm, (tenant, name)) = (&add.preview.confirm, add.name.named());
-    if has_rules
-        || !confirm.is_needed()
-        || !file.exists()
-        || find(&UserFile::new(file), tenant, name)?.is_some()
-    {
+/// Fails for a new user without rules or without a password, which is what a misspelt name leads to.
+fn check_new(file: &UserFile, add: &UserAdd, has_list: bool) -> anyhow::Result<()> {
+    let (tenant, name) = add.name.named();
+    if find(file, tenant, name)?.is_some() {
         return Ok(());
     }
-    let name = escape::printable(&format!("{tenant}/{name}"));
-    confirm.ask(&format!(
-        "{name} is new, and has no rules that limit its topics. Add it?"
-    ))
+    anyhow::ensure!(
+        !add.keep_password,
+        "{} has no user {tenant}/{name}; to add it, leave out --keep-password",
+        file.path().display()
+    );
+    anyhow::ensure!(
+        has_list || add.default_roles_only,
+        "the new user {tenant}/{name} has no topic rules, so it could do nothing; add --publish, --subscribe or \
+         --all-topics, or --default-roles-only if the default roles of its tenant are its rules"
+    );
+    Ok(())
+}
+
+/// These commands also work on a file in which users lack rules, so that they can repair it.
+fn warn_if_refused(file: &UserFile) {
+    if let Err(error) = file.load_for_node() {
+        let error = escape::printable(&error.to_string());
+        eprintln!("warning: a node refuses this file: {error}");
+    }
 }
 
 /// A user of the file. The file does not know the settings of tenants, so the user is shown as with their defaults.
@@ -220,6 +244,7 @@ fn remove(file: &Path, output: &Output, name: &UserName) -> anyhow::Result<()> {
     if let Some(others) = find(&file, tenant, OTHER_USERS)? {
         print_fallback(&others);
     }
+    warn_if_refused(&file);
     Ok(())
 }
 
@@ -236,6 +261,7 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
         };
         anyhow::bail!("{path} {what}; `bifrust user add` creates it");
     };
+    warn_if_refused(&file);
     let mut users = content.users;
     users.retain(|user| (list.tenant.as_ref()).is_none_or(|only| only.as_str() == user.tenant));
     let search = Search::new(list.search.as_deref().unwrap_or_default());
@@ -296,8 +322,6 @@ pub(crate) fn json_line(user: &types::User) -> String {
     escape::json(&line.to_string()).into_owned()
 }
 
-/// Also called before a change: the command writes an end line, after which a truncation can no
-/// longer be detected.
 fn warn(content: Option<&UserFileContent>) {
     if let Some(warning) = content.and_then(|content| content.warning.as_ref()) {
         eprintln!("warning: {}", escape::printable(warning));

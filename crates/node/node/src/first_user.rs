@@ -6,7 +6,7 @@
 use std::error::Error;
 use std::time::{Duration, Instant};
 
-use bifrust_providers::{PasswordAuth, hash_password, is_password};
+use bifrust_providers::{PasswordAuth, all_topics, hash_password, is_password};
 use bifrust_registry::{Change, ChangeError, Item, Registry, Target, TenantState, User};
 
 use crate::config::FirstUser;
@@ -35,16 +35,13 @@ pub(crate) fn add(
         }
         return Ok(());
     }
-    let all_topics = registry
-        .denies_without_rules()
-        .then(|| vec!["#".to_owned()]);
     let user = Change {
         target: target.clone(),
         before: None,
         after: Some(Item::User(User {
             password_hash: hash_password(password.as_bytes())?,
-            publish: all_topics.clone(),
-            subscribe: all_topics,
+            publish: Some(all_topics()),
+            subscribe: Some(all_topics()),
             ..User::default()
         })),
     };

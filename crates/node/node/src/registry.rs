@@ -86,6 +86,7 @@ fn user_change((target, item): (Target, Option<Item>)) -> Option<UserChange> {
                 publish: user.publish,
                 subscribe: user.subscribe,
                 acl: user.acl,
+                default_roles_only: false,
             },
             roles: user.roles,
             old_password: user.old_password.map(|it| (it.hash, it.until)),

@@ -46,7 +46,7 @@ fn bed_with(users: &[(&str, &str, &str)], threads: usize, queue_max: usize) -> B
     let path = folder.path().join("users.toml");
     let file = UserFile::new(&path);
     for (tenant, name, password) in users {
-        file.put(user(tenant, name, password)).unwrap();
+        file.put(in_file(user(tenant, name, password))).unwrap();
     }
     let config = PasswordConfig {
         file: path,
@@ -70,9 +70,17 @@ pub(super) fn user(tenant: &str, name: &str, password: &str) -> User {
         password: quick_hash(password),
         scram: None,
         acl: None,
+        default_roles_only: false,
         publish: None,
         subscribe: None,
     }
+}
+
+/// The user as a node accepts it in the users file, with or without lists.
+fn in_file(mut user: User) -> User {
+    user.default_roles_only = false;
+    user.default_roles_only = user.lacks_rules();
+    user
 }
 
 pub(super) fn in_registry(user: User) -> RegistryUser {
@@ -133,7 +141,7 @@ fn other_names_get_the_account_for_all_others_and_removed_users_are_revoked() {
         ("none", false),
         ("any", true),
     ] {
-        file.put(others(password)).unwrap();
+        file.put(in_file(others(password))).unwrap();
         bed.reload();
         assert_eq!(accepts("eve", &open), is_accepted, "{password}");
         assert!(!accepts("bob", &open) && !accepts("acme/eve", &open));
@@ -227,7 +235,11 @@ fn a_changed_password_ends_the_old_one_and_an_edit_keeps_the_cache() {
     assert!(ask(&bed.auth, "acme/bob", "old").unwrap().is_ok());
     assert!(ask(&bed.auth, "acme/eve", "same").unwrap().is_ok());
     let version = bed.auth.version();
-    bed.auth.inner.file.put(user("acme", "bob", "new")).unwrap();
+    bed.auth
+        .inner
+        .file
+        .put(in_file(user("acme", "bob", "new")))
+        .unwrap();
     bed.reload();
     assert_ne!(bed.auth.version(), version);
     assert_eq!(ask(&bed.auth, "acme/bob", "old"), REFUSED);
@@ -265,6 +277,23 @@ fn an_edit_is_noticed_without_being_told() {
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
     assert!(ask(&bed.auth, "acme/bob", "secret").unwrap().is_ok());
+}
+
+#[test]
+fn a_reload_keeps_the_previous_users_if_a_user_has_no_rules() {
+    let bed = bed(&[("acme", "bob", "secret")]);
+    let (file, bare) = (&bed.auth.inner.file, user("acme", "eve", "secret"));
+    let users = [User {
+        publish: None,
+        subscribe: None,
+        ..bare
+    }];
+    file.replace(&users).unwrap();
+    bed.reload();
+    assert!(ask(&bed.auth, "acme/bob", "secret").unwrap().is_ok());
+    assert!(ask(&bed.auth, "acme/eve", "secret").unwrap().is_err());
+    let error = file.load_for_node().unwrap_err().to_string();
+    assert!(error.contains("acme/eve has no topic rules"), "{error}");
 }
 
 #[test]
@@ -364,7 +393,7 @@ fn connected_clients_are_told_apart_by_what_changed_for_them() {
     changed[2].publish = Some(vec![]);
     changed[3].password = quick_hash("another");
     for user in changed.drain(1..4) {
-        file.put(user).unwrap();
+        file.put(in_file(user)).unwrap();
     }
     assert!(file.remove("t", "gone").unwrap());
     let reviews = |version| {

@@ -35,6 +35,7 @@ impl TrialUser {
             publish: user.publish,
             subscribe: user.subscribe,
             acl: user.acl,
+            default_roles_only: false,
         };
         let account = Account::new(
             &user,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bifrust_threads::Thread;
 
 use super::Inner;
-use crate::user_file::UserFileContent;
+use crate::user_file::{UserFile, UserFileContent};
 
 /// Interval between checks of the file, each of which is one `stat` call.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -98,12 +98,12 @@ impl Inner {
     /// Reads the file again. Keeps the current users if the file is invalid.
     pub(super) fn reload(&self) {
         let path = self.file.path().display();
-        match self.file.load() {
+        match self.file.load_for_node() {
             Ok(Some(content)) => {
                 warn(&content);
                 self.accounts.replace_file(&content.users);
                 let users = content.users.len();
-                let fingerprint = self.file.fingerprint(&content.users);
+                let fingerprint = UserFile::fingerprint(&content.users);
                 self.fingerprint.store(fingerprint, Ordering::Relaxed);
                 tracing::info!(%path, users, "users reloaded");
             }

@@ -1,7 +1,7 @@
 //! Detects whether the end of a users file is missing.
 //!
-//! A file that was cut off after a user's password is still valid TOML, but the user has lost its
-//! restricting rules. So `bifrust user` writes a first line that announces an end line. Both are
+//! A file that was cut off between two lines can still be valid TOML, but has lost users, or an `acl` that
+//! restricts one. So `bifrust user` writes a first line that announces an end line. Both are
 //! comments, which older versions ignore. Users that people add after the end line are valid too.
 
 /// Announces [`END_LINE`].
@@ -23,9 +23,4 @@ pub(super) fn is_missing(text: &str) -> bool {
         }
     }
     is_awaited
-}
-
-/// Whether this part of the file contains the end line.
-pub(super) fn is_in(text: &str) -> bool {
-    text.lines().any(|line| line.trim() == END_LINE)
 }

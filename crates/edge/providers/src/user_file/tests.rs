@@ -10,6 +10,7 @@ fn user(tenant: &str, name: &str) -> User {
         password: quick_hash("secret"),
         scram: None,
         acl: None,
+        default_roles_only: false,
         publish: None,
         subscribe: Some(vec!["a/%u/#".to_owned()]),
     }
@@ -86,6 +87,11 @@ fn a_mistake_is_told_with_its_line() {
     let good = good.replace("HASH", &quick_hash("x"));
     let cases = [
         (format!("{good}\n{good}"), 6, "twice"),
+        (
+            format!("{good}acl = []\ndefault_roles_only = true\n"),
+            1,
+            "both",
+        ),
         (format!("{good}color = 1\n"), 5, "unknown field"),
         (format!("{good}publish = [\"a/#/b\"]\n"), 1, "topic filter"),
         (good.replace("\"t\"", "\"a b\""), 1, "tenant name"),
@@ -155,13 +161,7 @@ fn what_people_do_to_a_file_by_hand_leaves_it_whole() {
     assert_eq!(warned(written.replace('\n', "\r\n")), None);
     assert_eq!(warned(format!("# Ours.\n\n{written}\n# Checked.\n")), None);
     assert_eq!(warned(format!("{written}{more}{rules}")), None);
-    // A cut after the end line cannot be detected.
-    let told = warned(format!("{written}{more}")).unwrap();
-    assert!(told.contains("t/b, may publish to and subscribe to every topic"));
     assert_eq!(file.read().unwrap().len(), 2);
-    // The command writes a new end line after all users.
-    file.put(user("t", "c")).unwrap();
-    assert_eq!(file.load().unwrap().unwrap().warning, None);
 }
 
 #[test]
@@ -181,27 +181,36 @@ fn a_rule_with_the_client_id_gets_a_warning() {
 }
 
 #[test]
-fn files_of_older_versions_work_and_a_cut_one_is_told() {
+fn a_node_takes_files_of_older_versions_unless_a_user_has_no_rules() {
     let (_folder, file) = file();
     let load = |text: &str| {
         fs::write(file.path(), text).unwrap();
-        file.load().unwrap().unwrap()
+        assert!(file.text().unwrap().is_some(), "a backup takes every file");
+        file.load_for_node().map_err(|it| it.to_string())
     };
-    let whole = load(WHOLE);
-    assert_eq!(whole.users.len(), 2);
-    let cut = load(CUT);
-    assert_eq!(cut.users[0].publish, None);
-    let told = cut.warning.unwrap();
-    assert!(told.contains("users.toml:7: the last user, default/kühler-7, may publish to"));
-    // The rules for subscriptions come last.
-    let (half, _) = WHOLE.split_once("subscribe = [\"").unwrap();
-    let told = load(half).warning.unwrap();
-    assert!(
-        told.contains("kühler-7, may subscribe to every topic"),
-        "{told}"
-    );
-    let complete = load(&format!("{CUT}\n{}\n", ending::END_LINE));
-    assert_eq!(complete.warning, None);
+    assert_eq!(load(WHOLE).unwrap().unwrap().users.len(), 2);
+    let told = load(CUT).unwrap_err();
+    let start = "users.toml:7: user default/kühler-7 has no topic rules";
+    assert!(told.contains(start), "{told}");
+    let lines: Vec<_> = told.split('`').skip(1).step_by(2).collect();
+    assert_eq!(lines.len(), 5, "{told}");
+    for line in lines.into_iter().chain(["acl = []"]) {
+        load(&format!("{CUT}\n{line}\n")).unwrap();
+    }
+    assert!(load(&format!("{CUT}\ndefault_roles_only = false\n")).is_err());
+}
+
+#[test]
+fn the_error_counts_the_users_without_rules() {
+    let (_folder, file) = file();
+    let bare = |number: u8| User {
+        subscribe: None,
+        ..user("t", &number.to_string())
+    };
+    file.replace(&Vec::from_iter((0..8).map(bare))).unwrap();
+    let told = file.load_for_node().unwrap_err().to_string();
+    let end = "none either: t/1, t/2, t/3, t/4, t/5 and 2 more";
+    assert!(told.ends_with(end), "{told}");
 }
 
 #[test]

@@ -17,18 +17,14 @@ pub(crate) enum UserCommand {
     #[command(after_help = "Examples:
   bifrust user add --tenant acme --user pump-7 --generate-secret --role sensors
   bifrust user add --tenant acme --user pump-7 --generate-secret --keep-old-password 7d
-  bifrust user add --tenant acme --user alice
-  bifrust user add --file users.toml --tenant default --user alice
-  printf %s \"$SECRET\" | bifrust user add --file users.toml --tenant acme --user bob
+  bifrust user add --tenant acme --user backend --all-topics
+  printf %s \"$SECRET\" | bifrust user add --file users.toml --tenant acme --user bob --subscribe 'news/#'
   bifrust user add --file users.toml --tenant acme --user device \\
       --publish 'devices/%u/up' --subscribe 'devices/%u/#' --password-file secret
 
-Rules are topic filters: %c is the client id, %u the user name. Without --publish (--subscribe)
-a new user may publish to (subscribe to) everything in its tenant, and one that is there keeps its
-rules; '#' allows everything again. With auth.deny_without_rules, a user without rules may do
-nothing. With the tenant's setting DenyUnnamedDirection, rules for only
-one direction allow nothing in the other. A user with topic roles may use only what a role or one
-of its own rules allows. The tenant's default roles apply to every user, and no rule lifts their denials.
+A user may do only what its rules, its roles or the tenant's default roles allow, so a new user
+needs one of these. An existing user keeps the lists that you leave out. Rules are topic filters:
+%c is the client id, %u the user name. No rule lifts the denials of a role.
 
 Without --file, the user hides one of the same name in the users file, and keeps the rules of that
 one. Rules for both directions replace them all, also an acl.")]
@@ -95,8 +91,8 @@ pub(crate) struct UserAdd {
     /// Read no password and accept none: for the user `anonymous`, and for users with a certificate
     #[arg(long, conflicts_with_all = ["password_file", "keep_password", "scram"])]
     pub(crate) no_password: bool,
-    /// Change only the rules or roles of a user in the registry, and read no password
-    #[arg(long, conflicts_with_all = ["file", "password_file", "scram"])]
+    /// Change only the rules or roles of an existing user, and read no password
+    #[arg(long, conflicts_with_all = ["password_file", "scram"])]
     pub(crate) keep_password: bool,
     /// Also allow SCRAM-SHA-256 (MQTT 5 enhanced authentication)
     #[arg(long)]
@@ -116,13 +112,20 @@ pub(crate) struct UserAdd {
     /// The user may not subscribe
     #[arg(long, conflicts_with = "subscribe")]
     pub(crate) subscribe_nothing: bool,
+    /// The user may publish and subscribe to all topics of its tenant, including $SYS, $events and $connect
+    #[arg(long, conflicts_with_all = ["publish", "subscribe", "publish_nothing", "subscribe_nothing", "append"])]
+    pub(crate) all_topics: bool,
+    /// With --file: the user has no rules of its own, and may do what the tenant's default roles allow
+    #[arg(long, requires = "file",
+        conflicts_with_all = ["publish", "subscribe", "publish_nothing", "subscribe_nothing", "all_topics"])]
+    pub(crate) default_roles_only: bool,
     /// A topic role from `bifrust role`; may be given more than once, and replaces the user's roles
     #[arg(long = "role", value_name = "NAME", conflicts_with = "file")]
     pub(crate) roles: Vec<String>,
     /// Take all topic roles away; the user keeps only what its own rules allow, and without rules nothing
     #[arg(long, conflicts_with_all = ["file", "roles"])]
     pub(crate) no_roles: bool,
-    /// Remove the list of topic roles; without rules and default roles, the user may then use all topics
+    /// Remove the list of topic roles, so that the user also gets what the tenant's default roles allow
     #[arg(long, conflicts_with_all = ["file", "roles", "no_roles"])]
     pub(crate) reset_roles: bool,
     /// Add the given topic filters and roles to the user's lists, instead of replacing the lists

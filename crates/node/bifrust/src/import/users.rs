@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bifrust_model::DEFAULT_TENANT;
-use bifrust_providers::{ANONYMOUS, ANY_PASSWORD, NO_PASSWORD, OTHER_USERS, User};
+use bifrust_providers::{ANONYMOUS, ANY_PASSWORD, NO_PASSWORD, OTHER_USERS, User, all_topics};
 
 use super::acl::{self, Rights, Who};
 use super::listeners::Listener;
@@ -201,8 +201,10 @@ impl<'a> Merger<'a> {
             name: name.to_owned(),
             password: password.map_or(without_hash, |it| &it.hash).to_owned(),
             scram: None,
-            publish: None,
-            subscribe: None,
+            // Without an ACL file, Mosquitto allows all topics.
+            publish: rights.is_none().then(all_topics),
+            subscribe: rights.is_none().then(all_topics),
+            default_roles_only: false,
             acl: rights.map(|rules| rules.iter().map(ToString::to_string).collect()),
         }
     }

@@ -42,12 +42,6 @@ pub(super) fn text(
     let (cert, key, host) = (quoted(cert)?, quoted(key)?, node.host);
     let (name, api) = (&host.name, host.api());
     let (tls, wss) = (host.listening(TLS_PORT), host.listening(WSS_PORT));
-    let denial = match arguments.deny_without_rules {
-        true => {
-            "# A user may use only the topics that its rules or its roles allow.\ndeny_without_rules = true\n"
-        }
-        false => "",
-    };
     let (advertise, cluster) = if arguments.is_cluster() {
         (advertise(node), cluster(host, &arguments.host))
     } else {
@@ -77,9 +71,9 @@ auth = ["password"]
 close_when_unavailable = true
 {advertise}
 [auth]
-# This file has the first user, who may use the topics of its tenant. `bifrust user add` adds users to a running broker.
+# This file has the first user, who may use all topics of its tenant. `bifrust user add` adds users to a running broker.
 file = "{USERS}"
-{denial}
+
 [api]
 # The management API, the web console and the metrics answer only on this machine. Set cert, key and hosts in this
 # section before you open the port to the network.

@@ -7,7 +7,7 @@ use bifrust_api::types::{
     Direction, OldPasswordUser, RightsEffect, Rule, TopicRight, User, UserChanges, UserRights,
     UserSource,
 };
-use bifrust_providers::OTHER_USERS;
+use bifrust_providers::{OTHER_USERS, all_topics};
 use hyper::Method;
 
 use super::{Answer, Client, Output, Unread, checked, columns, segment, united, warn_of_missing};
@@ -172,27 +172,9 @@ fn password_of(add: &UserAdd, is_new: bool) -> anyhow::Result<Option<Vec<u8>>> {
     })
 }
 
-/// Whether the command sets the first rule for a direction that no rule or role limits yet.
-fn limits_open_direction(add: &UserAdd, user: &User) -> bool {
-    let lists = [
-        (&add.publish, &user.publish),
-        (&add.subscribe, &user.subscribe),
-    ];
-    let has_other_rules =
-        user.acl.is_some() || user.roles.is_some() || !user.default_roles.is_empty();
-    !has_other_rules
-        && (lists.iter())
-            .any(|(given, old)| old.is_none() && !(given.is_empty() && add.roles.is_empty()))
-}
-
 /// The request without its password.
 fn changes_of(add: &UserAdd, before: Option<&User>) -> anyhow::Result<UserChanges> {
     let kept = before.filter(|_| add.append);
-    anyhow::ensure!(
-        !kept.is_some_and(|user| limits_open_direction(add, user)),
-        "--append: this user has no list to add to, and a first rule or role forbids all other topics; leave out \
-         --append if you want that"
-    );
     let list = |given: &[String], nothing, old: fn(&User) -> Option<&[String]>| match kept
         .and_then(old)
         .filter(|_| !given.is_empty())
@@ -210,6 +192,8 @@ fn changes_of(add: &UserAdd, before: Option<&User>) -> anyhow::Result<UserChange
     let subscribe = list(&add.subscribe, add.subscribe_nothing, |it| {
         it.subscribe.as_deref()
     });
+    let [publish, subscribe] =
+        [publish, subscribe].map(|list| add.all_topics.then(all_topics).or(list));
     anyhow::ensure!(
         publish.is_none() || subscribe.is_none() || kept.is_none_or(|it| it.acl.is_none()),
         "rules for both directions would replace the user's acl; append to one direction at a time"
