@@ -157,6 +157,10 @@ pub struct DeclaredUser {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>, example = json!(["read sensors/#"]))]
     pub acl: Option<Vec<AclRule>>,
+    /// Whether the id of each of its clients must be the user name, or the user name with a slash and any further text.
+    /// A first rule with `%c` needs this field; false says that a fleet shares the login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind_client_id: Option<bool>,
     /// The names of its topic roles. With this list, even an empty one, the user may use only what a role or its own lists allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(example = json!([]))]
@@ -265,6 +269,7 @@ fn users(registry: &Registry, tenant: &TenantName) -> Table<UserName, DeclaredUs
             return None;
         };
         let declared = DeclaredUser {
+            bind_client_id: crate::binding::shown(&user),
             password_hash: Some(PasswordHash(user.password_hash)),
             scram: user.scram.map(Scram),
             publish: user.publish.map(rules),

@@ -7,9 +7,10 @@
 //! | [`foreign_file`] | the files of other brokers that need a conversion first |
 //! | [`declared_state`], [`difference`] | the document of `bifrust apply`, and the description of a change |
 //! | [`types`], [`paging`] | the JSON of the management API and of `--json` |
-//! | [`fields`], [`plans`] | the checked names and values that these formats share |
+//! | [`fields`], [`plans`], [`binding`] | the checked names and values that these formats share |
 
 mod amounts;
+pub mod binding;
 pub mod declared_state;
 pub mod difference;
 pub mod fields;

@@ -249,6 +249,7 @@ mod tests {
                 publish: Some(vec!["x".repeat(10_000)]),
                 subscribe: None,
                 acl: None,
+                binds_client_id: false,
                 old_password: None,
                 roles: None,
             };

@@ -90,7 +90,7 @@ pub trait Permissions: Send {
         None
     }
 
-    /// Whether a topic role demands a client id that is made of the user name.
+    /// Whether a topic role or the authenticator demands a client id that is made of the user name.
     fn binds_client_id(&self) -> bool {
         false
     }

@@ -80,7 +80,7 @@ pub use bifrust_transport::{
     WebSocketRules, buffers,
 };
 pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions, RoleVerdict};
-pub use client::connect::user::is_id_of_user;
+pub use client::connect::user::{is_id_of_user, user_of_id};
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
 pub use diagnosis::{
     Audience, Cause, Diagnosis, Entry, MemberWait, Remembered, STALLED_MEMBER, Step, TooManyTraces,

@@ -42,8 +42,13 @@ pub trait Acls: Send + Sync {
     /// [`Permissions::role_verdict`](crate::Permissions::role_verdict) for the roles of the client's user.
     fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<RoleVerdict>;
 
-    /// [`Permissions::binds_client_id`](crate::Permissions::binds_client_id) for the roles of the client's user.
+    /// [`Permissions::binds_client_id`](crate::Permissions::binds_client_id) for the client's user and its roles.
     fn binds_client_id(&self, _client: &ClientInfo) -> bool {
+        false
+    }
+
+    /// Whether the tenant has this user, and its client ids are bound to its name. No other user may have those ids.
+    fn has_bound_user(&self, _tenant: &bifrust_model::TenantName, _user: &str) -> bool {
         false
     }
 

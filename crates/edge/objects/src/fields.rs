@@ -31,7 +31,7 @@ pub struct AuthorityFields {
     pub(crate) kept_revocations: Option<String>,
     /// The name in a device's certificate that is its user. Default: `common-name`.
     pub(crate) identity: Option<IdentitySource>,
-    /// Whether a device must use its user as its client id. Default: false.
+    /// Whether a device must use its user as its client id. A new authority gets true.
     pub(crate) bind_client_id: Option<bool>,
     /// Whether a certificate is refused if it or an issuer lacks a needed key usage, or if its common name is outside a name
     /// constraint. Otherwise the authority shows a warning. A new authority gets true.
@@ -59,7 +59,8 @@ pub struct TopicRoleFields {
     pub(crate) rules: Option<Vec<String>>,
     /// Whether the role applies to all users and authorities of the tenant, in addition to their own rules and roles. Default: false.
     pub(crate) default: Option<bool>,
-    /// Whether the id of each of its clients must be the user name, or the user name with a slash and any further text. Default: false.
+    /// Whether the id of each of its clients must be the user name, or the user name with a slash and any further text.
+    /// A first rule with `%c` needs this field; false says that a fleet shares the login.
     pub(crate) bind_client_id: Option<bool>,
 }
 

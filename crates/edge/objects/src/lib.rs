@@ -11,6 +11,7 @@
 
 mod authority;
 mod bans;
+mod binding;
 mod entry;
 pub mod fields;
 mod join_rules;

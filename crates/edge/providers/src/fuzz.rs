@@ -1,7 +1,8 @@
 //! Properties that must hold for any input: checks for the fuzz targets.
 
+use crate::binding::has_client_id;
 use crate::scram::{self, ScramVerifier};
-use crate::{UserFile, has_client_id, placeholder_warning, tenant_of};
+use crate::{UserFile, placeholder_warning, tenant_of};
 
 /// Checks a users file: parsed users can be written and parsed again without a change.
 pub fn check_users(text: &str) {

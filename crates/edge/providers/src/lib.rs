@@ -11,6 +11,7 @@
 //! access.
 
 mod acl;
+pub mod binding;
 mod dev;
 mod event_log;
 #[doc(hidden)]
@@ -44,9 +45,7 @@ pub use roles::{
     Decision, Held, ROLE_RULES_MAX, RoleChange, RoleRule, Roles, TenantRoles, TopicRole,
     quote_rule_word,
 };
-pub use rules::{
-    ALL_TOPICS, AccessRule, AccessRuleError, all_topics, has_client_id, placeholder_warning,
-};
+pub use rules::{ALL_TOPICS, AccessRule, AccessRuleError, all_topics, placeholder_warning};
 pub use scram::{ScramVerifier, VerifierError};
 pub use settings::{ConfigSettings, SettingLayers};
 pub use user_file::{

@@ -209,12 +209,14 @@ impl PasswordAuth {
         Some((decision.is_allowed(), decision.to_string()))
     }
 
-    /// Whether a topic role of the client's user binds its client ids to the user's name.
+    /// Whether the client's user, or one of its topic roles, binds its client ids to the user's name.
     pub fn binds_client_id(&self, client: &ClientInfo) -> bool {
-        let roles = &self.inner.accounts.roles;
-        self.with_account(client, |account| {
-            roles.with(&client.tenant, |it| it.binds_client_id(account.held()))
-        })
+        self.with_account(client, |it| it.binds_client_id(&self.inner.accounts.roles))
+    }
+
+    /// Whether the file or the registry has this user, and its client ids are bound to its name.
+    pub fn has_bound_user(&self, tenant: &bifrust_model::TenantName, user: &str) -> bool {
+        self.inner.accounts.has_bound_user(tenant, user)
     }
 
     /// Whether the client's user has this topic role.

@@ -39,11 +39,6 @@ pub fn all_topics() -> Vec<String> {
     ALL_TOPICS.map(str::to_owned).into()
 }
 
-/// Whether a rule has the placeholder `%c`.
-pub fn has_client_id<'a>(mut rules: impl Iterator<Item = &'a String>) -> bool {
-    rules.any(|rule| rule.split("%%").any(|part| part.contains("%c")))
-}
-
 /// Whether the action has no list of rules although the other direction has one.
 pub(crate) fn is_unnamed(
     publish: Option<&RuleSet>,

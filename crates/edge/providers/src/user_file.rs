@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use crate::acl::Acl;
-use crate::rules::{AccessRule, has_client_id, placeholder_warning};
+use crate::binding::{UNANSWERED, is_unanswered};
+use crate::rules::{AccessRule, placeholder_warning};
 use crate::scram::ScramVerifier;
 use crate::{ALL_TOPICS, decode_text, explain_lookalike};
 
@@ -45,10 +46,6 @@ const FILE_BYTES_MAX: u64 = 512 << 20;
 const NAMED_MAX: usize = 5;
 /// Maximum length of a user name in bytes, as in CONNECT.
 const NAME_BYTES_MAX: usize = u16::MAX as usize;
-
-/// The file does not show the bindings. With a binding, `%u` serves in place of `%c`, so the advice is right in both cases.
-const UNBOUND: &str = "a rule has %c, but unless the tenant binds client ids to user names, a client can choose the id of \
-     another device and use its topics; write %u";
 
 const HEADER: &str = "\
 # Users of BifRust. Changes take effect within a second, without a restart.
@@ -83,12 +80,32 @@ pub struct User {
     /// Ordered rules that each message from or to the user must also pass; `None` for no such check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acl: Option<Vec<String>>,
+    /// Whether the id of each of its clients must be made of its name. A user with `%c` in a rule has to say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind_client_id: Option<bool>,
     /// Whether the user has no list on purpose. An empty list cannot say that, because it shuts out the default roles.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub default_roles_only: bool,
 }
 
 impl User {
+    /// Whether a rule has `%c`, and the user does not say whether its client ids are bound.
+    pub fn lacks_binding(&self) -> bool {
+        is_unanswered(
+            &[&self.publish, &self.subscribe, &self.acl],
+            self.bind_client_id,
+        )
+    }
+
+    /// Says that the ids are not bound, if the user has to say something. That is how its rules worked where it comes from.
+    #[must_use]
+    pub fn imported(mut self) -> Self {
+        if self.lacks_binding() {
+            self.bind_client_id = Some(false);
+        }
+        self
+    }
+
     /// Whether the user has no list, and does not say that this is meant. A node refuses a file with such a user.
     pub fn lacks_rules(&self) -> bool {
         !(self.has_list() || self.default_roles_only)
@@ -141,8 +158,10 @@ pub enum UserFileError {
 pub struct UserFileContent {
     /// All users, in the order of the file.
     pub users: Vec<User>,
-    /// A warning about the first user with a placeholder of EMQX in its rules, and the first with `%c`.
+    /// A warning about the first user with a placeholder of EMQX in its rules.
     pub warning: Option<String>,
+    /// The line of the first user that [lacks its binding](User::lacks_binding).
+    unanswered_line: Option<usize>,
     /// The line of the first user that [lacks rules](User::lacks_rules).
     lacking_line: Option<usize>,
 }
@@ -217,6 +236,9 @@ impl UserFile {
                 lacking_line: Some(line),
                 ..
             }) => Err(self.invalid(line, missing_rules(&users))),
+            Some(UserFileContent { unanswered_line: Some(line), .. }) => {
+                Err(self.invalid(line, format!("{UNANSWERED}. To bind nothing, add this line to each user with %c: bind_client_id = false")))
+            }
             content => Ok(content),
         }
     }
@@ -232,11 +254,12 @@ impl UserFile {
     /// Creates the file with the users in `text`. Returns false, and changes nothing, if a file
     /// with other users exists.
     pub fn make(&self, text: &str) -> Result<bool, UserFileError> {
-        let users = self.parse(text)?.users;
+        let users = self.parse(text)?.users.into_iter();
+        let users: Vec<_> = users.map(User::imported).collect();
         self.make_folder()?;
         let _lock = self.lock()?;
         if let Some(there) = self.load()? {
-            return Ok(there.users == users);
+            return Ok(there.users.into_iter().map(User::imported).eq(users));
         }
         self.write(&users)?;
         Ok(true)
@@ -278,6 +301,9 @@ impl UserFile {
                 users[at] = user;
             }
             None => users.push(user),
+        }
+        if users[place.unwrap_or(users.len() - 1)].lacks_binding() {
+            return Err(UserFileError::Refused(UNANSWERED.to_owned()));
         }
         self.write(&users)?;
         Ok(place.is_none())
@@ -330,7 +356,9 @@ impl UserFile {
         })?;
         let mut seen = hashbrown::HashSet::new();
         let mut users = Vec::with_capacity(body.user.len());
-        let (mut foreign, mut unbound) = (None, None);
+        let mut foreign = None;
+        let unanswered = body.user.iter().find(|it| it.get_ref().lacks_binding());
+        let unanswered_line = unanswered.map(|it| line_of(text, it.span().start));
         let lacking = body.user.iter().find(|it| it.get_ref().lacks_rules());
         let lacking_line = lacking.map(|it| line_of(text, it.span().start));
         for user in body.user {
@@ -344,20 +372,16 @@ impl UserFile {
                 return Err(invalid(message));
             }
             let lists = [&user.publish, &user.subscribe, &user.acl];
-            if unbound.is_none() && has_client_id(lists.into_iter().flatten().flatten()) {
-                unbound = Some(invalid(UNBOUND.to_owned()).to_string());
-            }
             if foreign.is_none() {
                 let rules = lists.into_iter().flatten().flatten().map(String::as_str);
                 foreign = placeholder_warning(rules).map(|told| invalid(told).to_string());
             }
             users.push(user);
         }
-        let warning = (foreign.into_iter().chain(unbound))
-            .reduce(|one, other| format!("{one}. Also, {other}"));
         Ok(UserFileContent {
             users,
-            warning,
+            warning: foreign,
+            unanswered_line,
             lacking_line,
         })
     }

@@ -19,3 +19,6 @@ pub const PREVIOUS: u16 = CURRENT - 1;
 
 /// The lowest cluster version at which this program sends commands. It still reads the data of all earlier versions.
 pub const OLDEST: u16 = 7;
+
+/// Users and the authenticators of tenants can bind client ids.
+pub const BOUND_IDS: u16 = 8;

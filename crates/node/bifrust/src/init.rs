@@ -210,6 +210,7 @@ fn first_user(arguments: &Arguments, files: &mut Files) -> anyhow::Result<String
         publish: Some(all_topics()),
         subscribe: Some(all_topics()),
         acl: None,
+        bind_client_id: None,
         default_roles_only: false,
     };
     Ok(UserFile::new(USERS).format(&[user])?)

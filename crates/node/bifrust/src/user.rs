@@ -90,6 +90,7 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
         subscribe,
         default_roles_only: add.default_roles_only,
         acl: None,
+        bind_client_id: add.bind_client_id,
     };
     let is_new = file.merge(user, |user, old| {
         // Rules that were not given stay: a new password must not remove them.
@@ -97,6 +98,7 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
             user.publish = user.publish.take().or(old.publish);
             user.subscribe = user.subscribe.take().or(old.subscribe);
             user.acl = old.acl;
+            user.bind_client_id = user.bind_client_id.or(old.bind_client_id);
             user.default_roles_only = old.default_roles_only && !has_list;
         }
         if add.keep_password {
@@ -117,9 +119,6 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
             user.password = old.password; // a new hash of the same password would close the user's connections
         }
     })?;
-    if bifrust_providers::has_client_id(add.publish.iter().chain(&add.subscribe)) {
-        warn(file.load()?.as_ref());
-    }
     if is_created {
         eprintln!("created {}", file.path().display()); // shows a mistyped path
     }
@@ -312,6 +311,9 @@ pub(crate) fn json_line(user: &types::User) -> String {
     });
     if let Some(acl) = &user.acl {
         line["acl"] = json!(acl);
+    }
+    if let Some(is_bound) = user.bind_client_id {
+        line["bind_client_id"] = json!(is_bound);
     }
     if let Some(roles) = &user.roles {
         line["roles"] = json!(roles);

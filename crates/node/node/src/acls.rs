@@ -26,6 +26,10 @@ impl Acls for OfUsers {
         self.0.binds_client_id(client)
     }
 
+    fn has_bound_user(&self, tenant: &bifrust_model::TenantName, user: &str) -> bool {
+        self.0.has_bound_user(tenant, user)
+    }
+
     fn has_role(&self, client: &ClientInfo, role: &str) -> bool {
         self.0.has_role(client, role)
     }

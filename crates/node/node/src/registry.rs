@@ -86,6 +86,7 @@ fn user_change((target, item): (Target, Option<Item>)) -> Option<UserChange> {
                 publish: user.publish,
                 subscribe: user.subscribe,
                 acl: user.acl,
+                bind_client_id: Some(user.binds_client_id),
                 default_roles_only: false,
             },
             roles: user.roles,

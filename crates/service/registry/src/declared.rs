@@ -44,6 +44,8 @@ pub struct User {
     pub acl: Option<Vec<String>>,
     /// The names of its topic roles. With a list, even an empty one, `None` in `publish` or `subscribe` allows no topic.
     pub roles: Option<Vec<String>>,
+    /// Whether the id of each of its clients must be made of its name.
+    pub binds_client_id: bool,
     /// The password that it had before the latest change, if the change has kept it.
     pub old_password: Option<OldPassword>,
 }
@@ -293,6 +295,12 @@ impl Item {
                     .map(crate::overrides::version_of_setting)
                     .chain(plan.settings.versions())
                     .max()
+            }
+            Self::User(user) if user.binds_client_id => Some(bifrust_versions::BOUND_IDS),
+            Self::Object(it)
+                if it.kind == Kind::Method && it.json.contains("\"bind_client_id\":") =>
+            {
+                Some(bifrust_versions::BOUND_IDS)
             }
             _ => None,
         };

@@ -9,6 +9,7 @@ mod showing;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 
+use bifrust_formats::binding;
 use bifrust_formats::fields::{Rule, Time, UserName, texts};
 use bifrust_formats::paging::Paging;
 use bifrust_management::access::caller::Caller;
@@ -101,6 +102,9 @@ fn changed_user(
     user.scram = scram.filter(|_| wants_scram);
     passwords::change(&mut user, &password_hash, keep_until).map_err(Problem::invalid)?;
     let roles = (changes.roles.clone()).unwrap_or_else(|| old.as_ref()?.roles.clone());
+    let answer = changes
+        .bind_client_id
+        .or_else(|| earlier_binding(old.as_ref(), hidden));
     let (publish, subscribe, acl) = match (old, hidden) {
         _ if changes.publish.is_some() && changes.subscribe.is_some() => (None, None, None),
         (Some(old), _) => (old.publish, old.subscribe, old.acl),
@@ -110,13 +114,22 @@ fn changed_user(
         }
         (None, None) => (None, None, None),
     };
-    Ok(bifrust_registry::User {
+    let user = bifrust_registry::User {
         publish: rules(&changes.publish, publish),
         subscribe: rules(&changes.subscribe, subscribe),
         acl,
         roles,
         ..user
-    })
+    };
+    binding::answered(user, answer).map_err(Problem::invalid)
+}
+
+/// The `bind_client_id` of a user before a change. A new one starts with that of the user that it hides.
+fn earlier_binding(
+    old: Option<&bifrust_registry::User>,
+    hidden: Option<&FileUser>,
+) -> Option<bool> {
+    old.map_or_else(|| hidden?.user.bind_client_id, binding::shown)
 }
 
 fn stored(registry: &Registry, target: &Target) -> Option<bifrust_registry::User> {

@@ -120,6 +120,9 @@ pub struct User {
     /// Ordered rules that each message from or to the user must also pass, such as `read sensors/#`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acl: Option<Vec<String>>,
+    /// Whether the user itself binds its client ids to its name. Left out if it does not, and no rule has `%c`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind_client_id: Option<bool>,
     /// The names of its topic roles. With this list, even an empty one, null in `publish` or `subscribe` allows no topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roles: Option<Vec<String>>,
@@ -211,6 +214,10 @@ pub struct UserChanges {
     )]
     #[schema(value_type = Option<Vec<String>>, example = json!([]))]
     pub roles: Option<Option<Vec<String>>>,
+    /// Whether the id of each of its clients must be the user name, or the user name with a slash and any further text.
+    /// A first rule with `%c` needs this field; false says that a fleet shares the login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind_client_id: Option<bool>,
 }
 
 /// Tells a member that is null from one that is left out.
@@ -227,6 +234,7 @@ impl From<bifrust_providers::ListedUser> for User {
             publish: user.publish,
             subscribe: user.subscribe,
             acl: user.acl,
+            bind_client_id: user.bind_client_id,
             roles: None,
             default_roles: Vec::new(),
             warning: None,

@@ -26,6 +26,7 @@ pub(super) enum Column {
     IsSuperuser,
     Scram,
     Namespace,
+    Binding,
     Switch(Switch),
     /// The index in [`LISTS`].
     List(usize),
@@ -90,6 +91,7 @@ impl Column {
             "salt" | "passwordsalt" => Self::Salt,
             "issuperuser" => Self::IsSuperuser,
             "scram" => Self::Scram,
+            "bindclientid" => Self::Binding,
             "namespace" | "tenant" | "tenantid" => Self::Namespace,
             other => Self::List(LISTS.iter().position(|list| list.name == other)?),
         })
@@ -103,6 +105,7 @@ impl Column {
             Self::Salt => "salt",
             Self::IsSuperuser => "is_superuser",
             Self::Scram => "scram",
+            Self::Binding => "bind_client_id",
             Self::Namespace => "namespace",
             Self::Switch(switch) => switch.0,
             Self::List(index) => LISTS[index].name,

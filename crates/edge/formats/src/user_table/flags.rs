@@ -59,6 +59,16 @@ pub(super) fn is_true(value: &Value) -> bool {
     !FALSE.contains(&word_of(value).as_str())
 }
 
+/// What a cell of this column says; `None` if it is blank.
+pub(super) fn yes_or_no(column: &str, value: &Value) -> Result<Option<bool>, String> {
+    match word_of(value).as_str() {
+        "" | "null" => Ok(None),
+        word if TRUE.contains(&word) => Ok(Some(true)),
+        word if FALSE.contains(&word) => Ok(Some(false)),
+        _ => Err(format!("{column} must be true or false")),
+    }
+}
+
 fn word_of(value: &Value) -> String {
     let word = value
         .as_str()

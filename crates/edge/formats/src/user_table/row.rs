@@ -5,7 +5,7 @@ use bifrust_registry::User;
 use serde_json::Value;
 
 use super::columns::{Cells, Column, LISTS, warn_of_unknown};
-use super::flags::is_true;
+use super::flags::{is_true, yes_or_no};
 use super::{HashOptions, Password, Remarks, foreign};
 use crate::fields::{Scram, UserName};
 
@@ -34,6 +34,8 @@ pub struct Row {
     /// The lists that the file has, by their index in [`LISTS`]. Each is JSON, which takes far less memory than many short
     /// texts while a long import runs.
     lists: Vec<(usize, String)>,
+    /// The cell `bind_client_id`, if the file has that column.
+    binding: Option<Option<bool>>,
 }
 
 impl Row {
@@ -44,7 +46,7 @@ impl Row {
         remarks: &mut Remarks,
     ) -> Result<Self, String> {
         let [mut name, mut plain, mut hash, mut salt, mut scram] = [const { String::new() }; 5];
-        let mut lists = Vec::new();
+        let (mut lists, mut binding) = (Vec::new(), None);
         let has_password_column = cells
             .iter()
             .any(|it| matches!(it.0, Column::Password | Column::PasswordHash));
@@ -55,6 +57,7 @@ impl Row {
                 Column::PasswordHash => hash = text(column, value)?,
                 Column::Salt => salt = text(column, value)?,
                 Column::Scram => scram = text(column, value)?,
+                Column::Binding => binding = Some(yes_or_no(column.name(), &value)?),
                 Column::IsSuperuser if is_true(&value) => remarks.warn(Some(line), SUPERUSER),
                 Column::Switch(switch) if !switch.check(&value)? => {
                     warn_of_unknown(switch.0, remarks)
@@ -85,6 +88,7 @@ impl Row {
             has_password_column,
             scram: scram.transpose()?.map(|it| it.0),
             lists,
+            binding,
         })
     }
 
@@ -100,6 +104,14 @@ impl Row {
         for (index, json) in &self.lists {
             let list = serde_json::from_str(json).expect("the list was written as JSON");
             (LISTS[*index].set)(user, list);
+        }
+    }
+
+    /// The user's `bind_client_id`, which was `before`. A blank cell removes a binding, as it removes a list.
+    pub fn binding(&self, before: Option<bool>) -> Option<bool> {
+        match self.binding {
+            Some(cell) => cell.or(before.filter(|is_bound| !is_bound)),
+            None => before,
         }
     }
 

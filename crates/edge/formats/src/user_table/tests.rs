@@ -252,6 +252,7 @@ fn an_export_keeps_its_cells_text_and_imports_to_the_same_users() {
                 ..User::default()
             };
             row.set_lists(&mut read);
+            assert_eq!(row.binding(None), Some(false));
             let hash = Some(Password::Hash(user.password_hash.clone()));
             assert_eq!((&row.name[..], row.password, &read), (name, hash, &user));
         }

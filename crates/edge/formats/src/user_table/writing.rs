@@ -35,6 +35,7 @@ impl Writer {
             columns.extend([Column::PasswordHash, Column::Scram]);
         }
         columns.extend((0..LISTS.len()).map(Column::List));
+        columns.push(Column::Binding);
         Self {
             format,
             columns,
@@ -65,6 +66,7 @@ impl Writer {
                 Column::Name => name.into(),
                 Column::PasswordHash => user.password_hash.as_str().into(),
                 Column::Scram => user.scram.as_deref().into(),
+                Column::Binding => crate::binding::shown(user).into(),
                 Column::List(index) => (LISTS[*index].get)(user).into(),
                 Column::Password
                 | Column::Salt

@@ -37,6 +37,7 @@ impl Users {
             publish: user.publish,
             subscribe: user.subscribe,
             acl: user.acl,
+            binds_client_id: user.bind_client_id == Some(true),
             ..User::default()
         }
     }

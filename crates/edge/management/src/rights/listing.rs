@@ -6,7 +6,6 @@ use bifrust_formats::types::{Direction, TopicRight, UserRights};
 use bifrust_model::TenantName;
 use bifrust_registry::{Registry, User};
 
-use super::binding::Bindings;
 use super::policy::{DIRECTIONS, Policy, Source, Subject, denials_of, stored_roles};
 use super::preview::STEP_WITHIN;
 use super::warnings::{role_warnings, user_warnings};
@@ -22,11 +21,6 @@ pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: Use
     let roles = stored_roles(registry, tenant);
     let policy = Policy::new(tenant, &roles, denials_of(registry, tenant));
     let mut warnings = Vec::from_iter(user_warnings(&user).into_iter().map(str::to_owned));
-    warnings.extend(
-        Bindings::of(registry, tenant)
-            .warning_for_user(&user)
-            .map(str::to_owned),
-    );
     for role in user
         .roles
         .iter()

@@ -116,6 +116,7 @@ impl Policy {
                 publish: user.publish,
                 subscribe: user.subscribe,
                 acl: user.acl,
+                bind_client_id: None,
             };
             TrialUser::new(listed, user.roles.as_deref(), self.denials)
         });

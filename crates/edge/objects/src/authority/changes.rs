@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::DeviceAuthority;
 use crate::objects::entering::{object, parse};
-use crate::{Fields, in_field, stored_fields};
+use crate::{Fields, binding, in_field, stored_fields};
 
 const LISTS: &str = "revocation_list";
 const KEPT: &str = "kept_revocations";
@@ -114,6 +114,12 @@ impl StoredAuthorities {
             };
             fields.extend(strictness.map(|it| (STRICT.to_owned(), it)));
         }
+        if !fields.contains_key(binding::FIELD) {
+            fields.extend(
+                self.binding(&fields, before)
+                    .map(|it| (binding::FIELD.to_owned(), it)),
+            );
+        }
         let (new_lists, old_lists) = (lists(&fields), lists(old));
         (new_lists.check_new(&old_lists, signers)).map_err(in_field(LISTS))?;
         if drops {
@@ -132,6 +138,16 @@ impl StoredAuthorities {
         match stored.find(|it| has_same_signer(it, fields)) {
             Some(twin) => twin.get(STRICT).cloned(),
             None => self.is_strict_by_default.then_some(true.into()),
+        }
+    }
+
+    /// A new authority binds client ids. One that is only changed, or registered under another name, does as it did.
+    fn binding(&self, fields: &Fields, before: Option<&Fields>) -> Option<Value> {
+        let twin =
+            || (self.objects.values().map(stored_fields)).find(|it| has_same_signer(it, fields));
+        match before.cloned().or_else(twin) {
+            Some(mut earlier) => earlier.remove(binding::FIELD),
+            None => Some(true.into()),
         }
     }
 

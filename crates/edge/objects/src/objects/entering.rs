@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::bans::Ban;
-use crate::{BUILT_IN, Keyring, Objects, Opener, authority, fields, join_rules, roles};
+use crate::{BUILT_IN, Keyring, Objects, Opener, authority, binding, fields, join_rules, roles};
 
 /// The fields of an object, by name.
 pub type Fields = serde_json::Map<String, Value>;
@@ -67,6 +67,14 @@ pub fn stored_fields(object: &Object) -> Fields {
 
 /// The fields of an object, with [`HIDDEN`] for its secrets.
 pub fn shown_fields(object: &Object) -> Fields {
+    let mut fields = without_secrets(object);
+    if let Some(is_bound) = binding::shown(object.kind, &fields) {
+        fields.insert(binding::FIELD.to_owned(), is_bound.into());
+    }
+    fields
+}
+
+fn without_secrets(object: &Object) -> Fields {
     let mut fields = stored_fields(object);
     for field in SECRET_FIELDS {
         fields
@@ -143,7 +151,7 @@ impl Objects {
         before: Option<&Object>,
         keeps_others: bool,
     ) -> Result<Entered, String> {
-        let old = before.map(shown_fields).unwrap_or_default();
+        let old = before.map(without_secrets).unwrap_or_default();
         let has_same_kind = given
             .get("kind")
             .is_none_or(|it| Some(it) == old.get("kind"));
@@ -158,6 +166,7 @@ impl Objects {
         }
         check_types(target.kind, &fields)?;
         fields.retain(|_, value| !value.is_null());
+        binding::settle(target.kind, &mut fields, before.map(|_| &old))?;
         let max = target.kind.bytes_max();
         if object(target.kind, fields.clone()).json.len() > max {
             return Err(bifrust_registry::ChangeError::TooLarge(target.clone()).to_string());

@@ -27,6 +27,8 @@ pub(super) struct Account {
     acl: Option<Box<Acl>>,
     /// The names of its topic roles.
     roles: Option<Box<[Box<str>]>>,
+    /// Whether the user itself binds its client ids, whatever its roles say.
+    binds_client_id: bool,
     /// The version of the users in which the latest of its earlier passwords stopped being valid.
     revoked_in: u64,
     /// The version of the users in which the rules for subscriptions last changed.
@@ -87,6 +89,7 @@ impl Account {
             subscribe,
             acl: acl.map(Box::new),
             roles,
+            binds_client_id: user.bind_client_id == Some(true),
             revoked_in: version,
             subscribe_since: same_rules.map_or(version, |old| old.subscribe_since),
         };
@@ -96,6 +99,11 @@ impl Account {
             account.revoked_in = old.revoked_in();
         }
         Some(account)
+    }
+
+    /// Whether the user or one of its roles binds its client ids to its name.
+    pub(super) fn binds_client_id(&self, roles: &Roles) -> bool {
+        self.binds_client_id || roles.with(&self.tenant, |it| it.binds_client_id(self.held()))
     }
 
     pub(super) fn accepts_any_password(&self) -> bool {

@@ -122,6 +122,17 @@ impl Accounts {
         self.file.load().find(tenant, user).map(look)
     }
 
+    /// Whether this user exists, and has bound client ids. The account for all other names stands for no user here.
+    pub(super) fn has_bound_user(&self, tenant: &TenantName, user: &str) -> bool {
+        let binds = |account: &Arc<Account>| account.binds_client_id(&self.roles);
+        if self.has_registry.load(Ordering::Acquire)
+            && let Some(Entry::User(account)) = self.registry.pin().get(&Name(tenant, user))
+        {
+            return binds(account);
+        }
+        self.file.load().get(tenant, user).is_some() && self.with(tenant, user, binds) == Some(true)
+    }
+
     /// Calls `look` with each account, also with hidden ones.
     pub(super) fn for_each(&self, mut look: impl FnMut(&Account)) {
         self.file.load().accounts().for_each(|it| look(it));

@@ -19,6 +19,9 @@ pub struct ListedUser {
     pub subscribe: Option<Vec<String>>,
     /// See [`User::acl`].
     pub acl: Option<Vec<String>>,
+    /// See [`User::bind_client_id`].
+    #[serde(default)]
+    pub bind_client_id: Option<bool>,
 }
 
 impl From<&User> for ListedUser {
@@ -30,6 +33,7 @@ impl From<&User> for ListedUser {
             publish: user.publish.clone(),
             subscribe: user.subscribe.clone(),
             acl: user.acl.clone(),
+            bind_client_id: user.bind_client_id,
         }
     }
 }
@@ -43,6 +47,7 @@ struct Entry {
     tenant: Box<str>,
     name: Box<str>,
     scram: bool,
+    bind_client_id: Option<bool>,
     /// The three lists as JSON. One text takes much less memory than a string for each rule.
     rules: Box<str>,
 }
@@ -54,6 +59,7 @@ impl Entry {
             tenant: user.tenant.as_str().into(),
             name: user.name.as_str().into(),
             scram: user.scram.is_some(),
+            bind_client_id: user.bind_client_id,
             rules: rules.expect("lists of texts can be serialised").into(),
         }
     }
@@ -72,6 +78,7 @@ impl Entry {
             publish,
             subscribe,
             acl,
+            bind_client_id: self.bind_client_id,
         }
     }
 }

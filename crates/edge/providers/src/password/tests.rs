@@ -70,6 +70,7 @@ pub(super) fn user(tenant: &str, name: &str, password: &str) -> User {
         password: quick_hash(password),
         scram: None,
         acl: None,
+        bind_client_id: None,
         default_roles_only: false,
         publish: None,
         subscribe: None,
@@ -301,6 +302,7 @@ fn rules_decide_what_a_user_may_do() {
     let bed = bed(&[("acme", "free", "x")]);
     let ruled = User {
         publish: Some(vec!["up/%c".to_owned()]),
+        bind_client_id: Some(false),
         subscribe: Some(vec!["down/%u/#".to_owned()]),
         ..user("acme", "bob", "x")
     };

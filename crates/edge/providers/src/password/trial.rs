@@ -35,6 +35,7 @@ impl TrialUser {
             publish: user.publish,
             subscribe: user.subscribe,
             acl: user.acl,
+            bind_client_id: None,
             default_roles_only: false,
         };
         let account = Account::new(

@@ -62,6 +62,13 @@ impl RoleRule {
         self.is_exact || self.named_users().count() < self.conditions.len()
     }
 
+    /// Whether the rule picks its clients by their ids, and not also by their users.
+    pub fn trusts_client_id(&self) -> bool {
+        let is_of_id =
+            |it: &Condition| matches!(it, Condition::ClientId(_) | Condition::ClientIdPrefix(_));
+        self.conditions.iter().any(is_of_id) && self.named_users().next().is_none()
+    }
+
     /// The values of the conditions `user` and `user_prefix`.
     pub fn named_users(&self) -> impl Iterator<Item = &str> {
         self.conditions

@@ -10,6 +10,7 @@ fn user(tenant: &str, name: &str) -> User {
         password: quick_hash("secret"),
         scram: None,
         acl: None,
+        bind_client_id: None,
         default_roles_only: false,
         publish: None,
         subscribe: Some(vec!["a/%u/#".to_owned()]),
@@ -165,19 +166,21 @@ fn what_people_do_to_a_file_by_hand_leaves_it_whole() {
 }
 
 #[test]
-fn a_rule_with_the_client_id_gets_a_warning() {
-    for (rule, warns) in [("a/%c", true), ("a/%%c", false), ("a/%u", false)] {
-        let (_folder, file) = file();
-        let mut ruled = user("t", "a");
-        ruled.publish = Some(vec![rule.to_owned()]);
-        file.put(ruled).unwrap();
-        let warning = file.load().unwrap().unwrap().warning;
-        assert_eq!(
-            warning.is_some_and(|it| it.contains("a rule has %c")),
-            warns,
-            "{rule}"
-        );
-    }
+fn a_rule_with_the_client_id_needs_an_answer_which_a_restore_gives() {
+    let (_folder, file) = file();
+    let mut ruled = user("t", "a");
+    ruled.publish = Some(vec!["a/%c".to_owned()]);
+    let is_about_id = |error: UserFileError| error.to_string().contains("a rule has %c");
+    assert!(file.put(ruled.clone()).is_err_and(is_about_id));
+
+    let text = file.format(&[ruled]).unwrap();
+    std::fs::write(file.path(), &text).unwrap();
+    assert!(file.load_for_node().is_err_and(is_about_id));
+
+    std::fs::remove_file(file.path()).unwrap();
+    assert!(file.make(&text).unwrap());
+    let users = file.load_for_node().unwrap().unwrap().users;
+    assert_eq!(users[0].bind_client_id, Some(false));
 }
 
 #[test]

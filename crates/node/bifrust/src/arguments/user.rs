@@ -119,6 +119,9 @@ pub(crate) struct UserAdd {
     #[arg(long, requires = "file",
         conflicts_with_all = ["publish", "subscribe", "publish_nothing", "subscribe_nothing", "all_topics"])]
     pub(crate) default_roles_only: bool,
+    /// Whether each client id must be USER or USER/ANYTHING. A rule with %c needs this; false: a fleet shares the login
+    #[arg(long, value_name = "BOOL")]
+    pub(crate) bind_client_id: Option<bool>,
     /// A topic role from `bifrust role`; may be given more than once, and replaces the user's roles
     #[arg(long = "role", value_name = "NAME", conflicts_with = "file")]
     pub(crate) roles: Vec<String>,

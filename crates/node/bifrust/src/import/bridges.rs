@@ -100,6 +100,7 @@ pub(super) fn convert(
             publish: Some(Vec::from_iter(routes.publish)),
             subscribe: Some(Vec::from_iter(routes.subscribe)),
             acl: None,
+            bind_client_id: None,
             default_roles_only: false,
         },
     })

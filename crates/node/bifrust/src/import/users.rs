@@ -206,7 +206,9 @@ impl<'a> Merger<'a> {
             subscribe: rights.is_none().then(all_topics),
             default_roles_only: false,
             acl: rights.map(|rules| rules.iter().map(ToString::to_string).collect()),
+            bind_client_id: None,
         }
+        .imported()
     }
 
     fn note(&mut self, change: Option<Change>, listener: usize, name: &'a str) {

@@ -202,6 +202,7 @@ fn changes_of(add: &UserAdd, before: Option<&User>) -> anyhow::Result<UserChange
         password: None,
         password_base64: None,
         generate_secret: add.generate_secret,
+        bind_client_id: add.bind_client_id,
         keep_old_password_seconds: add.keep_old_password,
         scram: (add.scram || add.no_scram || add.no_password).then_some(add.scram),
         publish: publish.map(all_checked).transpose()?,

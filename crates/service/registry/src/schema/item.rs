@@ -139,6 +139,8 @@ pub(super) struct ItemRecord {
     old_password: Option<OldPasswordRecord>,
     #[prost(message, optional, tag = "26")]
     creator: Option<CreatorRecord>,
+    #[prost(bool, tag = "30")]
+    binds_client_id: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -290,6 +292,7 @@ impl From<&Item> for ItemRecord {
                 record.publish = user.publish.clone().map(|filters| Rules { filters });
                 record.subscribe = user.subscribe.clone().map(|filters| Rules { filters });
                 record.acl = user.acl.clone().map(|filters| Rules { filters });
+                record.binds_client_id = user.binds_client_id;
                 record.topic_roles = user.roles.clone().map(|filters| Rules { filters });
             }
             Item::Key(key) => {
@@ -374,6 +377,7 @@ impl TryFrom<ItemRecord> for Item {
                 subscribe: record.subscribe.map(|rules| rules.filters),
                 acl: record.acl.map(|rules| rules.filters),
                 roles: record.topic_roles.map(|names| names.filters),
+                binds_client_id: record.binds_client_id,
             }),
             Kind::Key => {
                 let role = ROLES.iter().find(|(_, number)| *number == record.role);
@@ -473,8 +477,12 @@ pub(super) mod tests {
                     json: json.into(),
                 })
             }),
-            (user, rules(), any::<Option<(String, u64)>>()).prop_map(
-                |((password_hash, scram, publish, subscribe, acl), roles, old)| {
+            (user, rules(), any::<(Option<(String, u64)>, bool)>()).prop_map(
+                |(
+                    (password_hash, scram, publish, subscribe, acl),
+                    roles,
+                    (old, binds_client_id),
+                )| {
                     Item::User(User {
                         old_password: old.map(|(hash, until)| OldPassword { hash, until }),
                         password_hash,
@@ -483,6 +491,7 @@ pub(super) mod tests {
                         subscribe,
                         acl,
                         roles,
+                        binds_client_id,
                     })
                 }
             ),

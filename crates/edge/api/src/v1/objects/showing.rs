@@ -9,7 +9,6 @@ use bifrust_formats::paging::Paging;
 use bifrust_management::broker::Broker;
 use bifrust_management::nodes::{NodeRequest, Nodes};
 use bifrust_management::registry;
-use bifrust_management::rights::Bindings;
 use bifrust_model::{NodeId, TenantName};
 use bifrust_objects::{Objects, Report, needs_self_service, shown_fields};
 use bifrust_registry::{Item, Kind, Object, Target};
@@ -155,9 +154,6 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         denied: registry.denies_unnamed_direction(tenant),
     });
     let placeholders = placeholder_warning_in(&fields);
-    let unbound = (tenant.as_ref().filter(|_| object.json.contains("%c"))).and_then(|it| {
-        Bindings::of(registry, it).warning_for(&bifrust_registry::Item::Object(object.clone()))
-    });
     let owned = tenant.map(|it| broker.objects.of(&it));
     let entry = owned.as_ref().and_then(|it| it.find(kind, &name).cloned());
     let of_authority = (owned.filter(|_| kind == Kind::Authority))
@@ -177,13 +173,7 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         unnamed_direction,
         facts,
         problem: entry.and_then(|it| it.lapse()).or(problem),
-        warning: joined(
-            of_authority
-                .into_iter()
-                .chain(flaw)
-                .chain(placeholders)
-                .chain(unbound.map(str::to_owned)),
-        ),
+        warning: joined(of_authority.into_iter().chain(flaw).chain(placeholders)),
         ended_sessions: None,
         succeeded: own.iter().map(|it| it.succeeded).sum(),
         failed: own.iter().map(|it| it.failed).sum(),

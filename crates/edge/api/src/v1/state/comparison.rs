@@ -4,6 +4,7 @@ mod objects;
 
 use std::collections::{HashMap, HashSet};
 
+use bifrust_formats::binding;
 use bifrust_formats::declared_state::{
     DeclaredKey, DeclaredState, DeclaredTenant, DeclaredUser, Mistake,
 };
@@ -246,7 +247,10 @@ fn user_of(declared: &DeclaredUser, before: Option<&Item>, prunes: bool) -> Resu
     let scram = declared.scram.as_ref().map(|scram| scram.0.clone());
     let acl = (declared.acl.as_ref()).map(|rules| rules.iter().map(|it| it.0.clone()).collect());
     let has_both = declared.publish.is_some() && declared.subscribe.is_some();
-    Ok(Item::User(User {
+    // Pruning removes a binding, but asks nothing of a user that has none.
+    let earlier = (old.and_then(binding::shown)).filter(|is_bound| !(prunes && *is_bound));
+    let user = User {
+        binds_client_id: false,
         old_password: (old.filter(|old| old.password_hash == *password_hash))
             .and_then(|old| old.old_password.clone()),
         acl: acl.or_else(|| kept.filter(|_| !has_both)?.acl.clone()),
@@ -255,7 +259,8 @@ fn user_of(declared: &DeclaredUser, before: Option<&Item>, prunes: bool) -> Resu
         scram: scram.or_else(|| same_password?.scram.clone()),
         publish: (declared.publish.as_deref().map(texts)).or_else(|| kept?.publish.clone()),
         subscribe: (declared.subscribe.as_deref().map(texts)).or_else(|| kept?.subscribe.clone()),
-    }))
+    };
+    binding::answered(user, declared.bind_client_id.or(earlier)).map(Item::User)
 }
 
 fn key_of(declared: &DeclaredKey, before: Option<&Item>, prunes: bool) -> Result<Item, String> {

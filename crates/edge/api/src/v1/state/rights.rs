@@ -17,7 +17,6 @@ use crate::v1::lifted_limits::lifted_limits;
 use crate::v1::objects::revoking::{dropped_count, last_deletions};
 use crate::v1::roles::{doubts, ends_default, has_default, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
-use bifrust_management::rights::Bindings;
 
 /// The users of the users files that changes hide or reveal.
 pub(super) struct Namesakes(BTreeMap<Key, FileUser>);
@@ -79,7 +78,6 @@ impl Namesakes {
         let mut takeovers = takeovers(changes, registry);
         let (mut denials, mut defaults) = (HashMap::new(), HashMap::new());
         let last = last_deletions(registry, changes);
-        let mut bindings = BTreeMap::new();
         let of_change = |change: &Change| {
             let namesake = self.get(&change.target).map(|_| match change.after {
                 Some(_) => "it hides the user of the same name in the users file",
@@ -117,16 +115,6 @@ impl Namesakes {
                 .chain(change.after.as_ref().and_then(placeholder_warning_of))
                 .chain(lifted_limits(change, true))
                 .chain(doubts(change))
-                .chain(
-                    (change.target.tenant.as_ref().zip(change.after.as_ref())).and_then(
-                        |(tenant, item)| {
-                            let bindings = bindings
-                                .entry(tenant.clone())
-                                .or_insert_with(|| Bindings::of(registry, tenant));
-                            bindings.warning_for(item).map(str::to_owned)
-                        },
-                    ),
-                )
                 .chain(lifted_denial(change, registry, before, after))
                 .chain(takeovers.remove(&change.target))
                 .collect()

@@ -158,7 +158,8 @@ pub(super) async fn read(nodes: &Nodes, request: &ReadFile) -> Files {
         let first = &mut found.user;
         first.scram |= user.scram;
         found.has_other_rules |= (&first.publish, &first.subscribe, &first.acl)
-            != (&user.publish, &user.subscribe, &user.acl);
+            != (&user.publish, &user.subscribe, &user.acl)
+            || (first.bind_client_id == Some(true)) != (user.bind_client_id == Some(true));
         found.lacking = found.lacking.saturating_sub(1);
     }
     users.retain(|key, _| end.as_ref().is_none_or(|end| key <= end));

@@ -6,7 +6,7 @@ use bifrust_formats::fields::Time;
 use bifrust_formats::paging::Paging;
 use bifrust_management::broker::Broker;
 use bifrust_management::registry;
-use bifrust_management::rights::{Bindings, user_warnings};
+use bifrust_management::rights::user_warnings;
 use bifrust_model::TenantName;
 use bifrust_registry::{Item, Kind, Registry, Target};
 use bifrust_text::search::Search;
@@ -23,15 +23,8 @@ pub(super) fn of_registry(
     hides_file_user: bool,
 ) -> User {
     let (tenant, name) = files::key_of(target);
-    let needs_binding = target
-        .tenant
-        .as_ref()
-        .filter(|_| Bindings::are_needed_by(&user));
-    let unbound = needs_binding.and_then(|it| Bindings::of(registry, it).warning_for_user(&user));
-    let doubts = user_warnings(&user)
-        .into_iter()
-        .chain(unbound)
-        .map(str::to_owned);
+    let bind_client_id = bifrust_formats::binding::shown(&user);
+    let doubts = user_warnings(&user).into_iter().map(str::to_owned);
     let old_password_until =
         (user.old_password_at(Time::now().0)).map(|it| Time(it.until).to_string());
     let user = User {
@@ -41,6 +34,7 @@ pub(super) fn of_registry(
         publish: user.publish,
         subscribe: user.subscribe,
         acl: user.acl,
+        bind_client_id,
         roles: user.roles,
         default_roles: Vec::new(),
         warning: joined(doubts),
@@ -56,18 +50,7 @@ pub(super) fn of_registry(
 }
 
 pub(super) fn of_file(registry: &Registry, found: FileUser) -> User {
-    let rules = bifrust_registry::User {
-        publish: found.user.publish.clone(),
-        subscribe: found.user.subscribe.clone(),
-        acl: found.user.acl.clone(),
-        ..bifrust_registry::User::default()
-    };
-    let needs_binding = TenantName::new(&found.user.tenant)
-        .ok()
-        .filter(|_| Bindings::are_needed_by(&rules));
-    let unbound = needs_binding.and_then(|it| Bindings::of(registry, &it).warning_for_user(&rules));
     let user = User {
-        warning: unbound.map(str::to_owned),
         differs_between_nodes: found.has_other_rules || found.lacking > 0,
         ..found.user.into()
     };

@@ -1,5 +1,7 @@
 //! What a tenant can demand of the connections of each user: client ids that are made of its name, and a maximum number.
 
+use std::borrow::Cow;
+
 use bifrust_model::{ClientId, ClientInfo, EventKind};
 use bifrust_mqtt_codec::ReasonCode;
 use bifrust_plugin_api::{Answer, AuthError, Granted};
@@ -13,8 +15,11 @@ use crate::mailbox::Completion;
 use crate::services::Services;
 
 const NOT_BOUND: &str = "the client id must be the user name without its tenant, or that name followed by a slash and any \
-     text, because the tenant has the setting BindClientIds or a role of the user has bind_client_id; write %2F for a \
-     slash in the name, and %25 for a percent sign";
+     text, because the tenant has the setting BindClientIds or the user, its role or its authenticator has \
+     bind_client_id; write %2F for a slash in the name, and %25 for a percent sign";
+
+const TAKEN: &str = "the client id belongs to another user, whose client ids are bound to its name by bind_client_id; \
+     use another id";
 
 /// The first level of each client id of the client's user. Different users get different levels, so each id has one user.
 fn first_level(user: Option<&str>) -> String {
@@ -26,6 +31,16 @@ fn first_level(user: Option<&str>) -> String {
 /// Whether a binding of client ids lets this user have this id.
 pub fn is_id_of_user(id: &str, user: Option<&str>) -> bool {
     id.split('/').next() == Some(&first_level(user))
+}
+
+/// The user to whom a binding gives this id; `None` if no name leads to it.
+pub fn user_of_id(id: &str) -> Option<Cow<'_, str>> {
+    let level = id.split('/').next()?;
+    if !level.contains('%') {
+        return Some(level.into());
+    }
+    let user = level.replace("%2F", "/").replace("%25", "%");
+    is_id_of_user(id, Some(&user)).then_some(user.into())
 }
 
 impl Services {
@@ -62,12 +77,16 @@ impl Services {
         client: &ClientInfo,
         grant: Option<&Grant>,
     ) -> Option<&'static str> {
-        self.bound_id(client, grant)?;
-        (!is_id_of_user(client.client.as_str(), client.user.as_deref())).then_some(NOT_BOUND)
+        let (id, user) = (client.client.as_str(), client.user.as_deref());
+        if self.bound_id(client, grant).is_some() {
+            return (!is_id_of_user(id, user)).then_some(NOT_BOUND);
+        }
+        let owner = user_of_id(id).filter(|it| Some(&**it) != user)?;
+        (self.acls.as_ref()?.has_bound_user(&client.tenant, &owner)).then_some(TAKEN)
     }
 }
 
-/// Refuses a client whose id is bound to its user name, and is another one.
+/// Refuses a client whose id a binding forbids.
 pub(super) fn judge_id(
     services: &Services,
     client: &ClientInfo,
@@ -145,12 +164,15 @@ impl Client<'_, Connecting> {
 impl Client<'_, Connected> {
     /// Disconnects a client whose id a new binding forbids.
     pub(crate) fn check_client_id(&mut self) -> Result<(), Ending> {
-        judge_id(
-            &self.cx.edge.services,
-            &self.state.client,
-            self.state.grant(),
-        )
-        .map_err(|refused| Ending::of(refused.event, ReasonCode::NOT_AUTHORIZED, NOT_BOUND))
+        let (services, session) = (&self.cx.edge.services, &*self.state);
+        match services.why_id_is_foreign(&session.client, session.grant()) {
+            Some(why) => Err(Ending::of(
+                EventKind::IdentifierRejected,
+                ReasonCode::NOT_AUTHORIZED,
+                why,
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Counts the connection for a limit that was set after its CONNECT, and for the list of users with an old password.
@@ -171,5 +193,19 @@ impl Client<'_, Connected> {
             let counted = services.user_connections.add(session.key(), user.clone());
             session.authenticated.get_or_insert_default().counted = Some(counted);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_leads_back_to_the_only_user_that_may_have_it() {
+        for user in ["pump", "a/b", "50%", "%2F", "%252F", "%/2F"] {
+            let id = format!("{}/x", first_level(Some(user)));
+            assert_eq!(user_of_id(&id).as_deref(), Some(user), "{id}");
+        }
+        assert_eq!(user_of_id("50%"), None);
     }
 }

@@ -79,7 +79,7 @@ fn check_passwords<'a>(users: impl Iterator<Item = &'a User>) -> anyhow::Result<
 fn object(user: &User) -> String {
     // The node objects if the users of one tenant would join another one. `default` only means that none was chosen.
     let tenant = Some(user.tenant.as_str()).filter(|it| *it != DEFAULT_TENANT);
-    let members: [(&str, Value); 7] = [
+    let members: [(&str, Value); 8] = [
         ("user_id", user.name.as_str().into()),
         ("tenant", tenant.into()),
         ("password_hash", user.password.as_str().into()),
@@ -87,6 +87,7 @@ fn object(user: &User) -> String {
         ("publish", user.publish.as_deref().into()),
         ("subscribe", user.subscribe.as_deref().into()),
         ("acl", user.acl.as_deref().into()),
+        ("bind_client_id", user.bind_client_id.into()),
     ];
     let given = members.into_iter().filter(|(_, value)| !value.is_null());
     let given: Map<_, _> = given

@@ -33,6 +33,7 @@ pub(super) fn user(password: u8) -> Item {
         publish: None,
         subscribe: None,
         acl: None,
+        binds_client_id: false,
         old_password: None,
         roles: None,
     })
@@ -364,6 +365,7 @@ fn the_users_of_a_topic_role_are_counted() {
         publish: None,
         subscribe: None,
         acl: None,
+        binds_client_id: false,
         old_password: None,
         roles: Some(vec!["r".to_owned()]),
     });

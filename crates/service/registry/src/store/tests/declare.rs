@@ -27,6 +27,7 @@ fn user(tenant: &str, name: &str, password: &str) -> Change {
             publish: None,
             subscribe: None,
             acl: None,
+            binds_client_id: false,
             old_password: None,
             roles: None,
         })),

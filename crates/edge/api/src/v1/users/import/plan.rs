@@ -15,7 +15,7 @@ use crate::types::{
 };
 use crate::v1::roles;
 use crate::v1::users::files::FileUser;
-use crate::v1::users::{Hashes, passwords, stored};
+use crate::v1::users::{Hashes, earlier_binding, passwords, stored};
 
 /// Stands for the hash of a plain password while the file is checked. It has the length of a real one.
 const UNKNOWN_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$......................$...........................................";
@@ -266,10 +266,8 @@ impl Plan {
         roles::check(&self.registry, std::slice::from_ref(change))
             .map_err(|it| hide_cell(row, it.1))?;
         let mut warn = |message: &str| remarks.warn(Some(row.line), message);
-        let unbound = around.bindings.warning_for_user(user);
         user_warnings(user)
             .into_iter()
-            .chain(unbound)
             .chain(around.leave_no_right(user).then_some(NO_RIGHT))
             .for_each(&mut warn);
         if let Some(Item::User(before)) = &change.before {
@@ -420,7 +418,7 @@ fn user_after(
     user.scram = given.or(scram).or(kept);
     passwords::change(&mut user, password_hash, keep_until)?;
     row.set_lists(&mut user);
-    Ok(user)
+    bifrust_formats::binding::answered(user, row.binding(earlier_binding(old, hidden)))
 }
 
 #[cfg(test)]
