@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::cell::Cell;
 use std::env;
-use std::fs;
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, Once, OnceLock};
@@ -385,13 +384,9 @@ fn guarded(builder: Builder) -> Guarded {
     let args = [
         "user", "add", "--file", &name, "--tenant", "t", "--user", "u", "--scram",
     ];
-    let output = run_cli(&args, "p\n");
+    let rules = ["--publish", "ok/#", "--subscribe", "ok/#"];
+    let output = run_cli(&[&args[..], &rules].concat(), "p\n");
     assert_eq!(output.code, 0, "{output:?}");
-    let user = "name = \"u\"\n";
-    let rules = format!("{user}publish = [\"ok/#\"]\nsubscribe = [\"ok/#\"]\n");
-    let text = fs::read_to_string(&file).expect("a users file");
-    assert!(text.contains(user), "{text}");
-    fs::write(&file, text.replace(user, &rules)).expect("written");
     let config = format!("{LIMITS}[auth]\nfile = {name:?}\n");
     Guarded {
         broker: builder.strict().config(config).start(),

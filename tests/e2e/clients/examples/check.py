@@ -141,7 +141,7 @@ class Scenario:
         names = "-subj /CN=127.0.0.1 -addext subjectAltName=IP:127.0.0.1"
         run("openssl", "req", *certificate.split(), *names.split())
         Path("bifrust.toml").write_text('[auth]\nfile = "users.toml"\n')
-        run(program, "user", "add", "--file", "users.toml", "--user", "device", stdin="right")
+        run(program, "user", "add", "--file", "users.toml", "--user", "device", "--all-topics", stdin="right")
         self.start_broker(self.first)
         self.manage("tenant", "create", "default")
         self.manage("client", "create", "recorder", "--user", "device", "--subscribe", "devices/+/readings")

@@ -27,10 +27,19 @@ impl Users {
         self.folder.path().join("users.toml")
     }
 
+    /// Adds a user with all topics, or changes its password.
     fn add(&self, tenant: &str, user: &str, password: &str) {
         let file = self.file().display().to_string();
         let args = [
-            "user", "add", "--file", &file, "--tenant", tenant, "--user", user,
+            "user",
+            "add",
+            "--file",
+            &file,
+            "--tenant",
+            tenant,
+            "--user",
+            user,
+            "--all-topics",
         ];
         let output = run_cli(&args, &format!("{password}\n"));
         assert_eq!(output.code, 0, "{output:?}");
@@ -38,13 +47,20 @@ impl Users {
         assert!(password.len() < 4 || !said.contains(password), "{said}");
     }
 
-    /// Changes the topic rules of a user in the file, as an operator would.
+    /// Replaces the topic rules of a user of the tenant `default`, whose clients may use any id.
     fn rules(&self, user: &str, publish: &[&str], subscribe: &[&str]) {
-        let text = fs::read_to_string(self.file()).expect("a users file");
-        let name = format!("name = \"{user}\"\n");
-        let rules = format!("{name}publish = {publish:?}\nsubscribe = {subscribe:?}\n");
-        assert!(text.contains(&name), "{text}");
-        self.replace(&text.replace(&name, &rules));
+        let file = self.file().display().to_string();
+        let mut args = vec!["user", "add", "--file", &file, "--user", user];
+        args.extend(["--keep-password", "--bind-client-id", "false"]);
+        for (flag, nothing, filters) in [
+            ("--publish", "--publish-nothing", publish),
+            ("--subscribe", "--subscribe-nothing", subscribe),
+        ] {
+            args.extend(filters.iter().flat_map(|filter| [flag, filter]));
+            args.extend(filters.is_empty().then_some(nothing));
+        }
+        let output = run_cli(&args, "");
+        assert_eq!(output.code, 0, "{output:?}");
     }
 
     /// Replaces the file in one step, so that the broker never reads half of it.
@@ -225,10 +241,10 @@ fn the_command_changes_only_what_it_is_told() {
     // If only the rules change, the connection stays.
     assert_eq!(add("old", &["--publish", "a"]), "changed acme/dev\n");
     let deadline = Instant::now() + PATIENCE;
-    while client.publish(&Publish::new("b", "").qos(1)) != 0x87 {
+    while client.publish(&Publish::new("a", "still there").qos(1)) == 0x87 {
         assert!(Instant::now() < deadline, "the rule does not count");
     }
-    client.publish(&Publish::new("a", "still there").qos(1));
+    assert_eq!(client.publish(&Publish::new("b", "").qos(1)), 0x87);
     assert_eq!(client.receive().text(), "still there");
     // If only the password changes, the rules stay.
     add("new", &[]);
@@ -524,7 +540,16 @@ fn an_empty_user_name_is_none_where_anonymous_clients_are_let_in() {
 fn user_command_says_what_is_wrong() {
     let folder = TempDir::new().expect("a folder");
     let file = folder.path().join("users.toml").display().to_string();
-    let base = ["user", "add", "--file", &file, "--user", "u", "--tenant"];
+    let base = [
+        "user",
+        "add",
+        "--file",
+        &file,
+        "--user",
+        "u",
+        "--all-topics",
+        "--tenant",
+    ];
     let output = run_cli(&[&base[..], &["not/a tenant"]].concat(), "p\n");
     assert!(
         output.code != 0 && output.stderr.contains("not/a tenant"),

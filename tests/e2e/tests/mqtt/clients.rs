@@ -47,7 +47,7 @@ fn on_every_transport(builder: Builder, folder: &TempDir) -> Broker {
 /// A broker whose only user is `user` with the password `right`.
 fn strict(folder: &TempDir) -> Broker {
     let file = folder.path().join("users.toml").display().to_string();
-    let user = ["--tenant", "default", "--user", "user"];
+    let user = ["--tenant", "default", "--user", "user", "--all-topics"];
     let add = [&["user", "add", "--file", &file][..], &user].concat();
     let output = run_cli(&add, "right\n");
     assert_eq!(output.code, 0, "{output:?}");

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::carrier::Stream;
+use bifrust_e2e::rules::with_all_topics;
 use bifrust_e2e::{Api, Broker, Client, Connect, Version};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha256};
@@ -17,7 +18,8 @@ use tempfile::TempDir;
 
 const METHOD: &str = "SCRAM-SHA-256";
 /// A named method, which no client of these tests uses.
-const TOKENS: &str = "[auth.jwt.t]\nsecret = '0123456789abcdef0123456789abcdef'\n";
+const TOKENS: &str =
+    "[auth.jwt.t]\nsecret = '0123456789abcdef0123456789abcdef'\npublish = []\nsubscribe = []\n";
 const CONTINUE: u8 = 0x18;
 const AGAIN: u8 = 0x19;
 const PROTOCOL_ERROR: u8 = 0x82;
@@ -43,7 +45,15 @@ fn bed_with(users: &[(&str, bool)], password: &str) -> Bed {
     let file = folder.path().join("users.toml").display().to_string();
     for &(user, scram) in users {
         let mut args = vec![
-            "user", "add", "--file", &file, "--tenant", "acme", "--user", user,
+            "user",
+            "add",
+            "--file",
+            &file,
+            "--tenant",
+            "acme",
+            "--user",
+            user,
+            "--all-topics",
         ];
         if scram {
             args.push("--scram");
@@ -293,7 +303,14 @@ fn a_password_is_proved_without_being_sent() {
 fn an_exchange_continues_with_the_method_of_its_chain_that_began_it() {
     let config = format!("[listen]\nauth = ['t', 'password']\n{TOKENS}");
     let broker = Broker::builder().nodes(1).strict().config(config).start();
-    let add = ["user", "add", "--user", "acme/alice", "--scram"];
+    let add = [
+        "user",
+        "add",
+        "--user",
+        "acme/alice",
+        "--scram",
+        "--all-topics",
+    ];
     assert_eq!(Api::of(&broker).cli(&add, "pencil").code, 0);
     let_in(&broker, "c1", "acme/alice").ping();
 }
@@ -303,7 +320,14 @@ fn a_password_does_not_admit_to_a_tenant_whose_chain_excludes_it() {
     for chain in ["['password']", "['t', 'password']"] {
         let config = format!("[listen]\nauth = {chain}\n[tenants.acme]\nauth = ['t']\n{TOKENS}");
         let broker = Broker::builder().nodes(1).strict().config(config).start();
-        let add = ["user", "add", "--user", "acme/alice", "--scram"];
+        let add = [
+            "user",
+            "add",
+            "--user",
+            "acme/alice",
+            "--scram",
+            "--all-topics",
+        ];
         assert_eq!(Api::of(&broker).cli(&add, "pencil").code, 0);
         let plain = Connect::v5("c1").user("acme/alice").password("pencil");
         assert_eq!(broker.refuse(&plain), WRONG_USER_OR_PASSWORD);
@@ -319,7 +343,14 @@ fn a_password_does_not_admit_to_a_tenant_whose_chain_excludes_it() {
 #[test]
 fn a_user_in_the_registry_proves_its_own_password() {
     let broker = Broker::builder().nodes(1).strict().start();
-    let add = ["user", "add", "--user", "acme/alice", "--scram"];
+    let add = [
+        "user",
+        "add",
+        "--user",
+        "acme/alice",
+        "--scram",
+        "--all-topics",
+    ];
     let output = Api::of(&broker).cli(&add, "pencil");
     assert_eq!(output.code, 0, "{output:?}");
     let_in(&broker, "c1", "acme/alice").ping();
@@ -470,7 +501,16 @@ fn an_unanswered_auth_closes_the_connection() {
     let folder = TempDir::new().expect("a folder");
     let file = folder.path().join("users.toml").display().to_string();
     let args = [
-        "user", "add", "--file", &file, "--tenant", "acme", "--user", "alice", "--scram",
+        "user",
+        "add",
+        "--file",
+        &file,
+        "--tenant",
+        "acme",
+        "--user",
+        "alice",
+        "--scram",
+        "--all-topics",
     ];
     assert_eq!(run_cli(&args, "pencil\n").code, 0);
     let broker = Broker::builder()
@@ -502,7 +542,7 @@ fn scram_does_not_get_around_the_chain_that_a_tenant_has_entered() {
     let api = Api::of(&broker);
     api.put(
         "/v1/tenants/acme/users/bob",
-        &serde_json::json!({"password": "pencil", "scram": true}),
+        &with_all_topics(serde_json::json!({"password": "pencil", "scram": true})),
     )
     .ok();
     api.post("/v1/tenants", &serde_json::json!({"name": "default"}))

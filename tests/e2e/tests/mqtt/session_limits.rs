@@ -181,7 +181,7 @@ fn a_session_that_refuses_publishers_keeps_its_queue_while_a_rule_forbids_its_su
         let output = api.cli(&command.split(' ').collect::<Vec<_>>(), "s3cret");
         assert_eq!(output.code, 0, "{output:?}");
     };
-    run("user add --user device");
+    run("user add --user device --publish t");
     run("user add --user reader --subscribe t");
     run("client create archive --user reader --subscribe t --refuse-publishers");
     let login = Connect::persistent(Version::V5, "archive");

@@ -25,7 +25,7 @@ const NOT_AUTHORIZED: u8 = 0x87;
 const UNAVAILABLE: u8 = 0x88;
 const BUSY: u8 = 0x89;
 
-/// A broker whose users file has `local` and `anonymous`, and a connected client of the user `local`.
+/// A broker whose users file has `local` and `anonymous` with all topics, and a connected client of the user `local`.
 struct Bed {
     broker: Broker,
     bystander: Client,
@@ -43,7 +43,16 @@ impl Bed {
         let file = folder.path().join("users.toml").display().to_string();
         for user in ["local", "anonymous"] {
             let add = [
-                "user", "add", "--file", &file, "--tenant", "default", "--user", user, "--scram",
+                "user",
+                "add",
+                "--file",
+                &file,
+                "--tenant",
+                "default",
+                "--user",
+                user,
+                "--scram",
+                "--all-topics",
             ];
             assert_eq!(run_cli(&add, "secret").code, 0);
         }

@@ -416,7 +416,15 @@ fn the_users_of_the_old_node_are_those_of_the_new_one() {
     let [old, new, third] = ["old", "new", "third"].map(|name| home.path().join(name));
     fs::create_dir(&old).expect("a new folder");
     let users = old.join("users.toml").display().to_string();
-    let args = ["user", "add", "--file", &users, "--user", "alice"];
+    let args = [
+        "user",
+        "add",
+        "--file",
+        &users,
+        "--user",
+        "alice",
+        "--all-topics",
+    ];
     done(&run_cli(&args, "secret"));
     let alice = Connect::persistent(Version::V5, "hers").user("alice");
     let alice = alice.password("secret");
@@ -439,7 +447,15 @@ fn the_users_of_the_old_node_are_those_of_the_new_one() {
     assert!(broker.connect(&alice).is_present);
     broker.refuse(&alice.clone().password("another"));
 
-    let args = ["user", "add", "--file", &users, "--user", "bob"];
+    let args = [
+        "user",
+        "add",
+        "--file",
+        &users,
+        "--user",
+        "bob",
+        "--all-topics",
+    ];
     done(&run_cli(&args, "secret"));
     let mut command = restore_command(&file, &third);
     let output = run_command(command.env("BIFRUST__AUTH__FILE", &users), "");

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bifrust_e2e::authority::{Authority, Issued, Subject};
 use bifrust_e2e::broker::run_command;
 use bifrust_e2e::nodes::free_address;
+use bifrust_e2e::rules::with_all_topics;
 use bifrust_e2e::secure::{Options, Secure};
 use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Version, tools};
 use rustix::net::sockopt;
@@ -171,11 +172,24 @@ fn a_listener_can_understand_the_user_names_of_azure_and_aws() {
     let builder = Broker::builder().nodes(1).strict();
     let broker = builder.config(config.concat()).start();
     let api = Api::of(&broker);
-    let added = api.cli(&["user", "add", "--tenant", "acme", "--user", "fan"], "pw");
+    let added = api.cli(
+        &[
+            "user",
+            "add",
+            "--tenant",
+            "acme",
+            "--user",
+            "fan",
+            "--all-topics",
+        ],
+        "pw",
+    );
     assert_eq!(added.code, 0, "{added:?}");
     let name = api.get("/v1/tenants/acme/proof-name").ok();
     let proof = issue(&devices, name["common_name"].as_str().unwrap()).cert;
-    let fields = json!({"certificate": devices.pem(), "proof": proof});
+    let fields = with_all_topics(
+        json!({"certificate": devices.pem(), "proof": proof, "bind_client_id": false}),
+    );
     api.put("/v1/tenants/acme/authorities/devices", &fields)
         .ok();
 

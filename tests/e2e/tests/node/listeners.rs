@@ -13,7 +13,7 @@ fn a_listener_on_all_addresses_accepts_ipv4_and_ipv6_and_names_each_peer_as_it_i
     let builder = Broker::builder().strict().arg("--tcp").arg("[::]:0");
     let broker = builder.start();
     let api = Api::of(&broker);
-    let added = api.cli(&["user", "add", "--user", "u"], "secret");
+    let added = api.cli(&["user", "add", "--user", "u", "--all-topics"], "secret");
     assert_eq!(added.code, 0, "{added:?}");
     for (id, address) in [
         ("four", IpAddr::from(Ipv4Addr::LOCALHOST)),

@@ -245,6 +245,7 @@ fn the_page_of_metrics_is_up_to_date() {
     let config = nodes::config(address, &[], Some(1), nodes::KEY);
     let config = config
         + "[auth.http.web]\nurl = \"http://localhost\"\n[auth.jwt.tokens]\nsecret = \"no client has a token with this secret\"\n"
+        + "publish = []\nsubscribe = []\n"
         + "[[sinks]]\nkind = 'topic'\n"
         + &format!(
             "[backup]\nschedule = '@daily'\ntarget = {:?}\nrecipients = ['{recipient}']\n",

@@ -37,7 +37,11 @@ fn the_api_needs_a_key_whose_role_allows_the_operation() {
 fn a_new_user_gets_in_with_its_password_and_keeps_to_its_rules() {
     let broker = Broker::builder().strict().start();
     let api = Api::of(&broker);
-    run(&api, "user add --user device --publish up/%c", "s3cret");
+    run(
+        &api,
+        "user add --user device --publish up/%c --bind-client-id false",
+        "s3cret",
+    );
     let login = |password| Connect::v5("d1").user("device").password(password);
     assert_eq!(broker.refuse(&login("guess")), 0x86);
     let mut device = broker.connect(&login("s3cret"));

@@ -267,16 +267,16 @@ fn users_are_added_listed_and_removed() {
         run(&mut bifrust(&arguments), stdin)
     };
     let named = ["--tenant", "acme", "--user", "bob"];
-    let added = user("add", &named, "secret\n");
+    let added = user("add", &[&named[..], &["--all-topics"]].concat(), "secret\n");
     assert_eq!(text(&added.stdout), "added acme/bob\n");
-    let ruled = [&named[..], &["--publish", "up/%c", "--subscribe-nothing"]].concat();
+    let ruled = [&named[..], &["--publish", "up/%u", "--subscribe-nothing"]].concat();
     assert_eq!(
         text(&user("add", &ruled, "other").stdout),
         "changed acme/bob\n"
     );
     assert_eq!(
         text(&user("list", &[], "").stdout),
-        "acme/bob  publish: up/%c  subscribe: nothing\n"
+        "acme/bob  publish: up/%u  subscribe: nothing\n"
     );
     let content = std::fs::read_to_string(&file).unwrap();
     assert!(content.contains("$argon2id$") && !content.contains("other"));
@@ -301,8 +301,12 @@ fn a_user_with_mistakes_is_refused() {
             text(&output.stderr)
         );
     };
-    refused(&["bob"], "", "the password is empty");
-    refused(&["bob", "--tenant", "a/b"], "x", "not a tenant name");
+    refused(&["bob", "--all-topics"], "", "the password is empty");
+    refused(
+        &["bob", "--tenant", "a/b", "--all-topics"],
+        "x",
+        "not a tenant name",
+    );
     refused(&["bob", "--publish", "a/#/b"], "x", "not a topic filter");
     assert!(!file.exists());
 }

@@ -59,14 +59,14 @@ fn wait_until(what: &str, is_done: impl Fn() -> bool) {
     }
 }
 
-/// The user `backend` has no rules, and an offline session with two subscriptions and three messages.
+/// The user `backend` has all topics, and an offline session with two subscriptions and three messages.
 fn start_with_consumer() -> (Broker, Api) {
     let broker = Broker::builder().strict().start();
     let api = Api::of(&broker);
-    run(&api, "user add --user backend", "pw");
+    run(&api, "user add --user backend --all-topics", "pw");
     run(
         &api,
-        "user add --user pump --publish up/%u --subscribe down/%c",
+        "user add --user pump --publish up/%u --subscribe down/%u",
         "pw",
     );
     let login = |user| Connect::v5(user).user(user).password("pw");
@@ -305,7 +305,7 @@ fn rights_have_their_sources_and_doubtful_rules_get_warnings() {
         &[
             "publish plant/# allowed role staff: allow publish plant/#",
             "publish plant/safety allowed despite role staff: deny",
-            "subscribe down/%c allowed the user's own list",
+            "subscribe down/%u allowed the user's own list",
             "subscribe # denied no rule allows",
         ],
     );

@@ -100,7 +100,7 @@ pub(crate) fn survive(
         )
     };
     allow("t/#");
-    run(&broker, "user add --user device");
+    run(&broker, "user add --user device --all-topics");
     run(&broker, "tenant set default --setting MessageOrigin=true");
     let (api, _key) = api_keys(&broker, "default");
     let config = format!(
@@ -279,7 +279,7 @@ fn mistakes_around_another_broker_lose_nothing() {
     let allow = |filter| run(&cloud, &format!("user add --user site --publish {filter}"));
     allow("t/#");
     limit(2000);
-    run(&cloud, "user add --user reader");
+    run(&cloud, "user add --user reader --subscribe t/#");
     run(
         &cloud,
         "client create archive --user reader --subscribe t/# --max-messages 1000000",

@@ -135,7 +135,7 @@ fn a_listener_with_built_in_methods_only_respects_the_chains_of_tenants() {
     let mut bed = Bed::new(&[], &config);
     assert_eq!(bed.code(&allowed("acme/bob", json!({}))), 0);
     assert_eq!(bed.code(&allowed("bob", json!({}))), WRONG);
-    let add = ["user", "add", "--user", "acme/alice"];
+    let add = ["user", "add", "--user", "acme/alice", "--all-topics"];
     assert_eq!(Api::of(&bed.broker).cli(&add, "secret").code, 0);
     bed.expect_refusal(
         &login("acme/alice", "secret"),
@@ -146,6 +146,11 @@ fn a_listener_with_built_in_methods_only_respects_the_chains_of_tenants() {
     bed.expect_others_served();
 }
 
+/// The config of an LDAP authenticator whose users get no topic.
+fn ldap(more: &str) -> String {
+    format!("[auth.ldap.d]\nurl = \"ldap://localhost\"\npublish = []\nsubscribe = []\n{more}")
+}
+
 #[test]
 fn mistakes_in_methods_and_chains_stop_the_start_and_fail_the_check() {
     let folder = TempDir::new().unwrap();
@@ -153,7 +158,6 @@ fn mistakes_in_methods_and_chains_stop_the_start_and_fail_the_check() {
     let [short, empty] = ["short.json", "empty.json"].map(|name| folder.path().join(name));
     std::fs::write(&short, r#"{"keys": [{"kty": "oct", "k": "c2VjcmV0"}]}"#).unwrap();
     std::fs::write(&empty, r#"{"keys": []}"#).unwrap();
-    let ldap = |more: &str| format!("[auth.ldap.d]\nurl = \"ldap://localhost\"\n{more}");
     let known = "listen.auth: there is no authenticator \"tokens\"; use one of certificate, password, anonymous, token,";
     for (config, told) in [
         (
@@ -176,23 +180,23 @@ fn mistakes_in_methods_and_chains_stop_the_start_and_fail_the_check() {
             "key_file is set too",
         ),
         (
-            "[auth.jwt.t]\nkey_file = \"none.pem\"".to_owned(),
+            jwt::section("t", "key_file = \"none.pem\""),
             "none.pem cannot be read",
         ),
         (
-            "[auth.jwt.t]\nkey_file = \"bifrust.toml\"".to_owned(),
+            jwt::section("t", "key_file = \"bifrust.toml\""),
             "neither PEM nor a JWKS",
         ),
         (
-            "[auth.jwt.t]\nsecret = \"short\"".to_owned(),
+            jwt::section("t", "secret = \"short\""),
             "shorter than 32 bytes",
         ),
         (
-            format!("[auth.jwt.t]\nkey_file = {short:?}"),
+            jwt::section("t", &format!("key_file = {short:?}")),
             "shorter than 32 bytes",
         ),
         (
-            format!("[auth.jwt.t]\nkey_file = {empty:?}"),
+            jwt::section("t", &format!("key_file = {empty:?}")),
             "its list \"keys\" is empty",
         ),
         (
@@ -217,7 +221,7 @@ fn mistakes_in_methods_and_chains_stop_the_start_and_fail_the_check() {
             "is no LDAP filter",
         ),
         (
-            ldap("user_dn = \"uid=%u\"\npublish = [\"a,#\"]"),
+            ldap("user_dn = \"uid=%u\"").replace("publish = []", "publish = [\"a,#\"]"),
             "has a rule with a comma",
         ),
     ] {
@@ -244,10 +248,7 @@ fn an_empty_variable_does_not_remove_a_restriction() {
         "JWT__T__REQUIRED_CLAIMS",
     ] {
         let variable = format!("BIFRUST__AUTH__{key}");
-        let config = jwt::method(
-            "t",
-            "[auth.ldap.d]\nurl = \"ldap://localhost\"\nsearch_base = \"dc=a\"",
-        );
+        let config = jwt::method("t", &ldap("search_base = \"dc=a\""));
         let builder = Broker::builder().strict().config(config);
         let (status, log) = builder.env(&variable, "").run_to_end();
         assert!(!status.success() && log.contains(&variable), "{log}");
@@ -269,7 +270,7 @@ fn secrets_come_from_the_environment_and_are_never_shown() {
     let mut issuer = Issuer::start();
     let builder = Broker::builder()
         .strict()
-        .config("[listen]\nauth = [\"t\"]\n");
+        .config(jwt::section("t", "[listen]\nauth = [\"t\"]"));
     let broker = builder
         .env("BIFRUST__AUTH__JWT__T__SECRET", jwt::SECRET)
         .start();
@@ -279,7 +280,7 @@ fn secrets_come_from_the_environment_and_are_never_shown() {
 
     let file = broker.home().join("shown.toml");
     let others = "[auth.http.web]\nurl = \"https://u:hush@localhost\"\ntoken = \"hush\"\n\
-                  [auth.jwt.u]\njwks_url = \"https://localhost/?key=hush\"\n";
+                  [auth.jwt.u]\njwks_url = \"https://localhost/?key=hush\"\npublish = []\nsubscribe = []\n";
     std::fs::write(&file, jwt::method("t", others)).unwrap();
     let shown = run_cli(&["config", "show", "--config", file.to_str().unwrap()], "");
     assert!(

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
+use bifrust_e2e::rules::all_topics_toml;
 use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::wire::packet;
 use bifrust_e2e::{
@@ -79,8 +80,14 @@ impl Drop for Issuer {
     }
 }
 
+/// The config of an authenticator with these keys, whose tokens get all topics unless their claims have rules.
+pub(crate) fn section(name: &str, keys: &str) -> String {
+    format!("[auth.jwt.{name}]\n{}{keys}\n", all_topics_toml())
+}
+
+/// The same, with [`SECRET`].
 pub(crate) fn method(name: &str, more: &str) -> String {
-    format!("[auth.jwt.{name}]\nsecret = {SECRET:?}\n{more}\n")
+    section(name, &format!("secret = {SECRET:?}\n{more}"))
 }
 
 fn token_properties(token: &str) -> [Property; 2] {
@@ -117,7 +124,7 @@ fn each_algorithm_verifies_with_its_own_kind_of_key_only() {
     for (name, content) in [("keys.pem", pem), ("jwks.json", issuer.jwks(&keys))] {
         let file = folder.path().join(name);
         fs::write(&file, content).unwrap();
-        let bed = Bed::new(&["t"], &format!("[auth.jwt.t]\nkey_file = {file:?}"));
+        let bed = Bed::new(&["t"], &section("t", &format!("key_file = {file:?}")));
         let rsa = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"].map(|it| (it, "rsa"));
         for (algorithm, key) in [("ES256", "p256"), ("ES384", "p384"), ("EdDSA", "ed")]
             .into_iter()
@@ -177,7 +184,7 @@ fn a_key_that_is_commented_out_admits_no_token() {
     let file = folder.path().join("keys.pem");
     let [retired, current] = ["rsa", "p256"].map(|key| issuer.pem(key));
     fs::write(&file, format!("#{retired}{current}")).unwrap();
-    let bed = Bed::new(&["t"], &format!("[auth.jwt.t]\nkey_file = {file:?}"));
+    let bed = Bed::new(&["t"], &section("t", &format!("key_file = {file:?}")));
     assert_eq!(bed.code(&issuer.login("RS256", "rsa")), WRONG);
     assert_eq!(bed.code(&issuer.login("ES256", "p256")), 0);
 
@@ -186,7 +193,10 @@ fn a_key_that_is_commented_out_admits_no_token() {
     wait_until("no key is left", || {
         bed.code(&issuer.login("ES256", "p256")) == WRONG
     });
-    let config = format!("[listen]\nauth = [\"t\"]\n[auth.jwt.t]\nkey_file = {file:?}");
+    let config = section(
+        "t",
+        &format!("key_file = {file:?}\n[listen]\nauth = [\"t\"]"),
+    );
     let (status, log) = Broker::builder().strict().config(config).run_to_end();
     assert!(
         status.code() == Some(2) && log.contains("commented out"),
@@ -296,8 +306,8 @@ fn rules_are_found_in_nested_claims_and_permit_nothing_if_they_are_not_found() {
         (json!({"publish": ["#"]}), [none, none]),
     ];
     let unnamed = [
-        (json!({}), [all, all]),
-        (json!({"publish": ["mine"]}), [mine, all]),
+        (json!({}), [none, none]),
+        (json!({"publish": ["mine"]}), [mine, none]),
         (json!({ "acl": acl }), [none, none]),
         (json!({ "acl": rule_list }), [none, none]),
         (json!({"acl": acl, "publish": ["mine"]}), [mine, none]),
@@ -305,9 +315,9 @@ fn rules_are_found_in_nested_claims_and_permit_nothing_if_they_are_not_found() {
     let with_dots = [
         (
             json!({"a.example/mqtt": {"user": "eve", "pub": ["mine"]}}),
-            [mine, all],
+            [mine, none],
         ),
-        (json!({"a.example/mqtt": {"user": "eve"}}), [none, all]),
+        (json!({"a.example/mqtt": {"user": "eve"}}), [none, none]),
     ];
     for (config, cases) in [
         (
@@ -320,7 +330,8 @@ fn rules_are_found_in_nested_claims_and_permit_nothing_if_they_are_not_found() {
             &with_dots,
         ),
     ] {
-        let bed = Bed::new(&["t"], &method("t", config));
+        let keys = format!("secret = {SECRET:?}\npublish = []\nsubscribe = []\n{config}");
+        let bed = Bed::new(&["t"], &format!("[auth.jwt.t]\n{keys}"));
         for (claims, expected) in cases {
             let mut client = (bed.broker).connect(&login("any", &issuer.token(claims.clone())));
             let topics = ["mine", "other"];
@@ -398,9 +409,9 @@ fn keys_of_a_url_rotate_and_outlast_its_failures() {
     let shared = reply.clone();
     let server = WebServer::start(move |_| shared.read().unwrap().clone());
     let serve = |text: String| *reply.write().unwrap() = Reply::Status(200, text.into());
-    let config = format!(
-        "[auth.jwt.t]\njwks_url = {:?}\ntimeout_ms = 1500",
-        server.url("/jwks")
+    let config = section(
+        "t",
+        &format!("jwks_url = {:?}\ntimeout_ms = 1500", server.url("/jwks")),
     );
     let mut bed = Bed::new(&["t"], &config);
     bed.expect_refusal(
@@ -470,7 +481,8 @@ fn a_token_that_waits_for_its_key_until_the_connect_timeout_is_refused_as_busy()
     let server = WebServer::start(|_| Reply::Hang);
     let config = format!(
         "[listen]\nauth = [\"t\"]\n[limits]\nconnect_timeout_seconds = 2\n\
-         [auth.jwt.t]\njwks_url = {:?}\ntimeout_ms = 60000",
+         {}jwks_url = {:?}\ntimeout_ms = 60000",
+        section("t", ""),
         server.url("/jwks")
     );
     let broker = Broker::builder().strict().config(config).nodes(1).start();

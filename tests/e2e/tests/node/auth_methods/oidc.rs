@@ -8,7 +8,7 @@ use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::{Api, tools};
 use serde_json::{Value, json};
 
-use super::jwt::Issuer;
+use super::jwt::{Issuer, section};
 use super::{Bed, NOT_AUTHORIZED, UNAVAILABLE, login, publish, wait_until};
 
 #[test]
@@ -87,7 +87,7 @@ fn metadata_of_another_issuer_name_no_keys() {
     });
     let bed = Bed::new(
         &["id"],
-        &format!("[auth.jwt.id]\nissuer = {:?}", server.url("/")),
+        &section("id", &format!("issuer = {:?}", server.url("/"))),
     );
     let token = issuer.sign("EdDSA", "ed", json!({"iss": server.url("/")}));
     bed.expect_refusal(
@@ -112,7 +112,7 @@ fn a_key_without_an_id_is_rotated_and_a_key_may_be_only_a_certificate() {
     let server = WebServer::start(move |_| Reply::Status(200, current.lock().unwrap().clone()));
     let bed = Bed::new(
         &["id"],
-        &format!("[auth.jwt.id]\njwks_url = {:?}", server.url("/")),
+        &section("id", &format!("jwks_url = {:?}", server.url("/"))),
     );
     for key in ["ed-old", "ed-new"] {
         let mut jwk =

@@ -54,7 +54,7 @@ fn white_space_stays_in_a_secret_and_gets_a_warning() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("secret");
     let config = format!(
-        "[auth.jwt.m]\nsecret_file = {file:?}\n[auth.http.h]\nurl = \"http://localhost\"\ntoken_file = {file:?}"
+        "[auth.jwt.m]\nsecret_file = {file:?}\npublish = []\nsubscribe = []\n[auth.http.h]\nurl = \"http://localhost\"\ntoken_file = {file:?}"
     );
     for (end, count) in [("\r\n", 0), (" \r\n", 2)] {
         fs::write(&file, format!("{SECRET}{end}")).unwrap();

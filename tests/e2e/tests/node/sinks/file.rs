@@ -102,7 +102,10 @@ fn refusals_name_what_the_client_claimed_and_unknown_tenants_share_a_stream() {
 #[test]
 fn claimed_names_are_cut_and_stay_out_of_the_stream_of_their_tenant() {
     let broker = Broker::builder().nodes(1).strict().config(FILE).start();
-    let added = Api::of(&broker).cli(&["user", "add", "--user", "acme/bob"], "his");
+    let added = Api::of(&broker).cli(
+        &["user", "add", "--user", "acme/bob", "--all-topics"],
+        "his",
+    );
     assert_eq!(added.code, 0, "{added:?}");
     let long = "€".repeat(1000);
     broker.refuse(

@@ -139,7 +139,10 @@ fn a_tenant_sees_only_refusals_of_its_authenticated_clients() {
         "[[sinks]]\nkind = 'topic'\ntypes = ['CLIENT_REFUSED', 'UNAUTHENTICATED_CLIENT']\n";
     let broker = Broker::builder().nodes(1).strict().config(config).start();
     Tenant::with_quotas(&broker, "acme", &json!({"TotalConnections": 1}));
-    let added = Api::of(&broker).cli(&["user", "add", "--user", "acme/bob"], "his");
+    let added = Api::of(&broker).cli(
+        &["user", "add", "--user", "acme/bob", "--all-topics"],
+        "his",
+    );
     assert_eq!(added.code, 0, "{added:?}");
     let login = |id: &str, password: &str| Connect::v5(id).user("acme/bob").password(password);
     let mut watcher = broker.connect(&login("watcher", "his"));
