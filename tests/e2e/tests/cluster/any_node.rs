@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::nodes::{self, KEY, free_address};
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::{Api, Broker, Client, Connect};
 use serde_json::json;
 
@@ -27,9 +28,7 @@ fn what_one_node_has_created_is_known_to_the_others_at_once() {
         second.get(&path).ok();
         let key = second.create_key("admin", Some(&name));
         third.over_tcp().with_key(&key).get(&path).ok();
-        third
-            .put(&format!("{path}/users/u"), &json!({"password": "x"}))
-            .ok();
+        third.put(&format!("{path}/users/u"), &open_user("x")).ok();
         first.get(&format!("{path}/users/u")).ok();
     }
     first.get("/v1/tenants/none").problem(404);

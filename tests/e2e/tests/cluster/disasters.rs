@@ -234,7 +234,15 @@ fn the_backup_of_a_killed_node_has_what_is_only_in_its_log() {
     let folder = released();
     let [single, file, data] = ["single", "backup", "new"].map(|name| folder.path().join(name));
     let users = single.join("users.toml");
-    let add = ["user", "add", "--user", "alice", "--file", text(&users)];
+    let add = [
+        "user",
+        "add",
+        "--user",
+        "alice",
+        "--all-topics",
+        "--file",
+        text(&users),
+    ];
     succeeds(run_cli(&add, "her password"));
     succeeds(back_up_folder(&single, &file));
     restore(&file, &data);

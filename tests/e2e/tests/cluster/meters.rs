@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bifrust_e2e::client::PATIENCE;
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::usage::Tenant;
 use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Publish, Version, Will, nodes};
 
@@ -348,7 +349,7 @@ fn each_metric_moves() {
     let builder = (Broker::builder().nodes(3))
         .config(
             "[auth.http.web]\nurl = \"http://localhost\"\n[auth.jwt.tokens]\nsecret = \"no client has a token with this secret\"\n\
-             [[sinks]]\nkind = 'file'\npath = 'events'\n",
+             publish = []\nsubscribe = []\n[[sinks]]\nkind = 'file'\npath = 'events'\n",
         )
         .setting("SessionInboxSize", 2)
         .setting("MaxPersistentFanout", 2)
@@ -460,9 +461,10 @@ fn a_full_disk_shows_in_refused_commands_and_failed_wills() {
 
 #[test]
 fn users_and_waiting_password_checks_are_shown() {
-    let users = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/users-0.1.0.toml");
-    let config = format!("[auth]\nfile = {users:?}\nthreads = 1\n");
+    let config = "[auth]\nthreads = 1\n";
     let broker = Broker::builder().nodes(1).strict().config(config).start();
+    let user = "/v1/tenants/default/users/alice";
+    Api::of(&broker).put(user, &open_user("pw")).ok();
     wait_above_zero(&broker, "bifrust_auth_users");
     let guess = |number: usize| {
         let mut client = Client::dial(broker.tcp(), Version::V5);

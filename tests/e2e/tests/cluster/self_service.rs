@@ -196,10 +196,11 @@ impl Admin {
     }
 }
 
-/// The fields of an authority with its proof for a tenant.
+/// The fields of an authority with its proof for a tenant. Its devices may use `#`, and any client id.
 fn proved(api: &Api, tenant: &str, authority: &Authority) -> Value {
     let name = api.get(&format!("/v1/tenants/{tenant}/proof-name")).ok();
-    json!({"certificate": authority.pem(), "proof": issue(authority, name["common_name"].as_str().expect("a name"), 0).cert})
+    let proof = issue(authority, name["common_name"].as_str().expect("a name"), 0).cert;
+    json!({"certificate": authority.pem(), "proof": proof, "publish": ["#"], "subscribe": ["#"], "bind_client_id": false})
 }
 
 fn issue(authority: &Authority, common_name: &str, serial: u64) -> Issued {

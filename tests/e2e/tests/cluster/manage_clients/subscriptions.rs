@@ -182,15 +182,18 @@ fn topic_rules_settings_and_limits_apply() {
     let folder = TempDir::new().expect("a folder");
     let file = folder.path().join("users.toml").display().to_string();
     let add = [
-        "user", "add", "--file", &file, "--tenant", "acme", "--user", "ada",
+        "user",
+        "add",
+        "--file",
+        &file,
+        "--tenant",
+        "acme",
+        "--user",
+        "ada",
+        "--subscribe",
+        "ok/#",
     ];
     assert_eq!(run_cli(&add, "secret\n").code, 0);
-    let users = fs::read_to_string(&file).expect("a users file");
-    let users = users.replace(
-        "name = \"ada\"\n",
-        "name = \"ada\"\nsubscribe = [\"ok/#\"]\n",
-    );
-    fs::write(&file, users).expect("written");
     let builder = Broker::builder()
         .strict()
         .config(format!("[auth]\nfile = {file:?}\n"));

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::nodes::{self, KEY};
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
 use bifrust_pauses::unless_paused;
 use serde_json::json;
@@ -36,7 +37,11 @@ fn within_a_second(what: &str, effect: impl FnOnce()) {
 fn a_node_that_was_away_has_all_changes_before_it_serves() {
     let (mut cluster, apis) = three();
     for user in ["deleted/u", "suspended/u"] {
-        run(&apis[0], &format!("user add --user {user}"), "secret");
+        run(
+            &apis[0],
+            &format!("user add --user {user} --all-topics"),
+            "secret",
+        );
     }
     let kept = Connect::persistent(Version::V5, "c").user("deleted/u");
     let mut client = Client::connect(cluster.tcp_of(0), &kept.clone().password("secret"));
@@ -48,7 +53,7 @@ fn a_node_that_was_away_has_all_changes_before_it_serves() {
     until("a leader", || suspend().status == 200);
     run(&apis[1], "tenant delete deleted", "");
     client.expect_disconnect(ADMINISTRATIVE_ACTION);
-    run(&apis[0], "user add --user deleted/u", "new");
+    run(&apis[0], "user add --user deleted/u --all-topics", "new");
     cluster.restart_nodes(&[2]).expect("the node starts");
 
     let (back, api) = (cluster.tcp_of(2), Api::at(cluster.api_of(2)));
@@ -157,8 +162,7 @@ mod timed {
             })
         };
         unless_paused(BEARABLE, || {
-            let unlimited = json!({"password": "secret", "subscribe": null});
-            apis[0].put(user, &unlimited).ok();
+            apis[0].put(user, &open_user("secret")).ok();
             apis[0].send("POST", "/v1/tenants/acme/resume", b"").ok();
             let mut clients = connect_all();
             apis[1].send("POST", "/v1/tenants/acme/suspend", b"").ok();

@@ -14,7 +14,7 @@ const ID_NOT_VALID: u8 = 0x85;
 const TAKEN_OVER: u8 = 0x8E;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-const IMPORT: &str = "user import - --tenant acme";
+const IMPORT: &str = "user import - --tenant acme --all-topics";
 
 fn three() -> (Broker, [Api; 3]) {
     let cluster = Broker::builder().nodes(3).strict().start();
@@ -115,7 +115,11 @@ fn a_secret_is_shown_once_and_is_in_no_log_export_backup_or_data_folder() {
     let config = "[log]\nlevel = \"debug\"\n";
     let broker = Broker::builder().nodes(1).strict().config(config).start();
     let api = Api::of(&broker);
-    let single = run(&api, "user add --user acme/pump --generate-secret", "");
+    let single = run(
+        &api,
+        "user add --user acme/pump --generate-secret --all-topics",
+        "",
+    );
     let imported = generate_secrets(&api, broker.home(), "", "user_id\nvalve\n");
     let secrets = [single.trim_end(), imported[0].as_str()];
     broker.connect(&login("pump", "acme/pump", secrets[0]));
@@ -200,7 +204,11 @@ fn the_connections_of_a_user_are_counted_on_all_nodes() {
     run(api, "tenant create acme", "");
     // A node that knows the user also knows the setting.
     run(api, "tenant set acme --setting MaxUserConnections=2", "");
-    let secret = run(api, "user add --user acme/pump --generate-secret", "");
+    let secret = run(
+        api,
+        "user add --user acme/pump --generate-secret --all-topics",
+        "",
+    );
     let pump = |id: &str| login(id, "acme/pump", secret.trim_end());
     let mut first = connect_at(at[0], &pump("a"));
     let second = connect_at(at[1], &pump("b"));

@@ -11,7 +11,7 @@ pump,a17981f8d6f861c0aab6ea074513c2bd78067e6c34a28dc57866a74d77cbf85d,0f1e2d3c4b
 valve,$2b$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW,$2b$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW,false
 ";
 
-const IMPORT: &str = "user import - --tenant acme --salt-position prefix";
+const IMPORT: &str = "user import - --tenant acme --salt-position prefix --all-topics";
 
 fn start() -> (Broker, Api) {
     let broker = Broker::builder().nodes(1).strict().start();
@@ -29,7 +29,7 @@ fn imported_users_connect_with_their_old_passwords_and_only_replace_changes_them
         &broken,
         "error: line 4: this hash has 4 hex digits",
     );
-    let path = "/v1/tenants/acme/user-import?salt_position=prefix";
+    let path = "/v1/tenants/acme/user-import?salt_position=prefix&all_topics=true";
     assert!(
         api.send("POST", path, broken.as_bytes())
             .problem(400)
@@ -75,7 +75,7 @@ fn imported_users_connect_with_their_old_passwords_and_only_replace_changes_them
 fn a_login_replaces_a_weak_hash_and_the_client_stays_connected() {
     let (broker, api) = start();
     run(&api, IMPORT, EMQX);
-    run(&api, "user add --user acme/witness", "first");
+    run(&api, "user add --user acme/witness --all-topics", "first");
     let export = || run(&api, "user export --tenant acme --with-hashes", "");
     let mut before = broker.connect(&login("before", "acme/valve", "U*U"));
     run(&api, "tenant set acme --setting ReplaceWeakHashes=true", "");

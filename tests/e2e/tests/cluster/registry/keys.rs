@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use bifrust_e2e::client::PATIENCE;
+use bifrust_e2e::rules::open_user;
 use serde_json::json;
 
 use crate::registry::{fails, run, start, until};
@@ -47,14 +48,13 @@ fn the_admin_of_a_tenant_manages_only_its_users_and_keys() {
     let (_broker, api) = start();
     run(&api, "key create root --role admin", "");
     run(&api, "key create root --role admin --tenant other", "");
-    run(&api, "user add --user other/u", "secret");
+    run(&api, "user add --user other/u --all-topics", "secret");
     let secret = run(&api, "key create own --role admin --tenant acme", "");
     let own = api.with_key(secret.trim());
 
     let made = own.post("/v1/keys", &json!({"name": "root", "role": "admin"}));
     assert_eq!(made.ok()["tenant"], "acme");
-    own.put("/v1/tenants/acme/users/u", &json!({"password": "p"}))
-        .ok();
+    own.put("/v1/tenants/acme/users/u", &open_user("p")).ok();
     let of_acme = |path: &str, member: &str, count| {
         let items = own.list(path);
         let is_own = items.iter().all(|item| item[member] == "acme");
@@ -110,8 +110,7 @@ fn a_suspended_tenant_can_delete_a_leaked_key_but_create_none() {
     let own = api.with_key(&api.create_key("admin", Some("acme")));
     let leaked = json!({"name": "leaked", "role": "admin"});
     let secret = own.post("/v1/keys", &leaked).ok()["secret"].take();
-    own.put("/v1/tenants/acme/users/u", &json!({"password": "p"}))
-        .ok();
+    own.put("/v1/tenants/acme/users/u", &open_user("p")).ok();
     run(&api, "tenant suspend acme", "");
     assert_eq!(own.list("/v1/keys").len(), 2);
     own.delete("/v1/keys/leaked").ok();

@@ -33,10 +33,10 @@ fn fill(api: &Api) {
     run(api, "apply -f -", FILE);
     run(
         api,
-        "user add --user acme/u --scram --publish up/%c",
+        "user add --user acme/u --scram --publish up/%u",
         "secret",
     );
-    run(api, "user add --user a.b/u", "secret");
+    run(api, "user add --user a.b/u --all-topics", "secret");
 }
 
 #[test]

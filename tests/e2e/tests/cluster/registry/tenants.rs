@@ -109,7 +109,12 @@ fn with_must_exist_only_operators_create_tenants() {
     let broker = Broker::builder().nodes(1).config(config).start();
     let (api, connect) = (Api::of(&broker), Connect::v5("c").user("acme/u"));
     assert_eq!(broker.refuse(&connect), NOT_AUTHORIZED);
-    fails(&api, "user add --user acme/u", "secret", "no tenant acme");
+    fails(
+        &api,
+        "user add --user acme/u --all-topics",
+        "secret",
+        "no tenant acme",
+    );
     run(&api, "tenant create acme", "");
     broker.connect(&connect);
     assert_eq!(setting(&api, "MaxInflight").0, 9);
@@ -127,7 +132,7 @@ fn a_deletion_is_finished_after_a_crash_and_a_later_tenant_sees_nothing() {
         client.subscribe("queue/#", 1);
         client
     });
-    run(&api, "user add --user acme/u", "secret");
+    run(&api, "user add --user acme/u --all-topics", "secret");
     let key = run(&api, "key create k --role viewer --tenant acme", "");
     run(&api, "tenant delete acme", "");
     deleted.expect_disconnect(ADMINISTRATIVE_ACTION);

@@ -3,6 +3,7 @@
 use std::fs;
 
 use bifrust_e2e::api::encoded;
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::{Api, Broker, Client, Connect, Filter, Publish, Version};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -55,7 +56,7 @@ fn may_publish(client: &mut Client, topic: &str) -> bool {
 #[test]
 fn a_user_in_the_registry_hides_the_one_in_the_file_and_keeps_its_rules() {
     let rules = "publish = ['own']\nsubscribe = []";
-    let users = [("acme/u", rules), ("acme/other", "")];
+    let users = [("acme/u", rules), ("acme/other", "publish = []")];
     let (broker, api, _folder) = start_with_file(1, &users);
     let [of_file, of_registry] = ["file", "registry"].map(|secret| login("c", "acme/u", secret));
     let mut other = broker.connect(&login("other", "acme/other", "file"));
@@ -166,7 +167,7 @@ fn a_change_of_a_user_keeps_what_it_does_not_name() {
     let api = Api::of(&broker);
     run(
         &api,
-        "user add --user u --scram --subscribe own/%c/#",
+        "user add --user u --scram --subscribe own/%c/# --bind-client-id false",
         "first",
     );
     let mut client = broker.connect(&login("c", "u", "first"));
@@ -223,7 +224,8 @@ fn a_change_of_a_user_keeps_what_it_does_not_name() {
         .ok();
     assert!(verifier().is_null());
     let mut client = broker.connect(&login("c", "u", "second"));
-    assert!(client.publish(&forbidden) < 0x80);
+    assert!(!may_publish(&mut client, "own/c"));
+    assert_eq!(client.subscribe_all(&filters), [1, NOT_AUTHORIZED]);
 }
 
 #[test]
@@ -231,9 +233,13 @@ fn wrong_users_are_explained() {
     let (_broker, api) = start();
     let many: Vec<_> = (0..5000).map(|n| format!("topics/{n}")).collect();
     for (user, body, words) in [
-        ("u", json!({}), "needs a password"),
-        ("u", json!({"password": ""}), "1 to 65535 bytes"),
-        ("u", json!({"password_base64": "?"}), "Base64"),
+        ("u", json!({"publish": []}), "needs a password"),
+        ("u", open_user(""), "1 to 65535 bytes"),
+        (
+            "u",
+            json!({"password_base64": "?", "publish": []}),
+            "Base64",
+        ),
         (
             "u",
             json!({"password": "p", "publish": ["a/#/b"]}),
@@ -245,12 +251,8 @@ fn wrong_users_are_explained() {
             "larger than",
         ),
         ("u", json!({"password": "p", "rules": []}), "unknown field"),
-        (
-            &"u".repeat(1025),
-            json!({"password": "p"}),
-            "1 to 1024 bytes",
-        ),
-        ("\0", json!({"password": "p"}), "U+0000"),
+        (&"u".repeat(1025), open_user("p"), "1 to 1024 bytes"),
+        ("\0", open_user("p"), "U+0000"),
     ] {
         let path = format!("/v1/tenants/acme/users/{}", encoded(user));
         let detail = api.put(&path, &body).problem(400);
@@ -261,11 +263,15 @@ fn wrong_users_are_explained() {
 
 #[test]
 fn lists_of_users_have_each_once_with_its_source_in_pages_of_any_size() {
-    let in_file = ["d/1", "a/0", "a/1", "a/z", "b/1", "c/3"].map(|user| (user, ""));
+    let in_file = ["d/1", "a/0", "a/1", "a/z", "b/1", "c/3"].map(|user| (user, "publish = []"));
     let (_broker, api, _folder) = start_with_file(1, &in_file);
     run(&api, "tenant create b", "");
     for user in ["a/1", "a/x/y", "c/1", "c/ü"] {
-        run(&api, &format!("user add --user {user}"), "secret");
+        run(
+            &api,
+            &format!("user add --user {user} --all-topics"),
+            "secret",
+        );
     }
     let all = [
         "a/0 file",
@@ -333,8 +339,8 @@ fn the_stored_sessions_of_a_removed_user_end_and_the_files_of_all_nodes_count() 
         until("the user", || crate::registry::code(node, connect) == 0);
         Client::connect(node, connect)
     };
-    run(&api, "user add --user removed", "secret");
-    run(&api, "user add --user other", "secret");
+    run(&api, "user add --user removed --all-topics", "secret");
+    run(&api, "user add --user other --all-topics", "secret");
     let sessions = [
         ("away", "removed"),
         ("connected", "removed"),
@@ -358,7 +364,7 @@ fn the_stored_sessions_of_a_removed_user_end_and_the_files_of_all_nodes_count() 
         broker.connect(&stored("kept", "other")).receive().topic,
         "other"
     );
-    run(&api, "user add --user removed", "secret");
+    run(&api, "user add --user removed --all-topics", "secret");
     connect(0, &login("probe", "removed", "secret"));
     assert!(!Client::connect(broker.tcp_of(0), &stored("away", "removed")).is_present);
     expect_files_of_all_nodes_to_count(&mut broker, &folder);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bifrust_e2e::authority::{Authority, Subject};
+use bifrust_e2e::rules::{open_user, with_all_topics};
 use bifrust_e2e::secure::{Options, Secure};
 use bifrust_e2e::{Client, Connect, Filter, Property, Publish, Version};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -81,7 +82,7 @@ fn a_certificate_that_no_authority_has_verified_names_no_user_to_the_operators_c
         "[tenants.pinned]\nauth = [\"certificate\", \"password\"]",
     );
     let (pinned, authority) = (service.tenant("pinned"), Authority::new("devices"));
-    pinned.put("users/pump", json!({"password": "secret"}));
+    pinned.put("users/pump", open_user("secret"));
     pinned.register(&authority);
     for (host, name) in [("pinned.mqtt.test", "pump"), (NO_HOST, "pinned/pump")] {
         let device = issue(&authority, name, 1);
@@ -99,7 +100,7 @@ fn a_list_revokes_a_device_or_all_below_an_intermediate_authority() {
     let (service, root) = (Service::start(1), Authority::new("root"));
     let (acme, factory) = (service.tenant("acme"), root.below("factory", 200));
     acme.register(&root);
-    acme.put("users/bob", json!({"password": "secret"}));
+    acme.put("users/bob", open_user("secret"));
     acme.put("chain", json!({"methods": ["password", "certificate"]}));
     let devices = [
         issue(&factory, "a", 1),
@@ -183,6 +184,7 @@ fn changed_rules_apply_to_connected_devices() {
     let (service, authority) = (Service::start(1), Authority::new("devices"));
     let acme = service.tenant("acme");
     acme.register(&authority);
+    acme.put("authorities/devices", json!({"publish": ["$other"]}));
     let mut device = service
         .device(NO_HOST, &issue(&authority, "pump", 1))
         .unwrap();
@@ -216,7 +218,10 @@ fn a_revoked_certificate_also_fails_enhanced_authentication() {
         "authorities/devices",
         json!({"revocation_list": authority.revoke(&[1])}),
     );
-    acme.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    acme.put(
+        "methods/tokens",
+        with_all_topics(json!({"kind": "jwt", "secret": SECRET})),
+    );
     let connect = Connect::v5("")
         .property(Property::AuthMethod("JWT".into()))
         .property(Property::AuthData(token(SECRET, json!({})).into()));

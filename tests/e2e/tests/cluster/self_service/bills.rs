@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::{Connect, Version};
 use serde_json::json;
@@ -140,7 +141,7 @@ fn requests_to_the_urls_of_a_tenant_are_limited_and_metered() {
 fn events_in_topics_keep_to_the_rate_of_fan_out() {
     let service = Service::start(1);
     let (acme, broker) = (service.tenant("acme"), &service.broker);
-    acme.put("users/bob", json!({"password": "secret"}));
+    acme.put("users/bob", open_user("secret"));
     run(
         &service.operator,
         "tenant set acme --quota TotalPersistentFanOutBytesPerSeconds=1",

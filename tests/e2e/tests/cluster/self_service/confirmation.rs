@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::web::{Reply, WebServer};
 use serde_json::json;
 
@@ -39,7 +40,7 @@ fn only_servers_that_expect_a_tenants_requests_get_them() {
     // The sink is older than the setting.
     let mut service = Service::with(1, KEY, LOOPBACK);
     let acme = service.tenant("acme");
-    acme.put("users/bob", json!({"password": "secret"}));
+    acme.put("users/bob", open_user("secret"));
     let sink = json!({"kind": "webhook", "url": server.url("/hook"), "types": ["SUBSCRIBED"]});
     assert_eq!(acme.put("sinks/s", sink)["facts"], json!({}));
     service.broker.kill();

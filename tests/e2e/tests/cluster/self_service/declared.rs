@@ -18,7 +18,7 @@ plan = "pro"
 labels = {{ customer = "7" }}
 chosen_settings = {{ MaxInflight = 32 }}
 hosts."Acme.own.test" = {{}}
-methods.tokens = {{ kind = "jwt", secret = {SECRET:?} }}
+methods.tokens = {{ kind = "jwt", secret = {SECRET:?}, publish = [], subscribe = [] }}
 chain.methods = ["tokens"]
 sinks.live = {{ kind = "topic" }}
 "#
@@ -55,7 +55,7 @@ fn a_file_has_all_objects_and_never_shows_a_secret() {
             "unknown field `publsh`",
         ),
         (
-            "[tenants.acme.methods.new]\nkind = \"jwt\"\nsecret = \"(hidden)\"",
+            "[tenants.acme.methods.new]\nkind = \"jwt\"\nsecret = \"(hidden)\"\npublish = []\nsubscribe = []",
             "none to keep",
         ),
         (

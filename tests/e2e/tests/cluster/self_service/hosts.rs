@@ -1,6 +1,7 @@
 //! Host names that the operator grants.
 
 use bifrust_e2e::authority::{Authority, Subject};
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::secure::{Options, Secure};
 use serde_json::json;
 
@@ -76,7 +77,7 @@ fn a_granted_name_leads_to_one_tenant_and_has_its_certificate() {
         );
         secure.unwrap().server_certificate() == *own.identity().0[0]
     };
-    acme.put("users/bob", json!({"password": "secret"}));
+    acme.put("users/bob", open_user("secret"));
     assert!(
         has_own_certificate()
             && service
@@ -97,7 +98,9 @@ fn a_token_of_the_operator_has_to_prove_the_tenant_of_a_granted_name() {
     let service = Service::with(
         1,
         KEY,
-        &format!("[listen]\nauth = [\"staff\"]\n[auth.jwt.staff]\nsecret = {SECRET:?}"),
+        &format!(
+            "[listen]\nauth = [\"staff\"]\n[auth.jwt.staff]\nsecret = {SECRET:?}\npublish = []\nsubscribe = []"
+        ),
     );
     service.tenant("acme");
     run(

@@ -52,7 +52,7 @@ fn tokens_of_an_openid_provider_open_each_node_and_a_webhook_hears_of_it() {
     );
     acme.put(
         "methods/login",
-        json!({"kind": "jwt", "issuer": issuer, "audience": "mqtt", "publish": ["users/%u"]}),
+        json!({"kind": "jwt", "issuer": issuer, "audience": "mqtt", "publish": ["users/%u"], "subscribe": []}),
     );
     for step in ["first", "rotate"] {
         let connect = login("", "any", &provider.ask(step));

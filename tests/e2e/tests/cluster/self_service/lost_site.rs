@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bifrust_e2e::authority::{Authority, Subject};
 use bifrust_e2e::broker::{Output, run_command};
 use bifrust_e2e::page::{Page, run_script};
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::s3::{CREDENTIALS, S3Server, new_age_key};
 use bifrust_e2e::web::{Reply, Request};
 use bifrust_e2e::{Api, Client, Connect, Publish, Version, nodes};
@@ -74,7 +75,7 @@ fn payload(session: usize, number: usize) -> Vec<u8> {
 /// A tenant with a host and a sink, whose secrets are encrypted, and with full queues.
 fn furnish(service: &Service, hook: &Hook, sessions: usize) {
     let acme = service.tenant("acme");
-    acme.put("users/bob", json!({"password": "secret"}));
+    acme.put("users/bob", open_user("secret"));
     run(
         &service.operator,
         &format!("host set {HOST} --tenant acme"),

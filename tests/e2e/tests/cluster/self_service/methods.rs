@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use bifrust_e2e::authority::Authority;
+use bifrust_e2e::rules::{open_user, with_all_topics};
 use bifrust_e2e::secure::{Options, Secure};
 use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::{Api, Broker, Publish};
@@ -22,14 +23,17 @@ fn a_method_accepts_clients_only_for_its_tenant() {
         &service.broker,
     );
     let server = WebServer::start(|_| result(&json!({"result": "allow", "tenant": "other"})));
-    acme.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    acme.put(
+        "methods/tokens",
+        with_all_topics(json!({"kind": "jwt", "secret": SECRET})),
+    );
     acme.put(
         "methods/backend",
         json!({"kind": "http", "url": server.url("/")}),
     );
     acme.put(
         "methods/earlier",
-        json!({"kind": "jwt", "secret": SECRET.to_uppercase()}),
+        with_all_topics(json!({"kind": "jwt", "secret": SECRET.to_uppercase()})),
     );
     service.tenant("default").is_refused(
         "chain",
@@ -63,8 +67,11 @@ fn a_forged_token_is_refused_and_counted_also_in_development_mode() {
     let broker = Broker::builder().nodes(1).config(config).start();
     let (api, path) = (Api::of(&broker), "/v1/tenants/acme/methods/tokens");
     broker.connect(&login("", "acme/any", "password"));
-    api.put(path, &json!({"kind": "jwt", "secret": SECRET}))
-        .ok();
+    api.put(
+        path,
+        &with_all_topics(json!({"kind": "jwt", "secret": SECRET})),
+    )
+    .ok();
     broker.connect(&login("", "acme/any", "password"));
     let forged = token(&SECRET.to_uppercase(), json!({}));
     assert_eq!(
@@ -146,12 +153,14 @@ fn odd_answers_refuse_the_client_and_open_only_the_breaker_of_their_method() {
 fn a_chain_chooses_the_methods_but_adds_none_that_the_listener_lacks() {
     let service = Service::start(1);
     let (acme, api) = (service.tenant("acme"), &service.operator);
-    acme.put("users/bob", json!({"password": "secret"}));
-    acme.put("users/anonymous", json!({"password": "secret"}));
+    acme.put("users/bob", open_user("secret"));
+    acme.put("users/anonymous", open_user("secret"));
     let secret = service.file("secret", &format!("{SECRET}\r\n"));
     run(
         api,
-        &format!("authenticator set tokens --tenant acme --kind jwt --secret-file {secret}"),
+        &format!(
+            "authenticator set tokens --tenant acme --kind jwt --secret-file {secret} --publish # --subscribe #"
+        ),
         "",
     );
     let logins = [
@@ -248,7 +257,10 @@ fn a_service_with_tls_needs_a_certificate_of_the_given_authority() {
 fn the_rules_of_a_token_count_as_memory_of_the_tenant() {
     let service = Service::start(1);
     let acme = service.tenant("acme");
-    acme.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    acme.put(
+        "methods/tokens",
+        with_all_topics(json!({"kind": "jwt", "secret": SECRET})),
+    );
     let _client = service.broker.connect(&login(
         "",
         "acme/bob",

@@ -2,6 +2,7 @@
 
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::run_cli;
+use bifrust_e2e::rules::{open_user, with_all_topics};
 use bifrust_e2e::{Connect, Publish, Version, nodes};
 use serde_json::json;
 
@@ -39,8 +40,11 @@ fn furnish(service: &Service, name: &str, authority: &Authority) -> Admin {
         &format!("host set {name}.own.test --tenant {name}"),
         "",
     );
-    admin.put(&format!("users/{name}"), json!({"password": "secret"}));
-    admin.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    admin.put(&format!("users/{name}"), open_user("secret"));
+    admin.put(
+        "methods/tokens",
+        with_all_topics(json!({"kind": "jwt", "secret": SECRET})),
+    );
     admin.put("bans/one", json!({"client_id": name}));
     admin.register(authority);
     admin

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::{Api, Broker, Connect, Publish};
 use serde_json::{Value, json};
 
@@ -125,14 +126,14 @@ fn simultaneous_requests_to_three_nodes_exceed_no_quota() {
     let service = Service::start(3);
     let acme = service.tenant("acme");
     bifrust_e2e::nodes::wait_for_voters(&service.broker);
-    acme.put("users/early", json!({"password": "secret"}));
+    acme.put("users/early", open_user("secret"));
     run(
         &service.operator,
         "plan set default --quota TotalUsers=3",
         "",
     );
     for (kind, fields, limit) in [
-        ("users", json!({"password": "secret"}), 3),
+        ("users", open_user("secret"), 3),
         ("sinks", json!({"kind": "topic"}), 4),
     ] {
         std::thread::scope(|scope| {
@@ -166,7 +167,7 @@ fn a_tenant_reads_only_its_own_audit_log_and_metrics() {
     let service = Service::start(1);
     let [acme, other] = ["acme", "other"].map(|it| service.tenant(it));
     let _clients = [&acme, &other].map(|admin| {
-        admin.put("users/bob", json!({"password": "secret"}));
+        admin.put("users/bob", open_user("secret"));
         service
             .broker
             .connect(&login("c", &format!("{}/bob", admin.name), "secret"))

@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use bifrust_e2e::client::PATIENCE;
+use bifrust_e2e::rules::with_all_topics;
 use bifrust_e2e::{Api, nodes};
 use serde_json::json;
 
@@ -59,7 +60,10 @@ fn no_secret_is_stored_while_a_node_has_another_key() {
     let mut service = Service::start(3);
     nodes::wait_for_voters(&service.broker);
     let acme = service.tenant("acme");
-    acme.put("methods/tokens", json!({"kind": "jwt", "secret": SECRET}));
+    acme.put(
+        "methods/tokens",
+        with_all_topics(json!({"kind": "jwt", "secret": SECRET})),
+    );
     service.file("tenants.key", &KEY.to_uppercase());
     service.broker.stop_and_restart(2, || {});
     until("the problem names the node", || {

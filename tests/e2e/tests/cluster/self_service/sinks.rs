@@ -1,5 +1,6 @@
 //! The webhooks and `$events` topics of tenants.
 
+use bifrust_e2e::rules::open_user;
 use bifrust_e2e::web::{Reply, WebServer};
 use serde_json::{Value, json};
 
@@ -8,7 +9,7 @@ use crate::registry::{login, until};
 
 fn with_user(service: &Service, name: &str) -> Admin {
     let admin = service.tenant(name);
-    admin.put("users/bob", json!({"password": "secret"}));
+    admin.put("users/bob", open_user("secret"));
     admin
 }
 

@@ -24,7 +24,7 @@ fn assign_role(service: &Service, authority: &Authority) -> Admin {
     );
     acme.put(
         "roles/fleet",
-        json!({"publish": ["up/%c"], "subscribe": ["down/#", "news"]}),
+        json!({"publish": ["up/%c"], "subscribe": ["down/#", "news"], "bind_client_id": false}),
     );
     other.is_refused(
         "users/pump",
@@ -39,7 +39,10 @@ fn assign_role(service: &Service, authority: &Authority) -> Admin {
         400,
         "no topic role",
     );
-    acme.put("authorities/devices", json!({"roles": ["fleet"]}));
+    acme.put(
+        "authorities/devices",
+        json!({"roles": ["fleet"], "publish": null, "subscribe": null}),
+    );
     run(&acme.api, "user add --user acme/pump --role fleet", "pw");
     acme
 }
@@ -223,7 +226,7 @@ fn restore_and_prune(api: &Api, backup: &str) {
 }
 
 #[test]
-fn the_role_of_an_acl_file_limits_users_without_rules_and_survives_export_and_restore() {
+fn the_role_of_an_acl_file_applies_to_users_without_rules_and_survives_export_and_restore() {
     let folder = TempDir::new().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
     std::fs::write(path("acl.conf"), ACL).unwrap();
@@ -245,18 +248,20 @@ fn the_role_of_an_acl_file_limits_users_without_rules_and_survives_export_and_re
 
     let broker = Broker::builder().strict().nodes(1).start();
     let api = Api::of(&broker);
-    run(&api, "user add --user acme/pump", "pw");
+    run(&api, "user add --user acme/pump --publish-nothing", "pw");
+    api.put("/v1/tenants/acme/users/pump", &json!({"publish": null}))
+        .ok();
     let mut pump = broker.connect(&login("p", "acme/pump", "pw"));
-    assert!(may_publish(&mut pump, "any"));
+    assert!(!may_publish(&mut pump, "up/p"));
     run(
         &api,
         &format!("apply --file {}", path("new/roles.toml")),
         "",
     );
     until("the default role applies", || {
-        !may_publish(&mut pump, "any")
+        may_publish(&mut pump, "up/p")
     });
-    assert!(may_publish(&mut pump, "up/p"));
+    assert!(!may_publish(&mut pump, "any"));
     run(&api, "user add --user acme/admin", "pw");
     assert!(may_publish(
         &mut broker.connect(&login("a", "acme/admin", "pw")),

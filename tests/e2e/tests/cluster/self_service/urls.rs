@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::network::Network;
+use bifrust_e2e::rules::with_all_topics;
 use bifrust_e2e::web::{Reply, WebServer};
 use bifrust_e2e::{Client, Version, tools};
 use serde_json::{Map, json};
@@ -126,12 +127,11 @@ fn a_forbidden_address_gets_no_connection_whenever_a_url_leads_to_it() {
             ("methods/m", "jwt", "jwks_url"),
             ("sinks/s", "webhook", "url"),
         ] {
-            acme.is_refused(
-                path,
-                json!({"kind": kind, field: format!("http://{host}/")}),
-                400,
-                FORBIDDEN,
-            );
+            let mut fields = json!({"kind": kind, field: format!("http://{host}/")});
+            if kind == "jwt" {
+                fields = with_all_topics(fields);
+            }
+            acme.is_refused(path, fields, 400, FORBIDDEN);
         }
     };
     [
@@ -176,7 +176,10 @@ fn a_forbidden_address_gets_no_connection_whenever_a_url_leads_to_it() {
             .contains(FORBIDDEN)
     });
     let issuer = format!("http://{PUBLIC}");
-    acme.put("methods/login", json!({"kind": "jwt", "issuer": issuer}));
+    acme.put(
+        "methods/login",
+        with_all_topics(json!({"kind": "jwt", "issuer": issuer})),
+    );
     assert_eq!(
         broker.refuse(&login(
             "",
@@ -206,7 +209,9 @@ mod timed {
         let tenants = (0..TENANTS).map(|number| {
             let method = match number % 3 {
                 0 => json!({"kind": "http", "url": format!("http://{PUBLIC}:81/")}),
-                1 => json!({"kind": "jwt", "jwks_url": format!("http://{PUBLIC}:81/")}),
+                1 => with_all_topics(
+                    json!({"kind": "jwt", "jwks_url": format!("http://{PUBLIC}:81/")}),
+                ),
                 _ => json!({"kind": "http", "url": format!("http://silent.t{number}.example/")}),
             };
             (format!("t{number}"), json!({"methods": {"m": method}}))
