@@ -37,6 +37,7 @@ mod listeners;
 mod login;
 mod messages;
 mod metrics;
+mod missing_rules;
 mod objects;
 mod other_node;
 mod placement;

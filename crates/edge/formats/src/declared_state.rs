@@ -1,11 +1,13 @@
 //! The document of the declared state, in TOML or JSON.
 
+use std::collections::BTreeSet;
+
 use bifrust_model::TenantName;
 use bifrust_objects::fields::{
     AuthorityFields, BanFields, ChainFields, HostFields, JoinRuleFields, MethodFields, SinkFields,
     TopicRoleFields,
 };
-use bifrust_objects::{Fields, shown_fields};
+use bifrust_objects::{Fields, is_default_role, shown_fields, stored_fields};
 use bifrust_providers::{decode_text, explain_lookalike};
 use bifrust_registry::{Item, Kind, Placement, Registry, Target};
 use bifrust_text::json;
@@ -22,6 +24,29 @@ use crate::types::{GroupFields, PlanFields, Role, WrittenLimit};
 
 /// The objects of one kind, by name.
 pub type Objects = Table<String, Fields>;
+
+/// The field by which an authority in a document says what [`DeclaredUser::default_roles_only`] says. It is not stored.
+pub const DEFAULT_ROLES_ONLY: &str = "default_roles_only";
+
+/// The fields of an authority that allow topics.
+pub const AUTHORITY_LISTS: [&str; 3] = ["publish", "subscribe", "roles"];
+
+/// Whether the item is a user or an authority without any list, which may do only what default roles allow.
+pub fn lacks_rules(item: &Item) -> bool {
+    match item {
+        Item::User(user) => [&user.publish, &user.subscribe, &user.acl, &user.roles]
+            .iter()
+            .all(|list| list.is_none()),
+        Item::Object(object) if object.kind == Kind::Authority => {
+            has_no_list(&stored_fields(object))
+        }
+        _ => false,
+    }
+}
+
+fn has_no_list(authority: &Fields) -> bool {
+    !AUTHORITY_LISTS.iter().any(|it| authority.contains_key(*it))
+}
 
 /// Plans, tenants, users, API keys, objects and placement rules.
 /// What a document leaves out stays as it is, unless it is pruned.
@@ -98,7 +123,7 @@ pub struct DeclaredTenant {
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, HostFields>)]
     pub hosts: Objects,
-    /// Certificate authorities by name.
+    /// Certificate authorities by name. Like a user, an authority can also have `default_roles_only`.
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, AuthorityFields>)]
     pub authorities: Objects,
@@ -143,13 +168,11 @@ pub struct DeclaredUser {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub scram: Option<Scram>,
-    /// Topic filters that the user may publish to. Without a list it may publish to all topics, unless the
-    /// setting `DenyUnnamedDirection` applies.
+    /// Topic filters that the user may publish to.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub publish: Option<Vec<Rule>>,
-    /// Topic filters that the user may subscribe to. Without a list it may subscribe to all topics, unless the
-    /// setting `DenyUnnamedDirection` applies.
+    /// Topic filters that the user may subscribe to.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub subscribe: Option<Vec<Rule>>,
@@ -165,6 +188,9 @@ pub struct DeclaredUser {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(example = json!([]))]
     pub roles: Option<Vec<String>>,
+    /// Whether the user has none of these lists on purpose. A new user needs this or a list, unless its tenant has a default role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub default_roles_only: bool,
 }
 
 /// An API key.
@@ -203,6 +229,24 @@ impl PlacementRoles {
 }
 
 impl DeclaredState {
+    /// The users and authorities that have `default_roles_only`.
+    pub fn without_rules(&self) -> BTreeSet<Target> {
+        let mut found = BTreeSet::new();
+        for (Tenant(name), tenant) in &self.tenants.0 {
+            for (user, declared) in &tenant.users.0 {
+                if declared.default_roles_only {
+                    found.insert(Target::user(name, &user.0));
+                }
+            }
+            for (authority, fields) in &tenant.authorities.0 {
+                if fields.get(DEFAULT_ROLES_ONLY).is_some_and(|it| *it == true) {
+                    found.insert(Target::new(Some(name), Kind::Authority, authority));
+                }
+            }
+        }
+        found
+    }
+
     /// Everything in the registry. Groups are not stored there.
     pub fn of(registry: &Registry) -> Self {
         let tenants = registry.tenants(None, usize::MAX).into_iter();
@@ -210,6 +254,15 @@ impl DeclaredState {
             let state = registry.state(tenant.number);
             let own = |kind| objects(registry, Some(&tenant.name), kind);
             let chain = registry.get(&Target::new(Some(&tenant.name), Kind::Chain, ""));
+            // Without a default role, `apply` creates a user or an authority without rules only if the document says so.
+            let roles = registry.list(&Target::new(Some(&tenant.name), Kind::Role, ""), usize::MAX);
+            let marks = !roles.iter().any(|(_, item)| is_default_role(item));
+            let mut authorities = own(Kind::Authority);
+            for fields in authorities.0.values_mut() {
+                if marks && has_no_list(fields) {
+                    fields.insert(DEFAULT_ROLES_ONLY.to_owned(), true.into());
+                }
+            }
             let declared = DeclaredTenant {
                 suspended: state.is_suspended.then_some(true),
                 weight: Weight::of(&state),
@@ -219,7 +272,7 @@ impl DeclaredState {
                 labels: Labels::of(&state),
                 chosen_settings: Settings::of(&state.chosen),
                 hosts: own(Kind::Host),
-                authorities: own(Kind::Authority),
+                authorities,
                 methods: own(Kind::Method),
                 chain: chain.as_ref().and_then(Item::object).map(shown_fields),
                 sinks: own(Kind::Sink),
@@ -227,7 +280,7 @@ impl DeclaredState {
                 roles: own(Kind::Role),
                 groups: Table::default(),
                 join_rules: own(Kind::JoinRule),
-                users: users(registry, &tenant.name),
+                users: users(registry, &tenant.name, marks),
                 keys: keys(registry, Some(&tenant.name)),
             };
             (Tenant(tenant.name.clone()), declared)
@@ -261,14 +314,16 @@ fn objects(registry: &Registry, owner: Option<&TenantName>, kind: Kind) -> Objec
         .collect()
 }
 
-fn users(registry: &Registry, tenant: &TenantName) -> Table<UserName, DeclaredUser> {
+fn users(registry: &Registry, tenant: &TenantName, marks: bool) -> Table<UserName, DeclaredUser> {
     let rules = |texts: Vec<String>| texts.into_iter().map(Rule).collect();
     let all = registry.list(&Target::user(tenant, ""), usize::MAX);
     let users = all.into_iter().filter_map(|(name, item)| {
+        let default_roles_only = marks && lacks_rules(&item);
         let Item::User(user) = item else {
             return None;
         };
         let declared = DeclaredUser {
+            default_roles_only,
             bind_client_id: crate::binding::shown(&user),
             password_hash: Some(PasswordHash(user.password_hash)),
             scram: user.scram.map(Scram),

@@ -36,9 +36,10 @@ pub struct AuthorityFields {
     /// Whether a certificate is refused if it or an issuer lacks a needed key usage, or if its common name is outside a name
     /// constraint. Otherwise the authority shows a warning. A new authority gets true.
     pub(crate) strict_certificates: Option<bool>,
-    /// Topic filters that its devices may publish to; `%u` is the user. Default: all topics.
+    /// Topic filters that its devices may publish to; `%u` is the user. A new authority needs this list, `subscribe` or
+    /// `roles`, which may be empty, unless its tenant has a default role.
     pub(crate) publish: Option<Vec<String>>,
-    /// Topic filters that its devices may subscribe to. Default: all topics.
+    /// Topic filters that its devices may subscribe to.
     pub(crate) subscribe: Option<Vec<String>>,
     /// The names of the topic roles of its devices. With this list, even an empty one, a device may use only what the roles,
     /// `publish` or `subscribe` allow.

@@ -24,6 +24,7 @@ use utoipa::IntoParams;
 
 use self::groups::GroupChange;
 use self::rights::Namesakes;
+use super::missing_rules;
 use super::preview::unless_empty;
 use crate::extract::{Body, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
@@ -32,6 +33,9 @@ use crate::types::{DifferenceList, RightsEffect};
 
 /// Maximum number of changed URLs in a document whose addresses are looked up.
 const CHECKED_URLS_MAX: usize = 256;
+
+const NO_RULES: &str = "is new and has no topic rules, so its clients could do nothing; add publish, subscribe or roles, \
+     which may be empty, or default_roles_only = true";
 
 /// One document is handled at a time, because it can take several times its size in memory.
 static HANDLING: Semaphore = Semaphore::const_new(1);
@@ -172,6 +176,7 @@ async fn changes(
             .map(|it| (it, state, source))
     });
     let ((mut changes, urls), state, source) = planned.await?.map_err(Problem::invalid)?;
+    let without_rules = state.without_rules();
     let declared = match groups::are_concerned(&state, prunes) {
         true => groups::read(broker).await?,
         false => groups::Declarations::new(),
@@ -180,8 +185,12 @@ async fn changes(
     let mut groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
     groups::add_warnings(broker, &mut groups).await?;
     let namesakes = Namesakes::of(&broker.nodes, &changes).await?;
-    (namesakes.pass_on_rules(&mut changes, prunes))
+    (namesakes.pass_on_rules(&mut changes, &without_rules, prunes))
         .map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
+    if let Some(target) = missing_rules::find(&broker.services.registry, &changes, &without_rules) {
+        let mistake = comparison::mistake(target, NO_RULES.to_owned());
+        return Err(Problem::invalid(source.locate(&mistake)));
+    }
     for Change { target, .. } in changes.iter().filter(|it| it.after.is_some()) {
         if let Err(problem) = super::objects::changing::check_host(broker, target) {
             let mistake = comparison::mistake(target, problem.detail.into_owned());

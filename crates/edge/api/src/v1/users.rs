@@ -24,6 +24,7 @@ use utoipa::IntoParams;
 
 use self::files::FileUser;
 use self::passwords::{HASHING, Hashes};
+use super::missing_rules;
 use super::roles;
 use super::search;
 
@@ -227,6 +228,7 @@ async fn get_user(
 
 /// Create a user, or change its password, rules or roles
 ///
+/// A new user needs `publish`, `subscribe` or `roles`, which may be empty, unless its tenant has a default role.
 /// The user hides the one of the same name in the users file, and keeps the rules of that one unless the request gives
 /// others. Within a second, clients with an earlier password are disconnected unless the request keeps it, and subscriptions that the rules no
 /// longer allow end. A missing tenant is created, unless `tenants.must_exist` is set.
@@ -279,6 +281,7 @@ async fn put_user(
             after: Some(Item::User(new)),
         };
         roles::check_one(registry, &change)?;
+        missing_rules::check_one(registry, &change)?;
         Ok(registry::with_tenant(registry, change)?)
     };
     update_as(caller.author(), registry, plan).await?;

@@ -5,6 +5,7 @@ mod flags;
 use std::process::ExitCode;
 
 use bifrust_api::types::{Reencrypted, TenantObject};
+use bifrust_providers::ALL_TOPICS;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -33,6 +34,11 @@ pub(crate) trait Flags: Args + Serialize {
 
     /// Whether `set` also ends the sessions of the clients that the object refuses.
     fn ends_sessions(&self) -> bool {
+        false
+    }
+
+    /// Whether `set` gives the object the rules for all topics.
+    fn allows_all_topics(&self) -> bool {
         false
     }
 
@@ -136,6 +142,11 @@ impl<F: Flags> Arguments<F> {
             Command::Set { name, flags, unset } => {
                 let mut fields: Map<_, _> = serde_json::from_value(serde_json::to_value(flags)?)?;
                 fields.retain(|_, value| !value.is_null());
+                if flags.allows_all_topics() {
+                    fields.extend(
+                        ["publish", "subscribe"].map(|it| (it.to_owned(), json!(ALL_TOPICS))),
+                    );
+                }
                 for field in unset.iter().map(|it| it.replace('-', "_")) {
                     let given = fields.insert(field.clone(), Value::Null);
                     anyhow::ensure!(

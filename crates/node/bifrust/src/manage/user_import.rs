@@ -43,9 +43,9 @@ pub(crate) const IMPORT_HELP: &str = "Examples:
   bifrust user import emqx.json --algorithm pbkdf2-sha256 --iterations 4096
 
 The file is CSV with a header, or a JSON list. Its columns are user_id, and password or
-password_hash with salt; optional are roles, publish, subscribe and acl. For hashes of EMQX, take the
-algorithm, the salt position and the iterations from `password_hash_algorithm` in its config.
-bcrypt needs no option.
+password_hash with salt; a new user also needs roles, publish, subscribe or acl, unless the
+tenant has a default role. For hashes of EMQX, take the algorithm, the salt position and the
+iterations from `password_hash_algorithm` in its config. bcrypt needs no option.
 
 The file can also be a users file, as `bifrust import mosquitto` writes it. If that file has
 several tenants, only the users of --tenant are imported.";
@@ -78,6 +78,9 @@ pub(crate) struct ImportArguments {
     /// Give a random password to each added or replaced user that has none in the file, and write those to this new CSV file
     #[arg(long, value_name = "FILE", requires = "file")]
     generate_secrets: Option<PathBuf>,
+    /// Give all topics of the tenant to each new user that has no rules and no roles in the file
+    #[arg(long, requires = "file")]
+    all_topics: bool,
     /// Let the old passwords of replaced users work for this long too, such as 7d; 0 ends those that are kept
     #[arg(long, value_name = "DURATION", requires = "replace", value_parser = super::seconds::<u32>)]
     keep_old_passwords: Option<u32>,
@@ -315,6 +318,7 @@ impl ImportArguments {
                 "keep_old_passwords_seconds",
                 self.keep_old_passwords.map(|it| it.to_string()),
             ),
+            ("all_topics", self.all_topics.then(|| "true".to_owned())),
             ("algorithm", self.algorithm.clone()),
             ("salt_position", self.salt_position.clone()),
             ("iterations", self.iterations.map(|it| it.to_string())),

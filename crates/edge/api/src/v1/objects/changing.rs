@@ -23,7 +23,7 @@ use crate::problem::Problem;
 use crate::types::{Reencrypted, RightsEffect, TenantObject};
 use crate::v1::lifted_limits::lifted_limits;
 use crate::v1::preview::effect_of;
-use crate::v1::roles;
+use crate::v1::{missing_rules, roles};
 
 /// Maximum size of a tenant's ban as JSON, without its subject: a reason of 1 KiB, an expiry and the names of the fields.
 const BAN_BYTES_MAX: usize = 1536;
@@ -70,6 +70,7 @@ pub(super) async fn put(
             after: Some(Item::Object(object)),
         };
         roles::check_one(registry, &change)?;
+        missing_rules::check_one(registry, &change)?;
         let doubts = roles::doubts(&change);
         changes.extend(revoking::complete(registry, change, drops_revocations(&fields)).await?);
         let own = changes.last().filter(|it| it.target == target);

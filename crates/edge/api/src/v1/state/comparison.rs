@@ -18,6 +18,9 @@ use bifrust_registry::{
 
 use crate::v1::{placement, roles};
 
+const LISTS_AND_NONE: &str =
+    "has both topic rules or roles and default_roles_only = true; remove one of the two";
+
 /// The URLs of changed objects. Their addresses have yet to be checked.
 pub(super) type Urls = Vec<(Target, String)>;
 
@@ -246,6 +249,13 @@ fn user_of(declared: &DeclaredUser, before: Option<&Item>, prunes: bool) -> Resu
     let same_password = given.map_or(old, |hash| kept.filter(|old| old.password_hash == *hash));
     let scram = declared.scram.as_ref().map(|scram| scram.0.clone());
     let acl = (declared.acl.as_ref()).map(|rules| rules.iter().map(|it| it.0.clone()).collect());
+    let has_list = declared.publish.is_some() || declared.subscribe.is_some();
+    if declared.default_roles_only
+        && (has_list || declared.acl.is_some() || declared.roles.is_some())
+    {
+        return Err(LISTS_AND_NONE.to_owned());
+    }
+    let kept = kept.filter(|_| !declared.default_roles_only);
     let has_both = declared.publish.is_some() && declared.subscribe.is_some();
     // Pruning removes a binding, but asks nothing of a user that has none.
     let earlier = (old.and_then(binding::shown)).filter(|is_bound| !(prunes && *is_bound));

@@ -1,6 +1,6 @@
 //! Keeps a document from widening the rights of clients unnoticed.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bifrust_formats::declared_state::Mistake;
 use bifrust_formats::plans;
@@ -35,15 +35,17 @@ impl Namesakes {
             .filter(|_| target.kind == Kind::User)
     }
 
-    /// Gives each new user the rules of the user that it hides, where the document has none.
+    /// Gives each new user the rules of the user that it hides, where the document has none and does not say that this is meant.
     pub(super) fn pass_on_rules(
         &self,
         changes: &mut [Change],
+        without_rules: &BTreeSet<Target>,
         prunes: bool,
     ) -> Result<(), Mistake> {
         for change in changes {
             if let (Some(hidden), Some(Item::User(user))) =
                 (self.get(&change.target), &mut change.after)
+                && !without_rules.contains(&change.target)
             {
                 keep_rules(user, hidden, prunes).map_err(|why| mistake(&change.target, why))?;
                 (change.check()).map_err(|error| mistake(&change.target, error.to_string()))?;

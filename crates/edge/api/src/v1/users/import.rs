@@ -54,6 +54,9 @@ struct Options {
     /// Give a random password to each user that has none in the file and is added or replaced. The answer shows them.
     #[serde(default)]
     generate_secrets: bool,
+    /// Give the rules for all topics to each new user that has no rules and no roles in the file.
+    #[serde(default)]
+    all_topics: bool,
     /// As `keep_old_password_seconds` of a single user, for each user that is replaced.
     keep_old_passwords_seconds: Option<u32>,
     /// For the dry run of a large file in several parts: the sum of `growth.users` of the earlier parts.
@@ -95,6 +98,7 @@ async fn import_users(
         file_users: file_users(&broker.nodes, &tenant).await?,
         tenant,
         replaces: options.replace,
+        gives_all_topics: options.all_topics,
         keep_until: super::passwords::keep_until(options.keep_old_passwords_seconds),
         author: caller.author(),
         earlier: UserImportGrowth {

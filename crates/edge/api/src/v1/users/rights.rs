@@ -12,7 +12,7 @@ use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{RightsEffect, UserChanges, UserRights};
 use crate::v1::preview::{COMPARING, effect_of};
-use crate::v1::roles;
+use crate::v1::{missing_rules, roles};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -78,6 +78,7 @@ async fn preview_user(
         after: Some(Item::User(new)),
     };
     roles::check_one(registry, &change)?;
+    missing_rules::check_one(registry, &change)?;
     let mut effect = effect_of(&broker, &caller, vec![change]).await?;
     effect.warnings.extend(warnings);
     Ok(Json(effect))

@@ -71,7 +71,7 @@ pub(crate) struct Authority {
     /// CA: true]
     #[arg(long, value_name = "BOOL")]
     strict_certificates: Option<bool>,
-    /// A topic filter that its devices may publish to, with %u for the user; '' for none [default: all topics]
+    /// A topic filter that its devices may publish to, with %u for the user; '' for none
     #[arg(long, value_name = "FILTER")]
     #[serde(serialize_with = "list")]
     publish: Option<Vec<String>>,
@@ -79,6 +79,10 @@ pub(crate) struct Authority {
     #[arg(long, value_name = "FILTER")]
     #[serde(serialize_with = "list")]
     subscribe: Option<Vec<String>>,
+    /// Its devices may publish and subscribe to all topics of the tenant, including $SYS, $events and $connect
+    #[arg(long, conflicts_with_all = ["publish", "subscribe"])]
+    #[serde(skip)]
+    all_topics: bool,
     /// A topic role of its devices, from `bifrust role`; may be given more than once; '' for none
     #[arg(long = "role", value_name = "NAME")]
     #[serde(serialize_with = "list")]
@@ -96,11 +100,16 @@ impl Flags for Authority {
         "ACCEPTED" => it.succeeded,
         "REFUSED" => it.failed,
     );
-    const EXAMPLES: &str = "Fields that you leave out are kept. Examples:
+    const EXAMPLES: &str = "A new CA needs rules or a role, unless the tenant has a default role. Fields that you leave out
+are kept. Examples:
   bifrust ca set devices --certificate ca.pem --proof proof.pem --publish 'devices/%u/#'
   bifrust ca set devices --revocation-list crl.pem --end-sessions
   bifrust ca set devices --unset kept_revocations      only its present lists count";
     const HAS_REVOCATIONS: bool = true;
+
+    fn allows_all_topics(&self) -> bool {
+        self.all_topics
+    }
 
     fn ends_sessions(&self) -> bool {
         self.end_sessions

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bifrust_formats::declared_state::{DeclaredTenant, Mistake, Objects};
+use bifrust_formats::declared_state::{
+    AUTHORITY_LISTS, DEFAULT_ROLES_ONLY, DeclaredTenant, Mistake, Objects,
+};
 use bifrust_model::TenantName;
 use bifrust_objects::{Fields, check_name, drops_revocations};
 use bifrust_registry::{Change, Item, Kind, Target};
+use serde_json::Value;
 
-use super::{Comparison, mistake};
+use super::{Comparison, LISTS_AND_NONE, mistake};
 use crate::v1::objects::changing::{check_chain, convert_expiry};
 use crate::v1::objects::revoking::stored_authorities;
 use crate::v1::roles::ends_default;
@@ -107,6 +110,9 @@ impl Comparison<'_> {
     ) -> Result<(), Mistake> {
         let before = self.registry.get(&target);
         let after = convert_expiry(&mut fields).and_then(|_| {
+            if target.kind == Kind::Authority {
+                resolve_default_roles_only(&mut fields)?;
+            }
             let entered = self.objects.enter(
                 &target,
                 &fields,
@@ -120,4 +126,20 @@ impl Comparison<'_> {
         });
         self.replace(target, before, after)
     }
+}
+
+/// Replaces an authority's `default_roles_only` by the removal of its lists.
+fn resolve_default_roles_only(fields: &mut Fields) -> Result<(), String> {
+    match fields.remove(DEFAULT_ROLES_ONLY) {
+        None | Some(Value::Bool(false)) => return Ok(()),
+        Some(Value::Bool(true)) => {}
+        Some(_) => return Err(format!("{DEFAULT_ROLES_ONLY}: write true or false")),
+    }
+    for list in AUTHORITY_LISTS {
+        let given = fields.insert(list.to_owned(), Value::Null);
+        if given.is_some_and(|it| !it.is_null()) {
+            return Err(LISTS_AND_NONE.to_owned());
+        }
+    }
+    Ok(())
 }

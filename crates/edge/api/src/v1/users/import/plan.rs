@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 
 use bifrust_formats::fields::Time;
-use bifrust_formats::user_table::{LISTS, Password, Remarks, Row, Table};
+use bifrust_formats::user_table::{Password, Remarks, Row, Table};
 use bifrust_management::rights::{CHANGES_MAX, may_change_rights, user_warnings};
 use bifrust_model::{DEFAULT_TENANT, TenantName};
-use bifrust_providers::GeneratedSecret;
+use bifrust_providers::{GeneratedSecret, all_topics};
 use bifrust_registry::{Author, Change, Item, Kind, Quota, Registry, Target, TenantState, User};
 
 use super::surroundings::Surroundings;
-use crate::types::{
-    Direction, UserImport, UserImportGrowth, UserImportOutcomes, UserImportState, UserSecret,
-};
+use crate::types::{UserImport, UserImportGrowth, UserImportOutcomes, UserImportState, UserSecret};
+use crate::v1::missing_rules::creates_without_rules;
 use crate::v1::roles;
 use crate::v1::users::files::FileUser;
 use crate::v1::users::{Hashes, earlier_binding, passwords, stored};
@@ -49,12 +48,17 @@ const NO_NEW_SECRET: &str = "these users exist, and get no secret; if their secr
 const NO_RIGHT: &str = "these users will have no role and no rule that allows a topic, so they can neither publish nor \
      subscribe; a blank cell removes a user's roles or rules";
 
+const NO_RULES: &str = "this new user has no topic rules, so it could do nothing; fill in the column publish, subscribe or \
+     roles, where [] means no topic, or import with the option for all topics (--all-topics)";
+
 /// An import apart from its file.
 pub(super) struct Plan {
     pub(super) registry: Registry,
     pub(super) tenant: TenantName,
     /// Whether existing users are changed.
     pub(super) replaces: bool,
+    /// Whether new users without rules get all topics.
+    pub(super) gives_all_topics: bool,
     /// The tenant's users in the users files, by name. They count as existing.
     pub(super) file_users: BTreeMap<String, FileUser>,
     /// Until when replaced users keep their old passwords.
@@ -156,11 +160,18 @@ impl Plan {
         if old.as_ref() == Some(&new) {
             return Ok(Outcome::Unchanged);
         }
-        let change = Change {
+        let mut change = Change {
             target: Target::user(&self.tenant, &row.name),
             before: old.map(Item::User),
             after: Some(Item::User(new)),
         };
+        if self.gives_all_topics
+            && !exists
+            && creates_without_rules(&change)
+            && let Some(Item::User(user)) = &mut change.after
+        {
+            (user.publish, user.subscribe) = (Some(all_topics()), Some(all_topics()));
+        }
         Ok(match (exists, self.replaces) {
             (false, _) => Outcome::Added(change),
             (true, true) => Outcome::Replaced(change),
@@ -265,6 +276,9 @@ impl Plan {
         change.check().map_err(|error| error.to_string())?;
         roles::check(&self.registry, std::slice::from_ref(change))
             .map_err(|it| hide_cell(row, it.1))?;
+        if creates_without_rules(change) && !around.has_default_role {
+            return Err(NO_RULES.to_owned());
+        }
         let mut warn = |message: &str| remarks.warn(Some(row.line), message);
         user_warnings(user)
             .into_iter()
@@ -284,21 +298,6 @@ impl Plan {
         }
         if roles::placeholder_warning_of(item).is_some() {
             warn(PLACEHOLDERS);
-        }
-        if LISTS.iter().all(|list| (list.get)(user).is_none()) {
-            if !around.is_closed {
-                warn("these users have no topic rules, so they may use all topics of the tenant");
-            }
-        } else if Direction::unnamed(user.publish.is_some(), user.subscribe.is_some()).is_some()
-            && user.acl.is_none()
-            && user.roles.is_none()
-            && !around.is_closed
-            && !self.registry.denies_unnamed_direction(&self.tenant)
-        {
-            warn(
-                "these users have rules for only one direction, and may use all topics in the other; the tenant's \
-                 setting DenyUnnamedDirection denies that",
-            );
         }
         if change.before.is_none() && self.file_users.contains_key(&change.target.name) {
             warn("these users hide users of the same name in the users file");
@@ -435,6 +434,7 @@ mod tests {
             registry: fixture.registry.clone(),
             tenant: Fixture::tenant(),
             replaces,
+            gives_all_topics: false,
             file_users: BTreeMap::new(),
             keep_until: None,
             author: Author::Operator,
@@ -467,6 +467,33 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_new_user_needs_rules_and_only_such_a_user_gets_all_topics() {
+        let fixture = Fixture::new().await;
+        let target = Target::user(&Fixture::tenant(), "old");
+        (fixture.set(&target, Some(Item::User(User::default())))).await;
+        let mut plan = plan(&fixture, true);
+        assert_eq!(errors(&plan, "user_id,password\nold,x"), "");
+        let file = "user_id,password,publish\nold,x,\nnew,x,\nnarrow,x,up";
+        assert!(errors(&plan, file).contains("has no topic rules"));
+        plan.gives_all_topics = true;
+        assert_eq!(errors(&plan, file), "");
+        let subscribe = |row: &Row| {
+            let outcome = plan.outcome(row, Some(&unknown_hashes())).unwrap();
+            match outcome
+                .count(&mut UserImportOutcomes::default())
+                .unwrap()
+                .after
+            {
+                Some(Item::User(user)) => user.subscribe,
+                _ => panic!("the import stores a user"),
+            }
+        };
+        let lists = Vec::from_iter(table(file).rows.iter().map(subscribe));
+        assert_eq!(lists, [None, Some(all_topics()), None]);
+        fixture.stop();
+    }
+
+    #[tokio::test]
     async fn a_file_above_the_quota_is_refused_as_a_whole() {
         let fixture = Fixture::new().await;
         let state = TenantState {
@@ -481,8 +508,11 @@ mod tests {
         ))
         .await;
         let plan = plan(&fixture, true);
-        assert_eq!(errors(&plan, "user_id,password\na,x\nb,x"), "");
-        assert!(errors(&plan, "user_id,password\nb,x\nc,x").contains("quota TotalUsers is 2"));
+        assert_eq!(errors(&plan, "user_id,password,roles\na,x,[]\nb,x,[]"), "");
+        assert!(
+            errors(&plan, "user_id,password,roles\nb,x,[]\nc,x,[]")
+                .contains("quota TotalUsers is 2")
+        );
         fixture.stop();
     }
 

@@ -7,31 +7,26 @@ use bifrust_registry::{Registry, User};
 use crate::v1::roles;
 
 pub(super) struct Surroundings {
-    /// Whether a user without rules gets fewer than all topics.
-    pub(super) is_closed: bool,
-    /// Whether a user without rules gets no topic.
-    denies_all: bool,
+    pub(super) has_default_role: bool,
     pub(super) bindings: Bindings,
 }
 
 impl Surroundings {
     pub(super) fn of(registry: &Registry, tenant: &TenantName) -> Self {
-        let has_default = roles::has_default(registry, tenant);
         Self {
-            is_closed: registry.denies_without_rules() || has_default,
-            denies_all: registry.denies_without_rules() && !has_default,
+            has_default_role: roles::has_default(registry, tenant),
             bindings: Bindings::of(registry, tenant),
         }
     }
 
     /// Whether the user may neither publish nor subscribe. A role counts as a right, whatever its rules are.
     pub(super) fn leave_no_right(&self, user: &User) -> bool {
-        has_no_right(user, self.denies_all)
+        has_no_right(user, self.has_default_role)
     }
 }
 
-fn has_no_right(user: &User, denies_all: bool) -> bool {
-    let needs_list = user.roles.is_some() || (denies_all && user.acl.is_none());
+fn has_no_right(user: &User, has_default_role: bool) -> bool {
+    let needs_list = user.roles.is_some() || !(has_default_role || user.acl.is_some());
     user.roles.as_ref().is_none_or(Vec::is_empty)
         && user.publish.as_ref().map_or(needs_list, Vec::is_empty)
         && user.subscribe.as_ref().map_or(needs_list, Vec::is_empty)
@@ -43,7 +38,7 @@ mod tests {
 
     #[test]
     fn a_user_has_no_right_if_no_rule_or_role_opens_a_direction() {
-        let lacks = |user: &User| [false, true].map(|denies_all| has_no_right(user, denies_all));
+        let lacks = |user: &User| [true, false].map(|has_default| has_no_right(user, has_default));
         let mut user = User::default();
         assert_eq!(lacks(&user), [false, true]);
         user.roles = Some(vec!["pumps".to_owned()]);

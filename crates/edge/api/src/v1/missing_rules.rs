@@ -1,0 +1,129 @@
+//! Refuses to create a user or an authority that may do nothing, unless the request says that this is meant.
+//!
+//! A change of an existing one is never refused, so that nothing keeps an admin from taking rights away.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bifrust_formats::declared_state::lacks_rules;
+use bifrust_model::TenantName;
+use bifrust_objects::is_default_role;
+use bifrust_registry::{Change, Kind, Registry, Target};
+
+use crate::problem::Problem;
+
+const REMEDY: &str = "give it publish or subscribe rules or a role (--publish, --subscribe, --role), or the rules for all \
+     topics (--all-topics). An empty list says that it gets no topic on purpose";
+
+/// Whether the change creates a user or an authority without any list.
+pub(super) fn creates_without_rules(change: &Change) -> bool {
+    change.before.is_none() && change.after.as_ref().is_some_and(lacks_rules)
+}
+
+/// Checks a request that changes one item.
+pub(super) fn check_one(registry: &Registry, change: &Change) -> Result<(), Problem> {
+    match find(registry, std::slice::from_ref(change), &BTreeSet::new()) {
+        Some(target) => Err(Problem::invalid(format!(
+            "the new {target} has no topic rules, so its clients could do nothing; {REMEDY}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The first new user or authority that has no rules, is not among the `meant` ones, and gets no default role.
+pub(super) fn find<'a>(
+    registry: &Registry,
+    changes: &'a [Change],
+    meant: &BTreeSet<Target>,
+) -> Option<&'a Target> {
+    let mut has_default = BTreeMap::new();
+    let new = changes.iter().filter(|it| creates_without_rules(it));
+    new.map(|it| &it.target).find(|&target| {
+        !meant.contains(target)
+            && !target.tenant.as_ref().is_some_and(|tenant| {
+                *(has_default.entry(tenant))
+                    .or_insert_with(|| has_default_role_after(registry, changes, tenant))
+            })
+    })
+}
+
+fn has_default_role_after(registry: &Registry, changes: &[Change], tenant: &TenantName) -> bool {
+    let stored = registry.list(&Target::new(Some(tenant), Kind::Role, ""), usize::MAX);
+    let mut roles: BTreeMap<_, _> = (stored.iter())
+        .map(|(name, item)| (name, is_default_role(item)))
+        .collect();
+    for Change { target, after, .. } in changes {
+        if target.kind == Kind::Role && target.tenant.as_ref() == Some(tenant) {
+            roles.insert(&target.name, after.as_ref().is_some_and(is_default_role));
+        }
+    }
+    roles.into_values().any(|is_default| is_default)
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_registry::{Item, Object, User};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::testing::Fixture;
+
+    fn object(kind: Kind, fields: &Value) -> Item {
+        let json = fields.to_string().into();
+        Item::Object(Object { kind, json })
+    }
+
+    fn new(kind: Kind, item: Item) -> Change {
+        Change {
+            target: Target::new(Some(&Fixture::tenant()), kind, "a"),
+            before: None,
+            after: Some(item),
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_new_user_or_authority_without_any_list_is_refused() {
+        let fixture = Fixture::new().await;
+        let passes = |change: &Change| check_one(&fixture.registry, change).is_ok();
+        let mut bare = new(Kind::User, Item::User(User::default()));
+        assert!(!passes(&bare));
+        bare.before.clone_from(&bare.after);
+        assert!(passes(&bare));
+        let lists: [fn(&mut User) -> &mut Option<Vec<String>>; 4] = [
+            |it| &mut it.publish,
+            |it| &mut it.subscribe,
+            |it| &mut it.acl,
+            |it| &mut it.roles,
+        ];
+        for list in lists {
+            let mut user = User::default();
+            *list(&mut user) = Some(Vec::new());
+            assert!(passes(&new(Kind::User, Item::User(user))));
+        }
+        for field in ["publish", "subscribe", "roles", "identity"] {
+            let authority = object(Kind::Authority, &json!({field: []}));
+            let has_passed = passes(&new(Kind::Authority, authority));
+            assert_eq!(has_passed, field != "identity", "{field}");
+        }
+        assert!(passes(&new(Kind::Role, object(Kind::Role, &json!({})))));
+        fixture.stop();
+    }
+
+    #[tokio::test]
+    async fn a_default_role_counts_if_it_exists_after_the_changes() {
+        let fixture = Fixture::new().await;
+        let passes = |changes: &[&Change]| {
+            let changes: Vec<Change> = changes.iter().copied().cloned().collect();
+            find(&fixture.registry, &changes, &BTreeSet::new()).is_none()
+        };
+        let role = |is_default: bool| {
+            let fields = json!({"default": is_default});
+            new(Kind::Role, object(Kind::Role, &fields))
+        };
+        let user = new(Kind::User, Item::User(User::default()));
+        let (default, other) = (role(true), role(false));
+        assert!(passes(&[&user, &default]) && !passes(&[&user, &other]));
+        fixture.set(&default.target, default.after.clone()).await;
+        assert!(passes(&[&user]) && !passes(&[&user, &other]));
+        fixture.stop();
+    }
+}
