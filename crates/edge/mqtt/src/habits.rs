@@ -7,19 +7,31 @@ const EXCLUSIVE: &str = "$exclusive/";
 const DELAYED: &str = "$delayed/";
 
 /// The habits of other brokers that a listener takes on.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Habits {
     /// As in Mosquitto, the name of its user replaces the identifier that a client sends.
     pub user_as_client_id: bool,
     /// As in EMQX, `$queue/` makes a subscription shared. EMQX's other prefixes are refused.
     pub emqx_prefixes: bool,
     /// As in brokers that use OpenSSL, a client certificate needs the right key usages. Its common name must also obey all
-    /// name constraints.
+    /// name constraints. This is the only habit that is on by default.
     pub strict_certificates: bool,
     /// As in Mosquitto, TCP keep-alive sends no probes to a client that has an MQTT keep alive.
     pub spares_probes: bool,
     /// What the device SDKs of AWS and Azure add to a user name is ignored.
     pub sdk_user_names: bool,
+}
+
+impl Default for Habits {
+    fn default() -> Self {
+        Self {
+            user_as_client_id: false,
+            emqx_prefixes: false,
+            strict_certificates: true,
+            spares_probes: false,
+            sdk_user_names: false,
+        }
+    }
 }
 
 impl Habits {

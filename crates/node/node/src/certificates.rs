@@ -2,6 +2,7 @@
 //! changed file cannot be used, the last valid content stays in force.
 
 mod purposes;
+mod revocations;
 mod warnings;
 
 use std::collections::{BTreeSet, HashSet};
@@ -15,8 +16,9 @@ use bifrust_api::ClusterSlot;
 use bifrust_mqtt::{ListenerKind, Tls, TlsError, TlsMaterial};
 use bifrust_plugin_api::{Counter, Meter, Meters};
 use bifrust_threads::Thread;
-use bifrust_tls_files::{FileError, RevocationList, Revoked, client_check, identity};
+use bifrust_tls_files::{FileError, RevocationList, client_check, identity};
 
+pub(crate) use self::revocations::Revocations;
 use self::warnings::{Lifetime, Reporter, fixed_validities, shared_authorities, validities};
 use crate::cluster;
 use crate::config::{ClientFiles, Config, IdentityFiles, TlsFiles};
@@ -58,7 +60,7 @@ pub fn certificate_warnings(config: &Config) -> Result<Vec<String>, CertificateE
     let mut all = fixed_validities(config);
     let of_listeners = config.listeners.iter().filter_map(|l| l.tls.as_ref());
     for files in of_listeners.chain(&config.api_tls) {
-        let (material, own, _) = read(files, false, &Revoked::default())?;
+        let (material, own) = read(files, false, None)?;
         Tls::new(ListenerKind::Tls, &material).map_err(unusable(files))?;
         lists.extend(own);
         all.extend(validities(files));
@@ -95,8 +97,6 @@ struct Watched {
     tls: Tls,
     is_strict: bool,
     lists: Vec<RevocationList>,
-    /// By all lists that the files have had since the start.
-    revoked: Arc<Revoked>,
     validities: Vec<Lifetime>,
     stamps: Vec<Option<Stamp>>,
     /// The file because of which the latest reload has failed.
@@ -104,12 +104,20 @@ struct Watched {
 }
 
 /// The files of all listeners, before [`Certificates::watch`] starts to watch them.
-#[derive(Default)]
 pub(crate) struct Certificates {
     watched: Vec<Watched>,
+    pub(crate) revocations: Revocations,
 }
 
 impl Certificates {
+    /// Reads the revocations that earlier runs have left in the data folder.
+    pub(crate) fn new(folder: &Path) -> Result<Self, CertificateError> {
+        Ok(Self {
+            watched: Vec::new(),
+            revocations: Revocations::read(folder)?,
+        })
+    }
+
     /// Reads the files of a listener.
     pub(crate) fn open(
         &mut self,
@@ -120,14 +128,13 @@ impl Certificates {
         // Stamps are taken before the files are read: an edit in between causes a second read and is
         // not missed.
         let stamps = stamps(files);
-        let (material, lists, revoked) = read(files, is_strict, &Revoked::default())?;
+        let (material, lists) = read(files, is_strict, Some(&self.revocations))?;
         let tls = Tls::new(kind, &material).map_err(unusable(files))?;
         self.watched.push(Watched {
             files: files.clone(),
             tls: tls.clone(),
             is_strict,
             lists,
-            revoked,
             validities: validities(files),
             stamps,
             unusable: None,
@@ -164,12 +171,13 @@ impl Certificates {
             slot.set_failed_reloads(paths.map(|path| path.display().to_string()).collect());
         };
         report(&self.watched);
-        let mut watched = self.watched;
+        let (mut watched, revocations) = (self.watched, self.revocations);
         let thread = Thread::service("certificates", move |stop| {
             while stop.sleep(INTERVAL) {
                 for listener in &mut watched {
-                    listener.look(&taken, &failed);
+                    listener.look(&revocations, &taken, &failed);
                 }
+                revocations.save();
                 report(&watched);
             }
         })?;
@@ -178,23 +186,21 @@ impl Certificates {
 }
 
 impl Watched {
-    fn look(&mut self, taken: &Counter, failed: &Counter) {
+    fn look(&mut self, revocations: &Revocations, taken: &Counter, failed: &Counter) {
         let now = stamps(&self.files);
         if now == self.stamps {
             return;
         }
         self.stamps = now;
         let path = self.files.default.cert.display();
-        let loaded = read(&self.files, self.is_strict, &self.revoked);
-        let result = loaded.and_then(|(material, lists, revoked)| {
+        let loaded = read(&self.files, self.is_strict, Some(revocations));
+        let result = loaded.and_then(|(material, lists)| {
             let replaced = self.tls.replace(&material);
-            replaced
-                .map_err(unusable(&self.files))
-                .map(|()| (lists, revoked))
+            replaced.map_err(unusable(&self.files)).map(|()| lists)
         });
         match result {
-            Ok((lists, revoked)) => {
-                (self.lists, self.revoked) = (lists, revoked);
+            Ok(lists) => {
+                self.lists = lists;
                 self.validities = validities(&self.files);
                 self.unusable = None;
                 taken.add(1);
@@ -242,12 +248,12 @@ fn stamp(path: &Path) -> Option<Stamp> {
     })
 }
 
-/// The certificates in `earlier` stay revoked.
+/// If the files have revocation lists, the `kept` revocations apply too, and those of the lists are added to them.
 fn read(
     files: &TlsFiles,
     is_strict: bool,
-    earlier: &Revoked,
-) -> Result<(TlsMaterial, Vec<RevocationList>, Arc<Revoked>), CertificateError> {
+    kept: Option<&Revocations>,
+) -> Result<(TlsMaterial, Vec<RevocationList>), CertificateError> {
     let identity = |files: &IdentityFiles| identity(&files.cert, &files.key).map(Arc::new);
     let mut hosts = Vec::new();
     for host in &files.hosts {
@@ -264,18 +270,20 @@ fn read(
     };
     let clients = files.clients.as_ref().map(check).transpose()?;
     let lists = clients.as_ref().map(|check| check.lists.clone());
-    let (clients, revoked) = clients.map(|it| it.finish(is_strict, earlier)).unzip();
+    let lists = lists.unwrap_or_default();
+    let kept = kept.filter(|_| !lists.is_empty());
+    let earlier = kept.map(Revocations::all).unwrap_or_default();
+    let (clients, revoked) = clients.map(|it| it.finish(is_strict, &earlier)).unzip();
     let material = TlsMaterial {
         default: identity(&files.default)?,
         hosts,
         clients,
         is_tls13_only: files.is_tls13_only,
     };
-    Ok((
-        material,
-        lists.unwrap_or_default(),
-        revoked.unwrap_or_default(),
-    ))
+    if let Some((kept, revoked)) = kept.zip(revoked) {
+        kept.replace(revoked);
+    }
+    Ok((material, lists))
 }
 
 #[cfg(test)]

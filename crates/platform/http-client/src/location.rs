@@ -94,6 +94,11 @@ impl Location {
         self.host == "localhost" || self.address().is_some_and(|it| it.is_loopback())
     }
 
+    /// Whether others on the network can neither read nor change what is sent.
+    pub fn is_secure(&self) -> bool {
+        self.has_tls || self.is_loopback()
+    }
+
     /// The host, if it is an IP address.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.host.parse().ok()

@@ -24,6 +24,7 @@ const KEY_ID_BYTES_MIN: usize = 16;
 pub struct Authority {
     anchor: Anchors,
     issuers: Vec<Issuer>,
+    identity: Issuer,
     /// The name of its issuer, and the name with the key if its certificate identifies that.
     parent: Option<(Issuer, Option<Issuer>)>,
     subject: String,
@@ -68,6 +69,7 @@ impl Authority {
                 store: roots,
                 certificates: vec![der.clone()],
             },
+            identity: Issuer::identity_of(&certificate),
             name: Issuer::by_name(certificate.subject()),
             names_in_lists: names_in_lists(&certificate),
             is_root: is_root(&certificate),
@@ -107,6 +109,27 @@ impl Authority {
     /// How the certificates that it signs may name it.
     pub fn issuers(&self) -> &[Issuer] {
         &self.issuers
+    }
+
+    /// Its name and public key. Authorities with the same identity verify the same certificates.
+    pub fn identity(&self) -> Issuer {
+        self.identity
+    }
+
+    /// How its certificate names its issuer, the most exact way first. A root has none.
+    pub fn parents(&self) -> impl Iterator<Item = Issuer> {
+        let parent = self.parent.filter(|_| !self.is_root);
+        (parent.into_iter()).flat_map(|(name, key)| key.into_iter().chain([name]))
+    }
+
+    /// Whether it has signed the certificate of another authority.
+    pub fn has_signed(&self, other: &Self) -> bool {
+        let (Some(own), Some(below)) = (self.certificate(), other.certificate()) else {
+            return false;
+        };
+        self.identity != other.identity
+            && below.issuer().as_raw() == own.subject().as_raw()
+            && below.verify_signature(Some(own.public_key())).is_ok()
     }
 
     /// What revocation lists can call the certificates of a chain that it has verified, and its own certificate.

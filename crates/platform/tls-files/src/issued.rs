@@ -29,6 +29,11 @@ impl Issuer {
         Self(hash(name.as_raw(), key_id))
     }
 
+    /// The name and the public key of a certificate.
+    pub(crate) fn identity_of(certificate: &X509Certificate<'_>) -> Self {
+        Self::of(certificate.subject(), certificate.public_key().raw)
+    }
+
     /// Equal for all spellings of a name.
     pub(crate) fn by_name(name: &X509Name<'_>) -> Self {
         Self(hash(b"name", &normalized(name)))
@@ -123,6 +128,8 @@ pub struct Issued {
     pub subject: Issuer,
     /// Its own name and key, if it has a subject key identifier.
     pub subject_key: Option<Issuer>,
+    /// Its own name and public key. Unlike a key identifier, this is the same in all certificates of one authority.
+    pub identity: Issuer,
     /// Its issuer by name.
     pub issuer: Issuer,
     /// Its issuer by name and key, if it has an authority key identifier.
@@ -144,6 +151,7 @@ impl Issued {
         Some(Self {
             subject: Issuer::of(certificate.subject(), &[]),
             subject_key: own_key_id(&certificate).map(|id| Issuer::of(certificate.subject(), id)),
+            identity: Issuer::identity_of(&certificate),
             issuer: Issuer::of(name, &[]),
             issuer_key: issuer_key_id(certificate.extensions()).map(|id| Issuer::of(name, id)),
             serial: Serial::of(name.as_raw(), certificate.raw_serial()),

@@ -46,16 +46,6 @@ impl ClientCheck {
         earlier: &Revoked,
     ) -> (Arc<dyn ClientCertVerifier>, Arc<Revoked>) {
         let revoked = Arc::new(Revoked::of_lists(&self.parsed, &[earlier]));
-        if earlier.count() > 0 {
-            let count = (revoked.without(&Revoked::of_lists(&self.parsed, &[]))).count();
-            if count > 0 {
-                tracing::warn!(
-                    count,
-                    "client_crl no longer names some revoked certificates, and they stay revoked until the node \
-                     restarts; unless they have expired, put all current lists into the file"
-                );
-            }
-        }
         let verifier = Verifier {
             revoked: revoked.clone(),
             is_strict,

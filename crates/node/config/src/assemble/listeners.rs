@@ -174,7 +174,8 @@ impl Assembly<'_> {
         Habits {
             user_as_client_id: is_on(listener::USERNAME_AS_CLIENT_ID),
             emqx_prefixes: is_on(listener::EMQX_PREFIXES),
-            strict_certificates: is_on(listener::STRICT_CERTIFICATES),
+            strict_certificates: (self.values)
+                .switch_or(&self.option_key(entry, listener::STRICT_CERTIFICATES), true),
             sdk_user_names: is_on(listener::SDK_USER_NAMES),
             spares_probes: self
                 .option(entry, listener::TCP_KEEP_ALIVE)

@@ -18,7 +18,7 @@ keys! {
         default("\"required\" with a client_ca, else \"off\""), restricting();
     STRICT_CERTIFICATES = "strict_certificates", Switch,
         "whether a client certificate is refused for a missing key usage, or for any common name outside a name constraint",
-        default("false"), restricting();
+        default("true");
     MIN_VERSION = "min_version", Word(&["1.2", "1.3"]), "the oldest accepted version of TLS", default("\"1.2\"");
     AUTH = "auth", AuthMethods,
         "the chain of authenticators; the first that applies to a client decides",

@@ -14,7 +14,7 @@ use super::api;
 use super::configs::mqtt_listener;
 use crate::auth::{ListenerChain, Users, open_chains};
 use crate::builder::Providers;
-use crate::certificates::Certificates;
+use crate::certificates::{Certificates, Revocations};
 use crate::{Config, RunningNode, StartError};
 
 /// Metrics, events and authentication.
@@ -29,6 +29,7 @@ pub(super) struct Front {
     pub(super) listeners: Vec<Listener>,
     /// One for each listener.
     pub(super) chains: Vec<Arc<ListenerChain>>,
+    pub(super) revocations: Revocations,
 }
 
 pub(super) fn open(
@@ -45,7 +46,8 @@ pub(super) fn open(
     let mut event_sinks: Vec<Box<dyn EventSink>> = vec![Box::new(EventLog), configured];
     event_sinks.append(&mut providers.event_sinks);
     let events = Events::new(event_sinks);
-    let mut certificates = Certificates::default();
+    let mut certificates = Certificates::new(&config.data)?;
+    let revocations = certificates.revocations.clone();
     let broker = BrokerSlot::default();
     node.api = api::open(config, &meters, &events, node, &broker, &mut certificates)?;
     let has_dev_auth = config.is_dev && providers.auth.is_none();
@@ -87,6 +89,7 @@ pub(super) fn open(
         auth,
         listeners,
         chains,
+        revocations,
     })
 }
 

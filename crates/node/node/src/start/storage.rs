@@ -33,6 +33,7 @@ pub(super) fn open(
 ) -> Result<Storage, StartError> {
     let (store, set_aside) = damage::open_store(config, accepts_loss)?;
     node.set_store(store.clone());
+    front.revocations.begin_saving();
     RunMark::report_last_run(&config.data);
     let syncs = Durations::new(
         &*front.meters,

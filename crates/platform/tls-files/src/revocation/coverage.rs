@@ -121,7 +121,7 @@ impl Coverage {
     }
 
     fn signed_by(&self, issuer: &X509Certificate<'_>) -> Arc<SignedLists> {
-        let key = Issuer::of(issuer.subject(), issuer.public_key().raw);
+        let key = Issuer::identity_of(issuer);
         if let Some(cached) = self.issuers.read().get(&key) {
             return cached.clone();
         }
