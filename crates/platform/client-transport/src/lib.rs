@@ -5,4 +5,4 @@ mod transport;
 mod url;
 
 pub use transport::Transport;
-pub use url::{Named, TLS_PORT, Url};
+pub use url::{Named, TLS_PORT, Url, authority};

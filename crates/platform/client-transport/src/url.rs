@@ -6,6 +6,15 @@ use anyhow::{Context as _, bail, ensure};
 /// clients.
 pub const TLS_PORT: u16 = 8883;
 
+/// `HOST:PORT`, with an IPv6 address in brackets.
+pub fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
 /// Parts of a URL besides the broker's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Named {

@@ -7,6 +7,7 @@
 mod buffers;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
+mod listen;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
 mod tcp;
@@ -14,6 +15,7 @@ mod tcp;
 pub use buffers::{Buffers, Direction};
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub use linux::*;
+pub use listen::{has_ipv6_loopback, listen};
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 pub use portable::*;
 pub use tcp::{Segments, TcpSocket, Traffic};

@@ -31,6 +31,9 @@ pub struct Manifest {
     pub node_id: Id,
     /// Number of starts of the node, beginning with 1.
     pub incarnation: u64,
+    /// The cluster version of the program that has created the folder; `None` for releases up to 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<u16>,
 }
 
 /// A random 128-bit id, written as 32 hex digits.
@@ -139,12 +142,22 @@ impl Manifest {
             cluster_id: Id(0),
             node_id: Id(0),
             incarnation: 1,
+            created_by: Some(bifrust_versions::CURRENT),
         }
     }
 
     /// Whether other nodes have replicas of the ranges in the folder, or may have.
     pub fn is_replicated(&self) -> bool {
         self.format().is_replicated
+    }
+
+    /// The cluster version of the data in a folder, which may be in use. 0 stands for the releases that stored no
+    /// version. `None` if the folder has no valid manifest.
+    pub fn version_of(folder: &Path) -> Option<u16> {
+        let manifest = Self::parse(&fs::read(folder.join(MANIFEST_FILE)).ok()?).ok()?;
+        // A new folder stores no version until its first start has succeeded.
+        let version = manifest.format().version.or(manifest.created_by);
+        Some(version.unwrap_or_default())
     }
 
     pub(crate) fn format(&self) -> FolderFormat {
@@ -172,6 +185,7 @@ impl Manifest {
             },
             node_id: Id::random()?,
             incarnation: 1,
+            created_by: Some(bifrust_versions::CURRENT),
         })
     }
 
