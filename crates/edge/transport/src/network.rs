@@ -54,14 +54,18 @@ impl FromStr for Network {
         };
         let address: IpAddr = address.parse().map_err(|_| wrong())?;
         let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = match bits {
+        let bits: u8 = match bits {
             Some(bits) => bits.parse().map_err(|_| wrong())?,
             None => most,
         };
         if bits > most {
             return Err(wrong());
         }
-        Ok(Self { address, bits })
+        // Clients of IPv4 have IPv4 addresses on all listeners, so their network must have one too.
+        Ok(match (address.to_canonical(), bits.checked_sub(96)) {
+            (address @ IpAddr::V4(_), Some(bits)) => Self { address, bits },
+            _ => Self { address, bits },
+        })
     }
 }
 
@@ -85,6 +89,9 @@ mod tests {
         assert!(contains("10.0.0.0/8", "10.255.0.1"));
         assert!(!contains("10.0.0.0/8", "11.0.0.1"));
         assert!(contains("10.0.0.0/8", "::ffff:10.1.2.3"));
+        assert!(contains("::ffff:10.0.0.0/104", "10.1.2.3"));
+        assert!(!contains("::ffff:10.0.0.0/104", "11.1.2.3"));
+        assert!(contains("::ffff:10.1.2.3", "::ffff:10.1.2.3"));
         assert!(contains("0.0.0.0/0", "1.2.3.4"));
         assert!(!contains("0.0.0.0/0", "2001:db8::1"));
         assert!(contains("::1", "::1"));

@@ -5,7 +5,7 @@ use std::sync::Once;
 
 use anyhow::{Context as _, ensure};
 pub(crate) use bifrust_client_transport::Named;
-use bifrust_client_transport::{TLS_PORT, Transport, Url, tls};
+use bifrust_client_transport::{TLS_PORT, Transport, Url, authority, tls};
 use clap::Args;
 
 /// Where the broker is, and how bytes travel there.
@@ -68,7 +68,8 @@ impl Endpoint {
         let has_flag = self.cafile.is_some() || self.cert.is_some() || self.insecure;
         let Some(url) = &self.url else {
             let standard = if has_flag { TLS_PORT } else { 1883 };
-            let host = self.host.clone().unwrap_or_else(|| "127.0.0.1".to_owned());
+            let host = self.host.as_deref().unwrap_or("127.0.0.1");
+            let host = host.trim_matches(['[', ']']).to_owned();
             let has_tls = has_flag || self.port == Some(TLS_PORT);
             return Ok(Route {
                 tls: has_tls.then(|| self.tls(&host, "mqtt")).transpose()?,
@@ -113,10 +114,15 @@ impl Endpoint {
 }
 
 impl Route {
+    /// `HOST:PORT`, with an IPv6 address in brackets.
+    pub(crate) fn authority(&self) -> String {
+        authority(&self.host, self.port)
+    }
+
     /// Creates the TLS and WebSocket layers for one connection.
     pub(crate) fn transport(&self) -> anyhow::Result<Transport> {
         let tls = self.tls.as_ref().map(tls::Config::connection).transpose()?;
-        let host = format!("{}:{}", self.host, self.port);
+        let host = self.authority();
         Transport::new(tls, self.path.as_deref().map(|path| (host.as_str(), path)))
     }
 }
@@ -180,6 +186,25 @@ mod tests {
         assert!(has_tls(None, Some("mqtt://localhost:8883/t")));
         assert!(!has_tls(None, Some("tcp://localhost:8883")));
         assert!(!has_tls(None, Some("ws://localhost:8883")));
+    }
+
+    #[test]
+    fn an_ipv6_address_has_brackets_only_before_a_port() {
+        for (host, url) in [
+            (Some("::1"), None),
+            (Some("[::1]"), None),
+            (None, Some("ws://[::1]:1883")),
+        ] {
+            let endpoint = Endpoint {
+                host: host.map(str::to_owned),
+                url: url.map(str::to_owned),
+                ..Endpoint::default()
+            };
+            let route = endpoint.route().unwrap();
+            assert_eq!(route.host, "::1");
+            assert_eq!(route.authority(), "[::1]:1883");
+            route.transport().unwrap();
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub(super) fn dial(route: &Route, connect: &Connect, within: Duration) -> anyhow
         version,
         buffer: early,
     };
-    let name = format!("{}:{}", route.host, route.port);
+    let name = route.authority();
     let unlike = || format!("{name} does not answer like an MQTT broker");
     let ended = || format!("{name} closed the connection instead of answering CONNECT");
     while reader.buffer.is_empty() {
@@ -104,7 +104,7 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
 }
 
 fn open(route: &Route, within: Duration) -> anyhow::Result<TcpStream> {
-    let name = format!("{}:{}", route.host, route.port);
+    let name = route.authority();
     let addresses = (route.host.as_str(), route.port)
         .to_socket_addrs()
         .with_context(|| name.clone())?;

@@ -63,8 +63,10 @@ fn configured(file: &Option<PathBuf>) -> anyhow::Result<SocketAddr> {
         "api.address is \"off\", so the node cannot be asked; set it to \"127.0.0.1:8091\"",
     )?;
     match address.ip() {
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) if bifrust_os::has_ipv6_loopback() => {
+            address.set_ip(Ipv6Addr::LOCALHOST.into());
+        }
+        ip if ip.is_unspecified() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
         _ => {}
     }
     Ok(address)
