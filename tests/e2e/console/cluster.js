@@ -30,7 +30,7 @@ export function token(tenant, sub, claims = {}, secret = SECRET) {
   return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
 }
 
-function config(node, all, { hasSelfService = true, deniesWithoutRules = false, sections = "" }) {
+function config(node, all, { hasSelfService = true, sections = "" }) {
   const own = `data = "${node.folder}"
 [listen]
 tcp = "${node.host}:${node.tcp}"
@@ -38,7 +38,6 @@ ws = "${node.host}:${node.tcp + 1}"
 auth = ["password", "devices"]
 [auth]
 file = "${node.folder}.users"
-deny_without_rules = ${deniesWithoutRules}
 [auth.jwt.devices]
 secret = "${SECRET}"
 publish = ["#"]

@@ -116,7 +116,7 @@ describe("the console", () => {
   });
 
   it("publishes and subscribes with its MQTT client, and shows refusals", async () => {
-    await cluster.api("PUT", "/v1/tenants/acme/users/web", { password: "pw", publish: ["web/#"] });
+    await cluster.api("PUT", "/v1/tenants/acme/users/web", { password: "pw", publish: ["web/#"], subscribe: ["#"] });
     await explore(tab, "acme", "acme/web", "wrong", "");
     await tab.sees("the password is wrong");
     await tab.getByLabel("Password").fill("pw");
@@ -139,7 +139,7 @@ describe("the console", () => {
 
   it("publishes with QoS 0 and without retain for a tenant that allows no more", async () => {
     await cluster.api("POST", "/v1/tenants", { name: "small", settings: { MaximumQoS: 0, RetainEnabled: false } });
-    await cluster.api("PUT", "/v1/tenants/small/users/web", { password: "pw" });
+    await cluster.api("PUT", "/v1/tenants/small/users/web", { password: "pw", publish: ["#"], subscribe: ["#"] });
     await explore(tab, "small", "small/web", "pw");
     await tab.sees("Unsubscribe");
     await tab.click("Publish");

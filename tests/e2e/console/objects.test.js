@@ -81,20 +81,22 @@ describe("objects and plans in the console", () => {
     await admin.sees("Valid until");
   });
 
-  it("registers an authority with the command that it shows, and tells no rules from empty rules", async () => {
+  it("registers an authority with the command that it shows, and only with rules", async () => {
     await admin.visit("t/acme/authorities", "bifrust-proof-");
     sh(await admin.getByRole("group", { name: "Command" }).textContent());
     await press(admin, "Add CA");
     await control(admin, "Certificate from a file").setInputFiles(file("ca.pem"));
-    await submit(admin, { Name: "devices", "May publish to": "" }, "Proof: it is missing");
-    await submit(admin, { Proof: readFileSync(file("proof.pem"), "utf8") });
-    await seesRow(admin, /acme-devices.*publish tonone.*subscribe toall topics/);
+    await submit(admin, { Name: "devices" }, "Proof: it is missing");
+    await submit(admin, { Proof: readFileSync(file("proof.pem"), "utf8") }, "has no topic rules");
+    await press(admin, "All topics for “May subscribe to”");
+    await submit(admin, {});
+    await seesRow(admin, /acme-devices.*publish tonone.*subscribe to#.*all topics/);
     writeFileSync(file("ca.cnf"), "[ca]\ndefault_ca=ca\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\n");
     const ca = "openssl ca -config ca.cnf -cert ca.pem -keyfile ca.key";
     sh(`touch index && echo 01 > number && ${ca} -revoke proof.pem && ${ca} -gencrl -crldays 1 -out list.pem`);
     await press(admin, "Edit the CA devices");
     await control(admin, "Revocation list from a file").setInputFiles(file("list.pem"));
-    await submit(admin, { "May publish to": "*", "May subscribe to": "commands/%u" });
+    await submit(admin, { "May subscribe to": "commands/%u" });
     await seesRow(admin, "Revoked certificates1");
     const { publish, subscribe } = await stored("authorities/devices");
     assert.deepEqual([publish, subscribe], [undefined, ["commands/%u"]]);
@@ -128,7 +130,7 @@ describe("objects and plans in the console", () => {
   });
 
   it("sets a chain, which then holds", async () => {
-    await cluster.api("PUT", "/v1/tenants/acme/users/devices", { password: "pw" });
+    await cluster.api("PUT", "/v1/tenants/acme/users/devices", { password: "pw", roles: [] });
     await connect("user", { password: "pw" });
     await act(admin, "Add chain", { "Order (one per line)": "login\ncertificate" });
     await assert.rejects(connect("user", { password: "pw" }), { code: 0x86 });
@@ -281,7 +283,7 @@ describe("objects and plans in the console", () => {
     await first.context().close();
   });
 
-  it("lists a user of the users file, keeps its rules with a new password, and warns", async () => {
+  it("lists a user of the users file and keeps its rules with a new password", async () => {
     const user = '[[user]]\ntenant = "filed"\nname = "meter"\npassword = "none"\nsubscribe = ["down/%c"]\n';
     writeFileSync(`${cluster.nodes[0].folder}.users`, user);
     await until("the file is read", () => cluster.api("GET", "/v1/tenants/filed/users/meter").catch(() => null));
@@ -289,13 +291,10 @@ describe("objects and plans in the console", () => {
     await operator.sees("users file", "table");
     await press(operator, "Edit");
     await operator.click("Save", "dialog");
-    await operator.sees("may publish to every topic", "dialog");
     await operator.sees("down/%c", "dialog");
     await inspect(operator, "saved-user");
     await operator.click("Done", "dialog");
-    await cluster.api("PATCH", "/v1/tenants/filed", { settings: { DenyUnnamedDirection: true } });
-    await operator.reload();
-    await operator.sees("none (DenyUnnamedDirection)", "table");
+    await operator.sees("hides file", "table");
     await press(operator, "Remove");
     await operator.sees("applies again, with its old password", "dialog");
   });

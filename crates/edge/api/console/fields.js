@@ -1,13 +1,16 @@
 // The types of fields: how a value is shown, and how it is edited.
 
-import { field, input, select } from "./controls.js";
+import { buttonFor, field, input, select } from "./controls.js";
 import { h, visible } from "./dom.js";
 import { bytes, time } from "./format.js";
-import { badge, muted, name } from "./parts.js";
+import { badge, muted, name, row } from "./parts.js";
 
 /** @import { Editor, FieldType, Schemas } from "./types.js" */
 
 const LINES_SHOWN = 4;
+
+/** The rules that allow all topics, as `--all-topics` gives them. */
+export const ALL_TOPICS = ["#", "$SYS/#", "$events/#", "$connect/#"];
 
 /** No object is larger. */
 const FILE_BYTES_MAX = 256 * 1024;
@@ -49,35 +52,36 @@ export function editor(label, control, parse) {
 
 /** @param {string[] | null | undefined} filters */
 export function rules(filters) {
-  if (!filters) return badge("warning", "all topics");
+  if (!filters) return muted("none");
   const more = filters.length - LINES_SHOWN;
   return [stacked(filters.slice(0, LINES_SHOWN)), more > 0 && muted(`and ${more} more`)];
 }
 
-/**
- * What a direction without rules allows.
- * @param {Schemas["UnnamedDirection"]} unnamed
- */
-export const unnamedInWords = ({ direction, denied }) =>
-  denied
-    ? `Without ${direction} rules, its clients may ${direction} to no topic, because the setting DenyUnnamedDirection is on.`
-    : `Without ${direction} rules, its clients may ${direction} to every topic of the tenant. Add such rules, or turn on the setting DenyUnnamedDirection.`;
-
-/** In place of the rules of a direction that the tenant's setting denies. */
-export const denied = () => muted("none (DenyUnnamedDirection)");
+/** @param {string} text */
+const listOrNull = (text) => (text.trim() === "*" ? null : lines(text));
 
 /**
- * Edits a list of rules. `*` stands for no list, which also allows the topics that begin with `$`, unlike `#`.
+ * Edits a list of rules. `*` stands for no list. Unlike an empty list, that lets default roles allow topics.
  * @param {string} label
  * @param {string[] | null | undefined} filters
  */
-export const ruleField = (label, filters) =>
-  editor(label, area(filters?.join("\n") ?? "*"), (text) => (text.trim() === "*" ? null : lines(text)));
+export const ruleField = (label, filters) => editor(label, area(filters?.join("\n") ?? "*"), listOrNull);
 
-/** @type {FieldType<string[]>} */
-export const RULES = { show: rules, edit: ruleField };
+/** A client's own list, with a badge if it is that wide. @param {string[] | null | undefined} filters */
+export const ownRules = (filters) => [rules(filters), !!filters?.includes("#") && badge("warning", "all topics")];
 
-/** Rules whose absence need not mean all topics. @type {FieldType<string[]>} */
+/** A client's own list, with a button that enters the rules for all topics. @type {FieldType<string[]>} */
+export const RULES = {
+  show: ownRules,
+  edit(label, filters) {
+    const control = area(filters?.join("\n") ?? "*");
+    const { element, read } = editor(label, control, listOrNull);
+    const all = buttonFor("All topics", `for “${label}”`, () => (control.value = ALL_TOPICS.join("\n")));
+    return { element: [element, row(all)], read };
+  },
+};
+
+/** Rules that are not shown if they are missing. @type {FieldType<string[]>} */
 export const FALLBACK_RULES = { show: (filters) => filters && rules(filters), edit: ruleField };
 
 /** @type {FieldType<string>} */

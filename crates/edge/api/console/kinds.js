@@ -157,7 +157,7 @@ export const KINDS = {
     guide: proofCard,
     forms: [
       {
-        help: "The command on this page makes the proof. Rules are one topic filter per line, with %u for the user. A star allows all topics, an empty field none. With roles, a star adds nothing to what the roles allow.",
+        help: "The command on this page makes the proof. Rules are one topic filter per line, with %u for the user. Devices may use only what a rule or a role allows. A star sets no list. An empty field also keeps default roles from allowing topics.",
         /** @type {FieldsOf<"AuthorityFields">} */
         fields: {
           certificate: ["Certificate", types.PEM],

@@ -15,7 +15,7 @@ import { muted, name } from "./parts.js";
 const listField = (label, items, hint) =>
   editor(label, area(items?.join("\n"), hint), (text) => lines(text).map((it) => it.trim()));
 
-/** A list of a role. Unlike in other rules, a missing list allows nothing. @type {FieldType<string[]>} */
+/** A list of a role, for which a missing list and an empty one are the same. @type {FieldType<string[]>} */
 export const OF_ROLE = { show: (items) => !!items?.length && rules(items), edit: listField };
 
 /** The roles that an authority names. @type {FieldType<string[]>} */

@@ -17,8 +17,8 @@ const POLL_MS = 500;
 
 const HELP =
   "The file has the columns `user_id`, and `password` or `password_hash` with `salt`. For generated secrets, `user_id` " +
-  "is enough. It may also have `publish`, `subscribe` and `roles`. For hashes of EMQX, choose what its config has in " +
-  "`password_hash_algorithm`.";
+  "is enough. A new user also needs `publish`, `subscribe` or `roles`, unless the tenant has a default role. For hashes " +
+  "of EMQX, choose what its config has in `password_hash_algorithm`.";
 
 const SECRETS_LOST =
   "the import may have begun, but its secrets did not arrive; when it has ended, import the file again and replace the " +
@@ -161,19 +161,22 @@ function hashFields() {
   return { elements: [first, ofSha], read };
 }
 
-/** The fields that say what an import does to passwords and to users that exist. */
+/** The fields that say what an import does to passwords, to rules and to users that exist. */
 function optionFields() {
   const [generate, replace] = [h("input", { type: "checkbox" }), h("input", { type: "checkbox" })];
+  const allTopics = h("input", { type: "checkbox" });
   const keep = keepField("Old passwords");
   keep.element.hidden = true;
   replace.onchange = () => (keep.element.hidden = !replace.checked);
   const elements = [
     checkbox(generate, "Generate and download secrets for users without a password in the file"),
+    checkbox(allTopics, "Give all topics to new users without rules in the file"),
     checkbox(replace, "Replace users that exist"),
     keep.element,
   ];
   const read = () => ({
     generate_secrets: generate.checked,
+    all_topics: allTopics.checked || undefined,
     replace: replace.checked,
     keep_old_passwords_seconds: replace.checked ? keep.read() : undefined,
   });

@@ -74,7 +74,7 @@ export default function (shared) {
       const certificate = readFileSync(join(cluster.folder, `${name}.pem`), "utf8");
       const proof = sh(`${create} -subj /CN=${proofName} -keyout proof.key -CA ${name}.pem -CAkey ${name}.key \
         -addext basicConstraints=CA:FALSE`);
-      await cluster.api("PUT", `/v1/tenants/plant/authorities/${name}`, { certificate, proof });
+      await cluster.api("PUT", `/v1/tenants/plant/authorities/${name}`, { certificate, proof, roles: [] });
     }
     const before = (await cluster.api("GET", "/v1/dashboard")).last_hour.dropped.persistent_full ?? 0;
     const away = await device(cluster.nodes[1], "plant", "away", { isStored: true });

@@ -74,6 +74,9 @@ export default function (shared) {
     await tab.sees("whether the salt stands before or after the password", "dialog");
     await tab.getByLabel("Salt position").selectOption("suffix");
     await tab.click("Dry run", "dialog");
+    await tab.sees("has no topic rules", "dialog");
+    await tab.getByLabel("Give all topics").check();
+    await tab.click("Dry run", "dialog");
     await tab.sees("The file is valid", "dialog");
     assert.deepEqual(await names("moved"), []);
 
@@ -114,7 +117,7 @@ export default function (shared) {
     const { tab, cluster } = shared;
     // Hashing all of them would take ten minutes, so the import cannot end before it is cancelled.
     const lines = Array.from({ length: 24_000 }, (_, number) => `meter-${number},secret\n`);
-    const started = await fetch(`${cluster.nodes[1].url}/v1/tenants/copied/user-import`, {
+    const started = await fetch(`${cluster.nodes[1].url}/v1/tenants/copied/user-import?all_topics=true`, {
       method: "POST",
       headers: { Authorization: `Bearer ${cluster.key}` },
       body: `user_id,password\n${lines.join("")}`,
@@ -136,6 +139,7 @@ export default function (shared) {
     await openImport("listed");
     await choose(list);
     await tab.getByLabel("Generate and download secrets").check();
+    await tab.getByLabel("Give all topics").check();
     secrets = await downloaded("Import");
     await tab.sees("The import of 10 users is complete", "dialog");
     await assertAccessible(tab, "secrets of an import");
@@ -145,7 +149,7 @@ export default function (shared) {
 
     const [input, output] = ["devices.csv", "secrets.csv"].map((it) => join(cluster.folder, it));
     writeFileSync(input, list);
-    cluster.cli("user", "import", input, "--tenant", "by-command", "--generate-secrets", output);
+    cluster.cli("user", "import", input, "--tenant", "by-command", "--all-topics", "--generate-secrets", output);
     assert.equal(withoutSecrets(secrets), withoutSecrets(readFileSync(output, "utf8")));
   });
 

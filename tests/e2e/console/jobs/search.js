@@ -68,10 +68,10 @@ export default function (shared) {
 
   it("finds users of the registry and of a users file by a part of their name", async () => {
     const { cluster, tab } = shared;
-    const user = (name) => `[[user]]\ntenant = "find"\nname = "${name}"\npassword = "none"\n`;
+    const user = (name) => `[[user]]\ntenant = "find"\nname = "${name}"\npassword = "none"\nacl = []\n`;
     const users = user("a-lamp") + user("b-lamp") + user("Tiefkühler");
     writeFileSync(`${cluster.nodes[2].folder}.users`, users);
-    await cluster.api("PUT", "/v1/tenants/find/users/K%C3%9CHLRAUM", { password: "pw" });
+    await cluster.api("PUT", "/v1/tenants/find/users/K%C3%9CHLRAUM", { password: "pw", roles: [] });
     await until("the file is read", () => cluster.api("GET", "/v1/tenants/find/users/a-lamp").catch(() => null));
     await tab.visit("t/find/users", "a-lamp");
     await search(tab, "Part of the name", "kühl");

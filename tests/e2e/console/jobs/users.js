@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { it } from "node:test";
-import { assertAccessible, open } from "../browser.js";
-import { Cluster, until } from "../cluster.js";
+import { assertAccessible } from "../browser.js";
+import { until } from "../cluster.js";
 import { device, logIn, mayPublish } from "../devices.js";
 
 const control = (tab, label) => tab.locator("dialog").getByLabel(label, { exact: true });
@@ -126,23 +126,23 @@ export default function (shared) {
     assert.deepEqual(received, ["meters/meter"]);
   });
 
-  it("gives all topics although users without rules get none", async (test) => {
-    const closed = await Cluster.start(1, { deniesWithoutRules: true });
-    test.after(() => closed.stop());
-    await closed.api("PUT", "/v1/tenants/shut/users/bare", { password: "pw" });
-    const tab = await open(shared.browser, closed.cli("console"));
-    test.after(() => tab.context().close());
-    await tab.visit("t/shut/users", "none (auth.deny_without_rules)");
+  it("shows no topic for a user without rules, and gives all topics as the command does", async () => {
+    const { cluster, tab } = shared;
+    await cluster.api("PUT", "/v1/tenants/shut/users/bare", { password: "pw", roles: [] });
+    await cluster.api("PUT", "/v1/tenants/shut/users/bare", { roles: null });
+    await tab.visit("t/shut/users", "bare");
     assert.doesNotMatch(await tab.innerText("main table"), /all topics/);
     await startUser(tab, "backend");
     await choose(tab, "Topics", "All topics");
-    const backend = await logIn(closed.nodes[0], "shut", "backend", (await save(tab)).secret);
+    const backend = await logIn(cluster.nodes[0], "shut", "backend", (await save(tab)).secret);
     await tab.sees("all topics", "main table");
+    cluster.cli("user", "add", "--user", "shut/bare", "--keep-password", "--all-topics");
+    const [byCommand, byForm] = (await cluster.api("GET", "/v1/tenants/shut/users")).items.reverse();
+    assert.deepEqual(rightsOf(byForm), rightsOf(byCommand));
     assert.equal(await mayPublish(backend, "firmware/new"), true);
-    await closed.api("PUT", "/v1/tenants/shut/roles/base", { rules: ["deny publish firmware/#"], default: true });
+    await cluster.api("PUT", "/v1/tenants/shut/roles/base", { rules: ["deny publish firmware/#"], default: true });
     await until("the default role applies", async () => !(await mayPublish(backend, "firmware/new")));
     assert.equal(await mayPublish(backend, "any/topic"), true);
     await backend.subscribeAsync("#");
-    assert.deepEqual(tab.faults, []);
   });
 }

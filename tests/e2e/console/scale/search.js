@@ -24,7 +24,7 @@ async function populate(cluster, count) {
   // All users get one hash, because the nodes would take an hour for a hash of each.
   const file = `${cluster.folder}/password`;
   writeFileSync(file, "password");
-  cluster.cli("user", "add", "--tenant", "quiet", "--user", "first", "--password-file", file);
+  cluster.cli("user", "add", "--tenant", "quiet", "--user", "first", "--password-file", file, "--all-topics");
   const [first] = Object.values((await cluster.api("GET", "/v1/state")).tenants.quiet.users);
   const users = Object.fromEntries(Array.from({ length: count }, (_, at) => [nameOf(at), first]));
   const quotas = { TotalUsers: 2 * count };

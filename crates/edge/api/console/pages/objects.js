@@ -4,11 +4,11 @@ import { call, unlessMissing } from "../api.js";
 import { ask, button, buttonFor, field, input, select, toast } from "../controls.js";
 import { fill, h } from "../dom.js";
 import { unlessTurnedOn } from "../features.js";
-import { EXPIRY, denied, unnamedInWords } from "../fields.js";
+import { EXPIRY } from "../fields.js";
 import { count, cut, time } from "../format.js";
 import { KINDS } from "../kinds.js";
 import { live } from "../live.js";
-import { badge, card, empty, facts, header, muted, name, note, pager, table, withCode } from "../parts.js";
+import { badge, card, empty, facts, header, muted, name, pager, table, withCode } from "../parts.js";
 import { confirmEffect } from "../rights.js";
 import { byRoles } from "../roles.js";
 
@@ -84,12 +84,11 @@ function edit(view, kind, item, refresh) {
 /** @type {(kind: Kind, item: Item) => Child} */
 function details(kind, item) {
   const form = formOf(kind, item.fields.kind);
-  const unnamed = item.unnamed_direction;
   const lists = /** @type {Record<string, string[] | undefined>} */ ({ ...item.facts, ...item.fields });
   const shown = Object.entries(form.fields).map(([key, [label, type]]) => [
     label,
     (["publish", "subscribe"].includes(key) && byRoles(lists[key], lists.roles, lists.default_roles)) ||
-      (unnamed?.denied && unnamed.direction === key ? denied() : type.show(item.fields[key])),
+      type.show(item.fields[key]),
   ]);
   const { subject, expires_at, revoked, confirmation, users, authorities } = item.facts ?? {};
   return facts({
@@ -97,7 +96,6 @@ function details(kind, item) {
     Subject: typeof subject === "string" && name(subject),
     "Valid until": typeof expires_at === "string" && EXPIRY.show(expires_at),
     ...Object.fromEntries(shown),
-    Warning: unnamed && !unnamed.denied && note("warning", unnamedInWords(unnamed)),
     "URL confirmation": typeof confirmation === "string" && confirmation,
     "Named by": users !== undefined && `users: ${count(Number(users))}, CAs: ${count(Number(authorities))}`,
     "Revoked certificates": !!revoked && count(Number(revoked)),

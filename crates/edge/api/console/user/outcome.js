@@ -3,9 +3,9 @@
 import { call } from "../api.js";
 import { button, copyable, dialog, toast } from "../controls.js";
 import { fill, h } from "../dom.js";
-import { denied, rules, unnamedInWords } from "../fields.js";
+import { ownRules, rules } from "../fields.js";
 import { time } from "../format.js";
-import { badge, facts, muted, name, note, row } from "../parts.js";
+import { facts, muted, name, note, row } from "../parts.js";
 import { byRoles } from "../roles.js";
 import { clientIdOf, snippets } from "../snippets.js";
 
@@ -20,10 +20,7 @@ export function rights(user, direction) {
   const own = user[direction];
   const roles = byRoles(own, user.roles, user.default_roles);
   if (user.acl) return [roles || (own && rules(own)), muted("limited by its acl:"), rules(user.acl)];
-  if (roles) return roles;
-  if (own) return [rules(own), own.includes("#") && badge("warning", "all topics")];
-  if (user.denied_without_rules) return muted("none (auth.deny_without_rules)");
-  return user.unnamed_direction?.denied ? denied() : rules(own);
+  return roles || ownRules(own);
 }
 
 /** Whether the user has a rule with `%u` that its name keeps from matching. @param {Schemas["User"]} user */
@@ -32,8 +29,6 @@ const hasUnusableName = ({ name, publish, subscribe }) =>
 
 /** What the admin should know beyond the user's topics. @param {Schemas["User"]} user */
 const remarks = (user) => [
-  user.unnamed_direction &&
-    note(user.unnamed_direction.denied ? "plain" : "warning", unnamedInWords(user.unnamed_direction)),
   user.warning && note("warning", `Warning: ${user.warning}.`),
   hasUnusableName(user) && note("warning", "Rules with %u allow this user nothing, because its name has /, + or #."),
   user.old_password_until && note("plain", `The old password works until ${time(user.old_password_until)}.`),

@@ -3,7 +3,7 @@
 import { call } from "../api.js";
 import { field, select, variants } from "../controls.js";
 import { fill } from "../dom.js";
-import { area, lines, ruleField } from "../fields.js";
+import { ALL_TOPICS, area, lines, ruleField } from "../fields.js";
 import { hint, muted, name } from "../parts.js";
 
 /** @import { Child, Schemas } from "../types.js" */
@@ -26,10 +26,7 @@ function presentRules(user) {
     ruleField("Topic roles", user.roles),
   ];
   const help = hint(
-    `${SYNTAX} A star sets no list, which allows `,
-    user.denied_without_rules
-      ? "no topic unless roles apply, because the config has auth.deny_without_rules."
-      : "all topics unless roles or the setting DenyUnnamedDirection apply.",
+    `${SYNTAX} A star sets no list, so that only roles allow topics.`,
     ` Topic roles take one name per line, or a star for no list. ${DEFAULT_ROLES}`,
     " With an empty field, only their denials apply.",
     user.acl && " If you change both lists of topics, they replace the user's acl.",
@@ -63,16 +60,15 @@ function ownTopics(user) {
 }
 
 /**
- * Names the rule `#`, because a user without lists gets fewer topics under a default role or `auth.deny_without_rules`.
  * @param {Schemas["User"] | null} user
  * @returns {Answer}
  */
 const allTopics = (user) => ({
   element: hint(
-    "The user gets the rule # for both directions, so it can read and write the topics of all other devices. ",
-    "Topics that begin with $ need rules of their own, and the denials of default roles still apply.",
+    `The user gets the rules ${ALL_TOPICS.join(", ")} for both directions, so it can read and write the topics of all `,
+    "other devices. The denials of default roles still apply.",
   ),
-  read: () => ({ publish: ["#"], subscribe: ["#"], roles: withoutRoles(user) }),
+  read: () => ({ publish: ALL_TOPICS, subscribe: ALL_TOPICS, roles: withoutRoles(user) }),
 });
 
 /** @param {string} tenant @returns {Promise<Child>} */
