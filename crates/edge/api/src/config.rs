@@ -14,12 +14,16 @@ use bifrust_management::metrics::meters::MeterRegistry;
 use bifrust_mqtt::Tls;
 use bifrust_plugin_api::Events;
 
+use crate::MetricsAccess;
+
 /// The address and contents of the HTTP port.
 pub struct Config {
     /// The address to listen on; port 0 takes any free port.
     pub address: SocketAddr,
     /// The address of a second port, which serves only the console and the keys of tenants.
     pub tenant_address: Option<SocketAddr>,
+    /// A port whose address is in this list also listens on ::1.
+    pub localhost: Vec<SocketAddr>,
     /// Who may use the management API.
     pub access: Access,
     /// Single sign-on, if the config has it.
@@ -57,6 +61,8 @@ pub struct Access {
     pub audit_file: Option<PathBuf>,
     /// Whether the node's own user needs no key on the loopback interface, as on the Unix socket.
     pub is_dev: bool,
+    /// Who may read `/metrics`.
+    pub metrics: MetricsAccess,
 }
 
 impl Access {

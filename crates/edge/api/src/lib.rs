@@ -1,7 +1,8 @@
 //! The HTTP port: health, metrics, and the management API.
 //!
 //! ```text
-//! TCP, TLS, Unix socket -> listener -> /healthz /readyz /metrics /docs /console /oidc    open
+//! TCP, TLS, Unix socket -> listener -> /healthz /readyz /docs /console /oidc             open
+//!                                   -> /metrics                                          loopback, or its own token
 //!                                   -> guard -> /v1, /bifromq -> the node's services     key, token, login or local user
 //! ```
 //!
@@ -24,6 +25,7 @@ mod guard;
 mod handler;
 mod hsts;
 mod listener;
+mod metrics_access;
 mod oidc;
 mod openapi;
 mod operations;
@@ -65,6 +67,7 @@ pub use bifrust_management::users::connections::share_user_connections;
 pub use bifrust_management::users::proofs::ProofExchange;
 
 pub use self::config::{Access, Config};
+pub use self::metrics_access::{MetricsAccess, MetricsToken};
 pub use self::server::{Server, StartError};
 pub use self::socket::connect_locally;
 pub use self::types::Restored;

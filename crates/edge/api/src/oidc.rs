@@ -118,6 +118,7 @@ mod tests {
             requests_per_second: 1,
             audit_file: None,
             is_dev: false,
+            metrics: crate::MetricsAccess::Loopback,
         };
         let all = [
             ("host", host),

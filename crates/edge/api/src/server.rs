@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::http::{StatusCode, Uri, header};
+use axum::extract::{ConnectInfo, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect};
 use axum::routing::get;
 use axum::{Extension, Router, middleware};
@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use crate::config::Config;
 use crate::guard::{self, Audit, Guard, Rules, TenantsOnly};
 use crate::handler::ApiState;
-use crate::listener::{self, Bounded, Source};
+use crate::listener::{self, Bounded, Peer, Source};
 use crate::problem::Problem;
 use crate::{compat, console, docs, hsts, oidc, openapi, socket, v1};
 
@@ -76,9 +76,13 @@ impl StartError {
     }
 }
 
-fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
-    let bound = TcpListener::bind(address).and_then(|it| it.set_nonblocking(true).map(|()| it));
-    bound.map_err(|cause| StartError::of(address, cause))
+/// The sockets of a port; the first one has its address.
+fn open(address: SocketAddr, config: &Config) -> Result<Vec<TcpListener>, StartError> {
+    let bind = |address: SocketAddr| {
+        TcpListener::bind(address).and_then(|it| it.set_nonblocking(true).map(|()| it))
+    };
+    bifrust_os::listen(address, config.localhost.contains(&address), bind)
+        .map_err(|(address, cause)| StartError::of(address, cause))
 }
 
 /// The running server.
@@ -95,16 +99,21 @@ impl Server {
         let io = |cause| StartError::of(asked, cause);
         // Before the port: a command that finds the port without the socket would be asked for an API key.
         let socket = (asked.port() != 0).then(|| socket::bind(asked));
-        let listener = bind(asked)?;
-        let of_tenants = config.tenant_address.map(bind).transpose()?;
-        let address = listener.local_addr().map_err(io)?;
+        let listeners = open(asked, &config)?;
+        let of_tenants = config.tenant_address.map(|address| open(address, &config));
+        let of_tenants = of_tenants.transpose()?.unwrap_or_default();
+        let address = listeners[0].local_addr().map_err(io)?;
         config.address = address;
-        let socket = socket
-            .and_then(Result::ok)
-            .map_or_else(|| socket::bind(address), Ok);
-        let socket = socket.inspect_err(|error| {
-            tracing::warn!(%error, "could not open the Unix socket for local commands; they need an API key");
+        let mut early = socket.and_then(Result::ok).filter(|_| address == asked);
+        // Commands find the socket by the address that they are given, so each address has one.
+        let sockets = listeners.iter().filter_map(|listener| {
+            let bind = || listener.local_addr().and_then(socket::bind);
+            let socket = early.take().map_or_else(bind, Ok).inspect_err(|error| {
+                tracing::warn!(%error, "could not open the Unix socket for local commands; they need an API key");
+            });
+            socket.ok()
         });
+        let sockets: Vec<UnixListener> = sockets.collect();
         let file = config.access.audit_file.as_deref();
         let audit = Audit::start(file, config.broker.audit_records.clone()).map_err(|cause| {
             StartError::AuditFile {
@@ -119,13 +128,8 @@ impl Server {
         let (stop, stopped) = oneshot::channel();
         let thread = Thread::service("api", move |_| {
             let api = ApiState(Erased::new(config));
-            let served = runtime.block_on(serve(
-                (listener, of_tenants),
-                socket.ok(),
-                api,
-                audit,
-                stopped,
-            ));
+            let served =
+                runtime.block_on(serve((listeners, of_tenants), sockets, api, audit, stopped));
             if let Err(error) = served {
                 Supervisor::current().fail(format!("failure to set up the HTTP port: {error}"));
             }
@@ -150,8 +154,8 @@ impl Server {
 }
 
 async fn serve(
-    (listener, of_tenants): (TcpListener, Option<TcpListener>),
-    socket: Option<UnixListener>,
+    (listeners, of_tenants): (Vec<TcpListener>, Vec<TcpListener>),
+    sockets: Vec<UnixListener>,
     api: ApiState,
     audit: Audit,
     stopped: oneshot::Receiver<()>,
@@ -159,9 +163,7 @@ async fn serve(
     let port = |listener| {
         tokio::net::TcpListener::from_std(listener).map(|it| Source::Tcp(it, api.tls.clone()))
     };
-    let socket = socket.map(tokio::net::UnixListener::from_std).transpose()?;
     let (for_all, for_tenants) = routers(api.clone(), audit.clone());
-    let of_tenants = of_tenants.map(port).transpose()?;
     tokio::spawn(supervised("audit-periods", audit.clone().keep_periods()));
     let broker = api.broker.clone();
     let registry = move || Some(broker.get()?.services.registry.clone());
@@ -169,12 +171,18 @@ async fn serve(
         "audit-records",
         api.broker.audit_records.clone().store_all(registry),
     ));
-    let sources = [
-        Some((port(listener)?, for_all.clone())),
-        socket.map(|socket| (Source::Socket(socket), for_all)),
-        of_tenants.zip(for_tenants),
-    ];
-    for (source, router) in sources.into_iter().flatten() {
+    let mut sources = Vec::new();
+    for listener in listeners {
+        sources.push((port(listener)?, for_all.clone()));
+    }
+    for socket in sockets {
+        let socket = tokio::net::UnixListener::from_std(socket)?;
+        sources.push((Source::Socket(socket), for_all.clone()));
+    }
+    for (listener, router) in of_tenants.into_iter().zip(for_tenants.iter().cycle()) {
+        sources.push((port(listener)?, router.clone()));
+    }
+    for (source, router) in sources {
         let bounded = Bounded::new(source, listener::places(), &*api.meters);
         tokio::spawn(supervised("listener", bounded.serve(router)));
     }
@@ -259,11 +267,19 @@ fn symptom(config: &ApiState) -> Option<Symptom> {
     Fitness::of(&seen, config.broker.get()?.nodes.own())?.symptom
 }
 
-async fn metrics(State(config): State<ApiState>) -> impl IntoResponse {
+async fn metrics(
+    State(config): State<ApiState>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    headers: HeaderMap,
+) -> Result<impl IntoResponse, Problem> {
+    // Only this machine reaches the Unix socket.
+    if peer.ip().is_some() {
+        config.access.metrics.check(config.address, &headers)?;
+    }
     (config.before_scrape)();
     let metrics = scrape(&config.meters, &config.events, &config.broker);
     let format = text::MEDIA_TYPE;
-    ([(header::CONTENT_TYPE, format)], text::render(&metrics))
+    Ok(([(header::CONTENT_TYPE, format)], text::render(&metrics)))
 }
 
 #[cfg(test)]
@@ -285,9 +301,11 @@ mod tests {
                 requests_per_second: 1,
                 audit_file: None,
                 is_dev: false,
+                metrics: crate::MetricsAccess::Loopback,
             },
             oidc: None,
             tenant_address: None,
+            localhost: Vec::new(),
             memory_limit: 128 << 20,
             tls: None,
             broker: BrokerSlot::default(),

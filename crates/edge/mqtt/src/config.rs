@@ -31,6 +31,8 @@ pub struct Listener {
     /// The address to listen on; port 0 takes any free port. An unspecified IPv6 address accepts
     /// IPv4 too.
     pub address: SocketAddr,
+    /// Whether the listener also takes the same port of ::1, if the machine has that address.
+    pub is_localhost: bool,
     /// The tenant of every client of this listener. With `None`, the fields below decide, then the
     /// user name.
     pub tenant: Option<TenantName>,
@@ -54,6 +56,8 @@ pub struct Listener {
     pub proxies: Proxies,
     /// Which WebSocket requests are accepted.
     pub websocket: WebSocketRules,
+    /// Whether a client can log in without a password. Only local and listed web pages may then connect.
+    pub needs_no_password: bool,
 }
 
 impl Listener {
@@ -63,6 +67,7 @@ impl Listener {
         Self {
             kind,
             address,
+            is_localhost: false,
             tenant: None,
             host_tenants: HostTenants::default(),
             granted_hosts: None,
@@ -74,6 +79,7 @@ impl Listener {
             tls: None,
             proxies: Proxies::default(),
             websocket: WebSocketRules::default(),
+            needs_no_password: false,
         }
     }
 
@@ -84,6 +90,7 @@ impl Listener {
             tls: self.tls.clone(),
             proxies: self.proxies.clone(),
             websocket: self.websocket.clone(),
+            needs_no_password: self.needs_no_password,
         }
     }
 

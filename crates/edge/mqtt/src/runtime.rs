@@ -48,16 +48,16 @@ pub fn start(
 ) -> Result<Server, StartError> {
     let mut sockets = Vec::new();
     let mut addresses = Vec::new();
-    for listener in &config.listeners {
+    for (index, listener) in config.listeners.iter().enumerate() {
         if listener.kind.has_tls() && listener.tls.is_none() {
             return Err(StartError::NoCertificate(listener.address));
         }
-        let socket = listener::bind(listener.address, config.tcp_keep_alive)?;
+        let opened = listener::open(listener, config.tcp_keep_alive)?;
         addresses.push(Bound {
             kind: listener.kind,
-            address: socket.local_addr()?,
+            address: opened[0].local_addr()?,
         });
-        sockets.push(socket);
+        sockets.extend(opened.into_iter().map(|socket| (socket, index)));
     }
     let waiter = Waiter::start()?;
     let host = Host::Threads(waiter.runtime.clone());

@@ -44,7 +44,8 @@ pub struct Proxies {
 /// Which WebSocket requests are accepted.
 #[derive(Clone, Debug)]
 pub struct WebSocketRules {
-    /// Allowed values of the `Origin` header, such as `https://app.example.com`; empty allows all.
+    /// Allowed values of the `Origin` header, such as `https://app.example.com`; `*` allows all. An empty list allows
+    /// all if the listener needs a password. A listener that needs none also accepts local pages.
     /// Requests without the header, which do not come from a web page, are always accepted.
     pub allowed_origins: Vec<String>,
     /// Whether a request without a sub-protocol is refused.
@@ -71,6 +72,8 @@ pub struct TransportConfig {
     pub proxies: Proxies,
     /// Which WebSocket requests are accepted.
     pub websocket: WebSocketRules,
+    /// Whether a client can log in without a secret that a web page would have to know.
+    pub needs_no_password: bool,
 }
 
 impl TransportConfig {
@@ -81,6 +84,7 @@ impl TransportConfig {
             tls: None,
             proxies: Proxies::default(),
             websocket: WebSocketRules::default(),
+            needs_no_password: false,
         }
     }
 }

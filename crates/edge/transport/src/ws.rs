@@ -1,6 +1,7 @@
 //! MQTT in WebSocket frames (section 6 of the standard), without the socket.
 
 mod cut;
+mod origin;
 mod upgrade;
 
 use std::io;

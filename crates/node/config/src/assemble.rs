@@ -7,12 +7,13 @@ pub(crate) mod cluster;
 pub(crate) mod export;
 mod limits;
 mod listeners;
+pub(crate) mod localhost;
 mod oidc;
 mod plain_passwords;
 mod self_service;
 mod settings;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -69,7 +70,7 @@ pub(crate) fn assemble(
 
 /// The address of the HTTP port; `None` means "off".
 pub(crate) fn api_address(values: &Values) -> Option<SocketAddr> {
-    values.address(keys::API_ADDRESS, (Ipv4Addr::LOCALHOST, API_PORT).into())
+    values.address_or_localhost(keys::API_ADDRESS, API_PORT)
 }
 
 /// The variable in which the container image names its volume.
@@ -93,7 +94,7 @@ impl Assembly<'_> {
             None => self.default_data(),
         };
         let data = PathBuf::from(values.text_or(keys::DATA, || shown(&default_data)));
-        let mut listeners = self.listeners(is_dev);
+        let mut listeners = self.listeners();
         if !self.has_role("mqtt") {
             listeners.clear();
         }
@@ -121,6 +122,8 @@ impl Assembly<'_> {
             closes_when_unavailable: values.switch_or(keys::LISTEN_CLOSE_WHEN_UNAVAILABLE, is_dev),
             api: api_address(values),
             api_tenant_address: values.address_if_given(keys::API_TENANT_ADDRESS),
+            localhost: self.localhost(),
+            unnamed_listeners: self.unnamed_listeners(),
             api_access: self.api_access(is_dev),
             api_tls: self.api_tls(),
             cluster: self.cluster(),

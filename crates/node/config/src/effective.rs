@@ -99,6 +99,7 @@ fn text(key: &str, value: &Value) -> Option<String> {
         Value::Number(number) => number.to_string(),
         Value::Text(text) => toml::Value::String(text.clone()).to_string(),
         Value::Address(Some(address)) => format!("\"{address}\""),
+        Value::Localhost(port) => format!("\"localhost:{port}\""),
         Value::Address(None) if key == keys::CLUSTER_ADVERTISE => return None, // the same as cluster.bind
         Value::Address(None) => "\"off\"".to_owned(),
     })
@@ -237,7 +238,7 @@ publish = []
         let text = Effective::to_toml(&sources.load().unwrap().effective);
         for expected in [
             "data = \"/d\"  # /b.toml:1\n",
-            "\n[listen]\ntcp = \"127.0.0.1:7\"  # --tcp\nws = \"0.0.0.0:8083\"  # built-in default\n",
+            "\n[listen]\ntcp = \"127.0.0.1:7\"  # --tcp\nws = \"localhost:8083\"  # built-in default\n",
             "tls = \"off\"  # built-in default\n",
             "level = \"warn\"  # environment BIFRUST__LOG__LEVEL\n",
             "\n[[listeners]]\nkind = \"wss\"  # /b.toml:3\n",

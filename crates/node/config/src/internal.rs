@@ -8,6 +8,7 @@ use bifrust_providers::SettingLayers;
 
 pub use crate::advertised_name::{AdvertisedName, is_of_this_machine};
 pub use crate::assemble::cluster::placement_of;
+pub use crate::assemble::localhost::check_addresses;
 pub use crate::profile::profile;
 pub use crate::value_kind::auth_method;
 use crate::{Config, Export, Problems};

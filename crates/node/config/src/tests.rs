@@ -7,6 +7,7 @@ use crate::memory::Memory;
 
 mod file;
 mod listeners;
+mod network;
 mod oidc;
 
 fn sources(text: &str) -> Sources {
@@ -147,7 +148,7 @@ fn nothing_said_gives_the_defaults() {
         .iter()
         .map(|l| l.address.to_string())
         .collect();
-    assert_eq!(addresses, ["0.0.0.0:1883", "0.0.0.0:8083"]);
+    assert_eq!(addresses, ["127.0.0.1:1883", "127.0.0.1:8083"]);
     assert_eq!(config.api.unwrap().to_string(), "127.0.0.1:8091");
     assert_eq!(config.settings, Settings::default());
     assert_eq!(config.auth.file, config.data.join("users.toml"));
@@ -214,7 +215,7 @@ fn defaults_are_told_as_a_file_would_say_them() {
         let key = all.iter().find(|key| key.key == name);
         key.and_then(|key| key.default.as_deref())
     };
-    assert_eq!(default("listen.tcp"), Some("\"0.0.0.0:1883\""));
+    assert_eq!(default("listen.tcp"), Some("\"localhost:1883\""));
     assert_eq!(default("limits.stop_seconds"), Some("10"));
     assert_eq!(default("settings.MaxTopicLevels"), Some("256"));
     let told = all
@@ -282,7 +283,6 @@ fn a_part_that_is_set_itself_takes_that() {
     let loaded = sources(text).load().unwrap();
     assert_eq!(loaded.config.storage.cache_bytes, 64 << 20);
     let told: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
-    // The other two are about passwords on the default listeners.
-    assert_eq!(told.len(), 3, "{told:?}");
-    assert!(told[2].starts_with("b.toml:4: storage.cache_bytes: 67108864 is more than the share"));
+    assert_eq!(told.len(), 1, "{told:?}");
+    assert!(told[0].starts_with("b.toml:4: storage.cache_bytes: 67108864 is more than the share"));
 }

@@ -15,6 +15,7 @@ use bifrust_providers::SettingLayers;
 use bifrust_rpc::Encryption;
 
 use crate::advertised_name::AdvertisedName;
+use crate::assemble::localhost::Unnamed;
 use crate::memory::Memory;
 use crate::{BackupConfig, ChainNames, Chains, Export, FirstUser, value_kind};
 
@@ -40,6 +41,9 @@ pub struct Config {
     pub api: Option<SocketAddr>,
     /// Address of a second HTTP port, only for tenants.
     pub api_tenant_address: Option<SocketAddr>,
+    /// The addresses that the config calls `localhost`. A listener or HTTP port with one of them also listens on ::1.
+    pub localhost: Vec<SocketAddr>,
+    pub(crate) unnamed_listeners: Vec<Unnamed>,
     /// Who may use the management API on the HTTP port.
     pub api_access: bifrust_api::Access,
     /// The certificate of the HTTP port; `None` for plain HTTP.
@@ -92,6 +96,22 @@ impl Config {
     /// Whether a chain has a method that can accept clients without an entry among the users.
     pub fn has_named_methods(&self) -> bool {
         self.self_service.is_some() || self.all_chains().any(ChainNames::has_named_method)
+    }
+
+    /// Whether a client of this listener can log in without a password: anonymously, or with a certificate, which a
+    /// browser shows for any page.
+    pub fn needs_no_password(&self, listener: &Listener) -> bool {
+        let of_tenants = (self.chains.tenants.iter())
+            .filter(|(tenant, _)| listener.tenant.as_ref().is_none_or(|own| own == *tenant))
+            .flat_map(|(_, chain)| &chain.names)
+            .filter_map(|name| value_kind::auth_method(name));
+        let has_authority = (listener.tls.as_ref()).is_some_and(|tls| tls.clients.is_some());
+        let mut methods = listener.auth.iter().copied().chain(of_tenants);
+        self.is_dev
+            || methods.any(|method| {
+                method == AuthMethod::Anonymous
+                    || (method == AuthMethod::Certificate && has_authority)
+            })
     }
 
     /// The chains of listeners and tenants, and the chain of `[listen]`.

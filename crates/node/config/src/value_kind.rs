@@ -252,10 +252,8 @@ impl ValueKind {
             }
             Self::AddressOrOff if text == "off" => Ok(Value::Address(None)),
             Self::Node if is_node(text) && text.parse::<SocketAddr>().is_err() => taken(),
-            Self::Address | Self::AddressOrOff | Self::Node => text
-                .parse()
-                .map(|address| Value::Address(Some(address)))
-                .map_err(|_| format!("{text:?} is not an address; {}", address_hint(text, self))),
+            Self::Address | Self::AddressOrOff | Self::Node => address(text)
+                .ok_or_else(|| format!("{text:?} is not an address; {}", address_hint(text, self))),
             Self::Path | Self::Text(_) | Self::List(_) if text.is_empty() => {
                 Err(format!("is empty; expected {self}"))
             }
@@ -365,10 +363,10 @@ fn is_wildcard(text: &str) -> bool {
     domain.is_some_and(|domain| domain.split('.').all(is_host))
 }
 
-/// An origin as browsers send it: scheme and host, with an optional port.
+/// An origin as browsers send it: scheme and host, with an optional port. `*` stands for all.
 fn is_origin(text: &str) -> bool {
     let host = text.split_once("://").map(|(_, host)| host);
-    host.is_some_and(|host| !host.is_empty() && !host.contains('/'))
+    text == "*" || host.is_some_and(|host| !host.is_empty() && !host.contains('/'))
 }
 
 /// A host name or address, and a port.
@@ -380,17 +378,21 @@ fn is_node(text: &str) -> bool {
     is_port && (is_host(host) || text.parse::<SocketAddr>().is_ok())
 }
 
+/// An IP address or `localhost`, with a port.
+fn address(text: &str) -> Option<Value> {
+    match text.strip_prefix("localhost:") {
+        Some(port) => port.parse().ok().map(Value::Localhost),
+        None => text
+            .parse()
+            .ok()
+            .map(|address| Value::Address(Some(address))),
+    }
+}
+
 /// Suggests the address that was probably meant.
 fn address_hint(text: &str, value_kind: &ValueKind) -> String {
-    let host_and_port = text
-        .strip_prefix("localhost:")
-        .map(|port| format!("127.0.0.1:{port}"))
-        .or_else(|| {
-            text.strip_prefix("*:")
-                .map(|port| format!("0.0.0.0:{port}"))
-        })
-        .or_else(|| text.starts_with(':').then(|| format!("0.0.0.0{text}")))
-        .unwrap_or_else(|| format!("0.0.0.0:{text}"));
+    let port = text.strip_prefix("*:").or_else(|| text.strip_prefix(':'));
+    let host_and_port = format!("0.0.0.0:{}", port.unwrap_or(text));
     match host_and_port.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_unspecified() && !text.starts_with('*') => format!(
             "did you mean \"{address}\", or \"127.0.0.1:{}\" for this machine only?",

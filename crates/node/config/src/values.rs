@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::problem::Place;
 
@@ -14,6 +14,19 @@ pub(crate) enum Value {
     Text(String),
     /// `None` means "off".
     Address(Option<SocketAddr>),
+    /// `localhost:PORT`: this port of 127.0.0.1 and of ::1.
+    Localhost(u16),
+}
+
+impl Value {
+    /// The address to listen on; `None` for "off", and for values of other kinds.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Address(address) => *address,
+            Self::Localhost(port) => Some((Ipv4Addr::LOCALHOST, *port).into()),
+            _ => None,
+        }
+    }
 }
 
 /// The merged values of all sources; a later source overrides earlier ones, key by key. Keys are
@@ -94,26 +107,23 @@ impl Values {
         }
     }
 
-    /// The address, or `default` if none was set; `None` means "off".
-    pub(crate) fn address(&self, key: &str, default: SocketAddr) -> Option<SocketAddr> {
-        match self.get(key) {
-            Some(Value::Address(address)) => *address,
-            _ => {
-                self.fall_back(key, Value::Address(Some(default)));
-                Some(default)
-            }
-        }
+    /// The address, or this port of `localhost` if none was set; `None` means "off".
+    pub(crate) fn address_or_localhost(&self, key: &str, port: u16) -> Option<SocketAddr> {
+        self.address_or(key, Value::Localhost(port))
     }
 
     /// The address; "off" unless set.
     pub(crate) fn address_if_given(&self, key: &str) -> Option<SocketAddr> {
-        match self.get(key) {
-            Some(Value::Address(address)) => *address,
-            _ => {
-                self.fall_back(key, Value::Address(None));
-                None
-            }
+        self.address_or(key, Value::Address(None))
+    }
+
+    fn address_or(&self, key: &str, default: Value) -> Option<SocketAddr> {
+        if let Some(value) = self.get(key) {
+            return value.address();
         }
+        let address = default.address();
+        self.fall_back(key, default);
+        address
     }
 
     /// Records the default of a key that was not set.

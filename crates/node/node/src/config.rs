@@ -3,7 +3,7 @@
 //! [`Sources::load`] checks them and returns the [`Config`]. All mistakes are reported together, each with its place,
 //! its key and the correct form.
 
-pub use bifrust_api::{Access, OidcConfig};
+pub use bifrust_api::{Access, MetricsAccess, MetricsToken, OidcConfig};
 pub use bifrust_config::internal::is_temporary;
 pub use bifrust_config::{
     Advertised, Auth, BackupConfig, ChainNames, Chains, ClientFiles, Cluster, ClusterFiles,

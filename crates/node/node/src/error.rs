@@ -6,6 +6,9 @@ use std::error::Error;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
+    /// The config does not fit this node.
+    #[error(transparent)]
+    Config(#[from] crate::config::Problems),
     /// The data folder cannot be used.
     #[error(transparent)]
     Storage(#[from] bifrust_storage::OpenError),
@@ -72,7 +75,8 @@ impl StartError {
         }
         matches!(
             self,
-            Self::Users(_)
+            Self::Config(_)
+                | Self::Users(_)
                 | Self::Certificates(_)
                 | Self::Api(bifrust_api::StartError::AuditFile { .. })
                 | Self::Cluster(File { .. } | Links(_))

@@ -15,6 +15,7 @@
 //! here.
 
 mod acls;
+mod addresses;
 mod auth;
 mod backup;
 mod bridge;
@@ -46,6 +47,7 @@ mod test_variables;
 mod timing;
 mod waiting;
 
+pub use addresses::check_addresses;
 pub use auth::{anonymous_warnings, auth_warnings};
 pub use backup::{FolderBackup, FolderBackupError, back_up_folder};
 #[doc(inline)]

@@ -35,6 +35,7 @@ pub(crate) fn launch(
     providers: Providers,
     callbacks: Callbacks,
 ) -> Result<RunningNode, StartError> {
+    crate::check_addresses(&config)?;
     raise_fd_limit();
     let settings = Arc::new(ConfigSettings::default());
     settings.replace(bifrust_config::internal::settings(&config));

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
-use crate::config::TcpKeepAlive;
+use crate::config::{Listener, TcpKeepAlive};
 use crate::edge::Edge;
 use crate::error::StartError;
 use crate::mailbox::{Arrival, Mail};
@@ -36,33 +36,38 @@ const NO_DESCRIPTOR: &str =
 
 const NO_MEMORY: &str = "the node is low on memory; give it more memory, or add a node";
 
-pub(super) fn bind(
-    address: SocketAddr,
+/// The sockets of a listener; the first one has its address.
+pub(super) fn open(
+    listener: &Listener,
     keep_alive: Option<TcpKeepAlive>,
-) -> Result<TcpListener, StartError> {
-    let listen = || -> io::Result<TcpListener> {
-        let socket = Socket::new(
-            Domain::for_address(address),
-            Type::STREAM,
-            Some(Protocol::TCP),
-        )?;
-        socket.set_reuse_address(true)?;
-        if address.is_ipv6() {
-            socket.set_only_v6(false)?;
-        }
-        // Accepted sockets inherit these options.
-        socket.set_tcp_nodelay(true)?;
-        if bifrust_os::INHERITS_KEEP_ALIVE {
-            set_keep_alive(&socket, keep_alive)?;
-        }
-        socket.bind(&address.into())?;
-        socket.listen(BACKLOG)?;
-        Ok(socket.into())
-    };
-    listen().map_err(|source| match source.kind() {
+) -> Result<Vec<TcpListener>, StartError> {
+    let opened = bifrust_os::listen(listener.address, listener.is_localhost, |address| {
+        bind(address, keep_alive)
+    });
+    opened.map_err(|(address, source)| match source.kind() {
         io::ErrorKind::AddrInUse => StartError::AddressInUse(address),
         _ => StartError::Listen { address, source },
     })
+}
+
+fn bind(address: SocketAddr, keep_alive: Option<TcpKeepAlive>) -> io::Result<TcpListener> {
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    // Accepted sockets inherit these options.
+    socket.set_tcp_nodelay(true)?;
+    if bifrust_os::INHERITS_KEEP_ALIVE {
+        set_keep_alive(&socket, keep_alive)?;
+    }
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
 }
 
 fn set_keep_alive(socket: &impl AsFd, keep_alive: Option<TcpKeepAlive>) -> io::Result<()> {
@@ -79,6 +84,8 @@ fn set_keep_alive(socket: &impl AsFd, keep_alive: Option<TcpKeepAlive>) -> io::R
 pub(crate) struct Acceptor {
     /// Non-blocking, in the order of the config.
     pub(crate) sockets: Vec<TcpListener>,
+    /// The index of each socket's listener. A listener on `localhost` has two sockets.
+    listeners: Vec<usize>,
     /// Locked while connections are accepted.
     is_stopped: Mutex<bool>,
 }
@@ -91,11 +98,14 @@ pub(crate) enum Next {
 }
 
 impl Acceptor {
-    pub(crate) fn new(sockets: Vec<TcpListener>) -> io::Result<Self> {
+    /// Each socket comes with the index of its listener.
+    pub(crate) fn new(sockets: Vec<(TcpListener, usize)>) -> io::Result<Self> {
+        let (sockets, listeners): (Vec<TcpListener>, Vec<usize>) = sockets.into_iter().unzip();
         (sockets.iter()).try_for_each(|socket| socket.set_nonblocking(true))?;
         let is_stopped = Mutex::new(false);
         Ok(Self {
             sockets,
+            listeners,
             is_stopped,
         })
     }
@@ -109,7 +119,7 @@ impl Acceptor {
         }
     }
 
-    /// Accepts waiting connections of the listener with this index.
+    /// Accepts waiting connections of the socket with this index.
     pub(crate) fn accept(&self, edge: &Edge, index: usize) -> Next {
         let is_stopped = self.is_stopped.lock();
         if *is_stopped {
@@ -126,7 +136,7 @@ impl Acceptor {
                             let _ = set_keep_alive(&socket, edge.config.tcp_keep_alive); // The connection may have ended.
                         }
                         if u64::from(socket.as_raw_fd().cast_unsigned()) < reserved {
-                            hand_over(edge, Stream::Tcp(socket), peer, index);
+                            hand_over(edge, Stream::Tcp(socket), peer, self.listeners[index]);
                         } else {
                             turn_away(
                                 edge,

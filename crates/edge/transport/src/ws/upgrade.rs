@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tungstenite::handshake::derive_accept_key;
 
+use super::origin;
 use crate::config::TransportConfig;
 use crate::network::Network;
 
@@ -128,7 +129,7 @@ fn accept(
         return Err(Status::BadRequest("HTTP 400: no WebSocket key"));
     };
     let source = source(request, config, peer)?;
-    check_origin(request, &config.websocket.allowed_origins)?;
+    check_origin(request, config)?;
     let protocol = protocol(request, config.websocket.needs_protocol)?;
     let accepted = derive_accept_key(key.as_bytes());
     let mut answer = format!(
@@ -164,16 +165,18 @@ fn protocol(
     }
 }
 
-fn check_origin(request: &httparse::Request<'_, '_>, allowed: &[String]) -> Result<(), Status> {
-    let is_allowed = |origin: &str| {
-        allowed
-            .iter()
-            .any(|allowed| allowed.eq_ignore_ascii_case(origin))
-    };
-    if allowed.is_empty() || values(request, "Origin").all(is_allowed) {
+fn check_origin(
+    request: &httparse::Request<'_, '_>,
+    config: &TransportConfig,
+) -> Result<(), Status> {
+    let host = values(request, "Host").next().unwrap_or_default();
+    let is_allowed = |page: &[u8]| origin::is_allowed(&String::from_utf8_lossy(page), host, config);
+    if fields(request, "Origin").all(is_allowed) {
         return Ok(());
     }
-    Err(Status::Forbidden("HTTP 403: a page of another origin"))
+    Err(Status::Forbidden(
+        "HTTP 403: a page of another origin; if it may connect, add its origin to allowed_origins",
+    ))
 }
 
 /// The client's address from trusted proxies: the last address in the header that is not a proxy.

@@ -2,7 +2,7 @@
 //! an entry overrides them.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use bifrust_model::TenantName;
@@ -17,8 +17,13 @@ use crate::{
     Advertised, ChainNames, ClientFiles, HostFiles, IdentityFiles, Listener, TlsFiles, Transport,
 };
 
-const TCP_PORT: u16 = 1883;
-const WS_PORT: u16 = 8083;
+/// The listeners of `[listen]`, with their default ports. TLS is off by default, because it needs a certificate.
+pub(super) const STANDARD: [(Transport, &str, Option<u16>); 4] = [
+    (Transport::Tcp, keys::LISTEN_TCP, Some(1883)),
+    (Transport::Ws, keys::LISTEN_WS, Some(8083)),
+    (Transport::Tls, keys::LISTEN_TLS, None),
+    (Transport::Wss, keys::LISTEN_WSS, None),
+];
 
 /// The section of the listener whose address has this key.
 pub(crate) fn entry_of(key: &str) -> &str {
@@ -30,24 +35,12 @@ pub(crate) fn entry_of(key: &str) -> &str {
 
 impl Assembly<'_> {
     /// All listeners, each with the config key of its address.
-    pub(crate) fn listeners(&mut self, is_dev: bool) -> Vec<(String, Listener)> {
+    pub(crate) fn listeners(&mut self) -> Vec<(String, Listener)> {
         let values = self.values;
-        let everywhere = if is_dev {
-            IpAddr::from(Ipv4Addr::LOCALHOST)
-        } else {
-            IpAddr::from(Ipv4Addr::UNSPECIFIED)
-        };
-        let standard = [
-            (Transport::Tcp, keys::LISTEN_TCP, Some(TCP_PORT)),
-            (Transport::Ws, keys::LISTEN_WS, Some(WS_PORT)),
-            // Off by default, because TLS needs a certificate.
-            (Transport::Tls, keys::LISTEN_TLS, None),
-            (Transport::Wss, keys::LISTEN_WSS, None),
-        ];
         let mut listeners = Vec::new();
-        for (transport, key, port) in standard {
+        for (transport, key, port) in STANDARD {
             let address = match port {
-                Some(port) => values.address(key, (everywhere, port).into()),
+                Some(port) => values.address_or_localhost(key, port),
                 None => values.address_if_given(key),
             };
             if let Some(address) = address {
@@ -61,10 +54,10 @@ impl Assembly<'_> {
                 break;
             }
             let key = join(&entry, listener::ADDRESS);
-            match values.get(&key) {
-                Some(Value::Address(Some(address))) => {
+            match values.get(&key).and_then(Value::address) {
+                Some(address) => {
                     let transport = self.kind(&entry);
-                    let listener = self.listener(transport, *address, &entry);
+                    let listener = self.listener(transport, address, &entry);
                     listeners.push((key, listener));
                 }
                 // An invalid address was already reported.
@@ -191,7 +184,7 @@ impl Assembly<'_> {
             let has_default_port = [("https://", ":443"), ("http://", ":80")]
                 .iter()
                 .any(|(scheme, port)| lower.starts_with(scheme) && lower.ends_with(port));
-            let advice = if origin.contains('*') {
+            let advice = if origin.contains('*') && origin != "*" {
                 "origins have no wildcards; list each host"
             } else if has_default_port {
                 "browsers leave out the default port; remove it"
@@ -271,8 +264,11 @@ impl Assembly<'_> {
                 assembly.values.text(&join(place, name)).map(PathBuf::from)
             }
         };
-        let place = match (place, self.values.get(keys::LISTEN_TLS)) {
-            ("listen", Some(Value::Address(Some(_)))) => keys::LISTEN_TLS,
+        let place = match (
+            place,
+            self.values.get(keys::LISTEN_TLS).and_then(Value::address),
+        ) {
+            ("listen", Some(_)) => keys::LISTEN_TLS,
             ("listen", _) => keys::LISTEN_WSS,
             (place, _) => place,
         };

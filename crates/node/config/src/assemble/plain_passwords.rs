@@ -72,18 +72,20 @@ mod tests {
     fn only_public_listeners_that_take_passwords_without_tls_get_a_warning() {
         let both = ["listen.tcp", "listen.ws"];
         let token = "[auth.jwt.m]\nsecret = 'a secret that is long enough for HS256'";
+        let open = |lines: &str| format!("tcp = '0.0.0.0:1'\nws = '0.0.0.0:2'\n{lines}");
         for (text, expected) in [
-            ("", &both[..]),
+            ("", &both[..0]),
+            (&open(""), &both[..]),
             ("tcp = '203.0.113.7:1'\nws = '10.0.0.7:1'", &both[..1]),
             ("tcp = '127.0.0.1:1'\nws = '[::]:2'", &both[1..]),
-            ("auth = ['anonymous']", &[]),
+            (&open("auth = ['anonymous']"), &[]),
             (
-                "auth = ['anonymous']\n[tenants.a]\nauth = ['password']",
+                &open("auth = ['anonymous']\n[tenants.a]\nauth = ['password']"),
                 &both,
             ),
-            (&format!("auth = ['m']\n{token}"), &both),
+            (&open(&format!("auth = ['m']\n{token}")), &both),
             (
-                "proxy_protocol = true\ntrusted_proxies = ['10.0.0.0/8']",
+                &open("proxy_protocol = true\ntrusted_proxies = ['10.0.0.0/8']"),
                 &[],
             ),
             (

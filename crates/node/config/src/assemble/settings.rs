@@ -43,7 +43,7 @@ impl Assembly<'_> {
                 Some(Value::Switch(switch)) => SettingValue::Switch(*switch),
                 Some(Value::Number(number)) => SettingValue::Number(*number),
                 Some(Value::Text(text)) => SettingValue::Word(text.clone()),
-                Some(Value::Address(_)) | None => continue,
+                Some(Value::Address(_) | Value::Localhost(_)) | None => continue,
             };
             (row.set)(&mut settings, &value);
             if Settings::IGNORED.contains(&row.known.name) {

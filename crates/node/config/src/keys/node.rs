@@ -15,8 +15,9 @@ keys! {
     /// The data folder and the standard ports.
     DATA_AND_PORTS:
     DATA = "data", Path, "the data folder", default("/var/lib/bifrust for root and in the image, else ~/.local/share/bifrust");
-    LISTEN_TCP = "listen.tcp", AddressOrOff, "MQTT over TCP";
-    LISTEN_WS = "listen.ws", AddressOrOff, "MQTT over WebSocket";
+    LISTEN_TCP = "listen.tcp", AddressOrOff,
+        "MQTT over TCP; localhost is 127.0.0.1 and ::1, and [::] is all addresses; a node of a cluster must set it";
+    LISTEN_WS = "listen.ws", AddressOrOff, "MQTT over WebSocket; a node of a cluster must set it";
     LISTEN_TLS = "listen.tls", AddressOrOff, "MQTT over TLS; off if left out", default("\"off\"");
     LISTEN_WSS = "listen.wss", AddressOrOff, "MQTT over WebSocket over TLS; off if left out", default("\"off\"");
     LISTEN_CLOSE_WHEN_UNAVAILABLE = "listen.close_when_unavailable", Switch,
@@ -34,6 +35,11 @@ keys! {
     API_KEY = "api.key", Path, "PEM file with the private key of that certificate";
     API_HOSTS = "api.hosts", Hosts,
         "host names under which the management API answers, besides addresses and localhost";
+    API_METRICS_TOKEN = "api.metrics_token", Secret,
+        "the bearer token for /metrics, which opens nothing else; without one, /metrics answers only if api.address is a loopback address";
+    API_METRICS_TOKEN_FILE = "api.metrics_token_file", Path, "a file that holds that token";
+    API_PUBLIC_METRICS = "api.public_metrics", Switch,
+        "whether everybody who reaches the HTTP port may read /metrics, which names tenants, groups and topic filters";
     API_REQUESTS_PER_SECOND = "api.requests_per_second", Number(1..=1_000_000),
         "maximum rate of one API key on this node; the keys of a tenant share it";
     API_AUDIT_FILE = "api.audit_file", Path, "file that gets a JSON line for each change and each denied request";

@@ -77,7 +77,7 @@ fn every_mistake_is_told_with_its_line_its_key_and_what_is_right() {
     let told = problems(
         r#"dta = "/d"
 [listen]
-tcp = "localhost:1883"
+tcp = "*:1883"
 ws = 8083
 [log]
 level = "inf"
@@ -100,8 +100,7 @@ kind = "tpc"
     );
     let expected = [
         "b.toml:1: dta: is not a known key; did you mean data?",
-        "b.toml:3: listen.tcp: \"localhost:1883\" is not an address; did you mean \
-         \"127.0.0.1:1883\"?",
+        "b.toml:3: listen.tcp: \"*:1883\" is not an address; did you mean \"0.0.0.0:1883\"?",
         "b.toml:4: listen.ws: 8083 is a number; expected \"ADDRESS:PORT\" or \"off\"",
         "b.toml:6: log.level: \"inf\" is not valid; expected \"error\", \"warn\", \"info\", \
          \"debug\" or \"trace\"; did you mean \"info\"?",

@@ -33,6 +33,7 @@ pub(super) fn open(
     let server = bifrust_api::Server::start(bifrust_api::Config {
         address,
         tenant_address: config.api_tenant_address,
+        localhost: config.localhost.clone(),
         access: config.api_access.clone(),
         oidc: oidc.transpose().map_err(oidc_mistake)?,
         memory_limit: size(config.memory.limit),

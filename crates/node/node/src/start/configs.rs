@@ -97,6 +97,7 @@ pub(super) fn registry_config(config: &Config) -> bifrust_registry::Config {
 }
 
 pub(super) fn mqtt_listener(
+    config: &Config,
     listener: &config::Listener,
     chain: &Arc<ListenerChain>,
     certificates: &mut Certificates,
@@ -120,6 +121,8 @@ pub(super) fn mqtt_listener(
         tls,
         proxies: listener.proxies.clone(),
         websocket: listener.websocket.clone(),
+        is_localhost: config.localhost.contains(&listener.address),
+        needs_no_password: config.needs_no_password(listener),
         ..bifrust_mqtt::Listener::new(kind, listener.address)
     };
     if let Some(objects) = &chain.objects {

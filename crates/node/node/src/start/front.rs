@@ -75,7 +75,7 @@ pub(super) fn open(
         &*meters,
     )?;
     let listeners = (config.listeners.iter().zip(&chains))
-        .map(|(listener, chain)| mqtt_listener(listener, chain, &mut certificates))
+        .map(|(listener, chain)| mqtt_listener(config, listener, chain, &mut certificates))
         .collect::<Result<Vec<_>, _>>()?;
     // Before the node waits for its cluster, which an expired certificate may keep it from.
     node.certificates = (certificates.watch(config, meters.clone(), node.cluster_slot.clone()))
