@@ -68,7 +68,7 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
         }
     };
     match item {
-        None => {}
+        None | Some(Item::Mark { .. }) => {}
         Some(Item::Tenant(state)) => {
             add("suspended", state.is_suspended.then_some(true).into());
             add("weight", json!(Weight::of(state)));

@@ -11,7 +11,7 @@ use bifrust_formats::fields::Time;
 use bifrust_formats::paging::Paging;
 use bifrust_formats::types::Page;
 use bifrust_model::TenantName;
-use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target, TenantState};
+use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target};
 use bifrust_text::search::Search;
 use serde::Serialize;
 
@@ -75,16 +75,21 @@ pub fn with_tenant(registry: &Registry, change: Change) -> Result<Vec<Change>, E
     let Some(tenant) = tenant.filter(|name| registry.known(name).is_none()) else {
         return Ok(vec![change]);
     };
-    let target = Target::tenant(tenant);
-    if registry.must_exist() {
-        return Err(missing(&target));
+    check_creatable(registry, tenant)?;
+    Ok(vec![Change::new_tenant(tenant), change])
+}
+
+/// Fails for a tenant that does not exist, unless a client could create it.
+pub fn check_creatable(registry: &Registry, tenant: &TenantName) -> Result<(), Error> {
+    if registry.was_deleted(tenant) {
+        return Err(Error::not_found(format!(
+            "the tenant {tenant} was deleted; `bifrust tenant create` creates it again"
+        )));
     }
-    let create = Change {
-        target,
-        before: None,
-        after: Some(Item::Tenant(TenantState::default())),
-    };
-    Ok(vec![create, change])
+    if registry.must_exist() {
+        existing(registry, &Target::tenant(tenant))?;
+    }
+    Ok(())
 }
 
 /// The item as this node has it. A missing item is an error.

@@ -22,3 +22,6 @@ pub const OLDEST: u16 = 7;
 
 /// Users and the authenticators of tenants can bind client ids.
 pub const BOUND_IDS: u16 = 8;
+
+/// The registry remembers what was removed, and which tenants `apply` has suspended.
+pub const REMOVALS: u16 = 8;

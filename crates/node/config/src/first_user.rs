@@ -16,7 +16,7 @@ const PASSWORD_FILE: &str = "BIFRUST_FIRST_PASSWORD_FILE";
 /// Maximum length of a password in CONNECT.
 const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
 
-/// A user that a node adds to the registry if there is no user at all.
+/// A user that a node adds to the registry of a new broker that has no user at all.
 #[derive(Clone)]
 pub struct FirstUser {
     /// The user's tenant.

@@ -7,7 +7,7 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use bifrust_providers::{PasswordAuth, all_topics, hash_password, is_password};
-use bifrust_registry::{Change, ChangeError, Item, Registry, Target, TenantState, User};
+use bifrust_registry::{Change, ChangeError, Item, Registry, Target, User};
 
 use crate::config::FirstUser;
 
@@ -17,7 +17,8 @@ const ADDED_WITHIN: Duration = Duration::from_secs(60);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Adds the user, unless the users file or the registry has any. If several nodes try at once, one succeeds.
+/// Adds the user, unless the users file has any, or the registry was ever changed: then the user may have been removed.
+/// If several nodes try at once, one succeeds.
 pub(crate) fn add(
     first: &FirstUser,
     registry: &Registry,
@@ -25,11 +26,12 @@ pub(crate) fn add(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (tenant, name, password) = (&first.tenant, &first.name, &first.password);
     let target = Target::user(tenant, name);
-    if passwords.has_users() {
+    let is_new = || !passwords.has_users() && !registry.has_had_changes();
+    if !is_new() {
         let is_stored = |item| matches!(item, Item::User(user) if is_password(password.as_bytes(), &user.password_hash));
         if !registry.get(&target).is_some_and(is_stored) {
             tracing::warn!(
-                "BIFRUST_FIRST_USER and its password are not applied, because the broker has users already; to add the \
+                "BIFRUST_FIRST_USER and its password are not applied, because the broker is not new; to add the \
                  {target} or to change its password, run `bifrust user add`"
             );
         }
@@ -46,13 +48,9 @@ pub(crate) fn add(
         })),
     };
     let deadline = Instant::now() + ADDED_WITHIN;
-    while !passwords.has_users() {
+    while is_new() {
         // Also with `tenants.must_exist`: the operator has named this tenant.
-        let new_tenant = registry.known(tenant).is_none().then(|| Change {
-            target: Target::tenant(tenant),
-            before: None,
-            after: Some(Item::Tenant(TenantState::default())),
-        });
+        let new_tenant = (registry.known(tenant).is_none()).then(|| Change::new_tenant(tenant));
         let changes = new_tenant.into_iter().chain([user.clone()]).collect();
         let changed = crate::waiting::answer(|done| registry.change(changes, done));
         match changed.unwrap_or(Err(ChangeError::Unknown)) {

@@ -43,7 +43,7 @@ pub struct Registry {
     follower: Option<Arc<Following>>,
     is_leader: Arc<AtomicBool>,
     cluster_version: Arc<AtomicU16>,
-    config: Config,
+    pub(crate) config: Config,
 }
 
 impl Registry {
@@ -104,10 +104,14 @@ impl Registry {
         })
     }
 
-    /// Finds the tenant with this name. A new tenant durably gets a number first.
+    /// Finds the tenant with this name. A new tenant durably gets a number first, but a deleted one does not.
     pub fn tenant(&self, name: &TenantName, done: Then<Result<Arc<Tenant>, RegistryError>>) {
         if let Some(tenant) = self.known(name) {
             return done(Ok(tenant));
+        }
+        // The range refuses too, but the devices of a deleted tenant must not fill its log.
+        if self.was_deleted(name) {
+            return done(Err(RegistryError::Deleted));
         }
         let tenants = self.tenants.clone();
         let tenants_max = self.config.tenants_max.get();
@@ -123,6 +127,7 @@ impl Registry {
                     .add(Known { name, number })
                     .ok_or(RegistryError::Unknown),
                 Ok(Reply::Full) => Err(RegistryError::Full { max: tenants_max }),
+                Ok(Reply::Deleted) => Err(RegistryError::Deleted),
                 Ok(_) => Err(RegistryError::Damaged),
                 Err(error) => Err(error.into()),
             });
@@ -134,6 +139,16 @@ impl Registry {
     /// The tenant with this name, if it has a number. Takes no lock and never waits.
     pub fn known(&self, name: &TenantName) -> Option<Arc<Tenant>> {
         self.tenants.by_name(name)
+    }
+
+    /// Whether a tenant of this name was deleted, and none was created since. Takes no lock and never waits.
+    pub fn was_deleted(&self, name: &TenantName) -> bool {
+        self.known(name).is_none() && self.tenants.has_deleted_name(name)
+    }
+
+    /// Whether the registry has ever had a declared change, also with an earlier release or before a backup.
+    pub fn has_had_changes(&self) -> bool {
+        self.tenants.has_had_changes.load(Ordering::Acquire)
     }
 
     /// The tenant with this number, also while its deletion is unfinished. Takes no lock and never waits.

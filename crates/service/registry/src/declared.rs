@@ -15,6 +15,8 @@ use crate::{ChangeError, ITEM_BYTES_MAX, Limits, Overrides, Plan, Quota};
 pub struct TenantState {
     /// Whether the tenant's clients are refused. Its data is kept.
     pub is_suspended: bool,
+    /// Whether a document has suspended the tenant, so that a later document may resume it.
+    pub is_suspended_by_apply: bool,
     /// Settings that replace those of the config.
     pub settings: Overrides,
     /// Limits of quotas.
@@ -148,6 +150,13 @@ pub enum Item {
     Object(Object),
     /// A plan.
     Plan(Plan),
+    /// What remains of something that is gone. Its target is that of a [`Mark`](crate::Mark).
+    Mark {
+        /// When the mark was stored, in seconds since 1970; 0 if that does not matter.
+        since: u64,
+        /// What the mark keeps. The registry does not read it.
+        text: String,
+    },
 }
 
 /// The kind of an [`Item`]. The numbers are stored and must not change.
@@ -179,6 +188,8 @@ pub enum Kind {
     Role = 12,
     /// Who may join one group of a shared subscription. Its name is the group's filter.
     JoinRule = 13,
+    /// [`Item::Mark`].
+    Mark = 14,
 }
 
 impl Kind {
@@ -202,6 +213,7 @@ impl Kind {
             Self::Key,
             Self::Placement,
             Self::Plan,
+            Self::Mark,
         ]
         .into_iter()
         .chain(Self::OBJECTS)
@@ -232,6 +244,7 @@ impl Kind {
             Self::Plan => ("plan", "plans"),
             Self::Role => ("role", "roles"),
             Self::JoinRule => ("join_rule", "join_rules"),
+            Self::Mark => ("mark", "marks"),
         }
     }
 
@@ -246,14 +259,19 @@ impl Kind {
             Self::Sink => Some(Quota::TotalSinks),
             Self::Ban => Some(Quota::TotalBans),
             Self::Role => Some(Quota::TotalRoles),
-            Self::Tenant | Self::Placement | Self::Chain | Self::Plan | Self::JoinRule => None,
+            Self::Tenant
+            | Self::Placement
+            | Self::Chain
+            | Self::Plan
+            | Self::JoinRule
+            | Self::Mark => None,
         }
     }
 
     /// Maximum size of an item in bytes. That of an authority has room for about 4,000 revoked certificates.
     pub fn bytes_max(self) -> usize {
         match self {
-            Self::Authority => 256 << 10,
+            Self::Authority | Self::Mark => 256 << 10,
             Self::Role => 128 << 10,
             _ => ITEM_BYTES_MAX,
         }
@@ -270,6 +288,7 @@ impl Item {
             Self::Placement(_) => Kind::Placement,
             Self::Object(object) => object.kind,
             Self::Plan(_) => Kind::Plan,
+            Self::Mark { .. } => Kind::Mark,
         }
     }
 
@@ -288,7 +307,9 @@ impl Item {
                 .settings
                 .versions()
                 .chain(state.chosen.versions())
+                .chain((state.is_suspended_by_apply).then_some(bifrust_versions::REMOVALS))
                 .max(),
+            Self::Mark { .. } => Some(bifrust_versions::REMOVALS),
             Self::Plan(plan) => {
                 let adjustable = plan.adjustable.keys().map(String::as_str);
                 adjustable
@@ -357,13 +378,15 @@ impl Target {
     /// Whether the kind has such an owner and such a name.
     pub(crate) fn is_valid(&self) -> bool {
         let has_owner = match self.kind {
-            Kind::Key | Kind::Ban => true,
+            Kind::Key | Kind::Ban | Kind::Mark => true,
             Kind::Placement | Kind::Plan => self.tenant.is_none(),
             _ => self.tenant.is_some(),
         };
+        // The name of a mark contains those of a tenant and a user.
+        let name_bytes_max = NAME_BYTES_MAX * (1 + usize::from(self.kind == Kind::Mark));
         has_owner
             && self.name.is_empty() == matches!(self.kind, Kind::Tenant | Kind::Chain)
-            && self.name.len() <= NAME_BYTES_MAX
+            && self.name.len() <= name_bytes_max
     }
 }
 
@@ -396,6 +419,15 @@ pub struct Change {
 }
 
 impl Change {
+    /// Creates a tenant with the default state.
+    pub fn new_tenant(name: &TenantName) -> Self {
+        Self {
+            target: Target::tenant(name),
+            before: None,
+            after: Some(Item::Tenant(TenantState::default())),
+        }
+    }
+
     pub(crate) fn is_valid(&self) -> bool {
         let mut items = self.before.iter().chain(&self.after);
         self.target.is_valid() && items.all(|item| item.kind() == self.target.kind)

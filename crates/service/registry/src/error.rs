@@ -13,6 +13,9 @@ pub enum RegistryError {
         /// The maximum number of tenants.
         max: u64,
     },
+    /// Only a declared change creates the tenant again.
+    #[error("the tenant was deleted; `bifrust tenant create` creates it again")]
+    Deleted,
     /// The range is busy, or the disk is full. The tenant got no number.
     #[error("cannot add a tenant now: {0}")]
     Refused(ExecuteError),

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::schema::item::{CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Answer, Known, Names, Query, Row};
 use crate::tenants::Tenants;
-use crate::{Item, Kind, TenantStatus};
+use crate::{Item, Kind, Mark, Target, TenantStatus};
 
 /// Interval between two queries in a cluster. A change has to be in effect on all nodes within a second.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -135,6 +136,7 @@ impl Follower {
         // A tenant's users are read before its topic roles, and must not be in force without their default role.
         if result.is_ok() || self.unfinished.is_none() {
             self.items.tell_watcher();
+            (self.tenants.has_had_changes).fetch_or(self.revision > 0, Ordering::Release);
         }
         result
     }
@@ -273,6 +275,11 @@ impl Follower {
     /// Brings one item of the copy up to date.
     fn take(&self, (id, stored): Row) {
         let number = id.owner;
+        if (number, id.kind) == (CLUSTER, Kind::Mark)
+            && let Some(Mark::DeletedTenant(name)) = Mark::of(&Target::new(None, id.kind, &id.name))
+        {
+            self.tenants.set_deleted_name(name, stored.is_some());
+        }
         let Some(stored) = stored else {
             if id.kind == Kind::Plan {
                 self.tenants.set_plan(&id.name, None);

@@ -52,6 +52,8 @@ pub(crate) enum Reply {
     Number(TenantNumber),
     /// The tenant got no number, because the maximum number of tenants is reached.
     Full,
+    /// The tenant got no number, because it was deleted.
+    Deleted,
     /// A row could not be decoded. The log has the cause.
     Damaged,
     /// The command is applied.
@@ -198,7 +200,9 @@ impl Coprocessor for Names {
     fn frees_space(command: &Command) -> bool {
         match command {
             Command::Declare { changes, .. } => changes.iter().all(|it| {
-                it.after.is_none() || it.target.kind == Kind::Tenant && it.before.is_some()
+                it.after.is_none()
+                    || it.target.kind == Kind::Mark
+                    || it.target.kind == Kind::Tenant && it.before.is_some()
             }),
             Command::FinishDeletion(_)
             | Command::Maintain(_)
@@ -217,7 +221,11 @@ fn apply(
 ) -> Result<Reply, RecordError> {
     match command {
         Command::NumberTenant { name, tenants_max } => {
-            let Some((number, is_new)) = Draft::new(rows)?.number(&name, tenants_max)? else {
+            let draft = Draft::new(rows)?;
+            if draft.was_deleted(&name)? {
+                return Ok(Reply::Deleted);
+            }
+            let Some((number, is_new)) = draft.number(&name, tenants_max)? else {
                 return Ok(Reply::Full);
             };
             effects.extend(is_new.then_some(Effect::Known(Known { name, number })));

@@ -5,7 +5,7 @@ mod plans;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 use ahash::RandomState;
 use arc_swap::ArcSwap;
@@ -46,6 +46,10 @@ pub(crate) struct Tenants {
     /// Has deleted tenants until their data is removed, because the services look them up while they remove it.
     by_number: Map<TenantNumber, Entry>,
     by_name: Map<TenantName, Arc<Tenant>>,
+    /// The names that have a [`Mark::DeletedTenant`](crate::Mark::DeletedTenant).
+    deleted_names: Map<TenantName, ()>,
+    /// Whether the follower has read a declared change.
+    pub(crate) has_had_changes: AtomicBool,
     /// Locked for each change of the maps. Lookups take no lock.
     index: Mutex<Index>,
     source: Arc<dyn SettingsSource>,
@@ -99,6 +103,8 @@ impl Tenants {
         Self {
             by_number: Map::with_hasher(RandomState::new()),
             by_name: Map::with_hasher(RandomState::new()),
+            deleted_names: Map::with_hasher(RandomState::new()),
+            has_had_changes: AtomicBool::new(false),
             index: Mutex::default(),
             source,
             usable_version: bifrust_versions::OLDEST.into(),
@@ -110,6 +116,23 @@ impl Tenants {
 
     pub(crate) fn by_name(&self, name: &TenantName) -> Option<Arc<Tenant>> {
         self.by_name.pin().get(name).cloned()
+    }
+
+    pub(crate) fn has_deleted_name(&self, name: &TenantName) -> bool {
+        self.deleted_names.pin().contains_key(name)
+    }
+
+    pub(crate) fn deleted_name_count(&self) -> usize {
+        self.deleted_names.len()
+    }
+
+    pub(crate) fn set_deleted_name(&self, name: TenantName, is_deleted: bool) {
+        let names = self.deleted_names.pin();
+        if is_deleted {
+            names.insert(name, ());
+        } else {
+            names.remove(&name);
+        }
     }
 
     pub(crate) fn by_number(&self, number: TenantNumber) -> Option<Arc<Tenant>> {

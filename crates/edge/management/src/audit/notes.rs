@@ -132,7 +132,9 @@ pub(crate) fn prepare(changes: &[Change]) -> Vec<Prepared> {
                 difference: is_wanted.then(|| values::brief(difference_of(change, Vec::new()))),
             }
         };
-        changes.iter().map(prepare).collect()
+        // A mark only accompanies a removal.
+        let own = changes.iter().filter(|it| it.target.kind != Kind::Mark);
+        own.map(prepare).collect()
     });
     prepared.unwrap_or_default()
 }

@@ -17,7 +17,8 @@ use crate::outage::{self, answer};
 const PUBLISH_WITHIN: Duration = Duration::from_secs(20);
 
 impl Broker {
-    /// The tenant for a new message, as a client would get it: created unless it must exist, and not suspended.
+    /// The tenant for a new message, as a client would get it: created unless it must exist or was deleted, and not
+    /// suspended.
     pub async fn tenant_for_writing(&self, name: &TenantName) -> Result<Arc<Tenant>, Error> {
         let registry = &self.services.registry;
         let tenant = if registry.must_exist() {
@@ -31,6 +32,7 @@ impl Broker {
                 .unwrap_or(Err(RegistryError::Unknown))
                 .map_err(|error| match error {
                     RegistryError::Full { .. } => Error::conflict(error.to_string()),
+                    RegistryError::Deleted => Error::not_found(error.to_string()),
                     error => Error::unavailable(error.to_string()),
                 })?
         };

@@ -121,8 +121,11 @@ impl Teller {
         }
     }
 
-    /// The tenant, which is created if it does not exist.
+    /// The tenant, which is created if it has never existed.
     fn tenant(&self) -> Option<Arc<Tenant>> {
+        if self.services.registry.was_deleted(&self.name) {
+            return None;
+        }
         let (answer, answered) = sync_channel(1);
         let done = Box::new(move |result| {
             let _ = answer.send(result); // the receiver may have timed out

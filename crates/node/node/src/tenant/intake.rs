@@ -83,9 +83,16 @@ enum Beginning {
 }
 
 impl Intake {
-    /// Finds the tenant, or creates it as for a client that names it.
+    /// Finds the tenant, or creates it, also if it was deleted.
     pub(crate) fn begin(services: &Arc<Services>, name: &TenantName) -> Result<Self, IntakeError> {
-        let tenant = wait(|done| services.registry.tenant(name, done))?;
+        let find = || wait(|done| services.registry.tenant(name, done));
+        let mut tenant = find()?;
+        if matches!(tenant, Err(bifrust_registry::RegistryError::Deleted)) {
+            let creation = vec![bifrust_registry::Change::new_tenant(name)];
+            wait(|done| services.registry.change(creation, done))?
+                .map_err(IntakeError::unavailable)?;
+            tenant = find()?;
+        }
         Ok(Self {
             services: services.clone(),
             tenant: tenant.map_err(IntakeError::unavailable)?,

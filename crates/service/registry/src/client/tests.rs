@@ -12,6 +12,7 @@ use super::*;
 
 mod follow;
 mod http_use;
+mod marks;
 mod metering;
 mod plans;
 mod room;

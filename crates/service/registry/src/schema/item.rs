@@ -139,6 +139,12 @@ pub(super) struct ItemRecord {
     old_password: Option<OldPasswordRecord>,
     #[prost(message, optional, tag = "26")]
     creator: Option<CreatorRecord>,
+    #[prost(bool, tag = "40")]
+    is_suspended_by_apply: bool,
+    #[prost(uint64, tag = "41")]
+    since: u64,
+    #[prost(string, tag = "42")]
+    text: String,
     #[prost(bool, tag = "30")]
     binds_client_id: bool,
 }
@@ -270,6 +276,7 @@ impl From<&Item> for ItemRecord {
         match item {
             Item::Tenant(state) => {
                 record.is_suspended = state.is_suspended;
+                record.is_suspended_by_apply = state.is_suspended_by_apply;
                 record.weight =
                     (state.weight != Weight::default()).then(|| state.weight.get().into());
                 record.settings = named_settings(&state.settings);
@@ -283,6 +290,7 @@ impl From<&Item> for ItemRecord {
                 record.quotas = named_limits(&plan.quotas);
                 record.adjustable = plan.adjustable.iter().map(AdjustableRecord::of).collect();
             }
+            Item::Mark { since, text } => (record.since, record.text) = (*since, text.clone()),
             Item::Object(object) => record.json = object.json.to_string(),
             Item::User(user) => {
                 record.password_hash = user.password_hash.clone();
@@ -345,6 +353,7 @@ impl TryFrom<ItemRecord> for Item {
                 weight: Weight::new(record.weight.unwrap_or(1))
                     .map_err(|_| RecordError::Invalid("weight"))?,
                 is_suspended: record.is_suspended,
+                is_suspended_by_apply: record.is_suspended_by_apply,
                 settings: settings(record.settings)?,
                 quotas: (record.quotas.iter().map(quota)).collect::<Result<_, _>>()?,
                 plan: record.plan,
@@ -390,6 +399,10 @@ impl TryFrom<ItemRecord> for Item {
                         .map(|CreatorRecord { name, person }| Box::new(Creator { name, person })),
                 })
             }
+            Kind::Mark => Self::Mark {
+                since: record.since,
+                text: record.text,
+            },
             Kind::Placement => Self::Placement(Placement {
                 roles: record.node_roles,
             }),
@@ -445,6 +458,7 @@ pub(super) mod tests {
                 }
                 TenantState {
                     is_suspended,
+                    is_suspended_by_apply: is_suspended && weight == 1,
                     chosen: settings.clone(),
                     labels: plan.iter().map(|it| (it.clone(), it.repeat(2))).collect(),
                     plan,
@@ -462,6 +476,7 @@ pub(super) mod tests {
         let key = (any::<[u8; 32]>(), 0..ROLES.len(), any::<Option<u64>>());
         prop_oneof![
             states().prop_map(Item::Tenant),
+            (any::<u64>(), ".{0,9}").prop_map(|(since, text)| Item::Mark { since, text }),
             (states(), any::<Option<(u64, u64)>>()).prop_map(|(state, bounds)| {
                 let bounds =
                     bounds.map_or(Adjustable::Freely, |it| Adjustable::Between(it.0, it.1));

@@ -26,6 +26,7 @@ const DAMAGED: u32 = 3;
 const DONE: u32 = 4;
 const MORE: u32 = 5;
 const REFUSED: u32 = 6;
+const DELETED: u32 = 7;
 
 const REFUSALS: [Refusal; 8] = [
     Refusal::Conflict,
@@ -43,6 +44,7 @@ impl Wire for Reply {
         let (kind, number, refusal) = match self {
             Self::Number(number) => (NUMBER, number.0, 0),
             Self::Full => (FULL, 0, 0),
+            Self::Deleted => (DELETED, 0, 0),
             Self::Damaged => (DAMAGED, 0, 0),
             Self::Done => (DONE, 0, 0),
             Self::More => (MORE, 0, 0),
@@ -63,6 +65,7 @@ impl Wire for Reply {
         match record.kind {
             NUMBER => tenant::checked_number(record.number).map(Self::Number),
             FULL => Ok(Self::Full),
+            DELETED => Ok(Self::Deleted),
             DAMAGED => Ok(Self::Damaged),
             DONE => Ok(Self::Done),
             MORE => Ok(Self::More),
@@ -88,6 +91,7 @@ mod tests {
         prop_oneof![
             (1..u64::MAX).prop_map(|number| Reply::Number(TenantNumber(number))),
             Just(Reply::Full),
+            Just(Reply::Deleted),
             Just(Reply::Damaged),
             Just(Reply::Done),
             Just(Reply::More),

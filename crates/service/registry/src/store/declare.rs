@@ -17,7 +17,7 @@ use crate::schema::command::Bounds;
 use crate::schema::history::{self, Head};
 use crate::schema::item::{self, CLUSTER, ITEM_OVERHEAD, Id, Stored};
 use crate::schema::{audit, sequence, tenant};
-use crate::{Change, Item, Kind, TenantState};
+use crate::{Change, Item, Kind, Mark, TenantState};
 
 /// Number of revisions in the history. A node that is further behind reads all items again.
 pub(super) const HISTORY_MAX: u64 = 20_000;
@@ -27,6 +27,16 @@ pub(super) const REMOVED_MAX: usize = 1_000;
 
 /// What logs call a tenant whose name was lost in a rollback. A deleted tenant reserves no name.
 const LOST_NAME: &str = "lost-in-recovery";
+
+/// The row of a tenant's [`Mark::DeletedTenant`]. It exists only from [`bifrust_versions::REMOVALS`] on, so the commands
+/// that read it have the same effect on all replicas.
+fn deletion_mark(name: &TenantName) -> Id {
+    Id {
+        owner: CLUSTER,
+        kind: Kind::Mark,
+        name: Mark::DeletedTenant(name.clone()).target().name,
+    }
+}
 
 /// The writes of one command. They reach the rows only if the whole command succeeds.
 pub(super) struct Draft<'a, 'b> {
@@ -59,6 +69,11 @@ impl<'a, 'b> Draft<'a, 'b> {
                 None => self.rows.delete(REGISTRY, key),
             }
         }
+    }
+
+    /// Whether only a declared change may create the tenant.
+    pub(super) fn was_deleted(&self, name: &TenantName) -> Result<bool, RecordError> {
+        Ok(self.number_of(name)?.is_none() && self.get(&deletion_mark(name).key()).is_some())
     }
 
     /// Gives a tenant that a client named its number. Also returns whether the tenant is new.
@@ -199,6 +214,9 @@ impl<'a, 'b> Draft<'a, 'b> {
         after: Option<Item>,
         bounds: Bounds,
     ) -> Result<Option<Refusal>, RecordError> {
+        if self.was_deleted(name)? {
+            self.change_owned(&deletion_mark(name), None, bounds)?;
+        }
         let number = match number {
             Some(number) => Some(number),
             None => self.add_tenant(name, bounds.tenants_max)?,
@@ -244,10 +262,12 @@ impl<'a, 'b> Draft<'a, 'b> {
         let size_key = history::size_key(id.owner);
         let of_owner = (self.counter(&size_key)? + new).saturating_sub(old);
         self.head.bytes = (self.head.bytes + new).saturating_sub(old);
-        if new > old && of_owner > bounds.tenant_bytes_max {
+        // A removal may come with a mark.
+        let needs_room = new > old && id.kind != Kind::Mark;
+        if needs_room && of_owner > bounds.tenant_bytes_max {
             return Ok(Some(Refusal::TenantFull));
         }
-        if new > old && self.head.bytes > bounds.bytes_max {
+        if needs_room && self.head.bytes > bounds.bytes_max {
             return Ok(Some(Refusal::RegistryFull));
         }
         let of_owner = (of_owner > 0).then(|| sequence::encode(of_owner));

@@ -90,9 +90,7 @@ async fn import_users(
     hashes.check().map_err(Problem::invalid)?;
     let registry = &broker.services.registry;
     registry::catch_up(registry).await?;
-    if registry.must_exist() {
-        registry::existing(registry, &Target::tenant(&tenant))?;
-    }
+    registry::check_creatable(registry, &tenant)?;
     let plan = Plan {
         registry: registry.clone(),
         file_users: file_users(&broker.nodes, &tenant).await?,

@@ -382,6 +382,10 @@ pub(super) fn auth_error(error: &AuthError) -> Refused {
 /// Only an operator can make room for a tenant, so its clients are not told to try again.
 pub(super) fn registry_error(error: &RegistryError, version: Version) -> Refused {
     let reason = match (error, version) {
+        (RegistryError::Deleted, _) => {
+            let (reason, event) = (ReasonCode::NOT_AUTHORIZED, EventKind::NotAuthorizedClient);
+            return Refused::new(reason, event, error.to_string());
+        }
         (RegistryError::Full { .. }, Version::V5) => ReasonCode::QUOTA_EXCEEDED,
         (RegistryError::Full { .. }, _) => ReasonCode::NOT_AUTHORIZED,
         _ => ReasonCode::SERVER_UNAVAILABLE,

@@ -60,6 +60,7 @@ fn a_change_is_in_effect_when_it_is_answered() {
         labels: Default::default(),
         weight: crate::Weight::new(2).unwrap(),
         is_suspended: true,
+        is_suspended_by_apply: false,
         settings,
         quotas: [(Quota::TotalConnections, 3)].into_iter().collect(),
     };
