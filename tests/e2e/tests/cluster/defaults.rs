@@ -20,6 +20,8 @@ macro_rules! on_one_node_and_three {
     )+};
 }
 
+mod matrix;
+
 /// Starts this number of nodes, and returns them with the API of the first. Three nodes each have all data by then.
 fn start(builder: Builder, count: usize) -> (Broker, Api) {
     let broker = builder.nodes(count).start();

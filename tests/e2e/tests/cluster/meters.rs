@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use bifrust_e2e::broker::run_cli;
 use bifrust_e2e::client::PATIENCE;
-use bifrust_e2e::rules::open_user;
 use bifrust_e2e::usage::Tenant;
 use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Publish, Version, Will, nodes};
 
@@ -461,10 +461,20 @@ fn a_full_disk_shows_in_refused_commands_and_failed_wills() {
 
 #[test]
 fn users_and_waiting_password_checks_are_shown() {
-    let config = "[auth]\nthreads = 1\n";
+    let folder = tempfile::TempDir::new().expect("a folder");
+    let users = folder.path().join("users.toml").display().to_string();
+    let add = [
+        "user",
+        "add",
+        "--file",
+        &users,
+        "--user",
+        "alice",
+        "--all-topics",
+    ];
+    assert_eq!(run_cli(&add, "pw").code, 0);
+    let config = format!("[auth]\nfile = {users:?}\nthreads = 1\n");
     let broker = Broker::builder().nodes(1).strict().config(config).start();
-    let user = "/v1/tenants/default/users/alice";
-    Api::of(&broker).put(user, &open_user("pw")).ok();
     wait_above_zero(&broker, "bifrust_auth_users");
     let guess = |number: usize| {
         let mut client = Client::dial(broker.tcp(), Version::V5);

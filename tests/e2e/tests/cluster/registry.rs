@@ -7,7 +7,7 @@ mod keys;
 pub(crate) mod scale;
 mod state;
 mod tenants;
-mod users;
+pub(crate) mod users;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

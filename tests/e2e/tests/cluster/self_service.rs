@@ -7,7 +7,6 @@ mod chains;
 mod confirmation;
 mod crowd;
 mod declared;
-mod directions;
 mod hosts;
 mod journey;
 mod lost_site;
@@ -37,21 +36,21 @@ use tempfile::TempDir;
 const UNAVAILABLE: u8 = 0x88;
 
 /// A key for `self_service.key_file`.
-const KEY: &str = "the-key-of-the-secrets-of-tenants-under-test";
+pub(crate) const KEY: &str = "the-key-of-the-secrets-of-tenants-under-test";
 
 /// A secret of a tenant.
-const SECRET: &str = "a secret of a tenant with more than 32 bytes";
+pub(crate) const SECRET: &str = "a secret of a tenant with more than 32 bytes";
 
 /// Lets tenants reach the servers of a test.
-const LOOPBACK: &str = "allowed_networks = [\"127.0.0.0/8\"]";
+pub(crate) const LOOPBACK: &str = "allowed_networks = [\"127.0.0.0/8\"]";
 
 /// A handshake with this address has no host name.
 const NO_HOST: &str = "127.0.0.1";
 
 /// Nodes with self-service, and with the wildcard `*.mqtt.test` on TLS.
-struct Service {
-    broker: Broker,
-    operator: Api,
+pub(crate) struct Service {
+    pub(crate) broker: Broker,
+    pub(crate) operator: Api,
     folder: TempDir,
 }
 
@@ -61,7 +60,7 @@ impl Service {
     }
 
     /// `more` continues the section `[self_service]`.
-    fn with(count: usize, key: &str, more: &str) -> Self {
+    pub(crate) fn with(count: usize, key: &str, more: &str) -> Self {
         Carrier::none_is_asked_for(); // the tests set up their own TLS listener
         let folder = TempDir::new().expect("a folder");
         let hosts = &["*.mqtt.test", "*.own.test", "localhost", NO_HOST];
@@ -115,7 +114,7 @@ impl Service {
     }
 
     /// Connects by TLS. The error is the reason code.
-    fn connect(
+    pub(crate) fn connect(
         &self,
         node: usize,
         host: &str,
@@ -197,13 +196,13 @@ impl Admin {
 }
 
 /// The fields of an authority with its proof for a tenant. Its devices may use `#`, and any client id.
-fn proved(api: &Api, tenant: &str, authority: &Authority) -> Value {
+pub(crate) fn proved(api: &Api, tenant: &str, authority: &Authority) -> Value {
     let name = api.get(&format!("/v1/tenants/{tenant}/proof-name")).ok();
     let proof = issue(authority, name["common_name"].as_str().expect("a name"), 0).cert;
     json!({"certificate": authority.pem(), "proof": proof, "publish": ["#"], "subscribe": ["#"], "bind_client_id": false})
 }
 
-fn issue(authority: &Authority, common_name: &str, serial: u64) -> Issued {
+pub(crate) fn issue(authority: &Authority, common_name: &str, serial: u64) -> Issued {
     authority.issue(&Subject {
         common_name,
         serial,
@@ -217,7 +216,7 @@ fn hmac(secret: &str, text: &[u8]) -> Vec<u8> {
 }
 
 /// A token of the user `bob` with further claims.
-fn token(secret: &str, mut claims: Value) -> String {
+pub(crate) fn token(secret: &str, mut claims: Value) -> String {
     (claims["sub"], claims["exp"]) = ("bob".into(), u32::MAX.into());
     let text = [json!({"alg": "HS256"}), claims]
         .map(|it| URL_SAFE_NO_PAD.encode(it.to_string()))
@@ -229,7 +228,7 @@ fn token(secret: &str, mut claims: Value) -> String {
 }
 
 /// The answer of an HTTP method's service.
-fn result(result: &Value) -> Reply {
+pub(crate) fn result(result: &Value) -> Reply {
     Reply::Status(200, json!({"results": [result]}).to_string().into())
 }
 

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, fails, login, run, start, until};
 
 /// A hash of the password `file` that is quick to check.
-const HASH: &str = "$6$MDEyMzQ1Njc4OWFi$44bNwF2r70WdtOeo950d9edNlNVFRLZXMTKH9LenY6B5DXUyGECwtwotKMtRidwXIO6tsu4Xpgj1YVrdSm1SxQ==";
+pub(crate) const HASH: &str = "$6$MDEyMzQ1Njc4OWFi$44bNwF2r70WdtOeo950d9edNlNVFRLZXMTKH9LenY6B5DXUyGECwtwotKMtRidwXIO6tsu4Xpgj1YVrdSm1SxQ==";
 
 /// The text of a users file. Each user is `TENANT/NAME` with further lines.
 fn users_file(users: &[(&str, &str)]) -> String {

@@ -166,6 +166,58 @@ fn one_change_of_a_role_reaches_the_connected_users_and_devices_of_all_nodes() {
     remove_role(&acme, &mut clients);
 }
 
+#[test]
+fn a_list_that_is_taken_away_suspends_subscriptions_and_shows_in_commands() {
+    const NO_RULE: &str = "has no rule for subscribing";
+    let service = Service::start(1);
+    let (acme, api) = (service.tenant("acme"), &service.operator);
+    let fields = json!({"password": "pw", "publish": ["any"], "subscribe": ["any"]});
+    acme.put("users/up", fields);
+    let stored = Connect::persistent(Version::V5, "up")
+        .user("acme/up")
+        .password("pw");
+    let [mut up, _transient] = [stored, login("transient", "acme/up", "pw")].map(|connect| {
+        let mut client = service.broker.connect(&connect);
+        client.subscribe("any", 1);
+        client
+    });
+    let is_dormant =
+        |id: &str| acme.get(&format!("clients/{id}/subscriptions"))["items"][0]["dormant"] == true;
+
+    acme.put("users/up", json!({"subscribe": null}));
+    until("both subscriptions are dormant", || {
+        is_dormant("up") && is_dormant("transient")
+    });
+    assert_eq!(up.subscribe_all(&[Filter::new("any", 1)]), [NOT_AUTHORIZED]);
+    for (command, words) in [
+        ("user list", "nothing"),
+        ("client show up --tenant acme", "any (QoS 1, dormant)"),
+        ("explain client up --tenant acme", "is dormant"),
+        (
+            "explain message --tenant acme --topic any --to transient",
+            "is dormant",
+        ),
+        ("explain message --tenant acme --topic any --to up", NO_RULE),
+        ("auth test --user acme/up --subscribe any", NO_RULE),
+    ] {
+        let output = api.cli(&Vec::from_iter(command.split(' ')), "pw");
+        assert!(output.stdout.contains(words), "{command}: {output:?}");
+    }
+    // The dormant subscription holds this message, so the receiver does not lag.
+    assert!(may_publish(&mut up, "any"));
+    let explained = acme.get("explain/message?topic=any&to=up").to_string();
+    assert!(!explained.contains("queue_lags"), "{explained}");
+    let trial = json!({"user_name": "acme/up", "password": "pw", "subscribe": "any"});
+    assert_eq!(
+        api.post("/v1/auth/test", &trial).ok()["may_subscribe"],
+        false
+    );
+    acme.put("users/up", json!({"subscribe": ["any"]}));
+    until("both wake", || {
+        !is_dormant("up") && !is_dormant("transient")
+    });
+}
+
 const ACL: &str = r##"{allow, {username, "admin"}, all, ["#"]}.
 {allow, {zone, "inside"}, all, ["#"]}.
 {allow, all, publish, ["up/${clientid}"]}.
