@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 
 KEEP_ALIVE = 60
 PASSWORD = "the same for both tenants"
+# The flags that open all topics to a user or a role, in each release that a benchmark may be compared with.
+ALL_TOPICS = ["--publish", "#", "--subscribe", "#"]
 # A wait for the broker ends after this many seconds without progress.
 PATIENCE = 60
 PINGREQ = b"\xc0\0"

@@ -57,7 +57,7 @@ import goals
 import restartable
 import scale
 import testbed
-from clients import PASSWORD, PATIENCE, Client, Failure, Ledger, percentile_ms
+from clients import ALL_TOPICS, PASSWORD, PATIENCE, Client, Failure, Ledger, percentile_ms
 from comeback import Comeback, Manner
 
 RESTARTS = ("rolling", "restart-all")
@@ -131,6 +131,7 @@ def start_nodes(trial: testbed.Trial) -> restartable.Nodes:
     users = trial.folder / "users.toml"
     for tenant in "fleet", "other":
         command = [str(trial.program), "user", "add", "--file", str(users), "--tenant", tenant, "--user", "client"]
+        command += ALL_TOPICS
         subprocess.run(command, input=PASSWORD, text=True, check=True, capture_output=True)
     certificate, key = scale.certificate_and_key(trial.folder)
     config = CONFIG.format(certificate=certificate, key=key, users=users)
@@ -144,11 +145,12 @@ def start_nodes(trial: testbed.Trial) -> restartable.Nodes:
 
 
 def add_users(trial: testbed.Trial, nodes: restartable.Nodes, logins: str) -> list[tuple[str, str]]:
-    """Returns the user and the password of each device. No user has topic rules, so only the logins differ."""
+    """Returns the user and the password of each device. All may use all topics, so only the logins differ."""
     names = [f"device-{index}" for index in range(trial.options.devices)]
     if logins == ONE_USER:
         return [("client", PASSWORD)] * len(names)
     nodes.run("tenant", "set", "fleet", f"--quota=TotalUsers={len(names)}")
+    nodes.run("role", "set", "devices", "--tenant", "fleet", "--default", "true", *ALL_TOPICS)
     file, secrets = trial.folder / "devices.csv", trial.folder / "secrets.csv"
     if logins == SECRETS:
         restartable.write_table(file, ["user_id"], ([name] for name in names))

@@ -87,8 +87,18 @@ def cpu_seconds(brokers: list[compare.Broker]) -> float:
     return sum(compare.cpu_seconds(it.process.pid) for it in brokers)
 
 
+def create_tenant(options: argparse.Namespace, node: compare.Broker, tenant: str) -> None:
+    """As after a move from EMQX, the users have no rules of their own, and get their rights from a default role."""
+    role = ["role", "set", "devices", "--tenant", tenant, "--default", "true", "--publish", "devices/%u/#"]
+    for words in ["tenant", "create", tenant], role:
+        command = [str(options.program), *words, "--api", str(node.api)]
+        subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE)
+
+
 def measure(options: argparse.Namespace, brokers: list[compare.Broker], results: goals.Results) -> None:
     neighbours, text = min(NEIGHBOURS, options.users), table(options.users)
+    for tenant in "neighbour", "fleet":
+        create_tenant(options, brokers[0], tenant)
     import_users(options, brokers[0], "neighbour", table(neighbours))
     wait_for_users(brokers, "neighbour", neighbours)
 

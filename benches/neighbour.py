@@ -49,8 +49,8 @@ SETTINGS = "[settings]\nReceivingMaximum = 65535\nMaxInflight = 65535\nSessionIn
 def write_users(program: pathlib.Path, folder: pathlib.Path) -> str:
     """Returns the config for a users file with B's user, and A's with its many rules."""
     file = folder / "users.toml"
-    for tenant, user in [("b", "quiet"), ("a", "flood")]:
-        command = [str(program), "user", "add", "--file", str(file), "--tenant", tenant, "--user", user]
+    for tenant, user, flags in [("b", "quiet", clients.ALL_TOPICS), ("a", "flood", ["--subscribe", "#"])]:
+        command = [str(program), "user", "add", "--file", str(file), "--tenant", tenant, "--user", user, *flags]
         subprocess.run(command, input=clients.PASSWORD, text=True, check=True, capture_output=True)
     rules = [f"+/{number}/x" for number in range(floods.RULES)]
     file.write_text(f"{file.read_text()}publish = {json.dumps([*rules, '#'])}\n")

@@ -19,8 +19,6 @@ import testbed
 from clients import KEEP_ALIVE, PATIENCE, Client, Failure, Ledger, packet, text
 
 CONFIG = """
-[auth]
-deny_without_rules = true
 [tenants]
 must_exist = true
 [self_service]

@@ -33,7 +33,7 @@ from collections.abc import Callable, Iterator, Sequence
 import command_line
 import restartable
 import testbed
-from clients import NUMBER, PASSWORD, PATIENCE, Client, Failure, Ledger
+from clients import ALL_TOPICS, NUMBER, PASSWORD, PATIENCE, Client, Failure, Ledger
 
 PHASES = ("cost", "split", "five", "kill", "return")
 MEMORY_MIB = 1024
@@ -68,6 +68,7 @@ class Rehearsal:
         users = trial.folder / "users.toml"
         for tenant in "fleet", "other":
             command = [str(trial.program), "user", "add", "--file", str(users), "--tenant", tenant, "--user", "client"]
+            command += ALL_TOPICS
             subprocess.run(command, input=PASSWORD, text=True, check=True, capture_output=True)
         config = CONFIG.format(memory=MEMORY_MIB * testbed.MIB, users=users)
         self.nodes = restartable.Nodes(trial, config, {}, patience=3 * PATIENCE + self.options.sessions / 500)

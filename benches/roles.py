@@ -81,11 +81,12 @@ def main() -> None:
             done = subprocess.run(words, input=given, capture_output=True, text=True, timeout=10 * PATIENCE)
             return done.stdout if done.returncode == 0 else sys.exit(f"{command}: {done.stderr}")
 
-        run("user add --user fleet/user-0", PASSWORD)
-        user = json.loads(run("get -o json"))["tenants"]["fleet"]["users"]["user-0"] | {"roles": ["devices"]}
+        run("tenant create fleet")
+        run("role set devices --tenant fleet --subscribe down/%c --bind-client-id false")
+        run("user add --user fleet/user-0 --role devices", PASSWORD)
+        user = json.loads(run("get -o json"))["tenants"]["fleet"]["users"]["user-0"]
         users = {f"user-{number}": user for number in range(max(options.users, LOGINS))}
-        roles = {"devices": {"subscribe": ["down/%c"]}}
-        run("apply -f -", json.dumps({"tenants": {"fleet": {"users": users, "roles": roles}}}))
+        run("apply -f -", json.dumps({"tenants": {"fleet": {"users": users}}}))
         # By default, a forbidden subscription stays dormant for a day.
         run("tenant set fleet --setting DormantSubscriptionSeconds=0")
         for node in range(3):
