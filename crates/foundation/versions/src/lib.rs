@@ -25,3 +25,6 @@ pub const BOUND_IDS: u16 = 8;
 
 /// The registry remembers what was removed, and which tenants `apply` has suspended.
 pub const REMOVALS: u16 = 8;
+
+/// No node reads a user or an authority without rules as one with all topics, and none converts them any more.
+pub const NO_RULE_NO_RIGHT: u16 = 8;

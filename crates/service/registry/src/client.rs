@@ -18,6 +18,7 @@ use crate::tenants::Tenants;
 use crate::{Config, OpenError, RegistryError, Then};
 
 mod audit;
+pub(crate) mod conversion;
 pub(crate) mod declare;
 pub(crate) mod maintenance;
 pub(crate) mod metering;
@@ -192,5 +193,6 @@ impl Registry {
     pub fn set_cluster_version(&self, version: u16) {
         self.cluster_version.store(version, Ordering::Relaxed);
         self.tenants.follow_cluster_version(version);
+        self.drop_needless_converter();
     }
 }

@@ -435,7 +435,8 @@ impl Change {
 
     /// Checks what [`Registry::change`](crate::Registry::change) refuses whatever the registry holds.
     pub fn check(&self) -> Result<(), ChangeError> {
-        let mut items = self.before.iter().chain(&self.after);
+        // A conversion may have made the present item too large, and it must still be possible to remove that.
+        let mut items = self.after.iter();
         if !self.is_valid() {
             Err(ChangeError::Invalid)
         } else if items.any(|item| item::size(item) > item.kind().bytes_max()) {

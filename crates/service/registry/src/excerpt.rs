@@ -6,7 +6,7 @@ use bifrust_model::record::RecordError;
 use bifrust_model::{TenantName, TenantNumber};
 use bytes::Bytes;
 
-use crate::schema::item::{self, Id};
+use crate::schema::item::{self, Id, Stored};
 use crate::{Item, Target, tenant_of_row};
 
 /// Decodes a row of [`keyspaces`](crate::keyspaces). `None`: it is not the row of an item.
@@ -21,6 +21,15 @@ pub fn item_of_row(key: &[u8], value: Bytes) -> Result<Option<(Target, Item)>, R
         name: id.name,
     };
     Ok(Some((target, stored.item)))
+}
+
+/// The value of the row for which [`item_of_row`] returns this item.
+pub fn row_value(target: &Target, item: Item) -> Bytes {
+    item::encode(&Stored {
+        tenant: target.tenant.clone(),
+        item,
+        is_deleted: false,
+    })
 }
 
 /// Selects the rows of a tenant's number, of the plan that it names, of its state and of what it owns.

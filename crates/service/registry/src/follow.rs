@@ -132,7 +132,13 @@ impl Follower {
     }
 
     pub(crate) fn catch_up(&mut self) -> Result<(), QueryError> {
-        let result = self.read_changes();
+        let mut result = self.read_changes();
+        if result.is_ok() && self.items.tell_converter() {
+            result = self.read_changes();
+            self.items.forget_replaced();
+        } else if result.is_err() && self.unfinished.is_none() {
+            self.items.tell_converter();
+        }
         // A tenant's users are read before its topic roles, and must not be in force without their default role.
         if result.is_ok() || self.unfinished.is_none() {
             self.items.tell_watcher();

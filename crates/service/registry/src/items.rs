@@ -8,7 +8,7 @@ use bifrust_model::{TenantName, TenantNumber};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::schema::item::{self, Id};
-use crate::{ApiKey, Item, Kind, Target};
+use crate::{ApiKey, Converter, Item, Kind, Target};
 
 /// Items that have changed, in the order of their changes; `None` if one was removed.
 pub type Changed = Vec<(Target, Option<Item>)>;
@@ -27,6 +27,7 @@ const PIECE_USERS: usize = 1_000;
 pub(crate) struct Items {
     state: Mutex<State>,
     watcher: Mutex<Option<Watcher>>,
+    converter: Mutex<Option<Arc<dyn Converter>>>,
 }
 
 #[derive(Default)]
@@ -126,6 +127,36 @@ impl Items {
         if let Some(watcher) = watcher.as_ref().filter(|_| !changed.is_empty()) {
             tell(watcher, changed);
         }
+    }
+
+    pub(crate) fn converter(&self) -> Option<Arc<dyn Converter>> {
+        self.converter.lock().clone()
+    }
+
+    pub(crate) fn set_converter(&self, converter: Option<Arc<dyn Converter>>) {
+        *self.converter.lock() = converter;
+    }
+
+    /// Shows the converter what the watcher has not been told yet. Returns whether it may have converted something.
+    pub(crate) fn tell_converter(&self) -> bool {
+        let Some(converter) = self.converter() else {
+            return false;
+        };
+        let changed = self.lock().changed.clone();
+        let open = |(target, kept): (Target, Option<Kept>)| (target, kept.as_ref().map(Kept::get));
+        converter.complete(&mut changed.into_iter().map(open))
+    }
+
+    /// Keeps the watcher from the forms of users and authorities that were replaced before it was told of them.
+    pub(crate) fn forget_replaced(&self) {
+        let changed = &mut self.lock().changed;
+        let mut later = BTreeSet::new();
+        changed.reverse();
+        changed.retain(|(target, kept)| {
+            let may_skip = kept.is_some() && matches!(target.kind, Kind::User | Kind::Authority);
+            !may_skip || later.insert(target.clone())
+        });
+        changed.reverse();
     }
 
     pub(crate) fn get(&self, id: &Id) -> Option<Item> {

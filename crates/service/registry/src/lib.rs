@@ -46,6 +46,7 @@ pub use audit::{AuditAppend, AuditSection};
 pub use bifrust_fair_queue::{Weight, WeightError};
 pub use bifrust_kv::Then;
 pub use client::Registry;
+pub use client::conversion::{Converter, ReadItems};
 pub use client::declare::{Author, CHANGES_MAX, ITEM_BYTES_MAX, steps};
 pub use client::maintenance::MaintenanceError;
 pub use client::metering::{MEMORY_SYNC_DELAY, MeteringError};
@@ -57,7 +58,7 @@ pub use declared::{
     Target, TenantState, User,
 };
 pub use error::{ChangeError, OpenError, RegistryError};
-pub use excerpt::{TenantRows, item_of_row};
+pub use excerpt::{TenantRows, item_of_row, row_value};
 pub use items::{Changed, ChangedUsers, Watcher};
 pub use lease::{AlwaysHeld, NodeLease};
 pub use maintenance::{Maintenance, MaintenanceEntry};
@@ -68,7 +69,7 @@ pub use plan::{Adjustable, DEFAULT_PLAN, Plan};
 pub use quota::{Limits, Quota, Unit, UnknownQuota};
 pub use schema::rollback::Rollback;
 pub use store::metering::RECORDS_MAX;
-pub use store::rollback::record_restore;
+pub use store::rollback::{record_conversion, record_restore};
 pub use tenants::TenantStatus;
 
 use bifrust_model::record::RecordError;

@@ -231,7 +231,11 @@ fn apply(
             effects.extend(is_new.then_some(Effect::Known(Known { name, number })));
             Ok(Reply::Number(number))
         }
-        Command::Declare { changes, bounds } => Draft::new(rows)?.declare(changes, bounds),
+        Command::Declare {
+            changes,
+            bounds,
+            stage,
+        } => Draft::new(rows)?.declare(changes, bounds, stage),
         Command::FinishDeletion(number) => Draft::new(rows)?.finish_deletion(number),
         Command::Maintain(record) => maintenance::replace(rows, record),
         Command::RecordRollback => rollback::record(rows),

@@ -2,7 +2,7 @@
 //! and queues.
 
 use bifrust_kv::QueryError;
-use bifrust_model::{Hlc, SessionKey, TenantNumber, TopicFilter};
+use bifrust_model::{Hlc, SessionKey, TenantNumber, TopicFilter, levels};
 use bifrust_storage::KEY_BYTES_MAX;
 use bytes::Bytes;
 
@@ -97,6 +97,49 @@ impl Dist {
             });
         };
         self.0.range.ask_range(&from, query, Box::new(answered));
+    }
+
+    /// Finds the tenant's first filter that begins with `$`, without its shared prefix, and has a first level behind `after`.
+    pub fn next_dollar_filter(
+        &self,
+        tenant: TenantNumber,
+        after: Option<&str>,
+        done: Then<Result<Option<TopicFilter>, MatchError>>,
+    ) {
+        let mut from = [&tenant.key()[..], after.unwrap_or("$").as_bytes()].concat();
+        from.extend(after.map(|_| levels::FIRST));
+        self.clone().read_dollar_filter(tenant, from.into(), done);
+    }
+
+    fn read_dollar_filter(
+        self,
+        tenant: TenantNumber,
+        from: Bytes,
+        done: Then<Result<Option<TopicFilter>, MatchError>>,
+    ) {
+        let prefix = [&tenant.key()[..], &b"$"[..]].concat();
+        let query = Query::Page(PageQuery {
+            tenant,
+            from: from.clone(),
+            rows_max: 1,
+            bytes_max: BYTES_MAX,
+        });
+        let dist = self.clone();
+        let answered = move |answer: Result<(_, Option<Bytes>), QueryError>| match answer {
+            Ok((Answer::Page(page), range_end)) => match (page.rows.first(), range_end) {
+                (Some((key, _)), _) if key.starts_with(&prefix) => {
+                    let route = route_key::decode(key).ok_or(MatchError::Failed);
+                    done(route.map(|it| Some(it.filter)));
+                }
+                (None, Some(end)) if end.starts_with(&prefix) => {
+                    self.read_dollar_filter(tenant, end, done);
+                }
+                _ => done(Ok(None)),
+            },
+            Ok(_) => done(Err(MatchError::Failed)),
+            Err(error) => done(Err(error.into())),
+        };
+        dist.0.range.ask_range(&from, query, Box::new(answered));
     }
 
     /// Reads the members of one group. `found` has those of the pages before `position`.

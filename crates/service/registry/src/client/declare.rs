@@ -63,9 +63,14 @@ impl Registry {
     pub fn change_as(
         &self,
         author: Author,
-        changes: Vec<Change>,
+        mut changes: Vec<Change>,
         done: Then<Result<(), ChangeError>>,
     ) {
+        if let Some(converter) = self.items.converter()
+            && let Err(error) = converter.restrict(self, &mut changes)
+        {
+            return done(Err(error));
+        }
         if changes.len() > CHANGES_MAX {
             return done(Err(ChangeError::Invalid));
         }
@@ -110,7 +115,12 @@ impl Registry {
                 _ => Err(ChangeError::Damaged),
             }));
         };
-        self.execute(Command::Declare { changes, bounds }, Box::new(replied));
+        let command = Command::Declare {
+            changes,
+            bounds,
+            stage: self.stage(),
+        };
+        self.execute(command, Box::new(replied));
     }
 
     /// Deleted tenants whose sessions and messages may still exist.

@@ -10,6 +10,7 @@ use bifrust_storage::{Keyspace, Store};
 
 use super::*;
 
+mod conversion;
 mod follow;
 mod http_use;
 mod marks;

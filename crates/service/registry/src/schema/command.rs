@@ -22,6 +22,7 @@ pub(crate) enum Command {
     Declare {
         changes: Vec<Change>,
         bounds: Bounds,
+        stage: Stage,
     },
     /// Removes some rows of a deleted tenant, and after the last one the record of its deletion.
     FinishDeletion(TenantNumber),
@@ -41,6 +42,21 @@ pub(crate) enum Command {
     },
     /// Adds records to audit logs.
     Audit(Vec<AuditAppend>),
+}
+
+/// How a declaration relates to the [conversion](crate::Converter) of rights. The numbers are stored and must not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// Its node does not know that the conversion has ended.
+    Unconverted = 0,
+    /// It is part of the conversion, and is refused after the first declaration that is [`Self::Converted`].
+    Converting = 1,
+    /// Its node knows that the conversion has ended.
+    Converted = 2,
+}
+
+impl Stage {
+    const ALL: [Self; 3] = [Self::Unconverted, Self::Converting, Self::Converted];
 }
 
 /// The bounds are in the command, so that all replicas use the same ones.
@@ -75,6 +91,8 @@ struct Record {
     owners: Vec<u64>,
     #[prost(message, repeated, tag = "24")]
     audit: Vec<AppendRecord>,
+    #[prost(uint32, tag = "25")]
+    stage: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -111,8 +129,13 @@ impl Wire for Command {
                 tenants_max: *tenants_max,
                 ..Record::default()
             },
-            Self::Declare { changes, bounds } => Record {
+            Self::Declare {
+                changes,
+                bounds,
+                stage,
+            } => Record {
                 kind: DECLARE,
+                stage: *stage as u32,
                 changes: changes.iter().map(change_record).collect(),
                 tenants_max: bounds.tenants_max,
                 tenant_bytes_max: bounds.tenant_bytes_max,
@@ -175,6 +198,8 @@ impl Wire for Command {
                     tenant_bytes_max: record.tenant_bytes_max,
                     bytes_max: record.bytes_max,
                 },
+                stage: (Stage::ALL.into_iter().find(|it| *it as u32 == record.stage))
+                    .ok_or(RecordError::Invalid("stage"))?,
             }),
             FINISH_DELETION => tenant::checked_number(record.number).map(Self::FinishDeletion),
             MAINTAIN => maintenance::decode(record.maintenance).map(Self::Maintain),
@@ -254,8 +279,13 @@ mod tests {
         prop_oneof![
             (names(), any::<u64>())
                 .prop_map(|(name, tenants_max)| Command::NumberTenant { name, tenants_max }),
-            (prop::collection::vec(changes(), 0..3), bounds)
-                .prop_map(|(changes, bounds)| Command::Declare { changes, bounds }),
+            (prop::collection::vec(changes(), 0..3), bounds, 0..3_usize).prop_map(
+                |(changes, bounds, stage)| Command::Declare {
+                    changes,
+                    bounds,
+                    stage: Stage::ALL[stage],
+                }
+            ),
             maintenance::tests::records().prop_map(Command::Maintain),
             (1..u64::MAX).prop_map(|number| Command::FinishDeletion(TenantNumber(number))),
         ]

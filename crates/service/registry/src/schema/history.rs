@@ -24,6 +24,9 @@ pub(crate) struct Head {
     /// Number of deleted tenants whose data may still exist.
     #[prost(uint64, tag = "4")]
     pub(crate) unfinished: u64,
+    /// Whether the [conversion](crate::Converter) of rights has ended for good.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_converted: bool,
 }
 
 impl Head {
@@ -85,10 +88,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_read_back((id, _) in rows(), numbers in any::<[u64; 4]>()) {
+        fn rows_read_back((id, _) in rows(), numbers in any::<[u64; 4]>(), is_converted in any::<bool>()) {
             prop_assert_eq!(decode(encode(&id)).unwrap(), id);
             let [revision, bytes, deleted, unfinished] = numbers;
-            let head = Head { revision, bytes, deleted, unfinished };
+            let head = Head { revision, bytes, deleted, unfinished, is_converted };
             prop_assert_eq!(Head::read(head.write()).unwrap(), head);
         }
 

@@ -13,7 +13,7 @@ use bifrust_storage::Direction;
 use bytes::Bytes;
 
 use super::{REGISTRY, Refusal, Reply};
-use crate::schema::command::Bounds;
+use crate::schema::command::{Bounds, Stage};
 use crate::schema::history::{self, Head};
 use crate::schema::item::{self, CLUSTER, ITEM_OVERHEAD, Id, Stored};
 use crate::schema::{audit, sequence, tenant};
@@ -101,11 +101,20 @@ impl<'a, 'b> Draft<'a, 'b> {
         mut self,
         changes: Vec<Change>,
         bounds: Bounds,
+        stage: Stage,
     ) -> Result<Reply, RecordError> {
+        if stage == Stage::Converting && self.head.is_converted {
+            let (index, why) = (0, Refusal::Conflict);
+            return Ok(Reply::Refused { index, why });
+        }
         for (index, change) in (0..).zip(changes) {
             if let Some(why) = self.change(change, bounds)? {
                 return Ok(Reply::Refused { index, why });
             }
+        }
+        if stage == Stage::Converted && !self.head.is_converted && self.head.revision > 0 {
+            self.head.is_converted = true;
+            self.writes.insert(Head::key(), Some(self.head.write()));
         }
         self.commit();
         Ok(Reply::Done)

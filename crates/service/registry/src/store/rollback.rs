@@ -49,6 +49,19 @@ pub(super) fn record(rows: &mut Rows<'_>) -> Result<Reply, RecordError> {
     Ok(Reply::Done)
 }
 
+/// The write that keeps every [conversion](crate::Converter) from restored rows that no range has opened yet.
+pub fn record_conversion(restored: &dyn Read) -> Result<WriteBatch, StorageError> {
+    let head = restored.get(REGISTRY, &Head::key())?.map(Head::read);
+    let head = (head.transpose()).map_err(|error| damaged(&Head::key(), &error))?;
+    let head = Head {
+        is_converted: true,
+        ..head.unwrap_or_default()
+    };
+    let mut batch = WriteBatch::new();
+    batch.put(REGISTRY, Head::key(), head.write());
+    Ok(batch)
+}
+
 /// The writes that record a rollback in rows that were restored from a backup, and that no range has opened yet.
 pub fn record_restore(restored: &dyn Read) -> Result<WriteBatch, StorageError> {
     let last = restored.get(REGISTRY, &sequence::key())?;

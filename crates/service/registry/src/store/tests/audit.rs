@@ -64,6 +64,7 @@ fn the_audit_log_of_a_tenant_is_deleted_with_the_tenant() {
             tenant_bytes_max: u64::MAX,
             bytes_max: u64::MAX,
         },
+        stage: crate::schema::command::Stage::Converted,
     });
     while bed.apply(Command::FinishDeletion(TenantNumber(1))).0 == Reply::More {}
     bed.apply(number("acme", 9));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::schema::command::Bounds;
+use crate::schema::command::{Bounds, Stage};
 use crate::store::declare::{HISTORY_MAX, REMOVED_MAX};
 use crate::{Change, Item, Target, TenantState, User};
 
@@ -44,7 +44,13 @@ fn undo(change: Change) -> Change {
 
 fn declare(bed: &mut Bed<Names>, bounds: Bounds, changes: impl Into<Vec<Change>>) -> Reply {
     let changes = changes.into();
-    bed.apply(Command::Declare { changes, bounds }).0
+    let stage = Stage::Unconverted;
+    bed.apply(Command::Declare {
+        changes,
+        bounds,
+        stage,
+    })
+    .0
 }
 
 fn refused(index: u32, why: Refusal) -> Reply {
