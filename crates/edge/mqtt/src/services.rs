@@ -77,6 +77,9 @@ pub trait Bans: Send + Sync {
 
     /// Whether any ban covers the client.
     fn covers(&self, client: &ClientInfo, now: SystemTime) -> bool;
+
+    /// Whether the tenant has revoked one of these [certificates](crate::Permissions::certificates), other than for its renewal.
+    fn has_withdrawn(&self, tenant: &bifrust_model::TenantName, certificates: &[u128]) -> bool;
 }
 
 /// Handles of all services.

@@ -79,6 +79,7 @@ pub(crate) struct Session {
     pub(crate) denies_unnamed: bool,
     /// Whether the inbox service must be informed when the session's connection ends.
     pub(crate) has_rows: bool,
+    pub(crate) has_will: bool,
     /// The client's Maximum Packet Size in bytes.
     pub(crate) client_packet_max: u32,
 

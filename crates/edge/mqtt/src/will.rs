@@ -1,11 +1,11 @@
-//! Sends wills: checks the permission, stores a retained copy if required, and publishes.
+//! Sends wills: checks bans, revocations and the permission, stores a retained copy if required, and publishes.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bifrust_dist::{MatchError, Matched, Publication, PublishError, RoutingKey};
 use bifrust_inbox::{Will, WillClaim, WillSender};
-use bifrust_model::{Event, EventKind, Message, Tenant};
+use bifrust_model::{ClientInfo, Event, EventKind, Message, Tenant, Topic};
 use bifrust_plugin_api::{Access, Action, Answer};
 use bifrust_registry::{Quota, TenantStatus};
 use bifrust_retain::RetainError;
@@ -79,6 +79,10 @@ impl WillSender for Sender {
             // Its name may belong to a new tenant, whose rules and traces must not see this will.
             return done(true);
         }
+        if let Some(why) = why_barred(&self.services, &will.client, &will.certificates) {
+            refuse(&self.services, &will.client, Some(&will.message.topic), why);
+            return done(true);
+        }
         if will.is_permitted {
             return decide(&self.services, &tenant, (will, key, claim), Ok(true), done);
         }
@@ -113,6 +117,46 @@ impl WillSender for Sender {
             }
         }
     }
+}
+
+/// Why the will of this client is not published, whatever its topic; `None` if no ban or revocation applies.
+pub(crate) fn why_barred(
+    services: &Services,
+    client: &ClientInfo,
+    certificates: &[u128],
+) -> Option<&'static str> {
+    let bans = services.bans.as_ref()?;
+    let now = SystemTime::UNIX_EPOCH + Duration::from_millis(services.clock.wall_ms());
+    if bans.covers(client, now) {
+        return Some("the will is not published, because the client is banned");
+    }
+    (!certificates.is_empty() && bans.has_withdrawn(&client.tenant, certificates))
+        .then_some("the will is not published, because the client's certificate is revoked")
+}
+
+/// Reports and counts a will that is not published.
+pub(crate) fn refuse(
+    services: &Services,
+    client: &Arc<ClientInfo>,
+    topic: Option<&Topic>,
+    why: &str,
+) {
+    let kind = EventKind::PubActionDisallow;
+    let event = || {
+        let event = Event::new(kind, services.clock.event_stamp())
+            .client(client)
+            .detail(why);
+        topic.into_iter().fold(event, Event::topic)
+    };
+    services.events.emit(kind, event);
+    let (subject, dropped) = (
+        subject(client, topic.map(Topic::as_str)),
+        Drop::WillRefused.of(1),
+    );
+    (services.diagnosis).record_frequent(subject, Some(kind), Some(dropped), || {
+        Entry::of_event(&event())
+    });
+    dropped_counter(&*services.meters, Drop::WillRefused).add(1);
 }
 
 /// Splits a callback into one for the result and one for "could not start". Only the first call has
@@ -178,8 +222,7 @@ fn decide(
     };
     if !is_allowed {
         let why = "no permission to publish the will to this topic";
-        report(services, EventKind::PubActionDisallow, &will, why);
-        dropped_counter(&*services.meters, Drop::WillRefused).add(1);
+        refuse(services, &will.client, Some(&will.message.topic), why);
         done(true);
         return;
     }
@@ -324,7 +367,6 @@ fn report(services: &Services, kind: EventKind, will: &Will, detail: &str) {
     if kind == EventKind::WillDisted {
         (services.diagnosis).trace(subject, || entry().with_message(&will.message));
     } else {
-        let dropped = (kind == EventKind::PubActionDisallow).then(|| Drop::WillRefused.of(1));
-        (services.diagnosis).record_frequent(subject, Some(kind), dropped, entry);
+        (services.diagnosis).record_frequent(subject, Some(kind), None, entry);
     }
 }

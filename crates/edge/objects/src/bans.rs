@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 
 use crate::fields::BanFields;
 use crate::objects::entering::parse;
-use crate::{Fields, in_field, stored_fields};
+use crate::{Fields, Objects, in_field, stored_fields};
 
 /// Maximum length of the reason of a ban.
 const REASON_BYTES_MAX: usize = 1024;
@@ -158,7 +158,7 @@ impl BanLists {
     }
 
     fn ask<T: Default>(&self, owner: Option<&TenantName>, ask: impl FnOnce(&List) -> T) -> T {
-        if self.version() == 0 {
+        if self.version.load(Ordering::Acquire) == 0 {
             return T::default();
         }
         let lists = self.lists.read();
@@ -166,13 +166,13 @@ impl BanLists {
     }
 }
 
-impl Bans for BanLists {
+impl Bans for Objects {
     fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
+        self.bans.version.load(Ordering::Acquire)
     }
 
     fn covers_address(&self, address: IpAddr, now: SystemTime) -> bool {
-        self.ask(None, |list| list.has_address(address, now))
+        self.bans.ask(None, |list| list.has_address(address, now))
     }
 
     fn covers(&self, client: &ClientInfo, now: SystemTime) -> bool {
@@ -186,7 +186,11 @@ impl Bans for BanLists {
                     .peer
                     .is_some_and(|peer| list.has_address(peer.ip(), now))
         };
-        self.ask(None, covers) || self.ask(Some(&client.tenant), covers)
+        self.bans.ask(None, covers) || self.bans.ask(Some(&client.tenant), covers)
+    }
+
+    fn has_withdrawn(&self, tenant: &TenantName, certificates: &[u128]) -> bool {
+        self.of(tenant).has_withdrawn(certificates)
     }
 }
 

@@ -28,7 +28,7 @@ pub struct Objects {
     issuers: Issuers,
     /// The hosts and authorities with a certificate, by its expiry and their number.
     expiries: Mutex<BTreeMap<(u64, u64), Arc<Entry>>>,
-    bans: Arc<BanLists>,
+    pub(crate) bans: BanLists,
     join_rules: JoinRules,
     pub(crate) roles: Roles,
     version: AtomicU64,
@@ -97,7 +97,7 @@ impl Objects {
             hosts: papaya::HashMap::new(),
             issuers: Issuers::default(),
             expiries: Mutex::default(),
-            bans: Arc::default(),
+            bans: BanLists::default(),
             join_rules: JoinRules::default(),
             roles: Roles::default(),
             version: AtomicU64::new(0),
@@ -110,9 +110,9 @@ impl Objects {
         self.opener.as_ref().ok_or_else(|| why.to_owned())
     }
 
-    /// The bans of the operator and of all tenants.
-    pub fn bans(&self) -> Arc<dyn bifrust_mqtt::Bans> {
-        self.bans.clone()
+    /// The bans of the operator and of all tenants, and the revocations of tenants.
+    pub fn bans(self: &Arc<Self>) -> Arc<dyn bifrust_mqtt::Bans> {
+        self.clone()
     }
 
     /// Who may join the groups of all tenants.

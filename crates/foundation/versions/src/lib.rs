@@ -28,3 +28,6 @@ pub const REMOVALS: u16 = 8;
 
 /// No node reads a user or an authority without rules as one with all topics, and none converts them any more.
 pub const NO_RULE_NO_RIGHT: u16 = 8;
+
+/// A stored will names the certificates of its client.
+pub const WILL_CERTIFICATES: u16 = 8;

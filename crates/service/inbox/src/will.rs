@@ -20,6 +20,8 @@ pub struct Will {
     pub client: Arc<ClientInfo>,
     /// Whether the permission was given at CONNECT instead, because it belonged to the connection.
     pub is_permitted: bool,
+    /// The [certificates](crate::Open::certificates) of the connection, whose revocation cancels the will.
+    pub certificates: Vec<u128>,
 }
 
 /// The will of an earlier connection of a client, which may not be sent yet. The new connection's publishes to its

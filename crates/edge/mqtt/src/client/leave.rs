@@ -1,7 +1,7 @@
 //! After a connection has ended: first the session's remaining publishes are delivered, then the
 //! services are told that the connection has left the session.
 
-use bifrust_inbox::Detach;
+use bifrust_inbox::{Cause, Detach};
 use bifrust_model::{Event, EventKind};
 use bifrust_mqtt_codec::{Disconnect, DisconnectProperties, Packet, ReasonCode};
 
@@ -15,6 +15,7 @@ use crate::metrics::Drop;
 use crate::reports::undelivered_kind;
 use crate::session::Session;
 use crate::session::request::Asker;
+use crate::will;
 
 impl Client<'_, Closing> {
     /// Reports the end of the session's connection, to the client too, and removes its subscriptions from the shard.
@@ -134,6 +135,22 @@ impl Client<'_, Closing> {
         Some(leaving)
     }
 
+    /// Drops the will of a client that this node knows to be banned or revoked. Another node may send the will, and may not
+    /// know that yet.
+    fn cause_for_will(&self, session: &Session, cause: Cause) -> Cause {
+        if !session.has_will || cause == Cause::Normal {
+            return cause;
+        }
+        let (services, client) = (&self.cx.edge.services, &session.client);
+        let certificates =
+            (session.grant()).map_or_else(Vec::new, |it| it.permissions.certificates());
+        let Some(why) = will::why_barred(services, client, &certificates) else {
+            return cause;
+        };
+        will::refuse(services, client, None, why);
+        Cause::Normal
+    }
+
     pub(crate) fn leave(&mut self, leaving: Leaving) {
         let Leaving {
             session,
@@ -150,7 +167,7 @@ impl Client<'_, Closing> {
         // The detach makes the will due, which must not overtake the publishes that this turn has collected.
         self.cx.post_all_outgoing();
         let detach = Detach {
-            cause,
+            cause: self.cause_for_will(&session, cause),
             expiry_seconds,
             sent_before: session
                 .persistent

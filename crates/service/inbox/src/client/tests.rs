@@ -518,5 +518,6 @@ fn will(open: &Open, delay_seconds: u32) -> Option<Will> {
         delay_seconds,
         client: open.client.clone(),
         is_permitted: false,
+        certificates: Vec::new(),
     })
 }

@@ -33,6 +33,8 @@ struct Record {
     protocol: u32,
     #[prost(bool, tag = "8")]
     is_permitted: bool,
+    #[prost(bytes = "vec", tag = "9")]
+    certificates: Vec<u8>,
 }
 
 impl WillRow {
@@ -42,6 +44,7 @@ impl WillRow {
             delay_seconds,
             client,
             is_permitted,
+            certificates,
         } = &self.0;
         let record = Record {
             message: Some(MessageRecord::from(message)),
@@ -58,6 +61,10 @@ impl WillRow {
                 Protocol::V5 => 5,
             },
             is_permitted: *is_permitted,
+            certificates: certificates
+                .iter()
+                .flat_map(|it| it.to_be_bytes())
+                .collect(),
         };
         record::encode(VERSION, &record)
     }
@@ -78,7 +85,13 @@ impl WillRow {
                 _ => return Err(RecordError::Invalid("protocol")),
             },
         );
+        let (certificates, _) = record.certificates.as_chunks();
         Ok(Self(Will {
+            certificates: certificates
+                .iter()
+                .copied()
+                .map(u128::from_be_bytes)
+                .collect(),
             message: Message::try_from(message)?,
             delay_seconds: record.delay_seconds,
             client: Arc::new(client),
@@ -99,6 +112,7 @@ mod tests {
         fn it_survives_its_row(
             message in any_message(), delay_seconds: u32, user in proptest::option::of("[a-z]{0,5}"),
             client in "\\PC{1,20}", has_peer: bool, is_permitted: bool, version in 0usize..3,
+            certificates in proptest::collection::vec(any::<u128>(), 0..3),
         ) {
             let client = ClientInfo::new(
                 TenantName::new("acme").unwrap(),
@@ -107,7 +121,7 @@ mod tests {
                 has_peer.then(|| "[::1]:1883".parse().unwrap()),
                 [Protocol::V31, Protocol::V311, Protocol::V5][version],
             );
-            let row = WillRow(Will { message, delay_seconds, client: Arc::new(client), is_permitted });
+            let row = WillRow(Will { message, delay_seconds, client: Arc::new(client), is_permitted, certificates });
             prop_assert_eq!(WillRow::decode(row.encode()).unwrap(), row);
         }
 

@@ -90,6 +90,9 @@ impl Client<'_, Connecting> {
         };
         let kept = self.state.connect.will.take();
         let kept = kept.filter(|will| judge::is_will_kept(will) && !planted(Fault::WillLost));
+        let grant = accepted.grant.as_ref();
+        let certificates = grant.map_or_else(Vec::new, |it| it.permissions.certificates());
+        let version = self.cx.edge.services.registry.cluster_version();
         let will = kept.and_then(|will| {
             let message = Message {
                 topic: Topic::new(will.topic.clone()).ok()?,
@@ -105,10 +108,14 @@ impl Client<'_, Connecting> {
                 message,
                 delay_seconds: will.delay,
                 client: accepted.client.clone(),
-                is_permitted: accepted.grant.is_some(),
+                is_permitted: grant.is_some(),
+                certificates: if version >= bifrust_versions::WILL_CERTIFICATES {
+                    certificates.clone()
+                } else {
+                    Vec::new()
+                },
             })
         });
-        let grant = accepted.grant.as_ref();
         let request = Open {
             tenant: accepted.tenant.clone(),
             client: accepted.client.clone(),
@@ -117,7 +124,7 @@ impl Client<'_, Connecting> {
             expiry_seconds: accepted.expiry_seconds,
             window: accepted.window,
             will,
-            certificates: grant.map_or_else(Vec::new, |it| it.permissions.certificates()),
+            certificates,
         };
         self.state.go_to(ConnectStep::Attaching);
         let is_without_rows = self.state.is_without_rows;

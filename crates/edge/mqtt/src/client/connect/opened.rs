@@ -219,6 +219,7 @@ fn session(
         epoch: opened.epoch,
         expiry_seconds: accepted.expiry_seconds,
         has_rows: opened.is_durable || accepted.has_will,
+        has_will: accepted.has_will,
         client_packet_max,
         subscriptions: Filters::default(),
         filter_request: None,

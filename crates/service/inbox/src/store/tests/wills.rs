@@ -17,6 +17,7 @@ pub(super) fn will(delay_seconds: u32) -> Will {
             Protocol::V5,
         )),
         is_permitted: false,
+        certificates: Vec::new(),
     }
 }
 

@@ -101,5 +101,6 @@ pub(super) fn any_will() -> impl Strategy<Value = Will> {
             Protocol::V5,
         )),
         is_permitted: false,
+        certificates: Vec::new(),
     })
 }
