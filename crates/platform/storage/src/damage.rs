@@ -19,7 +19,7 @@ use std::{
 use crate::{
     Engine, FjallConfig, Id, Keyspace, Manifest, OpenError,
     disk::{note_start, request_check, salvage},
-    folder::{remove_if_present, sync_folder, write_durably},
+    folder::{create_private_folder, make_private, remove_if_present, sync_folder, write_durably},
     manifest::MANIFEST_FILE,
     open_fjall,
     store::ENGINE_FOLDER,
@@ -84,6 +84,12 @@ pub(crate) fn open_engine(
         Ok((Box::new(opened), has_loss))
     };
     let aside = SetAside::at(folder);
+    // Releases up to 0.5.0 created both with the rights that the umask leaves.
+    for path in [&engine, &aside.path()] {
+        if let Err(error) = make_private(path) {
+            tracing::warn!(%error, "other users may read {}; give it to the node's user", path.display());
+        }
+    }
     remove_if_present(&folder.join(REMOVED_FOLDER)).map_err(io_error)?;
     let is_set_aside = aside.exists().map_err(io_error)?;
     let has_engine = engine.try_exists().map_err(io_error)?;
@@ -192,7 +198,7 @@ impl SetAside {
             // The copies are not complete, so each of the two engines may have the only copy of a row.
             target.push(format!("{REPLACED_PREFIX}{}", manifest.incarnation));
         }
-        fs::create_dir_all(&target)?;
+        create_private_folder(&target)?;
         sync_folder(&self.path())?;
         sync_folder(&self.folder)?;
         manifest.store(&target)?;

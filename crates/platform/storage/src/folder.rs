@@ -1,9 +1,12 @@
 //! The data folder and its lock, which only one process can hold.
+//!
+//! Only the node's user may read what the node stores. The folder itself may belong to somebody else, as a volume of
+//! Kubernetes does, or hold other files too, so each file and folder directly in it is private by itself.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Read as _, Write as _},
-    os::unix::fs::DirBuilderExt as _,
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -16,10 +19,48 @@ pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
+/// Creates or empties a file, which only its owner can read.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    let file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?;
+    let _ = make_private(path); // An existing file may belong to another user.
+    Ok(file)
+}
+
+/// Like [`fs::write`], for a file in the data folder.
+pub fn write_private(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+    create_private(path)?.write_all(content.as_ref())
+}
+
+/// Creates a folder with its missing parents, which only their owner can enter.
+pub(crate) fn create_private_folder(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+}
+
+/// Takes all rights to a file or folder from everybody but its owner. It need not exist.
+pub(crate) fn make_private(path: &Path) -> io::Result<()> {
+    let mode = match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found?.permissions().mode(),
+    };
+    if mode & 0o077 != 0 {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7700))?;
+    }
+    Ok(())
+}
+
 /// Creates or replaces a file atomically: after a crash, it has either the old or the new content.
 pub fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     let unfinished = path.with_extension("tmp");
-    let mut file = File::create(&unfinished)?;
+    let mut file = create_private(&unfinished)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(unfinished, path)?;
@@ -60,6 +101,9 @@ impl Drop for FolderLock {
 /// Creates the folder if it does not exist, and locks it.
 pub(crate) fn lock(folder: &Path) -> Result<FolderLock, OpenError> {
     create_durably(folder)?;
+    if fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none()) {
+        let _ = make_private(folder); // Only its owner can.
+    }
     let path = folder.join(LOCK_FILE);
     let io_error = |error| OpenError::from_io(&path, error);
     let mut file = OpenOptions::new()
@@ -67,6 +111,7 @@ pub(crate) fn lock(folder: &Path) -> Result<FolderLock, OpenError> {
         .write(true)
         .create(true)
         .truncate(false)
+        .mode(0o600)
         .open(&path)
         .map_err(io_error)?;
     match file.try_lock() {
@@ -104,10 +149,7 @@ fn create_durably(folder: &Path) -> Result<(), OpenError> {
             _ => break,
         }
     }
-    // Only the owner has access, because the folder contains messages of users.
-    let mut builder = fs::DirBuilder::new();
-    let made = builder.recursive(true).mode(0o700).create(folder);
-    made.map_err(|error| OpenError::from_io(folder, error))?;
+    create_private_folder(folder).map_err(|error| OpenError::from_io(folder, error))?;
     for made in missing.iter().rev() {
         let parent = match made.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,

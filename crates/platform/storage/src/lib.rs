@@ -41,7 +41,7 @@ pub use damage::{OnDamage, SetAside};
 pub use disk::open_fjall;
 pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_MAX, check_row};
 pub use error::{OpenError, StorageError};
-pub use folder::write_durably;
+pub use folder::{write_durably, write_private};
 pub use manifest::{FORMAT_VERSION, FreshCluster, Id, Manifest};
 #[cfg(feature = "testing")]
 pub use memory::{Journaled, open_memory};

@@ -207,7 +207,7 @@ impl Manifest {
     /// Replaces the manifest atomically: after a crash, either the old or the new one exists.
     pub(crate) fn store(&self, folder: &Path) -> io::Result<()> {
         let tmp = folder.join(MANIFEST_TMP_FILE);
-        let mut file = File::create(&tmp)?;
+        let mut file = crate::folder::create_private(&tmp)?;
         serde_json::to_writer_pretty(&mut file, self)?;
         file.write_all(b"\n")?;
         file.sync_all()?;

@@ -38,7 +38,7 @@ async fn record(path: PathBuf, slot: ClusterSlot, backup: LastBackup) {
     let json = serde_json::to_vec(&backup);
     let save = move || {
         let new = path.with_extension("new");
-        fs::write(&new, json?)?;
+        bifrust_storage::write_private(&new, json?)?;
         fs::rename(new, path)
     };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await {

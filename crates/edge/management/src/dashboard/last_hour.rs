@@ -78,7 +78,7 @@ impl LastHour {
         // The dashboard must answer while the disk hangs.
         drop(history);
         let new = self.path.with_extension("new");
-        fs::write(&new, json)?;
+        bifrust_storage::write_private(&new, json)?;
         fs::rename(new, &self.path)
     }
 

@@ -86,7 +86,7 @@ impl Known {
 /// Replaces a file atomically: a reader finds the old content or the new.
 pub(super) fn replace_file(folder: &Path, name: &str, text: &str) -> io::Result<()> {
     let new = folder.join(format!("{name}.new"));
-    fs::write(&new, text)?;
+    bifrust_storage::write_private(&new, text)?;
     fs::rename(new, folder.join(name))
 }
 

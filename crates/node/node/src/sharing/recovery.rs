@@ -72,7 +72,10 @@ async fn restart_at_last(when_ended: Arc<WhenEnded>) {
 async fn restart(when_ended: Arc<WhenEnded>, file: PathBuf, lost: Vec<NodeId>) {
     tracing::warn!("this node has to restart, to finish `bifrust cluster recover`");
     let lines: Vec<_> = lost.iter().map(NodeId::to_string).collect();
-    let saved = tokio::task::spawn_blocking(move || fs::write(file, lines.join("\n"))).await;
+    let saved = tokio::task::spawn_blocking(move || {
+        bifrust_storage::write_private(&file, lines.join("\n"))
+    })
+    .await;
     if let Ok(Err(error)) = saved {
         tracing::warn!(%error, "could not save the ids of the lost nodes, so their replicas may be replaced only after ten minutes");
     }

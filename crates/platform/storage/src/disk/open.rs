@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     Engine, FjallConfig, Keyspace, OpenError, damage,
-    folder::{remove_if_present, sync_folder},
+    folder::{create_private_folder, remove_if_present, sync_folder},
     space,
 };
 
@@ -61,7 +61,9 @@ fn create(path: &Path, keyspaces: &[Keyspace], config: &FjallConfig) -> Result<(
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let unfinished = path.with_file_name(name);
-    remove_if_present(&unfinished).map_err(|error| OpenError::from_io(&unfinished, error))?;
+    remove_if_present(&unfinished)
+        .and_then(|()| create_private_folder(&unfinished))
+        .map_err(|error| OpenError::from_io(&unfinished, error))?;
     drop(Disk::open(&unfinished, keyspaces, config)?);
     let parent = path.parent().unwrap_or_else(|| Path::new("."));
     sync_folder(&unfinished)

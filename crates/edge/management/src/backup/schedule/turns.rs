@@ -70,7 +70,7 @@ impl State {
         let mut upload = self.upload.lock();
         let json = serde_json::to_vec(&new).unwrap_or_default();
         *upload = new;
-        if let Err(error) = fs::write(&self.path, json) {
+        if let Err(error) = bifrust_storage::write_private(&self.path, json) {
             tracing::warn!(%error, "could not save the id of the backup's upload");
         }
     }
