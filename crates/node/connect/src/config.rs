@@ -59,6 +59,16 @@ impl Config {
         Document::read(path, &["source", "routes", "metrics", "log"], |file| {
             let source = Source::read(file);
             let routes = route::read_all(file, instance);
+            let trusts_nobody =
+                |it: &Source| it.broker.bridge_users.as_ref().is_some_and(Vec::is_empty);
+            if source.as_ref().is_some_and(trusts_nobody)
+                && let Some(route) = routes.iter().find(|it| it.uses_first_origin)
+            {
+                file.tell("source", format_args!(
+                    "the route {} has origin = \"first\", but no user may send a first origin; name the users of your bridges, as in bridge_users = [\"site-7\"]",
+                    route.name
+                ));
+            }
             let (metrics, log) = (metrics(file), log(file));
             Some(Self {
                 source: source?,

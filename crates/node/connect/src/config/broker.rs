@@ -45,7 +45,7 @@ pub(crate) struct Broker {
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Secret>,
     pub(crate) keep_alive: u16,
-    /// The publishers whose first origins count; `None` for all.
+    /// The publishers whose first origins count; `None` for all, which `"*"` asks for.
     pub(crate) bridge_users: Option<Vec<String>>,
     pub(crate) version: Version,
     /// Whether a CONNECT of MQTT 3 says that it comes from a bridge.
@@ -166,6 +166,7 @@ impl Broker {
         let endpoints = urls
             .into_iter()
             .filter_map(|url| section.check("url", Endpoint::new(url, &files, server_name)));
+        let bridge_users = section.texts_or_none("bridge_users");
         let broker = Self {
             endpoints: endpoints.collect(),
             user: section.text("user").map(str::to_owned),
@@ -173,10 +174,8 @@ impl Broker {
             keep_alive: section
                 .number("keep_alive_seconds", 2..=3600)
                 .unwrap_or(KEEP_ALIVE_SECONDS),
-            bridge_users: section.has("bridge_users").then(|| {
-                let users = section.texts_or_none("bridge_users");
-                users.into_iter().map(str::to_owned).collect()
-            }),
+            bridge_users: (!bridge_users.contains(&"*"))
+                .then(|| bridge_users.into_iter().map(str::to_owned).collect()),
             version: Version::V5,
             is_bridge: false,
             accepts_qos_0: false,

@@ -247,7 +247,12 @@ fn a_record_has_the_time_of_the_first_origin_if_the_route_asks_for_that(system: 
             1,
         )
     };
-    let connector = Connector::ready(system.broker.tcp(), &(route("first") + &route("source")));
+    let config = format!(
+        "bridge_users = \"*\"\n{}{}",
+        route("first"),
+        route("source")
+    );
+    let connector = Connector::ready(system.broker.tcp(), &config);
     // Kafka would delete a record that is older than a week.
     let time = SystemTime::now() - Duration::from_secs(3600);
     let text = bifrust_text::time::format_millis(time);

@@ -15,7 +15,7 @@ fn rows_are_unchanged_and_unique_and_only_a_wrong_row_becomes_a_dead_letter() {
     let (broker, postgres) = (source(), Postgres::start());
     postgres.execute("CREATE USER connect PASSWORD 's3cret' SUPERUSER");
     let route = format!(
-        "[routes.db]\ntopics = [\"t/#\"]\n[routes.db.postgres]\ntable = \"public.messages\"\ncreate_table = true\n\
+        "bridge_users = \"alice\"\n[routes.db]\ntopics = [\"t/#\"]\n[routes.db.postgres]\ntable = \"public.messages\"\ncreate_table = true\n\
          url = \"postgresql://connect@localhost:{}/postgres?sslmode=verify-full\"\npassword_file = \"s3cret\"\n",
         postgres.address.port()
     );
@@ -82,6 +82,24 @@ fn rows_are_unchanged_and_unique_and_only_a_wrong_row_becomes_a_dead_letter() {
             .contains("23514")
     );
     connector.wait_for("dead_letter", 1);
+}
+
+#[test]
+fn by_default_no_publisher_chooses_the_id_of_its_row() {
+    let (broker, postgres) = (source(), Postgres::start());
+    let config = format!(
+        "[routes.db]\ntopics = \"t/#\"\n\
+         postgres = {{ url = \"postgresql://postgres@{}\", table = \"messages\", create_table = true }}\n",
+        postgres.address
+    );
+    let connector = Connector::ready(broker.tcp(), &config);
+    let mut device = broker.connect(&Connect::v5("device").user("alice"));
+    for payload in ["first", "second"] {
+        let first_id = Property::User("bifrust-first-id".to_owned(), "7".to_owned());
+        device.publish(&Publish::new("t/a", payload).qos(1).property(first_id));
+    }
+    connector.wait_for("delivered", 2);
+    assert_eq!(postgres.rows().len(), 2, "a row was skipped as a duplicate");
 }
 
 #[test]

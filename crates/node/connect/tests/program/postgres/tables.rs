@@ -101,7 +101,7 @@ fn tables_of_the_operator_get_each_message_once_and_in_their_own_types() {
     fs::write(&url_file, url).unwrap();
     let routes = ["readings", "guarded", "altered"].map(route).concat();
     let mut system = System {
-        connector: Connector::ready(broker.tcp(), &routes),
+        connector: Connector::ready(broker.tcp(), &format!("bridge_users = \"*\"\n{routes}")),
         postgres,
         device: broker.connect(&Connect::v5("device").keep_alive(0)),
         undertaker: dead_letters(&broker),
