@@ -61,7 +61,7 @@ pub(crate) enum Command {
     Mosquitto(Arguments),
     /// Convert EMQX's acl.conf into a topic role
     ///
-    /// Writes roles.toml for `bifrust apply`. Its role applies to all users without rules of their own, such as imported
+    /// Writes roles.toml for `bifrust apply`. Its role applies to all users and CAs of the tenant, such as imported
     /// ones, and never allows more than EMQX. Lists everything that has no counterpart or behaves differently, with its
     /// line. EMQX's file stays unchanged.
     ///
@@ -215,6 +215,7 @@ fn convert(
     users.extend(connector.as_ref().map(|it| it.user.clone()));
     let mut config = settings::convert(&conf, &listeners, report);
     for listener in &listeners {
+        listener.tell_of_origins(report);
         config.push_str(&listener.to_toml());
         check(
             &format!("{}{}", settings::NO_DEFAULT_LISTENERS, listener.to_toml()),

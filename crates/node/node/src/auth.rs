@@ -81,7 +81,8 @@ pub fn anonymous_warnings(
     let warning = |tenant| {
         format!(
             "the authenticator anonymous refuses all clients of the tenant {tenant} until it has the user {ANONYMOUS}, whose \
-             rules they get; add it with: bifrust user add --tenant {tenant} --user {ANONYMOUS} --no-password"
+             rules they get; add it with: bifrust user add --tenant {tenant} --user {ANONYMOUS} --no-password \
+             --subscribe 'public/#'"
         )
     };
     lacking.map(warning).collect()

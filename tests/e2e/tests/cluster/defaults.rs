@@ -20,6 +20,7 @@ macro_rules! on_one_node_and_three {
     )+};
 }
 
+mod creation;
 mod matrix;
 
 /// Starts this number of nodes, and returns them with the API of the first. Three nodes each have all data by then.

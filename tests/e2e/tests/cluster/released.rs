@@ -183,13 +183,22 @@ fn check_retained(number: usize, node: &Broker) {
 }
 
 #[test]
-fn a_config_and_a_users_file_of_0_1_0_work_unchanged() {
+fn a_config_and_a_users_file_of_0_1_0_work_once_the_users_have_rules() {
     let users = include_str!("../../fixtures/users-0.1.0.toml");
     let folder = TempDir::with_prefix("bifrust-released-").expect("a folder");
     let file = folder.path().join("users.toml");
     fs::write(&file, users).expect("the users file is written");
     let config = include_str!("../../fixtures/config-0.1.0.toml");
     let config = config.replace("\"users.toml\"", &format!("{file:?}"));
+    let (status, log) = Broker::builder()
+        .strict()
+        .config(config.clone())
+        .run_to_end();
+    let error = "user default/alice has no topic rules";
+    assert!(!status.success() && log.contains(error), "{log}");
+    let rules = bifrust_e2e::rules::all_topics_toml();
+    let users = users.replace("[[user]]\n", &format!("[[user]]\n{rules}"));
+    fs::write(&file, &users).expect("the users file is written");
     let broker = Broker::builder().strict().config(config).start();
     for (user, password) in [("default/alice", "geheim-ä"), ("default/bob", "pass")] {
         let mut client = broker.connect(&Connect::v5(user).user(user).password(password));

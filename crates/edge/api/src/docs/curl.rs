@@ -16,7 +16,7 @@ pub(super) const COMMON: [[&str; 4]; 8] = [
         "Add a user",
         "PUT",
         "/v1/tenants/acme/users/alice",
-        r#"{"password": "change me"}"#,
+        r#"{"password": "change me", "publish": ["lamps/+"], "subscribe": ["lamps/+"]}"#,
     ],
     [
         "Set a quota",

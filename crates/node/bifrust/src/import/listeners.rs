@@ -41,6 +41,17 @@ impl Listener<'_> {
         );
     }
 
+    /// Reports that web pages of other sites cannot connect, which Mosquitto allows. Call this when `auth` is known.
+    pub(super) fn tell_of_origins(&self, report: &mut Report) {
+        let needs_no_password = self.auth.iter().any(|it| *it != "password");
+        let has_origins = self.keys.iter().any(|(key, _)| *key == "allowed_origins");
+        if ["ws", "wss"].contains(&self.kind) && needs_no_password && !has_origins {
+            let message = "needs no password, so it refuses web pages of other sites; put the origins of your pages into \
+                           its allowed_origins";
+            self.report(report, Level::ToDo, message);
+        }
+    }
+
     /// Its URL on this machine, if a client can log in there with a password and choose its id.
     pub(super) fn plain_url(&self) -> Option<String> {
         let is_special =

@@ -69,6 +69,11 @@ pub(super) fn read(
         {
             report_plugin(plugin, security.allows_anonymous, listener, report);
         }
+        if security.acl_file.is_none() && !matches!(method, Method::Closed) {
+            let message = "has no ACL file, so its users get the rules for all topics. Of the topics that begin with $, these \
+                           cover only $SYS, $events and $connect; add a rule for any other to users.toml";
+            listener.report(report, Level::Differs, message);
+        }
         let acl = security.acl_file.and_then(|line| {
             let message = "as in Mosquitto, each SUBSCRIBE is granted and each message is checked. Messages that a client \
                            may not read also take room in the queue of its persistent session; narrow subscriptions avoid that";

@@ -37,6 +37,7 @@ const READ_AGAIN: &str = "cannot read the next part of the file";
 pub(crate) const IMPORT_HELP: &str = "Examples:
   bifrust user import users.csv --tenant acme --dry-run
   bifrust user import devices.csv --tenant acme --generate-secrets secrets.csv
+  bifrust user import backends.csv --tenant acme --all-topics
   bifrust user import devices.csv --replace --generate-secrets new.csv --keep-old-passwords 7d
   bifrust user import new/users.toml --tenant acme
   bifrust user import emqx.csv --algorithm sha256 --salt-position suffix

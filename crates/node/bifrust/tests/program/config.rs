@@ -94,26 +94,53 @@ fn the_users_file_is_checked_with_the_config_that_names_it() {
 }
 
 #[test]
-fn a_users_file_that_may_be_cut_is_told_before_the_command_completes_it() {
+fn a_users_file_with_a_user_without_rules_fails_the_check_until_the_command_repairs_it() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("bifrust.toml");
     std::fs::write(&config, "[auth]\nfile = \"u.toml\"\n").unwrap();
     let file = folder.path().join("u.toml");
     let cut = include_str!("../../../../edge/providers/tests/users-cut.toml");
     std::fs::write(&file, cut).unwrap();
-    let warning = "u.toml:7: the last user, default/kühler-7, may publish to and subscribe to";
-    let add = ["user", "add", "--file", path(&file), "--user", "new"];
-    for (arguments, is_warned) in [
-        (&["config", "check", path(&config)][..], true),
-        (&["user", "list", "--file", path(&file)], true),
-        (&add, true),
-        (&add, false),
-        (&["config", "check", path(&config)], false),
+    let check = || run(&mut bifrust(&["config", "check", path(&config)]), "");
+    let add = |flags: &str| {
+        let mut command = bifrust(&["user", "add", "--file", path(&file), "--user"]);
+        let output = run(command.args(flags.split(' ')), "secret");
+        (output.status.success(), text(&output.stderr))
+    };
+    let (refused, error) = (check(), "user default/kühler-7 has no topic rules");
+    assert_eq!(refused.status.code(), Some(2));
+    let told = text(&refused.stderr);
+    assert!(told.contains(&format!("u.toml:7: {error}")), "{told}");
+
+    for (flags, why) in [
+        ("typo", "has no topic rules"),
+        ("typo --keep-password --all-topics", "has no user"),
     ] {
-        let output = run(&mut bifrust(arguments), "secret");
-        assert!(output.status.success(), "{output:?}");
-        let told = text(&output.stderr);
-        assert_eq!(told.contains(warning), is_warned, "{arguments:?}: {told}");
+        let (has_succeeded, told) = add(flags);
+        assert!(!has_succeeded && told.contains(why), "{told}");
+    }
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), cut);
+    let (has_succeeded, told) = add("kühler-7");
+    assert!(has_succeeded && told.contains(error), "{told}");
+
+    let line_of = |key: &str| {
+        let content = std::fs::read_to_string(&file).unwrap();
+        let line = content.lines().find(|it| it.starts_with(key));
+        line.map(str::to_owned)
+    };
+    let password = line_of("password =");
+    for (flags, has_lists) in [
+        (" --keep-password --all-topics", true),
+        (" --keep-password --default-roles-only", false),
+        ("", false),
+        (" --keep-password --publish up", true),
+    ] {
+        let (has_succeeded, told) = add(&format!("kühler-7{flags}"));
+        assert!(has_succeeded && !told.contains(error), "{told}");
+        assert!(check().status.success(), "{flags}");
+        assert_eq!(line_of("publish =").is_some(), has_lists);
+        assert_eq!(line_of("default_roles_only =").is_none(), has_lists);
+        assert_eq!(line_of("password ="), password);
     }
 }
 

@@ -111,14 +111,16 @@ fn one_node_serves_only_tls_clients_with_the_password() {
 }
 
 #[test]
-fn with_deny_without_rules_only_the_first_user_starts_with_all_topics() {
+fn only_the_first_user_starts_with_all_topics() {
     let (home, ip) = (TempDir::new().expect("a folder"), free_address().ip());
     let place = home.path();
-    let init = format!("bifrust init --to etc --host {ip} --user alice --deny-without-rules");
+    let init = format!("bifrust init --to etc --host {ip} --user alice");
     let printed = succeed(place, &init).stdout;
     let _node = follow(place, &printed, "");
     let add = format!("bifrust user add --api {ip}:8091 --user pump");
-    let added = succeed(place, &format!("{add} --generate-secret"));
+    let bare = run(place, &format!("{add} --generate-secret"));
+    assert!(bare.stderr.contains("has no topic rules"), "{bare:?}");
+    let added = succeed(place, &format!("{add} --generate-secret --subscribe news"));
     assert!(added.stderr.contains("publish: nothing"), "{added:?}");
     fs::write(place.join("etc/first-user.password"), added.stdout).expect("our own");
     let mut lines = printed.lines();

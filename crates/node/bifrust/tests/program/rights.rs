@@ -246,11 +246,7 @@ fn a_terminal_is_asked_before_users_lose_topics_or_gain_all() {
     );
     let before = api.get("/v1/state").ok();
     for (command, effect) in [
-        (
-            "user add --user pmup --no-password",
-            "gain the right to publish to all topics",
-        ),
-        (import.as_str(), "gain the right to publish to all topics"),
+        (import.as_str(), "lose the right to publish to up/%u"),
         (apply.as_str(), "lose the right to publish to up/%u"),
         ("role set base --default true", "2 subscriptions"),
         ("user remove --user backend", "3 queued messages"),
@@ -318,14 +314,4 @@ fn rights_have_their_sources_and_doubtful_rules_get_warnings() {
     let mut pump = broker.connect(&Connect::v5("p").user("pump").password("pw"));
     assert!(pump.publish(&Publish::new("plant/1", "").qos(1)) < 0x80);
     assert_eq!(pump.publish(&Publish::new("plant/safety", "").qos(1)), 0x87);
-}
-
-#[test]
-fn appending_takes_no_topics_from_a_user_without_rules() {
-    let (_broker, api) = start_with_consumer();
-    run(&api, "user add --user open --no-password", "");
-    let command = "user add --user open --keep-password --append --subscribe news";
-    let output = api.cli(&Vec::from_iter(command.split(' ')), "");
-    assert_has(&output.stderr, &["leave out --append"]);
-    assert!(api.get(&format!("{TENANT}/users/open")).ok()["subscribe"].is_null());
 }

@@ -37,7 +37,7 @@ pub(super) fn log(config: &Config, passwords: Option<&PasswordAuth>, registry: &
 fn warn_of_no_users(config: &Config) {
     tracing::warn!(
         "there is no user yet, every client is refused; add one with: bifrust user add --file \
-         {} --tenant {} --user NAME, or start with the variables BIFRUST_FIRST_USER and BIFRUST_FIRST_PASSWORD",
+         {} --tenant {} --user NAME --all-topics, or start with the variables BIFRUST_FIRST_USER and BIFRUST_FIRST_PASSWORD",
         quoted(&config.auth.file),
         DEFAULT_TENANT
     );

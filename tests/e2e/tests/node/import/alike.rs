@@ -70,7 +70,7 @@ fn debians_config_accepts_any_client_of_this_machine() {
     compare(
         &site,
         &guests,
-        &["a", "$app/b"],
+        &["a", "b/c"],
         &["anonymous", "named", "no password"],
     );
     // The installed file itself, which is the default.
@@ -82,6 +82,7 @@ fn debians_config_accepts_any_client_of_this_machine() {
             "/etc/mosquitto/mosquitto.conf:",
             ": persistence: ",
             ": pid_file: ",
+            "has no ACL file, so its users get the rules for all topics",
         ],
     );
 }

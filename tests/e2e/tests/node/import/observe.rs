@@ -12,13 +12,14 @@ use bifrust_e2e::broker::{START_WITHIN, bifrust};
 use bifrust_e2e::client::{PATIENCE, SILENCE, Transport};
 use bifrust_e2e::network::Network;
 use bifrust_e2e::secure::{Options, Secure};
-use bifrust_e2e::{Carrier, Client, Connect, Packet, Publish, Received, Version, tools};
+use bifrust_e2e::{Carrier, Client, Connect, Filter, Packet, Publish, Received, Version, tools};
 
 use crate::import::Site;
 
 /// The namespace's address that is not a loopback address.
 pub(crate) const OUTSIDE: &str = "10.99.0.1";
-const FILTERS: [&str; 2] = ["#", "$app/#"];
+/// The rules for all topics do not cover this filter, so only the deliveries show whether it is granted.
+const OTHER_LEVEL: &str = "$app/#";
 const VERSION_TOPIC: &str = "$SYS/broker/version";
 
 /// A client. Its id is unique in a test.
@@ -194,7 +195,7 @@ impl Observer<'_> {
                 String::new()
             };
             client.subscribe(&format!("{prefix}#"), 1);
-            client.subscribe(FILTERS[1], 1);
+            client.subscribe_all(&[Filter::new(OTHER_LEVEL, 1)]);
         }
         for (guest, client) in guests.iter().zip(&mut clients) {
             self.publish(guest, client, topics, true);
@@ -203,9 +204,8 @@ impl Observer<'_> {
 
         let mut clients = self.resume(&guests);
         for client in &mut clients {
-            FILTERS
-                .iter()
-                .for_each(|filter| client.subscribe(filter, 1));
+            client.subscribe("#", 1);
+            client.subscribe_all(&[Filter::new(OTHER_LEVEL, 1)]);
             client.subscribe(VERSION_TOPIC, 0);
         }
         self.receive("retained", &guests, clients);

@@ -106,6 +106,19 @@ fn nothing_is_written_until_more_rights_are_accepted() {
 }
 
 #[test]
+fn the_report_names_a_listener_that_refuses_web_pages() {
+    for (login, is_named) in [
+        ("allow_anonymous true", true),
+        ("password_file passwd", false),
+    ] {
+        let site = Site::new(&format!("listener 9001\nprotocol websockets\n{login}\n"));
+        site.add_users("passwd", &["bob"]);
+        let report = site.import(&[]);
+        assert_eq!(report.contains("allowed_origins"), is_named, "{report}");
+    }
+}
+
+#[test]
 fn a_plugin_never_leaves_the_broker_open() {
     let conf = "listener 1883\nallow_anonymous true\nplugin /usr/lib/mosquitto_dynamic_security.so\nplugin_opt_config_file x\n";
     let site = Site::new(conf);
@@ -180,7 +193,7 @@ fn an_acl_that_is_added_later_applies_to_connected_clients_and_survives_a_new_pa
         0
     );
     let list = site.run(&["user", "list", "--file", "new/users.toml"], "");
-    assert_has(&list.stdout, &["default/bob  acl: [\"read open\"]"]);
+    assert_has(&list.stdout, &["$connect/#  acl: [\"read open\"]"]);
 }
 
 #[test]
@@ -195,7 +208,7 @@ fn imported_users_neither_hide_nor_limit_clients_with_a_token() {
         .replace("\"anonymous\", \"password\"", "\"password\", \"tokens\"");
     site.write(
         "new/bifrust.toml",
-        &format!("{config}\n[auth.jwt.tokens]\nsecret = \"{SECRET}\"\n"),
+        &format!("{config}\n[auth.jwt.tokens]\nsecret = \"{SECRET}\"\npublish = [\"#\"]\nsubscribe = [\"#\"]\n"),
     );
     let _broker = Process::bifrust(&site);
     let parts = [r#"{"alg":"HS256"}"#, r#"{"sub":"bob","exp":4000000000}"#];
