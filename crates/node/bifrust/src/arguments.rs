@@ -292,10 +292,10 @@ pub(crate) struct NodeArguments {
     /// ~/.local/share/bifrust]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Address for MQTT, or off [default: 0.0.0.0:1883, with --dev 127.0.0.1:1883]
+    /// Address for MQTT, or off [default: localhost:1883]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) tcp: Option<String>,
-    /// Address for MQTT over WebSocket, or off [default: 0.0.0.0:8083, with --dev 127.0.0.1:8083]
+    /// Address for MQTT over WebSocket, or off [default: localhost:8083]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) ws: Option<String>,
     /// Address for MQTT over TLS, with --cert and --key [default: off]
@@ -310,7 +310,7 @@ pub(crate) struct NodeArguments {
     /// PEM file with the certificate's private key
     #[arg(long, value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
-    /// Address for the management API, health and metrics, or off [default: 127.0.0.1:8091]
+    /// Address for the management API, health and metrics, or off [default: localhost:8091]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) api: Option<String>,
     /// Accept all clients, on loopback addresses only; a user name TENANT/USER chooses the tenant,

@@ -22,6 +22,7 @@ pub(crate) fn run(command: &ConfigCommand) -> anyhow::Result<ExitCode> {
 
 fn check(file: &Path) -> anyhow::Result<ExitCode> {
     let loaded = Sources::of_process(Some(file), Flags::default())?.load()?;
+    bifrust_node::check_addresses(&loaded.config)?;
     for warning in warnings(&loaded)? {
         eprintln!("warning: {}", escape::printable(&warning));
     }

@@ -33,6 +33,8 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<ExitCode> {
     let Some(loaded) = load(arguments, &wishes, &mut manager)? else {
         return Ok(ExitCode::SUCCESS);
     };
+    // The node checks this too, but here each problem gets a line of its own.
+    bifrust_node::check_addresses(&loaded.config)?;
     logging::start(&loaded.config.log)?;
     for warning in &loaded.warnings.0 {
         tracing::warn!("{warning}");

@@ -65,6 +65,9 @@ impl Authority {
 pub(super) fn names_of(host: &Host, aliases: &[String]) -> Vec<String> {
     let mut names = vec![host.name.clone()];
     add_names(&mut names, host.ip.map(|ip| ip.to_string()).as_slice());
+    if host.is_localhost() {
+        add_names(&mut names, &["::1".to_owned()]);
+    }
     add_names(&mut names, aliases);
     names
 }

@@ -41,7 +41,7 @@ pub(super) fn text(
     let data = quoted(data.as_deref().unwrap_or_else(|| Path::new("data")))?;
     let (cert, key, host) = (quoted(cert)?, quoted(key)?, node.host);
     let (name, api) = (&host.name, host.api());
-    let (tls, wss) = (host.listening(TLS_PORT), host.listening(WSS_PORT));
+    let (tls, wss) = (host.for_clients(TLS_PORT), host.for_clients(WSS_PORT));
     let (advertise, cluster) = if arguments.is_cluster() {
         (advertise(node), cluster(host, &arguments.host))
     } else {
@@ -56,7 +56,7 @@ pub(super) fn text(
 data = {data}
 
 [listen]
-# MQTT over TLS, and MQTT over WebSocket with TLS.
+# MQTT over TLS, and MQTT over WebSocket with TLS. [::] is all addresses of IPv4 and IPv6, and localhost is this machine.
 tls = "{tls}"
 wss = "{wss}"
 # The ports without TLS are off, because passwords would cross the network in clear text.
@@ -75,8 +75,8 @@ close_when_unavailable = true
 file = "{USERS}"
 
 [api]
-# The management API, the web console and the metrics answer only on this machine. Set cert, key and hosts in this
-# section before you open the port to the network.
+# The management API, the web console and the metrics answer only on this machine. Set cert, key, hosts and
+# metrics_token_file in this section before you open the port to the network.
 address = "{api}"
 {cluster}{SETTINGS}"#
     ))

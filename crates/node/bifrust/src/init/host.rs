@@ -8,9 +8,8 @@ pub(super) const WSS_PORT: u16 = 8084;
 pub(super) const CLUSTER_PORT: u16 = 8092;
 const API_PORT: u16 = 8091;
 
-/// The address of the API that commands use without `--api`.
-pub(super) const DEFAULT_API: SocketAddr =
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), API_PORT);
+/// The addresses of the API that commands reach without `--api`.
+pub(super) const DEFAULT_APIS: [&str; 2] = ["localhost:8091", "127.0.0.1:8091"];
 
 /// The machine of one node.
 #[derive(Clone, Debug)]
@@ -47,7 +46,24 @@ impl Host {
         self.ip.is_some_and(|ip| ip.is_loopback())
     }
 
-    /// The address to listen on. It is not the host's own address, because behind NAT the machine does not have that one.
+    /// Whether the node is reached as `localhost`, which stands for 127.0.0.1 and ::1.
+    pub(super) fn is_localhost(&self) -> bool {
+        self.name == "localhost" && self.ip == Some(Ipv4Addr::LOCALHOST.into())
+    }
+
+    /// The address at which the node listens for clients, as a config has it. `[::]` includes IPv4.
+    pub(super) fn for_clients(&self, port: u16) -> String {
+        if self.is_localhost() {
+            format!("localhost:{port}")
+        } else if self.is_loopback() {
+            self.listening(port).to_string()
+        } else {
+            format!("[::]:{port}")
+        }
+    }
+
+    /// The address to listen on in the host's own family. It is not the host's own address, because behind NAT the
+    /// machine does not have that one.
     pub(super) fn listening(&self, port: u16) -> SocketAddr {
         let ip = match self.ip {
             Some(ip) if ip.is_loopback() => ip,
@@ -57,12 +73,12 @@ impl Host {
         SocketAddr::new(ip, port)
     }
 
-    /// The address of the API, which is always a loopback address.
-    pub(super) fn api(&self) -> SocketAddr {
+    /// The address of the API as a config has it, which is always a loopback address.
+    pub(super) fn api(&self) -> String {
         if self.is_loopback() {
-            self.listening(API_PORT)
+            self.for_clients(API_PORT)
         } else {
-            DEFAULT_API
+            format!("localhost:{API_PORT}")
         }
     }
 
@@ -78,7 +94,7 @@ impl Host {
 /// Checks a host name or an IP address, and returns it in its usual spelling. Names become folders, so this also keeps out
 /// `..` and `/`.
 pub(super) fn checked_name(text: &str) -> Result<String, String> {
-    if let Ok(ip) = text.parse::<IpAddr>() {
+    if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return if ip.is_unspecified() || ip.is_multicast() {
             Err(format!(
                 "clients cannot connect to {ip}; give the name or the address of the machine"
@@ -145,7 +161,16 @@ mod tests {
             let host: Host = text.parse().unwrap();
             assert_eq!(host.listening(1).to_string(), listening);
             assert_eq!(host.for_nodes(), for_nodes);
-            assert!(host.api().ip().is_loopback());
+        }
+        for (text, for_clients, api) in [
+            ("localhost", "localhost:1", "localhost:8091"),
+            ("127.0.1.2", "127.0.1.2:1", "127.0.1.2:8091"),
+            ("[::1]", "[::1]:1", "[::1]:8091"),
+            ("mqtt.example.com", "[::]:1", "localhost:8091"),
+            ("10.0.0.1", "[::]:1", "localhost:8091"),
+        ] {
+            let host: Host = text.parse().unwrap();
+            assert_eq!([host.for_clients(1), host.api()], [for_clients, api]);
         }
         for text in [
             "",

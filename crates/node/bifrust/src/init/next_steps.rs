@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::host::{CLUSTER_PORT, DEFAULT_API, TLS_PORT};
+use super::host::{CLUSTER_PORT, DEFAULT_APIS, TLS_PORT};
 use super::{AUTHORITY, AUTHORITY_KEY, Arguments, CONFIG, Node};
 
 /// `nodes` has one node or three.
@@ -24,8 +24,8 @@ pub(super) fn text(arguments: &Arguments, nodes: &[Node<'_>]) -> String {
         ),
     };
     let api = match first.host.api() {
-        DEFAULT_API => String::new(),
-        api => format!(" --api {}", word(&api.to_string())),
+        api if DEFAULT_APIS.contains(&api.as_str()) => String::new(),
+        api => format!(" --api {}", word(&api)),
     };
     let (publisher, subscriber) = (client(arguments, first), client(arguments, last));
     let trust = if arguments.cert.is_some() {

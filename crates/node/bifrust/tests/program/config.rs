@@ -42,7 +42,7 @@ fn a_config_with_mistakes_is_told_all_of_them() {
     let file = folder.path().join("bifrust.toml");
     std::fs::write(
         &file,
-        "[listen]\ntcp = \"localhost:1883\"\n\n[settings]\nMaxClientIdLength = 5\n\
+        "[listen]\ntcp = \"*:1883\"\n\n[settings]\nMaxClientIdLength = 5\n\
          MaxTopicLenght = 100\nMaxLastWillBytes = 2000000\n[log]\nlevel = 3\nfast = true\n",
     )
     .unwrap();
@@ -50,7 +50,7 @@ fn a_config_with_mistakes_is_told_all_of_them() {
     assert_eq!(output.status.code(), Some(2));
     let told = text(&output.stderr);
     for expected in [
-        ":2: listen.tcp: \"localhost:1883\" is not an address; did you mean \"127.0.0.1:1883\"?",
+        ":2: listen.tcp: \"*:1883\" is not an address; did you mean \"0.0.0.0:1883\"?",
         ":5: settings.MaxClientIdLength: 5 is out of range; expected bytes from 23",
         ":6: settings.MaxTopicLenght: is not a known key; did you mean MaxTopicLength?",
         ":7: settings.MaxLastWillBytes: MaxLastWillBytes is 2000000 and must not be above",
@@ -279,7 +279,7 @@ fn every_key_is_listed() {
     let keys = text(&output.stdout);
     assert!(keys.contains("\nsettings.MaxTopicLength\n") && keys.contains("\nlisten.tcp\n"));
     assert!(
-        keys.contains("\"ADDRESS:PORT\" or \"off\" [\"0.0.0.0:1883\"]\n"),
+        keys.contains("\"ADDRESS:PORT\" or \"off\" [\"localhost:1883\"]\n"),
         "{keys}"
     );
 }

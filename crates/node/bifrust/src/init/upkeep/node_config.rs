@@ -123,6 +123,11 @@ impl NodeConfig {
         for old in addresses.into_iter().flatten() {
             if let Ok(address) = old.get_ref().parse::<SocketAddr>() {
                 edits.push((old, moved(address, host)?.to_string()));
+            } else if let Some(port) = old.get_ref().strip_prefix("localhost:")
+                && host.is_loopback()
+            {
+                // The two nodes share a machine.
+                edits.push((old, host.for_clients(port.parse()?)));
             }
         }
         let listeners = sections.listeners.iter().chain([listen]);
