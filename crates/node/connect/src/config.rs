@@ -44,8 +44,34 @@ pub(crate) struct Config {
     pub(crate) source: Source,
     pub(crate) routes: Vec<Route>,
     /// The address of the HTTP port.
-    pub(crate) metrics: Option<SocketAddr>,
+    pub(crate) metrics: Option<Port>,
     pub(crate) log: Log,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Port {
+    pub(crate) address: SocketAddr,
+    /// Whether it also listens on ::1.
+    pub(crate) is_localhost: bool,
+}
+
+impl Port {
+    fn parse(text: &str) -> Option<Self> {
+        match text.strip_prefix("localhost:") {
+            Some(port) => port.parse().ok().map(Self::of_localhost),
+            None => Some(Self {
+                address: text.parse().ok()?,
+                is_localhost: false,
+            }),
+        }
+    }
+
+    fn of_localhost(port: u16) -> Self {
+        Self {
+            address: (Ipv4Addr::LOCALHOST, port).into(),
+            is_localhost: true,
+        }
+    }
 }
 
 pub(crate) struct Log {
@@ -80,17 +106,17 @@ impl Config {
     }
 }
 
-fn metrics(file: &Section<'_>) -> Option<SocketAddr> {
+fn metrics(file: &Section<'_>) -> Option<Port> {
     let section = file.section("metrics", &["address"]);
     let address = section.and_then(|it| {
         it.parsed("address", |text| match text {
             "off" => Ok(None),
-            _ => text.parse().map(Some).map_err(
-                |_| "expected an IP address with a port, such as 0.0.0.0:8093, or \"off\"",
-            ),
+            _ => Port::parse(text)
+                .map(Some)
+                .ok_or("expected an IP address with a port, such as 0.0.0.0:8093, or \"off\""),
         })
     });
-    address.unwrap_or_else(|| Some((Ipv4Addr::LOCALHOST, METRICS_PORT).into()))
+    address.unwrap_or_else(|| Some(Port::of_localhost(METRICS_PORT)))
 }
 
 fn log(file: &Section<'_>) -> Log {

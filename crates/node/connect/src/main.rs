@@ -174,11 +174,14 @@ fn start(config: Config) -> anyhow::Result<()> {
     bifrust_log_lines::start(filter, config.log.is_json)?;
     end_process_at_panic();
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let listener = config.metrics.map(|address| {
-        TcpListener::bind(address)
-            .with_context(|| format!("cannot listen on {address}; change metrics.address"))
+    let listeners = config.metrics.map(|port| {
+        let opened = bifrust_os::listen(port.address, port.is_localhost, TcpListener::bind);
+        opened.or_else(|(address, error)| {
+            Err(error)
+                .with_context(|| format!("cannot listen on {address}; change metrics.address"))
+        })
     });
-    let listener = listener.transpose()?;
+    let listeners = listeners.transpose()?.unwrap_or_default();
     let (stop, stopping) = watch::channel(false);
     let (mut threads, mut statuses) = (Vec::new(), Vec::new());
     for route in &config.routes {
@@ -192,9 +195,9 @@ fn start(config: Config) -> anyhow::Result<()> {
         )?);
     }
     let upkeep = sessions::start_upkeep(&config.source, &config.routes, &statuses);
-    if let Some(listener) = listener {
+    for listener in listeners {
         tracing::info!(address = %listener.local_addr()?, "serving /metrics, /readyz and /healthz");
-        status::serve(listener, statuses)?;
+        status::serve(listener, statuses.clone())?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -4,7 +4,7 @@ use std::net::ToSocketAddrs as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bifrust_client_transport::{Named, Transport, Url, tls};
+use bifrust_client_transport::{Named, Transport, Url, authority, tls};
 use bifrust_http_client::Server;
 use bifrust_model::{DEFAULT_TENANT, TenantName};
 use bifrust_mqtt_codec::Version;
@@ -222,11 +222,7 @@ impl Endpoint {
                 false,
             )
         });
-        let name = if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        };
+        let name = authority(&host, port);
         let endpoint = Self {
             url: text.split('?').next().unwrap_or(text).to_owned(), // A query may have a token.
             websocket: path.map(|path| (name.clone(), path)),

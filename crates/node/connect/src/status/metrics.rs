@@ -8,11 +8,21 @@ use bifrust_text::escape::printable;
 
 use super::{Fate, Flow, Part, Route};
 
-/// A line for each part that does not work.
+/// A line for each part that does not work, with the cause.
 pub(crate) fn troubles(routes: &[Arc<Route>]) -> String {
+    lines_of_troubles(routes, true)
+}
+
+/// A cause may name topic filters, users and servers, so only this machine gets it.
+pub(super) fn lines_of_troubles(routes: &[Arc<Route>], has_causes: bool) -> String {
     let mut text = String::new();
     for route in routes {
         for (part, why) in route.troubles.lock().iter() {
+            let why = if has_causes {
+                why.as_str()
+            } else {
+                "does not work; the log says why"
+            };
             let _ = writeln!(
                 text,
                 "route {}, {}: {}",

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::Route;
-use super::metrics::{metrics, troubles};
+use super::metrics::{lines_of_troubles, metrics};
 
 const CONNECTIONS_MAX: usize = 64;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -21,14 +21,15 @@ pub(crate) fn serve(listener: std::net::TcpListener, routes: Vec<Arc<Route>>) ->
         .enable_all()
         .build()?;
     listener.set_nonblocking(true)?;
+    let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
     let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
     let thread = std::thread::Builder::new().name("metrics".to_owned());
     thread
-        .spawn(move || runtime.block_on(accept(listener, routes.into())))
+        .spawn(move || runtime.block_on(accept(listener, routes.into(), is_loopback)))
         .map(drop)
 }
 
-async fn accept(listener: TcpListener, routes: Arc<[Arc<Route>]>) {
+async fn accept(listener: TcpListener, routes: Arc<[Arc<Route>]>, is_loopback: bool) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -38,14 +39,18 @@ async fn accept(listener: TcpListener, routes: Arc<[Arc<Route>]>) {
         match listener.accept().await {
             Ok((stream, _)) => drop(connections.spawn(tokio::time::timeout(
                 ANSWER_WITHIN,
-                answer(stream, routes.clone()),
+                answer(stream, routes.clone(), is_loopback),
             ))),
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-async fn answer(mut stream: TcpStream, routes: Arc<[Arc<Route>]>) -> io::Result<()> {
+async fn answer(
+    mut stream: TcpStream,
+    routes: Arc<[Arc<Route>]>,
+    is_loopback: bool,
+) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(1024);
     let ((status, body), is_head) = loop {
         if stream.read_buf(&mut bytes).await? == 0 {
@@ -55,7 +60,10 @@ async fn answer(mut stream: TcpStream, routes: Arc<[Arc<Route>]>) -> io::Result<
         let mut request = httparse::Request::new(&mut headers);
         match request.parse(&bytes) {
             Ok(parsed) if parsed.is_complete() => {
-                break (respond(&request, &routes), request.method == Some("HEAD"));
+                break (
+                    respond(&request, &routes, is_loopback),
+                    request.method == Some("HEAD"),
+                );
             }
             Ok(_) if bytes.len() < REQUEST_BYTES_MAX => {}
             _ => {
@@ -79,12 +87,16 @@ async fn answer(mut stream: TcpStream, routes: Arc<[Arc<Route>]>) -> io::Result<
     stream.shutdown().await
 }
 
-fn respond(request: &httparse::Request<'_, '_>, routes: &[Arc<Route>]) -> (&'static str, String) {
+fn respond(
+    request: &httparse::Request<'_, '_>,
+    routes: &[Arc<Route>],
+    is_loopback: bool,
+) -> (&'static str, String) {
     let path = request.path.and_then(|path| path.split('?').next());
     match path.filter(|_| matches!(request.method, Some("GET" | "HEAD"))) {
         Some("/metrics") => ("200 OK", metrics(routes)),
         Some("/healthz") => ("200 OK", "running\n".to_owned()),
-        Some("/readyz") => match troubles(routes) {
+        Some("/readyz") => match lines_of_troubles(routes, is_loopback) {
             none if none.is_empty() => ("200 OK", "ready\n".to_owned()),
             troubles => ("503 Service Unavailable", troubles),
         },
