@@ -1,6 +1,7 @@
 //! `bifrust doctor`: checks whether a node can run well on this machine, or estimates what a fleet needs.
 
 mod backups;
+mod network;
 mod sizing;
 
 use std::fs::{self, File, OpenOptions};
@@ -70,6 +71,11 @@ pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     all.push(("data folder", space(&config.data, &folder)));
     all.push(("disk", syncs(&folder)));
     all.extend(ports(config).into_iter().map(|found| ("port", found)));
+    all.extend(
+        network::check(config)
+            .into_iter()
+            .map(|found| ("network", found)),
+    );
     // macOS does not tell.
     all.extend(cfg!(target_os = "linux").then(|| ("clock", clock(config))));
     all.push(("open files", files(bifrust_os::open_files_max())));
@@ -165,9 +171,16 @@ fn measure_syncs(path: &Path) -> io::Result<Vec<Duration>> {
 
 fn ports(config: &Config) -> Vec<Found> {
     let clients = config.listeners.iter().map(|listener| listener.address);
-    let tcp = clients
-        .chain(config.api)
-        .map(|address| (address, TcpListener::bind(address).err()));
+    let tcp = clients.chain(config.api).map(|address| {
+        match bifrust_os::listen(
+            address,
+            config.localhost.contains(&address),
+            TcpListener::bind,
+        ) {
+            Ok(_) => (address, None),
+            Err((address, error)) => (address, Some(error)),
+        }
+    });
     let cluster = config.cluster.iter().map(|cluster| {
         let both = TcpListener::bind(cluster.bind).and_then(|_tcp| UdpSocket::bind(cluster.bind));
         (cluster.bind, both.err())
