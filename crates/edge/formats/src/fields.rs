@@ -326,19 +326,20 @@ pub(crate) type Quotas = Table<QuotaName, Value>;
 pub(crate) type Labels = Table<LabelName, Option<String>>;
 
 impl Settings {
-    /// The stored settings as a table.
+    /// The stored settings as a table. A retired value that [`Self::apply`] would refuse is left out.
     pub fn of(settings: &Overrides) -> Self {
         let entry = |(name, value): (&str, Value)| (SettingName(name.to_owned()), value);
-        settings.iter().map(entry).collect()
+        let is_valid = |it: &(&str, Value)| Overrides::check_retired(it.0, &it.1).is_ok();
+        settings.iter().filter(is_valid).map(entry).collect()
     }
 
     /// Sets or removes each setting of this table.
     pub fn apply(&self, settings: &mut Overrides) -> Result<(), String> {
-        (self
-            .0
-            .iter()
-            .try_for_each(|(name, value)| settings.set(&name.0, value)))
-        .map_err(|error| error.to_string())
+        let applied = self.0.iter().try_for_each(|(name, value)| {
+            Overrides::check_retired(&name.0, value)?;
+            settings.set(&name.0, value)
+        });
+        applied.map_err(|error| error.to_string())
     }
 }
 

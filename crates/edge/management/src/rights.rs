@@ -21,4 +21,4 @@ pub use self::binding::Bindings;
 pub use self::comparison::Users;
 pub use self::listing::rights_of;
 pub use self::preview::{CHANGES_MAX, Preview, may_change_rights};
-pub use self::warnings::{closed_directions_warning, role_warnings, user_warnings};
+pub use self::warnings::{role_warnings, user_warnings};

@@ -65,7 +65,13 @@ pub struct Grant {
     pub permissions: Box<dyn Permissions>,
 }
 
-/// What the topic roles of a client say about an action.
+/// Why a client that has no rule for publishing, and one that has none for subscribing, is refused.
+pub const NO_RULE: [&str; 2] = [
+    "the client has no rule for publishing",
+    "the client has no rule for subscribing",
+];
+
+/// What the topic roles of a client say about an action, or that the client has no rule for it.
 #[derive(Clone, Debug)]
 pub struct RoleVerdict {
     /// Whether the client may perform the action.
@@ -79,9 +85,8 @@ pub trait Permissions: Send {
     /// Whether the client may perform the action. Must not block.
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access>;
 
-    /// Whether the action is permitted only because the rules name just the other direction. A tenant's setting
-    /// `DenyUnnamedDirection` denies such an action.
-    fn is_unnamed(&self, _action: Action<'_>) -> bool {
+    /// Whether the client has no rule and no role for the direction of the action. This only explains a refusal.
+    fn lacks_direction(&self, _action: Action<'_>) -> bool {
         false
     }
 

@@ -79,7 +79,7 @@ pub use bifrust_transport::{
     ListenerKind, Network, NetworkError, Offered, Proxies, Tls, TlsError, TlsMaterial,
     WebSocketRules, buffers,
 };
-pub use chain::{AuthChain, ChainAnswer, Denial, Grant, Permissions, RoleVerdict};
+pub use chain::{AuthChain, ChainAnswer, Denial, Grant, NO_RULE, Permissions, RoleVerdict};
 pub use client::connect::user::{is_id_of_user, user_of_id};
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
 pub use diagnosis::{

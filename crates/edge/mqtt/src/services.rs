@@ -17,7 +17,7 @@ use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
 use bifrust_usage::{Exceeded, Level, Usage};
 
-use crate::chain::{Grant, RoleVerdict};
+use crate::chain::{Grant, NO_RULE, RoleVerdict};
 use crate::diagnosis::Diagnosis;
 use crate::drain::Drain;
 use crate::exports::{Activity, Exports};
@@ -36,8 +36,8 @@ pub trait Acls: Send + Sync {
     /// Whether the client may receive a message with this topic.
     fn may_receive(&self, client: &ClientInfo, topic: &str) -> bool;
 
-    /// [`Permissions::is_unnamed`](crate::Permissions::is_unnamed) for the rules of the client's user.
-    fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool;
+    /// [`Permissions::lacks_direction`](crate::Permissions::lacks_direction) for the rules of the client's user.
+    fn lacks_direction(&self, client: &ClientInfo, action: Action<'_>) -> bool;
 
     /// [`Permissions::role_verdict`](crate::Permissions::role_verdict) for the roles of the client's user.
     fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<RoleVerdict>;
@@ -156,42 +156,23 @@ impl Services {
     }
 
     /// Whether a client may perform the action: by its grant, or else by the permissions of its user.
+    #[inline]
     pub fn access(
         &self,
         client: &Arc<ClientInfo>,
         grant: Option<&Grant>,
         action: Action<'_>,
     ) -> Answer<Access> {
-        let denies_unnamed = self.registry.denies_unnamed_direction(&client.tenant);
-        self.access_with(denies_unnamed, client, grant, action)
-    }
-
-    /// Like [`Self::access`], but without a lookup of the tenant: the session has its setting `DenyUnnamedDirection`.
-    #[inline]
-    pub(crate) fn session_access(&self, session: &Session, action: Action<'_>) -> Answer<Access> {
-        self.access_with(
-            session.denies_unnamed,
-            &session.client,
-            session.grant(),
-            action,
-        )
-    }
-
-    #[inline]
-    fn access_with(
-        &self,
-        denies_unnamed: bool,
-        client: &Arc<ClientInfo>,
-        grant: Option<&Grant>,
-        action: Action<'_>,
-    ) -> Answer<Access> {
-        if denies_unnamed && self.is_unnamed(client, grant, action) {
-            return Answer::Now(Ok(false));
-        }
         match grant {
             Some(grant) => grant.permissions.access(client, action),
             None => self.auth.access(client, action),
         }
+    }
+
+    /// [`Self::access`] for a connected client.
+    #[inline]
+    pub(crate) fn session_access(&self, session: &Session, action: Action<'_>) -> Answer<Access> {
+        self.access(&session.client, session.grant(), action)
     }
 
     /// Whether the join rule of a group lets a client subscribe with this QoS. True for a filter without such a rule.
@@ -223,27 +204,35 @@ impl Services {
         self.may_join(&session.client, session.grant(), filter, qos)
     }
 
-    /// Whether the action is a publish and the client has only subscribe rules, or the reverse. The grant's rules count if
-    /// there is a grant, and otherwise the user's rules.
-    pub fn is_unnamed(
+    /// Why the action is refused, if the grant, or else the client's user, has no rule at all for its direction.
+    #[cold]
+    pub(crate) fn missing_rule(
         &self,
         client: &ClientInfo,
         grant: Option<&Grant>,
         action: Action<'_>,
-    ) -> bool {
-        match grant {
-            Some(grant) => grant.permissions.is_unnamed(action),
-            None => (self.acls.as_ref()).is_some_and(|acls| acls.is_unnamed(client, action)),
-        }
+    ) -> Option<&'static str> {
+        let is_missing = match grant {
+            Some(grant) => grant.permissions.lacks_direction(action),
+            None => self.acls.as_ref()?.lacks_direction(client, action),
+        };
+        is_missing.then_some(NO_RULE[usize::from(matches!(action, Action::Subscribe { .. }))])
     }
 
-    /// What the topic roles of the grant, or else of the client's user, say about an action; `None` if no role applies.
+    /// What the topic roles of the grant, or else of the client's user, say about an action; `None` if no role applies and
+    /// the client has rules of its own.
     pub fn role_verdict(
         &self,
         client: &ClientInfo,
         grant: Option<&Grant>,
         action: Action<'_>,
     ) -> Option<RoleVerdict> {
+        if let Some(why) = self.missing_rule(client, grant, action) {
+            return Some(RoleVerdict {
+                is_allowed: false,
+                reason: why.to_owned(),
+            });
+        }
         match grant {
             Some(grant) => grant.permissions.role_verdict(client, action),
             None => self.acls.as_ref()?.role_verdict(client, action),

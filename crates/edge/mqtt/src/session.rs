@@ -75,8 +75,6 @@ pub(crate) struct Session {
     pub(crate) records_origin: bool,
     /// A bit for each [`Hint`](crate::Hint) that was reported.
     pub(crate) hints: u8,
-    /// The tenant's setting `DenyUnnamedDirection` at the last review.
-    pub(crate) denies_unnamed: bool,
     /// Whether the inbox service must be informed when the session's connection ends.
     pub(crate) has_rows: bool,
     pub(crate) has_will: bool,

@@ -36,8 +36,6 @@ pub(crate) struct DeviceAuthority {
     pub(crate) rules: Rules,
     /// The rules for publishing and for subscribing, as they were entered.
     filters: [Option<Vec<String>>; 2],
-    /// The names of its topic roles.
-    roles: Option<Box<[Box<str>]>>,
     /// Equal for equal rules and names of roles.
     pub(crate) rules_hash: blake3::Hash,
 }
@@ -86,26 +84,14 @@ impl DeviceAuthority {
             binds_client_id: fields.bind_client_id == Some(true),
             is_strict,
             flaw,
-            rules: Rules::new(publish, subscribe)?,
+            rules: Rules::new(publish, subscribe)?.with_roles(roles),
             filters: [fields.publish.clone(), fields.subscribe.clone()],
-            roles: roles.map(|names| names.iter().map(|it| it.as_str().into()).collect()),
             rules_hash: blake3::hash(format!("{publish:?}{subscribe:?}{roles:?}").as_bytes()),
         })
     }
 
     pub(crate) fn held(&self) -> Held<'_> {
-        Held {
-            names: self.roles.as_deref(),
-            empty_lists: self
-                .filters
-                .each_ref()
-                .map(|list| list.as_ref().is_some_and(Vec::is_empty)),
-        }
-    }
-
-    /// Whether it names topic roles.
-    pub(crate) fn has_roles(&self) -> bool {
-        self.roles.is_some()
+        self.rules.held()
     }
 
     /// The user of a device. The error says which name its certificate lacks.

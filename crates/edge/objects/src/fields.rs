@@ -41,8 +41,7 @@ pub struct AuthorityFields {
     pub(crate) publish: Option<Vec<String>>,
     /// Topic filters that its devices may subscribe to.
     pub(crate) subscribe: Option<Vec<String>>,
-    /// The names of the topic roles of its devices. With this list, even an empty one, a device may use only what the roles,
-    /// `publish` or `subscribe` allow.
+    /// The names of the topic roles of its devices. With an empty list, the default roles allow a device nothing.
     pub(crate) roles: Option<Vec<String>>,
 }
 
@@ -132,9 +131,9 @@ pub struct JwtFields {
     pub(crate) publish_claim: Option<String>,
     /// The claim with the topic rules for subscribing. Default: the optional claim `subscribe`.
     pub(crate) subscribe_claim: Option<String>,
-    /// Topic filters that a token without rules for publishing may publish to.
+    /// Topic filters that a token without rules for publishing may publish to. Required, and may be empty.
     pub(crate) publish: Option<Vec<String>>,
-    /// Topic filters that a token without rules for subscribing may subscribe to.
+    /// Topic filters that a token without rules for subscribing may subscribe to. Required, and may be empty.
     pub(crate) subscribe: Option<Vec<String>>,
 }
 
@@ -148,8 +147,13 @@ pub struct HttpFields {
     pub(crate) token: Option<String>,
     /// The authorities that may sign the server's certificate, in PEM. Default: the public ones.
     pub(crate) ca: Option<String>,
-    /// Whether the service is asked about topics for which it gave no rules; otherwise they are permitted. Default: true.
+    /// Whether the service is asked about topics for which it gave no rules. Default: true.
     pub(crate) check_topics: Option<bool>,
+    /// Topic filters that a client may publish to if the service gives it no rules for publishing. Required if
+    /// `check_topics` is false, and may be empty.
+    pub(crate) publish: Option<Vec<String>>,
+    /// The same for subscribing.
+    pub(crate) subscribe: Option<Vec<String>>,
 }
 
 /// The order in which a tenant's clients are authenticated.

@@ -13,6 +13,7 @@ mod authority;
 mod bans;
 mod binding;
 mod entry;
+mod fallback;
 pub mod fields;
 mod join_rules;
 mod method;

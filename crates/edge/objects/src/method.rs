@@ -36,9 +36,10 @@ impl Method {
                     it.ca.as_deref(),
                     it.token.as_deref(),
                 )?;
+                let rules = Rules::new(it.publish.as_deref(), it.subscribe.as_deref())?;
                 Ok(Self::Http(HttpAuth::of_tenant(
                     endpoint,
-                    it.check_topics != Some(false),
+                    (it.check_topics == Some(false)).then(|| Arc::new(rules)),
                     &opener.share,
                 )))
             }
@@ -74,8 +75,8 @@ fn open_jwt(fields: JwtFields, target: &Target, opener: &Opener) -> Result<Arc<T
             subscribe: fields.subscribe_claim,
         },
         default_rules: DefaultRules {
-            publish: fields.publish,
-            subscribe: fields.subscribe,
+            publish: fields.publish.unwrap_or_default(),
+            subscribe: fields.subscribe.unwrap_or_default(),
         },
     };
     // The errors are written for the config, where public keys have another name.
@@ -186,15 +187,16 @@ impl Permissions for ByMethod {
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
         match self.0.method() {
             Ok(Method::Http(http)) => http.access(&self.1, client, action),
-            _ => Answer::Now(Ok(self.1.rules.allow(client, action).unwrap_or(true))),
+            _ => Answer::Now(Ok(self.1.rules.allow(client, action))),
         }
     }
 
-    fn is_unnamed(&self, action: Action<'_>) -> bool {
-        match self.0.method() {
-            Ok(Method::Http(http)) => http.is_unnamed(&self.1, action),
-            _ => self.1.rules.is_unnamed(action),
-        }
+    fn lacks_direction(&self, action: Action<'_>) -> bool {
+        let rules = match self.0.method() {
+            Ok(Method::Http(http)) => http.rules_for(&self.1, action),
+            _ => Some(&*self.1.rules),
+        };
+        rules.is_some_and(|it| it.lack_direction(None, action))
     }
 
     fn bytes(&self) -> usize {

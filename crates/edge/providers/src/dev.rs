@@ -1,29 +1,44 @@
-//! Authentication in development mode: every client may do everything in the tenant that it names.
+//! Authentication in development mode: every client is accepted, and only the users that exist have topic rules.
 
 use std::sync::Arc;
 
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::{Access, Action, Answer, Auth, AuthAnswer, AuthRequest, Granted};
 
+use crate::{ANONYMOUS, PasswordAuth};
+
 /// The tenant of clients that name none, in development mode.
 pub const DEV_TENANT: &str = "dev";
 
 /// Accepts every client. A user name `TENANT/USER` chooses the tenant; all other clients, including
 /// those without a user name, are in the tenant `dev`. For loopback only.
+///
+/// A client may do everything, unless its user exists. It then has that user's rules, so that the tests of an application
+/// see them.
 #[derive(Debug)]
 pub struct DevAuth {
     tenant: TenantName,
+    users: Option<Arc<PasswordAuth>>,
 }
 
 impl Default for DevAuth {
     fn default() -> Self {
         Self {
             tenant: TenantName::new(DEV_TENANT).expect("the literal follows the pattern"),
+            users: None,
         }
     }
 }
 
 impl DevAuth {
+    /// Applies the rules of these users, but does not check their passwords.
+    pub fn with_users(users: Arc<PasswordAuth>) -> Self {
+        Self {
+            users: Some(users),
+            ..Self::default()
+        }
+    }
+
     fn grant(&self, request: &AuthRequest) -> Granted {
         let name = request.credentials.user_name.as_deref().unwrap_or_default();
         let named = name
@@ -34,10 +49,13 @@ impl DevAuth {
             (None, Some(named)) => named,
             (None, None) => (self.tenant.clone(), name),
         };
-        Granted {
-            tenant,
-            user: (!user.is_empty()).then(|| user.into()),
-        }
+        let user: Option<Arc<str>> = if user.is_empty() {
+            let users = self.users.as_ref();
+            (users.is_some_and(|it| it.has_account(&tenant, ANONYMOUS))).then(|| ANONYMOUS.into())
+        } else {
+            Some(user.into())
+        };
+        Granted { tenant, user }
     }
 }
 
@@ -46,12 +64,14 @@ impl Auth for DevAuth {
         Answer::Now(Ok(Ok(self.grant(&request))))
     }
 
-    fn access(&self, _client: &Arc<ClientInfo>, _action: Action<'_>) -> Answer<Access> {
-        Answer::Now(Ok(true))
+    fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
+        let by_user = self.users.as_ref().and_then(|it| it.allows(client, action));
+        Answer::Now(Ok(by_user.unwrap_or(true)))
     }
 
     fn version(&self) -> u64 {
-        0
+        // A new user may have connected clients here.
+        (self.users.as_deref()).map_or(0, PasswordAuth::version_with_additions)
     }
 }
 

@@ -19,6 +19,7 @@ pub mod fuzz;
 mod later;
 mod methods;
 mod password;
+mod rights;
 mod roles;
 mod rules;
 mod scram;
@@ -33,14 +34,15 @@ pub use event_log::EventLog;
 pub use methods::oidc;
 pub use methods::{
     Applicant, ClaimNames, DefaultRules, HttpAuth, HttpConfig, Identity, JwtAuth, JwtConfig,
-    KeySource, KeyUrl, LdapAuth, LdapConfig, LdapEntry, Outcome, Rules, Secret, ServerLimits,
+    KeySource, KeyUrl, LdapAuth, LdapConfig, LdapEntry, Outcome, Secret, ServerLimits,
     Surroundings, TenantJwt, TenantKeys, TenantShare, TokenRules,
 };
 pub use password::{
-    Denials, GeneratedSecret, ListedUser, PasswordAuth, PasswordConfig, PasswordUse, RegistryUser,
+    GeneratedSecret, ListedUser, PasswordAuth, PasswordConfig, PasswordUse, RegistryUser,
     SharedProof, TrialUser, UserChange, WeakPassword, WeakPasswords, check_acl, check_file_hash,
     check_imported_hash, check_password_hash, hash_password, is_password,
 };
+pub use rights::Rules;
 pub use roles::{
     Decision, Held, ROLE_RULES_MAX, RoleChange, RoleRule, Roles, TenantRoles, TopicRole,
     quote_rule_word,

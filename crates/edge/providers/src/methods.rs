@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bifrust_fair_queue::Weights;
-use bifrust_model::{ClientId, ClientInfo, TenantName};
+use bifrust_model::{ClientId, TenantName};
 use bifrust_mqtt_codec::UserProperties;
-use bifrust_plugin_api::{Action, AuthRequest, Meter, Meters, Refusal};
+use bifrust_plugin_api::{AuthRequest, Meter, Meters, Refusal};
 
 pub use self::http::{HttpAuth, HttpConfig};
 pub use self::jwt::{
@@ -38,7 +38,7 @@ pub use self::jwt::{
 pub use self::ldap::{LdapAuth, LdapConfig, LdapEntry};
 pub use self::share::TenantShare;
 use crate::decode_text;
-use crate::rules::{RuleSet, is_unnamed};
+use crate::rights::Rules;
 
 /// Maximum size of a file with keys or a secret, and of a response.
 const INPUT_BYTES_MAX: u64 = 4 << 20;
@@ -106,46 +106,6 @@ impl Identity {
     pub fn bytes(&self) -> usize {
         let texts = [self.user.as_deref(), self.context.as_deref()];
         texts.into_iter().flatten().map(str::len).sum::<usize>() + self.rules.bytes()
-    }
-}
-
-/// Topic rules. Each list may be missing.
-#[derive(Debug, Default)]
-pub struct Rules {
-    publish: Option<RuleSet>,
-    subscribe: Option<RuleSet>,
-}
-
-impl Rules {
-    /// Parses both lists.
-    pub fn new(publish: Option<&[String]>, subscribe: Option<&[String]>) -> Result<Self, String> {
-        let parse = |list: Option<_>| {
-            let rules = list.map(RuleSet::parse).transpose();
-            rules.map_err(|error| error.to_string())
-        };
-        Ok(Self {
-            publish: parse(publish)?,
-            subscribe: parse(subscribe)?,
-        })
-    }
-
-    /// Whether the rules permit the action; `None` if its list is missing.
-    pub fn allow(&self, client: &ClientInfo, action: Action<'_>) -> Option<bool> {
-        Some(match action {
-            Action::Publish { topic, .. } => self.publish.as_ref()?.covers(client, topic),
-            Action::Subscribe { filter, .. } => self.subscribe.as_ref()?.covers(client, filter),
-            Action::Unsubscribe { .. } => true,
-        })
-    }
-
-    /// Whether the list for the action is missing although the other direction has one.
-    pub fn is_unnamed(&self, action: Action<'_>) -> bool {
-        is_unnamed(self.publish.as_ref(), self.subscribe.as_ref(), action)
-    }
-
-    fn bytes(&self) -> usize {
-        let rules = self.publish.iter().chain(&self.subscribe);
-        rules.map(RuleSet::bytes).sum()
     }
 }
 

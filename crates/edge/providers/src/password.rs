@@ -57,7 +57,7 @@ use self::pool::Pool;
 use self::proof::NewProofs;
 pub use self::proof::SharedProof;
 pub use self::secret::GeneratedSecret;
-pub use self::trial::{Denials, TrialUser};
+pub use self::trial::TrialUser;
 pub use self::weak::{WeakPassword, WeakPasswords};
 use crate::roles::RoleChange;
 use crate::tenant_of;
@@ -81,8 +81,6 @@ pub struct PasswordConfig {
     pub wait_max: Duration,
     /// The weights by which the checks of tenants take turns.
     pub weights: Weights,
-    /// Whether a user may use no topic in a direction for which neither it nor a role has rules.
-    pub denies_without_rules: bool,
 }
 
 /// Implements [`Auth`] with a users file, and with the users that [`PasswordAuth::change_users`] gets.
@@ -103,7 +101,6 @@ struct Inner {
     /// Derives the SCRAM salts of users that do not exist.
     unknown_users_key: [u8; 32],
     new_proofs: Arc<NewProofs>,
-    denies_without_rules: bool,
     name_hasher: RandomState,
 }
 
@@ -127,7 +124,6 @@ impl PasswordAuth {
             accounts: Accounts::new(&content.users),
             unknown_users_key,
             new_proofs: Arc::default(),
-            denies_without_rules: config.denies_without_rules,
             name_hasher: RandomState::new(),
         });
         let io = |cause| UserFileError::Io {
@@ -194,19 +190,9 @@ impl PasswordAuth {
     pub fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<(bool, String)> {
         let accounts = &self.inner.accounts;
         let account = accounts.with(&client.tenant, client.user.as_deref()?, Arc::clone)?;
-        if self.is_closed(&account, action) {
-            let why = "the user has no rule and no role for this direction, and the config has auth.deny_without_rules";
-            return Some((false, why.to_owned()));
-        }
-        let roles = accounts.roles.with(&client.tenant, Arc::clone);
-        let decision = account.decide(&roles, client, action)?;
-        if decision.is_allowed() && !account.acl_allows(client, action) {
-            return Some((
-                false,
-                format!("the user's acl denies it, although {decision}"),
-            ));
-        }
-        Some((decision.is_allowed(), decision.to_string()))
+        (accounts.roles).with(&client.tenant, |it| {
+            account.rules.role_verdict(it, client, action)
+        })
     }
 
     /// Whether the client's user, or one of its topic roles, binds its client ids to the user's name.
@@ -227,9 +213,19 @@ impl PasswordAuth {
         })
     }
 
+    /// Whether the client's user may perform the action; `None` if there is no such user.
     #[inline]
-    fn is_closed(&self, account: &Account, action: Action<'_>) -> bool {
-        self.inner.denies_without_rules && account.is_open(&self.inner.accounts.roles, action)
+    pub(crate) fn allows(&self, client: &ClientInfo, action: Action<'_>) -> Option<bool> {
+        let accounts = &self.inner.accounts;
+        accounts.with(&client.tenant, client.user.as_deref()?, |account| {
+            account.allows(&accounts.roles, client, action)
+        })
+    }
+
+    /// Like [`Auth::version`], but also increases when a user is added.
+    pub(crate) fn version_with_additions(&self) -> u64 {
+        let accounts = &self.inner.accounts;
+        accounts.version() + accounts.registry_changes.load(Ordering::Acquire)
     }
 
     /// From now on, adds the passwords that match weak hashes to `collector`. Further calls have no effect.
@@ -258,11 +254,14 @@ impl PasswordAuth {
         self.with_account(client, |account| account.may_receive(client, topic))
     }
 
-    /// Whether the action is a publish and the client's user has only subscribe rules, or the reverse. A default role
-    /// has rules for both directions.
-    pub fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool {
-        self.with_account(client, |account| account.is_unnamed(action))
-            && (self.inner.accounts.roles).with(&client.tenant, |it| it.defaults().is_empty())
+    /// Whether the client's user has no rule and no role for the direction of the action.
+    pub fn lacks_direction(&self, client: &ClientInfo, action: Action<'_>) -> bool {
+        let roles = &self.inner.accounts.roles;
+        self.with_account(client, |account| {
+            roles.with(&client.tenant, |it| {
+                account.rules.lack_direction(Some(it), action)
+            })
+        })
     }
 
     /// The number of the tenant's users in the users file that no user of the registry hides.
@@ -410,10 +409,7 @@ impl Auth for PasswordAuth {
         let allowed = match action {
             // Clients may always remove their subscriptions.
             Action::Unsubscribe { .. } => true,
-            action => self.with_account(client, |account| {
-                !self.is_closed(account, action)
-                    && account.allows(&self.inner.accounts.roles, client, action)
-            }),
+            action => self.allows(client, action) == Some(true),
         };
         Answer::Now(Ok(allowed))
     }

@@ -53,25 +53,27 @@ pub struct TenantRoles {
     defaults_since: u64,
 }
 
+/// The roles of a client to which none apply.
+pub(crate) static NO_ROLES: TenantRoles = TenantRoles {
+    by_name: BTreeMap::new(),
+    defaults: Vec::new(),
+    defaults_since: 0,
+};
+
 impl TenantRoles {
     /// The names of the roles that apply to all users and authorities.
     pub fn defaults(&self) -> &[Box<str>] {
         &self.defaults
     }
 
-    /// Decides an action. `is_allowed_by_own` asks the rules of the client's own user or authority. Returns `None` if no
-    /// role has a say, because the client names none and the tenant has no default role.
-    pub fn decide<'a>(
+    /// Decides an action. `is_allowed_by_own` asks the rules of the client's own user or authority.
+    pub(crate) fn decide<'a>(
         &'a self,
         held: Held<'a>,
         client: &ClientInfo,
         action: Action<'_>,
         is_allowed_by_own: impl FnOnce() -> bool,
-    ) -> Option<Decision<'a>> {
-        let has_roles = held.names.is_some() || !self.defaults.is_empty();
-        if !has_roles || matches!(action, Action::Unsubscribe { .. }) {
-            return None;
-        }
+    ) -> Decision<'a> {
         let (named, gains) = (
             held.names.unwrap_or_default(),
             held.gains_from_defaults(action),
@@ -81,16 +83,22 @@ impl TenantRoles {
         for (name, may_allow) in named.iter().map(|name| (name, true)).chain(defaults) {
             // The missing role may have denied what another one allows.
             let Some((role, _)) = self.by_name.get(name) else {
-                return Some(Decision::MissingRole(name));
+                return Decision::MissingRole(name);
             };
             match role.decide(name, client, action) {
-                Some(denial) if !denial.is_allowed() => return Some(denial),
+                Some(denial) if !denial.is_allowed() => return denial,
                 decision => allowed = allowed.or_else(|| decision.filter(|_| may_allow)),
             }
         }
         let by_own = || is_allowed_by_own().then_some(Decision::OwnRule);
         let defaults = if gains { &self.defaults[..] } else { &[] };
-        Some((allowed.or_else(by_own)).unwrap_or(Decision::NoRule(named, defaults)))
+        (allowed.or_else(by_own)).unwrap_or(Decision::NoRule(named, defaults))
+    }
+
+    /// Whether the client has a role whose permissions count in the direction of the action.
+    pub(crate) fn may_allow(&self, held: Held<'_>, action: Action<'_>) -> bool {
+        held.names.is_some_and(|names| !names.is_empty())
+            || (!self.defaults.is_empty() && held.gains_from_defaults(action))
     }
 
     /// Whether a named role or a default role binds client ids to user names.

@@ -13,7 +13,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use bifrust_model::{ClientInfo, FilterError, TopicFilter};
-use bifrust_plugin_api::Action;
 
 pub use self::placeholders::placeholder_warning;
 use self::search::Codes;
@@ -37,19 +36,6 @@ pub const ALL_TOPICS: [&str; 4] = ["#", "$SYS/#", "$events/#", "$connect/#"];
 /// [`ALL_TOPICS`] as a `publish` or `subscribe` list.
 pub fn all_topics() -> Vec<String> {
     ALL_TOPICS.map(str::to_owned).into()
-}
-
-/// Whether the action has no list of rules although the other direction has one.
-pub(crate) fn is_unnamed(
-    publish: Option<&RuleSet>,
-    subscribe: Option<&RuleSet>,
-    action: Action<'_>,
-) -> bool {
-    match action {
-        Action::Publish { .. } => publish.is_none() && subscribe.is_some(),
-        Action::Subscribe { .. } => subscribe.is_none() && publish.is_some(),
-        Action::Unsubscribe { .. } => false,
-    }
 }
 
 /// A topic filter in which `%c` stands for the client id and `%u` for the user name.

@@ -30,8 +30,8 @@ pub use message::{Expiry, Message};
 pub use node::{Incarnation, NodeId, NodeRef};
 pub use qos::Qos;
 pub use settings::{
-    Durability, ForbiddenPublish, KnownSetting, SettingError, SettingRow, SettingTakes,
-    SettingValue, Settings,
+    Durability, ForbiddenPublish, KnownSetting, RetiredSetting, SettingError, SettingRow,
+    SettingTakes, SettingValue, Settings,
 };
 pub use subscription::{RetainHandling, Subscription, SubscriptionOptions};
 pub use tenant::{DEFAULT_TENANT, Tenant, TenantName, TenantNameError, TenantNumber};

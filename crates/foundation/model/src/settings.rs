@@ -108,6 +108,23 @@ impl SettingRow {
     }
 }
 
+/// A switch of an earlier release that has no effect. Configs, tenants and plans may still have it.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct RetiredSetting {
+    /// The name in config files.
+    pub name: &'static str,
+    /// The value that describes what the broker always does.
+    pub value: bool,
+    /// What an operator who has set the other value must do.
+    pub step: &'static str,
+}
+
+impl RetiredSetting {
+    /// All retired settings.
+    pub const ALL: &'static [Self] = table::RETIRED;
+}
+
 impl Settings {
     /// Settings that are accepted for compatibility but have no effect.
     pub const IGNORED: &[&str] = &[
@@ -131,7 +148,6 @@ impl Settings {
     #[must_use]
     pub fn with_safeguards_of(mut self, other: &Self) -> Self {
         self.bind_client_ids |= other.bind_client_ids;
-        self.deny_unnamed_direction |= other.deny_unnamed_direction;
         self.limit_group_inflight |= other.limit_group_inflight;
         self.refuse_control_characters |= other.refuse_control_characters;
         for (own, other) in [
@@ -297,7 +313,6 @@ mod tests {
     fn of_two_safeguards_the_stricter_one_applies() {
         let strict = Settings::default().with(|it| {
             it.bind_client_ids = true;
-            it.deny_unnamed_direction = true;
             it.limit_group_inflight = true;
             it.refuse_control_characters = true;
             it.max_user_connections = Some(1);

@@ -31,3 +31,6 @@ pub const NO_RULE_NO_RIGHT: u16 = 8;
 
 /// A stored will names the certificates of its client.
 pub const WILL_CERTIFICATES: u16 = 8;
+
+/// A tenant's HTTP authenticator can have the fields `publish` and `subscribe`.
+pub const HTTP_FALLBACK_RULES: u16 = 8;

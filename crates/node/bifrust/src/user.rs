@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use bifrust_api::types::{self, Direction, UnnamedDirection};
+use bifrust_api::types::{self, Direction};
 use bifrust_providers::{
     ListedUser, NO_PASSWORD, OTHER_USERS, ScramVerifier, User, UserFile, UserFileContent,
     all_topics, hash_password, is_password,
@@ -158,7 +158,7 @@ fn warn_if_refused(file: &UserFile) {
     }
 }
 
-/// A user of the file. The file does not know the settings of tenants, so the user is shown as with their defaults.
+/// A user of the file, which does not know the default roles of tenants.
 fn find(file: &UserFile, tenant: &str, name: &str) -> anyhow::Result<Option<types::User>> {
     let users = file.read()?;
     let user = users
@@ -167,8 +167,8 @@ fn find(file: &UserFile, tenant: &str, name: &str) -> anyhow::Result<Option<type
     Ok(user.map(as_in_api))
 }
 
-/// Prints what a user may do now, and warns if its rules leave one direction open. It goes to stderr, because scripts read
-/// the one line on stdout.
+/// Prints what a user may do now, and any doubt about its rules. It goes to stderr, because scripts read the one
+/// line on stdout.
 pub(crate) fn print_rights(user: &types::User) {
     let name = format!("{}/{}", user.tenant, user.name);
     let [publish, subscribe] =
@@ -176,9 +176,8 @@ pub(crate) fn print_rights(user: &types::User) {
     let line = format!("{name}  publish: {publish}  subscribe: {subscribe}");
     let acl = user.acl.as_ref().map(|acl| format!("  acl: {acl:?}"));
     eprintln!("{}", escape::printable(&(line + &acl.unwrap_or_default())));
-    let unnamed = user.unnamed_direction.and_then(UnnamedDirection::warning);
     let doubts = user.warning.clone().or_else(|| user.placeholder_warning());
-    for warning in unnamed.into_iter().chain(doubts) {
+    if let Some(warning) = doubts {
         eprintln!(
             "warning: {}",
             escape::printable(&format!("{name}: {warning}"))
@@ -218,10 +217,6 @@ pub(crate) fn rights(user: &types::User, direction: Direction) -> String {
     }
     match rules {
         None if user.acl.is_some() => "what the acl allows".to_owned(),
-        None if user.denied_without_rules => "nothing (auth.deny_without_rules)".to_owned(),
-        None if user.unnamed_direction.is_some_and(|it| it.denied) => {
-            "nothing (DenyUnnamedDirection)".to_owned()
-        }
         rules => in_words(rules.as_deref()),
     }
 }
@@ -274,8 +269,9 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
         if list.json {
             writeln!(out, "{}", json_line(&as_in_api(&user)))?;
         } else {
-            let publish = in_words(user.publish.as_deref());
-            let subscribe = in_words(user.subscribe.as_deref());
+            let shown = as_in_api(&user);
+            let [publish, subscribe] =
+                [Direction::Publish, Direction::Subscribe].map(|it| rights(&shown, it));
             let rules = format!("publish: {publish}  subscribe: {subscribe}");
             let rules = match &user.acl {
                 None => rules,
@@ -292,12 +288,7 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
 }
 
 fn as_in_api(user: &User) -> types::User {
-    let mut user = types::User::from(ListedUser::from(user));
-    user.unnamed_direction = (user.direction_without_rules()).map(|direction| UnnamedDirection {
-        direction,
-        denied: false,
-    });
-    user
+    ListedUser::from(user).into()
 }
 
 /// A user as `--json` prints it.
@@ -332,8 +323,7 @@ fn warn(content: Option<&UserFileContent>) {
 
 fn in_words(rules: Option<&[String]>) -> String {
     match rules {
-        None => "everything".to_owned(),
-        Some([]) => "nothing".to_owned(),
+        None | Some([]) => "nothing".to_owned(),
         Some(rules) => rules.join(" "),
     }
 }

@@ -166,7 +166,7 @@ impl Assembly<'_> {
             file: file.into(),
             threads: size(values.number(keys::AUTH_THREADS, machine.hashing_threads())),
             queue_max: size(values.number(keys::AUTH_QUEUE, AUTH_QUEUE)),
-            denies_without_rules: values.switch(keys::AUTH_DENY_WITHOUT_RULES),
+            had_deny_without_rules: false,
         }
     }
 

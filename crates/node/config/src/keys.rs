@@ -32,7 +32,7 @@ pub(crate) struct Key {
 impl Key {
     /// Whether a message about an unknown key may suggest this key.
     pub(crate) fn is_in_use(&self) -> bool {
-        crate::retired::TABLE.iter().all(|it| it.key != self.path)
+        !crate::retired::has(&self.path)
     }
 }
 

@@ -40,6 +40,7 @@ pub use documented::{Documented, documented};
 pub use effective::Effective;
 pub use first_user::FirstUser;
 pub use problem::{Place, Problem, Problems};
+pub use retired::RETIRED_FLAGS;
 pub use sources::{DEFAULT_FILE, Flags, Loaded, Sources};
 pub use types::{
     Advertised, Auth, ClientFiles, Cluster, ClusterFiles, ClusterTimes, Config, HostFiles,

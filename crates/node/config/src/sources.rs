@@ -122,8 +122,10 @@ impl Sources {
     /// Checks everything and puts it together.
     pub fn load(&self) -> Result<Loaded, Problems> {
         let (mut values, mut problems, unset) = self.read();
-        retired::remove(&mut values, &mut problems);
+        let retired_keys = retired::remove(&mut values, &mut problems);
         let mut loaded = assemble::assemble(self, &values, problems)?;
+        loaded.config.auth.had_deny_without_rules =
+            (retired_keys.iter()).any(|key| key == retired::DENY_WITHOUT_RULES);
         loaded.warnings.0.extend(unset);
         if let Some((path, text)) = &self.file
             && text.trim().is_empty()

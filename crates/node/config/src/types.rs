@@ -369,8 +369,9 @@ pub struct Auth {
     pub threads: usize,
     /// Maximum number of queued password checks.
     pub queue_max: usize,
-    /// Whether a user may use no topic in a direction for which neither the user nor a role has rules.
-    pub denies_without_rules: bool,
+    /// Whether the config has the retired key `auth.deny_without_rules`, with which release 0.5.0 gave no topic to a user
+    /// without rules. Only the upgrade needs to know that.
+    pub had_deny_without_rules: bool,
 }
 
 /// Limits of the node.

@@ -18,8 +18,8 @@ impl Acls for OfUsers {
         self.0.may_receive(client, topic)
     }
 
-    fn is_unnamed(&self, client: &ClientInfo, action: Action<'_>) -> bool {
-        self.0.is_unnamed(client, action)
+    fn lacks_direction(&self, client: &ClientInfo, action: Action<'_>) -> bool {
+        self.0.lacks_direction(client, action)
     }
 
     fn binds_client_id(&self, client: &ClientInfo) -> bool {

@@ -34,7 +34,7 @@ pub(crate) struct Users {
     pub(crate) auth: Arc<dyn Auth>,
     /// Set if `auth` is the users file, which can tell whether it knows a user.
     pub(crate) file: Option<Arc<PasswordAuth>>,
-    /// Whether `auth` is that of development mode, which has no users and accepts every client.
+    /// Whether `auth` is that of development mode, which accepts every client.
     pub(crate) is_dev: bool,
 }
 

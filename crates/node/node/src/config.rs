@@ -9,7 +9,7 @@ pub use bifrust_config::{
     Advertised, Auth, BackupConfig, ChainNames, Chains, ClientFiles, Cluster, ClusterFiles,
     ClusterTimes, Config, DEFAULT_FILE, Documented, Effective, Export, FirstUser, Flags, HostFiles,
     IdentityFiles, Limits, Listener, Loaded, Log, LogFormat, MethodConfig, Place, Problem,
-    Problems, Sources, Storage, Sys, TlsFiles, Transport, documented,
+    Problems, RETIRED_FLAGS, Sources, Storage, Sys, TlsFiles, Transport, documented,
 };
 pub use bifrust_mqtt::{CertificateTenant, Habits, Network, Proxies, TcpKeepAlive, WebSocketRules};
 pub use bifrust_plugin_api::AuthMethod;

@@ -317,6 +317,9 @@ impl Item {
                     .chain(plan.settings.versions())
                     .max()
             }
+            Self::Object(object) if object.has_http_fallback_rules() => {
+                Some(bifrust_versions::HTTP_FALLBACK_RULES)
+            }
             Self::User(user) if user.binds_client_id => Some(bifrust_versions::BOUND_IDS),
             Self::Object(it)
                 if it.kind == Kind::Method && it.json.contains("\"bind_client_id\":") =>
@@ -326,6 +329,15 @@ impl Item {
             _ => None,
         };
         of_settings.unwrap_or(bifrust_versions::OLDEST)
+    }
+}
+
+impl Object {
+    fn has_http_fallback_rules(&self) -> bool {
+        self.kind == Kind::Method
+            && serde_json::from_str::<serde_json::Value>(&self.json).is_ok_and(|it| {
+                it["kind"] == "http" && !(it["publish"].is_null() && it["subscribe"].is_null())
+            })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_model::{KnownSetting, SettingRow, SettingTakes, SettingValue, Settings};
+use bifrust_model::{RetiredSetting, SettingRow, SettingTakes, SettingValue, Settings};
 use serde_json::{Value, json};
 
 pub(crate) fn rows() -> impl Iterator<Item = &'static SettingRow> {
@@ -29,6 +29,9 @@ pub(crate) fn hold_back(settings: &mut Arc<Settings>, cluster_version: u16) {
 }
 
 /// Some settings with valid values, in the order of their names.
+///
+/// A retired setting is kept without effect: a change must name the stored item exactly, and the nodes of an earlier
+/// release still obey the setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides(Vec<(&'static str, SettingValue)>);
 
@@ -38,6 +41,14 @@ pub enum OverrideError {
     /// No setting has the name.
     #[error("{0:?} is not a setting; `bifrust tenant show TENANT --all` lists all")]
     Unknown(String),
+    /// The value asks for what the broker does not do.
+    #[error("{name} is retired: {step}; then remove this setting")]
+    Retired {
+        /// The name of the setting.
+        name: &'static str,
+        /// The upgrade step.
+        step: &'static str,
+    },
     /// The value has another type, or is out of range.
     #[error("{name} must be {expected}")]
     Value {
@@ -51,13 +62,13 @@ pub enum OverrideError {
 impl Overrides {
     /// Sets a setting; `null` removes it. Case, `_` and `-` in the name do not matter.
     pub fn set(&mut self, name: &str, value: &Value) -> Result<(), OverrideError> {
-        let known = &find(name)?.known;
+        let (name, takes) = describe(name)?;
         let value = match value {
             Value::Null => None,
-            value => Some(checked(known, value)?),
+            value => Some(checked(name, takes, value)?),
         };
-        self.0.retain(|(name, _)| *name != known.name);
-        self.0.extend(value.map(|value| (known.name, value)));
+        self.0.retain(|it| it.0 != name);
+        self.0.extend(value.map(|value| (name, value)));
         self.0.sort_unstable_by_key(|(name, _)| *name);
         self.0.shrink_to_fit();
         Ok(())
@@ -65,7 +76,18 @@ impl Overrides {
 
     /// The name of a setting as the config spells it.
     pub fn name(name: &str) -> Result<&'static str, OverrideError> {
-        find(name).map(|row| row.known.name)
+        describe(name).map(|it| it.0)
+    }
+
+    /// Fails if a retired setting asks for what the broker does not do. Only an earlier release stores such a value.
+    pub fn check_retired(name: &str, value: &Value) -> Result<(), OverrideError> {
+        match retired(name) {
+            Some(it) if value.as_bool() == Some(!it.value) => Err(OverrideError::Retired {
+                name: it.name,
+                step: it.step,
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// The cluster versions that these settings need.
@@ -91,8 +113,10 @@ impl Overrides {
     pub fn over(&self, below: &Settings) -> Settings {
         let mut settings = below.clone();
         for (name, value) in self.values() {
-            let row = find(name).expect("each name was checked when it was set");
-            (row.set)(&mut settings, value);
+            // A retired setting has no row.
+            if let Some(row) = find(name) {
+                (row.set)(&mut settings, value);
+            }
         }
         settings
     }
@@ -106,21 +130,38 @@ impl Overrides {
     }
 }
 
-fn find(name: &str) -> Result<&'static SettingRow, OverrideError> {
-    let exact = rows().find(|row| row.known.name == name);
-    let similar = || {
-        let plain = name.replace(['_', '-'], "");
-        rows().find(|row| row.known.name.eq_ignore_ascii_case(&plain))
-    };
-    (exact.or_else(similar)).ok_or_else(|| OverrideError::Unknown(name.chars().take(80).collect()))
+fn is_spelling_of(name: &str, written: &str) -> bool {
+    let plain = written.bytes().filter(|it| !matches!(it, b'_' | b'-'));
+    (plain.map(|it| it.to_ascii_lowercase())).eq(name.bytes().map(|it| it.to_ascii_lowercase()))
 }
 
-fn checked(known: &KnownSetting, value: &Value) -> Result<SettingValue, OverrideError> {
+fn find(name: &str) -> Option<&'static SettingRow> {
+    let exact = rows().find(|row| row.known.name == name);
+    exact.or_else(|| rows().find(|row| is_spelling_of(row.known.name, name)))
+}
+
+fn retired(name: &str) -> Option<&'static RetiredSetting> {
+    (RetiredSetting::ALL.iter()).find(|it| is_spelling_of(it.name, name))
+}
+
+/// The name and the type of a setting, which may be retired.
+fn describe(name: &str) -> Result<(&'static str, &'static SettingTakes), OverrideError> {
+    static SWITCH: SettingTakes = SettingTakes::Switch;
+    let in_use = find(name).map(|row| (row.known.name, &row.known.takes));
+    let found = in_use.or_else(|| Some((retired(name)?.name, &SWITCH)));
+    found.ok_or_else(|| OverrideError::Unknown(name.chars().take(80).collect()))
+}
+
+fn checked(
+    name: &'static str,
+    takes: &SettingTakes,
+    value: &Value,
+) -> Result<SettingValue, OverrideError> {
     let word = |words: &[&str]| {
         let word = value.as_str().filter(|word| words.contains(word));
         word.map(|word| SettingValue::Word(word.to_owned()))
     };
-    let taken = match &known.takes {
+    let taken = match takes {
         SettingTakes::Switch => value.as_bool().map(SettingValue::Switch),
         SettingTakes::Limit(_) if value.is_string() => word(&["none"]),
         SettingTakes::Number(range) | SettingTakes::Limit(range) => {
@@ -130,8 +171,8 @@ fn checked(known: &KnownSetting, value: &Value) -> Result<SettingValue, Override
         SettingTakes::Word(words) => word(words),
     };
     taken.ok_or_else(|| OverrideError::Value {
-        name: known.name,
-        expected: expected(&known.takes),
+        name,
+        expected: expected(takes),
     })
 }
 
@@ -189,12 +230,28 @@ mod tests {
 
     #[test]
     fn a_new_row_has_the_version_of_the_coming_release() {
-        // Release 0.5.0 has cluster version 7 and 60 settings.
-        let (released, new) = SettingRow::all().split_at(60);
+        // Release 0.5.0 has cluster version 7 and 60 settings, of which one is retired.
+        let (released, new) = SettingRow::all().split_at(59);
         assert!(released.iter().all(|row| row.version <= 7));
         for row in new {
             let versions = 8..=bifrust_versions::CURRENT;
             assert!(versions.contains(&row.version), "{}", row.known.name);
+        }
+    }
+
+    #[test]
+    fn a_retired_setting_is_kept_with_either_value_and_has_no_effect() {
+        const NAME: &str = "DenyUnnamedDirection";
+        for is_on in [false, true] {
+            let mut overrides = Overrides::default();
+            overrides
+                .set("deny_unnamed_direction", &json!(is_on))
+                .unwrap();
+            assert_eq!(Vec::from_iter(overrides.iter()), [(NAME, json!(is_on))]);
+            assert_eq!(overrides.over(&Settings::default()), Settings::default());
+            assert_eq!(Overrides::check_retired(NAME, &json!(is_on)).is_ok(), is_on);
+            overrides.set(NAME, &Value::Null).unwrap();
+            assert!(overrides.is_empty());
         }
     }
 

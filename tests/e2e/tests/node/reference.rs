@@ -49,11 +49,13 @@ A value is never rounded: `500ms` is an error for a key that counts seconds. Key
 const CONFIG_TAIL: &str = "
 ## Retired keys
 
-A retired key changes nothing. A config that has one still loads if the value describes what the broker always does. With another value, the node does not start.
+A retired key changes nothing. A config that has one still loads if the value describes what the broker always does. With another value, the node does not start. The same values hold for a retired setting in the API and in state files; a stored tenant or plan may have either. Keep `auth.deny_without_rules` until the [upgrade](../operating/upgrades.md) from 0.5.0 has ended. `bifrust init` ignores the flag `--deny-without-rules`.
 
 | Key | Value that loads | Upgrade step for another value |
 |---|---|---|
 | `api.legacy_routes` | `false` | /cluster, /backup and /restore no longer answer without a key; use the commands of this release, or the routes under /v1 with an API key |
+| `auth.deny_without_rules` | `true` | a client may use only the topics that a rule allows; give rules to the users that `bifrust doctor` names |
+| `settings.DenyUnnamedDirection` | `true` | a direction without topic rules allows no topic; give rules for both directions to the clients that need them |
 ";
 
 const METRICS_HEAD: &str = "\

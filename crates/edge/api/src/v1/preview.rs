@@ -21,10 +21,8 @@ pub(super) async fn effect_of(
     changes: Vec<Change>,
 ) -> Result<RightsEffect, Problem> {
     let _turn = search::turn(caller, true).await?;
-    let (users, registry) = (Users::of(broker), broker.services.registry.clone());
-    let preview = COMPARING.run(Holder::of(caller), move || {
-        Preview::new(&users, changes, |it| registry.denies_unnamed_direction(it))
-    });
+    let users = Users::of(broker);
+    let preview = COMPARING.run(Holder::of(caller), move || Preview::new(&users, changes));
     Ok(preview.await?.with_clients(broker).await)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_management::broker::Broker;
-use bifrust_management::rights::{closed_directions_warning, role_warnings, user_warnings};
+use bifrust_management::rights::{role_warnings, user_warnings};
 use bifrust_model::TenantName;
 use bifrust_objects::{Fields, Objects, is_default_role, stored_fields};
 use bifrust_providers::placeholder_warning;
@@ -249,9 +249,6 @@ pub(crate) fn add_defaults(objects: &Objects, user: &mut User) {
     if let Ok(tenant) = TenantName::new(&user.tenant) {
         user.default_roles = objects.default_roles(&tenant);
     }
-    if !user.default_roles.is_empty() {
-        user.unnamed_direction = None;
-    }
 }
 
 /// The warning for an authority, a method or a role whose rules have placeholders of EMQX.
@@ -284,10 +281,7 @@ pub(super) fn joined(warnings: impl Iterator<Item = String>) -> Option<String> {
 pub(super) fn doubts(change: &Change) -> Vec<String> {
     match (&change.target.tenant, &change.after) {
         (_, Some(Item::User(user))) => user_warnings(user).into_iter().map(str::to_owned).collect(),
-        (Some(tenant), Some(item)) => closed_directions_warning(item)
-            .into_iter()
-            .chain(role_warnings(tenant, item))
-            .collect(),
+        (Some(tenant), Some(item)) => role_warnings(tenant, item),
         _ => Vec::new(),
     }
 }

@@ -89,14 +89,8 @@ async fn diff_state(
     let _permit = permit().await?;
     let Body(body) = Body::from_request(request, &api).await?;
     let (changes, namesakes, groups) = changes(&broker, body, options).await?;
-    let (users, registry) = (Users::of(&broker), broker.services.registry.clone());
-    let compared = aside(move || {
-        (
-            namesakes.preview(&changes, &registry, &users),
-            changes,
-            namesakes,
-        )
-    });
+    let users = Users::of(&broker);
+    let compared = aside(move || (namesakes.preview(&changes, &users), changes, namesakes));
     let (preview, changes, namesakes) = compared.await?;
     let effect = unless_empty(preview.with_clients(&broker).await);
     differences(&broker, (changes, groups), namesakes, effect).await

@@ -218,8 +218,8 @@ async fn get_user(
     }
     let in_files = in_files(&broker, &target).await?;
     let mut user = match (stored(registry, &target), in_files) {
-        (Some(user), hidden) => showing::of_registry(registry, &target, user, hidden.is_some()),
-        (None, Some(user)) => showing::of_file(registry, user),
+        (Some(user), hidden) => showing::of_registry(&target, user, hidden.is_some()),
+        (None, Some(user)) => showing::of_file(user),
         (None, None) => return Err(registry::missing(&target).into()),
     };
     roles::add_defaults(&broker.objects, &mut user);
@@ -269,12 +269,7 @@ async fn put_user(
         let old = stored(registry, &target);
         status = old.as_ref().map_or(StatusCode::CREATED, |_| StatusCode::OK);
         let new = changed_user(&changes, old.clone(), hidden, hashes.as_ref())?;
-        shown = Some(showing::of_registry(
-            registry,
-            &target,
-            new.clone(),
-            hidden.is_some(),
-        ));
+        shown = Some(showing::of_registry(&target, new.clone(), hidden.is_some()));
         let change = Change {
             target: target.clone(),
             before: old.map(Item::User),

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-use super::{Direction, UnnamedDirection};
 use crate::fields::{self, KeyName, Rule};
 
 /// What a caller may do. Each role includes the ones before it: a `viewer` reads everything except payloads and
@@ -113,9 +112,9 @@ pub struct User {
     pub name: String,
     /// Whether the user can authenticate with SCRAM-SHA-256.
     pub scram: bool,
-    /// Topic filters that the user may publish to; null allows all topics, unless `unnamed_direction` denies them.
+    /// Topic filters that the user may publish to. With null, only its roles or its `acl` allow topics.
     pub publish: Option<Vec<String>>,
-    /// Topic filters that the user may subscribe to; null allows all topics, unless `unnamed_direction` denies them.
+    /// Topic filters that the user may subscribe to. With null, only its roles or its `acl` allow topics.
     pub subscribe: Option<Vec<String>>,
     /// Ordered rules that each message from or to the user must also pass, such as `read sensors/#`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -123,27 +122,21 @@ pub struct User {
     /// Whether the user itself binds its client ids to its name. Left out if it does not, and no rule has `%c`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bind_client_id: Option<bool>,
-    /// The names of its topic roles. With this list, even an empty one, null in `publish` or `subscribe` allows no topic.
+    /// The names of its topic roles.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roles: Option<Vec<String>>,
     /// The tenant's default roles, whose denials always apply. The user also gets what they allow, unless `roles` or the
-    /// list for that direction is empty. Null in `publish` or `subscribe` then allows no further topic.
+    /// list for that direction is empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub default_roles: Vec<String>,
     /// Present if a rule cannot mean what it seems to say, such as one with `${clientid}`, which is no placeholder here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// Present if the user has rules for only one direction.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unnamed_direction: Option<UnnamedDirection>,
     pub source: UserSource,
     /// Whether a users file has a user of this name, which applies again when this one is removed.
     pub hides_file_user: bool,
     /// Whether the users files of some nodes lack this user, or have other rules for it. Each node follows its own file.
     pub differs_between_nodes: bool,
-    /// Whether the config's `auth.deny_without_rules` lets null in `publish` or `subscribe` allow no topic.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub denied_without_rules: bool,
     /// Present while the password from before the latest change is valid too: the end of that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
@@ -238,11 +231,9 @@ impl From<bifrust_providers::ListedUser> for User {
             roles: None,
             default_roles: Vec::new(),
             warning: None,
-            unnamed_direction: None,
             source: UserSource::File,
             hides_file_user: false,
             differs_between_nodes: false,
-            denied_without_rules: false,
             old_password_until: None,
             secret: None,
         }
@@ -250,12 +241,6 @@ impl From<bifrust_providers::ListedUser> for User {
 }
 
 impl User {
-    /// The direction without rules, if only the other one has some. An `acl` and roles have rules for both.
-    pub fn direction_without_rules(&self) -> Option<Direction> {
-        Direction::unnamed(self.publish.is_some(), self.subscribe.is_some())
-            .filter(|_| self.acl.is_none() && self.roles.is_none())
-    }
-
     /// The part of [`Self::warning`] that is about placeholders.
     pub fn placeholder_warning(&self) -> Option<String> {
         let lists = [&self.publish, &self.subscribe, &self.acl];

@@ -45,15 +45,13 @@ pub struct AuthTestReport {
     /// Null also if the request names no topic, or the check has failed.
     pub may_publish: Option<bool>,
     pub may_subscribe: Option<bool>,
-    /// The topic role and the rule that decide `may_publish`. Present if a role applies to the client.
+    /// The topic role and the rule that decide `may_publish`. Present if a role applies to the client, or if it has no
+    /// rule for publishing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish_reason: Option<String>,
     /// The topic role and the rule that decide `may_subscribe`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscribe_reason: Option<String>,
-    /// Present if the client has rules for only one direction.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unnamed_direction: Option<super::UnnamedDirection>,
 }
 
 /// What one method answers.

@@ -19,9 +19,6 @@ pub struct TenantObject {
     /// `default_roles`.
     #[schema(value_type = Object)]
     pub facts: Value,
-    /// Present if an authority, or a JWT method for tokens without rules, has rules for only one direction.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unnamed_direction: Option<super::UnnamedDirection>,
     /// Why at least one node cannot use it, or why clients refuse the certificate of a host.
     pub problem: Option<String>,
     /// A flaw that an authority accepts because `strict_certificates` is not set, or wider rights that it gives to

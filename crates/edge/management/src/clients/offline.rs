@@ -49,13 +49,7 @@ fn allows(
     action: Action<'_>,
 ) -> Option<bool> {
     if !session.certificates.is_empty() {
-        let denies_unnamed = broker
-            .services
-            .registry
-            .denies_unnamed_direction(&client.tenant);
-        return broker
-            .objects
-            .allows_offline_device(client, action, denies_unnamed);
+        return broker.objects.allows_offline_device(client, action);
     }
     let (passwords, user) = (broker.passwords.as_ref()?, client.user.as_deref()?);
     if !passwords.has_account(&client.tenant, user) {

@@ -5,7 +5,7 @@ use std::iter::successors;
 use std::sync::Arc;
 
 use bifrust_model::TenantName;
-use bifrust_providers::{Denials, ListedUser, PasswordAuth};
+use bifrust_providers::{ListedUser, PasswordAuth};
 use bifrust_registry::{Change, Item, Kind, Registry, Target, User};
 
 use super::joining::RuleChanges;
@@ -50,25 +50,15 @@ pub(super) struct Comparison {
     /// The changed users by name; `None` for a removed one.
     pub(super) changed: BTreeMap<String, Option<Item>>,
     pub(super) join_rules: RuleChanges,
-    /// Whether a role, a join rule or the setting `DenyUnnamedDirection` changes.
+    /// Whether a role or a join rule changes.
     pub(super) concerns_all: bool,
 }
 
 impl Comparison {
-    pub(super) fn new(
-        users: &Users,
-        tenant: &TenantName,
-        changes: Vec<Change>,
-        denies_after: bool,
-    ) -> Self {
+    pub(super) fn new(users: &Users, tenant: &TenantName, changes: Vec<Change>) -> Self {
         let mut roles = stored_roles(&users.registry, tenant);
-        let before = Policy::new(
-            tenant,
-            &roles,
-            super::policy::denials_of(&users.registry, tenant),
-        );
-        let (mut changed, mut concerns_all) =
-            (BTreeMap::new(), before.denials.unnamed != denies_after);
+        let before = Policy::new(tenant, &roles);
+        let (mut changed, mut concerns_all) = (BTreeMap::new(), false);
         let join_rules = RuleChanges::new(&users.registry, tenant, &changes);
         for Change { target, after, .. } in changes {
             concerns_all |= target.kind == Kind::JoinRule;
@@ -80,14 +70,7 @@ impl Comparison {
                 roles.extend(after.map(|role| (target.name, role)));
             }
         }
-        let after = Policy::new(
-            tenant,
-            &roles,
-            Denials {
-                unnamed: denies_after,
-                ..before.denials
-            },
-        );
+        let after = Policy::new(tenant, &roles);
         Self {
             users: users.clone(),
             before,

@@ -6,7 +6,7 @@ use bifrust_formats::types::{Direction, TopicRight, UserRights};
 use bifrust_model::TenantName;
 use bifrust_registry::{Registry, User};
 
-use super::policy::{DIRECTIONS, Policy, Source, Subject, denials_of, stored_roles};
+use super::policy::{DIRECTIONS, Policy, Source, Subject, stored_roles};
 use super::preview::STEP_WITHIN;
 use super::warnings::{role_warnings, user_warnings};
 
@@ -19,7 +19,7 @@ pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: Use
     let until = Instant::now() + STEP_WITHIN;
     let is_in_time = || Instant::now() < until;
     let roles = stored_roles(registry, tenant);
-    let policy = Policy::new(tenant, &roles, denials_of(registry, tenant));
+    let policy = Policy::new(tenant, &roles);
     let mut warnings = Vec::from_iter(user_warnings(&user).into_iter().map(str::to_owned));
     for role in user
         .roles
@@ -52,7 +52,7 @@ pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: Use
         let names_all =
             |it: &TopicRight| it.direction == direction && it.filter == "#" && !it.conditional;
         if !items.iter().any(names_all) {
-            items.push(other_topics(&policy, &subject, direction));
+            items.push(other_topics(&subject, direction));
         }
     }
     if !is_in_time() {
@@ -100,20 +100,12 @@ fn right_of(
     }
 }
 
-fn other_topics(policy: &Policy, subject: &Subject<'_>, direction: Direction) -> TopicRight {
-    let (allowed, user) = (subject.allows_sample(direction, "#"), &subject.user);
-    let own = [&user.publish, &user.subscribe][direction as usize];
-    let has_rules = [own, &user.acl, &user.roles]
-        .into_iter()
-        .any(Option::is_some);
-    let source = match (allowed, has_rules, subject.roles().next()) {
-        (true, ..) => "no rule limits this direction",
-        (false, true, _) => "no rule allows other topics",
-        (false, false, Some(_)) => "with a default role, only what a rule allows is allowed",
-        (false, false, None) if policy.denials.without_rules => {
-            "auth.deny_without_rules in the config"
-        }
-        (false, false, None) => "the setting DenyUnnamedDirection",
+fn other_topics(subject: &Subject<'_>, direction: Direction) -> TopicRight {
+    let allowed = subject.allows_sample(direction, "#");
+    let source = match (allowed, subject.rules(direction).is_empty()) {
+        (true, _) => "a rule above allows other topics",
+        (false, true) => "the user has no rule for this direction",
+        (false, false) => "no rule allows other topics",
     };
     TopicRight {
         direction,

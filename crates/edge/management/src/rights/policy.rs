@@ -8,7 +8,7 @@ use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, TenantName};
 use bifrust_mqtt::JoinRule;
 use bifrust_objects::stored_fields;
 use bifrust_plugin_api::Action;
-use bifrust_providers::{Denials, Held, ListedUser, RoleRule, Roles, TopicRole, TrialUser};
+use bifrust_providers::{Held, ListedUser, RoleRule, Roles, TopicRole, TrialUser};
 use bifrust_registry::{Item, Kind, Registry, Target, User};
 use serde::Deserialize;
 
@@ -47,17 +47,8 @@ impl RoleTexts {
 /// What decides the rights of a tenant's users, besides their own rules.
 pub(super) struct Policy {
     pub(super) tenant: TenantName,
-    pub(super) denials: Denials,
     pub(super) by_name: BTreeMap<String, (RoleTexts, Vec<RoleRule>)>,
     compiled: Roles,
-}
-
-/// The directions without rules that are closed in the tenant now.
-pub(super) fn denials_of(registry: &Registry, tenant: &TenantName) -> Denials {
-    Denials {
-        unnamed: registry.denies_unnamed_direction(tenant),
-        without_rules: registry.denies_without_rules(),
-    }
 }
 
 pub(super) fn stored_roles(registry: &Registry, tenant: &TenantName) -> BTreeMap<String, Item> {
@@ -77,11 +68,7 @@ pub(super) fn sample_client(tenant: &TenantName, user: &str) -> ClientInfo {
 }
 
 impl Policy {
-    pub(super) fn new(
-        tenant: &TenantName,
-        roles: &BTreeMap<String, Item>,
-        denials: Denials,
-    ) -> Self {
+    pub(super) fn new(tenant: &TenantName, roles: &BTreeMap<String, Item>) -> Self {
         let (mut by_name, mut all) = (BTreeMap::new(), Vec::new());
         for (name, item) in roles {
             let texts = RoleTexts::of(item);
@@ -100,7 +87,6 @@ impl Policy {
         compiled.change(&all, 1);
         Self {
             tenant: tenant.clone(),
-            denials,
             by_name,
             compiled,
         }
@@ -118,7 +104,7 @@ impl Policy {
                 acl: user.acl,
                 bind_client_id: None,
             };
-            TrialUser::new(listed, user.roles.as_deref(), self.denials)
+            TrialUser::new(listed, user.roles.as_deref())
         });
         Subject {
             policy: self,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bifrust_formats::types::{Direction, RightsEffect, TopicEffect};
-use bifrust_model::TenantName;
 use bifrust_registry::{Change, Item, Kind};
 
 use super::comparison::{Comparison, Users};
@@ -39,11 +38,7 @@ pub fn may_change_rights(change: &Change) -> bool {
                 != [&new.publish, &new.subscribe, &new.acl, &new.roles]
         }
         (old, new) => {
-            old != new
-                && matches!(
-                    change.target.kind,
-                    Kind::User | Kind::Role | Kind::JoinRule | Kind::Tenant
-                )
+            old != new && matches!(change.target.kind, Kind::User | Kind::Role | Kind::JoinRule)
         }
     }
 }
@@ -65,13 +60,8 @@ pub struct Preview {
 }
 
 impl Preview {
-    /// Compares the rights of each user. This can take seconds, so it must not run in an async task. `denies_after` gives a
-    /// tenant's setting `DenyUnnamedDirection` after the changes.
-    pub fn new(
-        users: &Users,
-        changes: impl IntoIterator<Item = Change>,
-        denies_after: impl Fn(&TenantName) -> bool,
-    ) -> Self {
+    /// Compares the rights of each user. This can take seconds, so it must not run in an async task.
+    pub fn new(users: &Users, changes: impl IntoIterator<Item = Change>) -> Self {
         let mut changes = changes.into_iter().filter(may_change_rights);
         let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
         for change in changes.by_ref().take(CHANGES_MAX) {
@@ -87,10 +77,7 @@ impl Preview {
             if has_devices && changes.iter().any(may_reach_devices) {
                 preview.gaps.insert(DEVICES.to_owned());
             }
-            preview.compare_tenant(
-                Comparison::new(users, &tenant, changes, denies_after(&tenant)),
-                until,
-            );
+            preview.compare_tenant(Comparison::new(users, &tenant, changes), until);
             Instant::now() < until
         });
         if !is_in_time || changes.next().is_some() {

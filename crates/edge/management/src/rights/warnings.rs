@@ -79,25 +79,3 @@ fn hidden_denial(tenant: &TenantName, rules: &[RoleRule]) -> Option<String> {
     }
     None
 }
-
-/// The warning for a default role that allows nothing in some direction. Other items have none.
-pub fn closed_directions_warning(role: &Item) -> Option<String> {
-    let texts = Some(RoleTexts::of(role)).filter(|it| it.default)?;
-    let rules = texts.parsed_rules();
-    // An exemption of some users opens nothing for the others.
-    let opens = |rule: &RoleRule| rule.allows() && rule.named_users().next().is_none();
-    let is_closed = |list: &[String], index: usize| {
-        list.is_empty() && !rules.iter().any(|it| opens(it) && it.directions()[index])
-    };
-    let (verbs, scope) = match (is_closed(&texts.publish, 0), is_closed(&texts.subscribe, 1)) {
-        (true, true) => ("publish and subscribe", "all"),
-        (true, false) => ("publish", "publish"),
-        (false, true) => ("subscribe", "subscribe"),
-        (false, false) => return None,
-    };
-    Some(format!(
-        "with this default role, users and CAs without rules may {verbs} to no topic, unless another role allows it. To \
-         deny only some topics, end the role with the rule 'allow {scope} #'; first give --no-roles to users whose own \
-         rules should stay narrower"
-    ))
-}

@@ -13,17 +13,18 @@ mod remove;
 pub(super) mod review;
 
 use bifrust_inbox::InboxError;
-use bifrust_model::{EventKind, TenantNumber};
+use bifrust_model::{EventKind, Qos, TenantNumber, TopicFilter};
 use bifrust_mqtt_codec::{PacketId, ReasonCode};
-use bifrust_plugin_api::{Access, Answer};
+use bifrust_plugin_api::{Access, Action, Answer};
 
-use super::{Client, Connected};
+use super::{Client, Connected, explain};
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::context::scheduler::FILTER_WORK;
 use crate::join_rules::refused_by_join_rule;
 use crate::mailbox::backlogs::Work;
 use crate::mailbox::{Completion, Then};
+use crate::refusals::Sender;
 use crate::session::acks::AckKind;
 use crate::session::request::{Asker, FilterRequest, Item, Operation};
 use crate::subscriptions::RouteStep;
@@ -167,12 +168,35 @@ impl Client<'_, Connected> {
             return;
         };
         item.reason = Some(ReasonCode::NOT_AUTHORIZED);
-        let filter = item.filter.take();
-        if operation == Operation::Subscribe && !matches!(request.asker, Asker::Waking { .. }) {
-            self.emit(EventKind::SubActionDisallow, |event| {
-                event.detail(filter.map(|filter| filter.to_string()).unwrap_or_default())
-            });
+        let (filter, qos) = (item.filter.take(), item.options.qos);
+        let is_asked = !matches!(request.asker, Asker::Waking { .. });
+        if let Some(filter) = filter.filter(|_| operation == Operation::Subscribe && is_asked) {
+            self.report_forbidden_filter(&filter, qos);
         }
+    }
+
+    #[cold]
+    fn report_forbidden_filter(&self, filter: &TopicFilter, qos: Qos) {
+        let (edge, client) = (&self.cx.edge, &self.state.client);
+        let action = Action::Subscribe {
+            filter: filter.plain(),
+            qos,
+        };
+        let missing = (edge.services).missing_rule(client, self.state.grant(), action);
+        self.emit(EventKind::SubActionDisallow, |event| {
+            event.detail(
+                missing.map_or_else(|| filter.to_string(), |why| format!("{filter}: {why}")),
+            )
+        });
+        let code = ReasonCode::NOT_AUTHORIZED;
+        let why = missing.unwrap_or_else(|| explain::filter(code));
+        (edge.refusals).filter(
+            self.cx.now_ms,
+            Sender::of(client),
+            filter.as_str(),
+            code,
+            why,
+        );
     }
 
     fn filter_request(&mut self) -> Option<&mut FilterRequest> {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bifrust_plugin_api::Review;
-use bifrust_registry::Registry;
 
 use super::Session;
 use super::dormancy::Dormancy;
@@ -49,12 +48,6 @@ impl Authenticated {
 impl Session {
     pub(crate) fn grant(&self) -> Option<&Grant> {
         self.authenticated.as_ref()?.grant.as_ref()
-    }
-
-    /// Takes over the tenant's setting `DenyUnnamedDirection`. Returns whether it has changed.
-    pub(crate) fn follow_denial(&mut self, registry: &Registry) -> bool {
-        let denies = registry.denies_unnamed_direction(&self.tenant.name);
-        std::mem::replace(&mut self.denies_unnamed, denies) != denies
     }
 
     /// What has changed in the grant since the last call; `None` without a grant.

@@ -49,13 +49,10 @@ pub(super) fn takeover(all: &[Named<'_>], name: &str) -> Option<String> {
         return None;
     }
     others.iter().find_map(|(other_name, other)| {
-        let has_other_roles = own.roles != other.roles && (other.has_roles() || other.filters.iter().any(Option::is_some));
-        let is_wider = has_other_roles || own.filters.iter().zip(&other.filters).any(|pair| match pair {
-            (Some(own), Some(other)) => own.iter().any(|it| !other.contains(it)),
-            // Beside roles, a missing list allows nothing.
-            (None, Some(_)) => !own.has_roles(),
-            (Some(list), None) => other.has_roles() && !list.is_empty(),
-            (None, None) => false,
+        let names = own.held().names;
+        // A role that is missing here may deny, and a further one may allow.
+        let is_wider = names.unwrap_or_default() != other.held().names.unwrap_or_default() || own.filters.iter().zip(&other.filters).any(|(own, other)| {
+            own.iter().flatten().any(|it| !other.as_ref().is_some_and(|list| list.contains(it)))
         });
         let what = match (is_wider, own.identity == other.identity) {
             (true, _) => "topic rules that may allow more",

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use bifrust_model::{ClientId, ClientInfo, TenantName};
 use bifrust_mqtt::{Grant, Offered, Permissions, RoleVerdict};
 use bifrust_plugin_api::{Access, Action, Answer, AuthError, Granted, PeerCertificate, Review};
-use bifrust_providers::{Decision, TenantRoles};
+use bifrust_providers::TenantRoles;
 use bifrust_registry::Kind;
 use bifrust_text::time::from_seconds;
 use bifrust_tls_files::{Flaw, Issued, Issuer, Serial, Untrusted, subject_and_issuer};
@@ -127,21 +127,14 @@ pub struct Device {
 impl Objects {
     /// Whether a device without a connection may perform the action. Its session does not name its authority, so the
     /// result is `None` if the tenant's authorities disagree, or if an HTTP method may decide.
-    pub fn allows_offline_device(
-        &self,
-        client: &ClientInfo,
-        action: Action<'_>,
-        denies_unnamed: bool,
-    ) -> Option<bool> {
+    pub fn allows_offline_device(&self, client: &ClientInfo, action: Action<'_>) -> Option<bool> {
         let (owned, (_, roles)) = (self.of(&client.tenant), self.roles_now(&client.tenant));
         let authorities = owned
             .all(Kind::Authority)
             .iter()
             .filter_map(|it| it.authority());
-        let mut answers = authorities.map(|it| {
-            let is_closed = denies_unnamed && it.is_unnamed(&roles, action);
-            !is_closed && it.allows(&roles, client, action)
-        });
+        let mut answers =
+            authorities.map(|it| it.rules.decide(&roles, client, action).is_allowed());
         let first = answers.next()?;
         (!owned.uses_http() && answers.all(|it| it == first)).then_some(first)
     }
@@ -402,45 +395,19 @@ impl Device {
     }
 }
 
-impl DeviceAuthority {
-    /// What the authority's roles and its own rules say together; `None` if no role applies.
-    fn decide<'a>(
-        &'a self,
-        roles: &'a TenantRoles,
-        client: &ClientInfo,
-        action: Action<'_>,
-    ) -> Option<Decision<'a>> {
-        let by_own = || self.rules.allow(client, action) == Some(true);
-        roles.decide(self.held(), client, action, by_own)
-    }
-
-    fn allows(&self, roles: &TenantRoles, client: &ClientInfo, action: Action<'_>) -> bool {
-        let by_roles = self.decide(roles, client, action).map(Decision::is_allowed);
-        let allowed = by_roles.or_else(|| self.rules.allow(client, action));
-        allowed.unwrap_or(true)
-    }
-
-    fn is_unnamed(&self, roles: &TenantRoles, action: Action<'_>) -> bool {
-        !self.has_roles() && roles.defaults().is_empty() && self.rules.is_unnamed(action)
-    }
-}
-
 impl Permissions for Device {
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
-        Answer::Now(Ok(self.authority.allows(&self.roles.1, client, action)))
+        let decision = self.authority.rules.decide(&self.roles.1, client, action);
+        Answer::Now(Ok(decision.is_allowed()))
     }
 
     fn role_verdict(&self, client: &ClientInfo, action: Action<'_>) -> Option<RoleVerdict> {
-        self.authority
-            .decide(&self.roles.1, client, action)
-            .map(|it| RoleVerdict {
-                is_allowed: it.is_allowed(),
-                reason: it.to_string(),
-            })
+        let verdict = (self.authority.rules).role_verdict(&self.roles.1, client, action);
+        verdict.map(|(is_allowed, reason)| RoleVerdict { is_allowed, reason })
     }
 
-    fn is_unnamed(&self, action: Action<'_>) -> bool {
-        self.authority.is_unnamed(&self.roles.1, action)
+    fn lacks_direction(&self, action: Action<'_>) -> bool {
+        (self.authority.rules).lack_direction(Some(&self.roles.1), action)
     }
 
     fn binds_client_id(&self) -> bool {

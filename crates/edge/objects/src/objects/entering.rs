@@ -206,6 +206,9 @@ fn check_and_encrypt(
     drop_private_keys(&mut fields)?;
     reveal_kept_secrets(&opener.keyring, target, &mut fields, &old)?;
     opener.open(target, &fields)?;
+    if target.kind == Kind::Method {
+        crate::fallback::check(&fields, &old)?;
+    }
     if let (Kind::Authority, Some(tenant)) = (target.kind, &target.tenant) {
         authority::check_proof(&parse(&fields)?, tenant)?;
     }

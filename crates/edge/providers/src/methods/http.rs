@@ -16,7 +16,8 @@ use self::tenant::TenantServer;
 use super::cache::Cache;
 use super::pool::{Failure, Lane, Pool};
 use super::{
-    Applicant, INPUT_BYTES_MAX, Identity, Outcome, Secret, ServerLimits, Surroundings, TenantShare,
+    Applicant, INPUT_BYTES_MAX, Identity, Outcome, Rules, Secret, ServerLimits, Surroundings,
+    TenantShare,
 };
 
 /// Maximum size of a check. Services limit the size of a request.
@@ -36,9 +37,9 @@ pub struct HttpConfig {
     pub token: Option<Secret>,
     /// Maximum number of checks in one request.
     pub batch_max: usize,
-    /// Whether the service is asked about topics for which its answer to CONNECT had no rules. Otherwise they are
-    /// permitted.
-    pub checks_topics: bool,
+    /// The rules for each direction for which the answer to CONNECT has none; `None` if the service is asked about each
+    /// topic instead.
+    pub fallback: Option<Arc<Rules>>,
     /// Limits of requests, queue and cache.
     pub limits: ServerLimits,
 }
@@ -51,7 +52,7 @@ pub struct HttpAuth {
     connects: Arc<Cache<Arc<Identity>>>,
     /// A cache of its own, so that clients with many topics do not evict the answers to CONNECT.
     topics: Arc<Cache<bool>>,
-    checks_topics: bool,
+    fallback: Option<Arc<Rules>>,
 }
 
 /// The result of one check. An invalid result fails only its own check.
@@ -113,18 +114,22 @@ impl HttpAuth {
             )),
             connects: Arc::new(Cache::new(limits, around)?),
             topics: Arc::new(Cache::new(limits, around)?),
-            checks_topics: config.checks_topics,
+            fallback: config.fallback.clone(),
         })
     }
 
     /// A method of a tenant. It sends each check in a request of its own, and has no thread.
-    pub fn of_tenant(endpoint: Endpoint, checks_topics: bool, share: &TenantShare) -> Self {
+    pub fn of_tenant(
+        endpoint: Endpoint,
+        fallback: Option<Arc<Rules>>,
+        share: &TenantShare,
+    ) -> Self {
         Self {
             server: Server::OfTenant(TenantServer::new(endpoint)),
             number: share.number_method().to_le_bytes(),
             connects: share.connects.clone(),
             topics: share.topics.clone(),
-            checks_topics,
+            fallback,
         }
     }
 
@@ -173,9 +178,17 @@ impl HttpAuth {
         Ok(Outcome::Allow(identity))
     }
 
-    /// Whether the answer to CONNECT had rules only for the other direction, and the service is not asked about topics.
-    pub fn is_unnamed(&self, identity: &Identity, action: Action<'_>) -> bool {
-        !self.checks_topics && identity.rules.is_unnamed(action)
+    /// The rules that decide an action of a client that was accepted as `identity`; `None` if the service decides.
+    pub fn rules_for<'a>(
+        &'a self,
+        identity: &'a Identity,
+        action: Action<'_>,
+    ) -> Option<&'a Rules> {
+        if identity.rules.have_list(action) {
+            Some(&identity.rules)
+        } else {
+            self.fallback.as_deref()
+        }
     }
 
     /// Whether a client that this method has accepted as `identity` may perform the action.
@@ -185,9 +198,8 @@ impl HttpAuth {
         client: &ClientInfo,
         action: Action<'_>,
     ) -> Answer<Access> {
-        let by_rules = identity.rules.allow(client, action);
-        if by_rules.is_some() || !self.checks_topics {
-            return Answer::Now(Ok(by_rules != Some(false)));
+        if let Some(rules) = self.rules_for(identity, action) {
+            return Answer::Now(Ok(rules.allow(client, action)));
         }
         let check = format::topic(identity, client, action);
         if check.len() > CHECK_BYTES_MAX {

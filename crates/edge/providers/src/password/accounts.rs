@@ -57,6 +57,8 @@ pub(super) struct Accounts {
     /// Saves the lookup in `registry` for each publish while no user was ever there.
     has_registry: AtomicBool,
     version: AtomicU64,
+    /// Counts also the additions of users, which leave `version` as it is.
+    pub(super) registry_changes: AtomicU64,
     /// Locked while the users of either source change. It holds the ends of the valid old passwords.
     changing: Mutex<BTreeSet<Ending>>,
 }
@@ -93,6 +95,7 @@ impl Accounts {
             decoys: Mutex::default(),
             has_registry: AtomicBool::new(false),
             version: AtomicU64::new(FIRST_VERSION),
+            registry_changes: AtomicU64::new(0),
             changing: Mutex::default(),
         }
     }
@@ -247,7 +250,6 @@ impl Accounts {
         let exists = |(tenant, name, _): &UserChange| self.with(tenant, name, |_| ()).is_some();
         let version = self.version() + u64::from(changes.iter().any(exists));
         let (file, registry) = (self.file.load(), self.registry.pin());
-        let (mut lifted, mut first_lifted) = (0_usize, None);
         for (tenant, name, user) in changes {
             self.has_registry.store(true, Ordering::Release);
             let old = self.with(&tenant, &name, Arc::clone);
@@ -265,12 +267,6 @@ impl Accounts {
                 endings.remove(&ending);
             }
             endings.extend(account.as_ref().and_then(ending_of));
-            if let Some((account, hidden)) = account.as_ref().zip(file.get(&tenant, &name))
-                && account.lifts_rules_of(hidden)
-            {
-                lifted += 1;
-                first_lifted.get_or_insert_with(|| format!("{tenant}/{name}"));
-            }
             let key = (tenant, name.into_boxed_str());
             let replaced = match account {
                 Some(account) => {
@@ -286,14 +282,7 @@ impl Accounts {
                 self.decoys().remove(account);
             }
         }
-        if let Some(first) = first_lifted {
-            tracing::warn!(
-                count = lifted,
-                ?first,
-                "users in the registry hide users of the users file, and lack their topic rules; `bifrust user list` \
-                 shows their rights"
-            );
-        }
+        self.registry_changes.fetch_add(1, Ordering::Release);
         self.version.store(version, Ordering::Release);
     }
 }

@@ -54,7 +54,6 @@ fn bed_with(users: &[(&str, &str, &str)], threads: usize, queue_max: usize) -> B
         queue_max,
         wait_max: std::time::Duration::from_secs(300),
         weights: Weights::default(),
-        denies_without_rules: false,
     };
     let auth = PasswordAuth::open(&config).unwrap();
     Bed {
@@ -299,7 +298,7 @@ fn a_reload_keeps_the_previous_users_if_a_user_has_no_rules() {
 
 #[test]
 fn rules_decide_what_a_user_may_do() {
-    let bed = bed(&[("acme", "free", "x")]);
+    let bed = bed(&[("acme", "bare", "x")]);
     let ruled = User {
         publish: Some(vec!["up/%c".to_owned()]),
         bind_client_id: Some(false),
@@ -332,7 +331,7 @@ fn rules_decide_what_a_user_may_do() {
     };
     assert!(publish("bob", "up/c1") && !publish("bob", "up/c2"));
     assert!(subscribe("bob", "down/bob/+") && !subscribe("bob", "#"));
-    assert!(publish("free", "$any/thing") && subscribe("free", "#"));
+    assert!(!publish("bare", "thing") && !subscribe("bare", "#"));
     assert!(!publish("gone", "up/c1") && !subscribe("gone", "down/gone/x"));
 }
 
@@ -413,8 +412,7 @@ fn connected_clients_are_told_apart_by_what_changed_for_them() {
     // The watcher may have read it first.
     bed.reload();
     let (same, revoked) = (Review::Same, Review::Revoked);
-    // The first rules for publishing make subscribing the unnamed direction, which a tenant may deny.
-    let found = [same, Review::NewRules, Review::NewRules, revoked, revoked];
+    let found = [same, Review::NewRules, same, revoked, revoked];
     assert_eq!(reviews(before), found);
     assert_eq!(reviews(auth.version()), [same, same, same, same, revoked]);
 }

@@ -12,21 +12,11 @@ use crate::user_file::{NO_PASSWORD, User};
 #[derive(Debug)]
 pub struct TrialUser {
     account: Account,
-    denials: Denials,
-}
-
-/// Which directions without rules are closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Denials {
-    /// The tenant's setting `DenyUnnamedDirection`.
-    pub unnamed: bool,
-    /// The config's `auth.deny_without_rules`.
-    pub without_rules: bool,
 }
 
 impl TrialUser {
     /// Returns `None` if a rule is invalid.
-    pub fn new(user: ListedUser, roles: Option<&[String]>, denials: Denials) -> Option<Self> {
+    pub fn new(user: ListedUser, roles: Option<&[String]>) -> Option<Self> {
         let user = User {
             tenant: user.tenant,
             name: user.name,
@@ -47,15 +37,12 @@ impl TrialUser {
             None,
             0,
         )?;
-        Some(Self { account, denials })
+        Some(Self { account })
     }
 
     /// Whether a client of the user may perform the action.
     pub fn allows(&self, roles: &Roles, client: &ClientInfo, action: Action<'_>) -> bool {
-        let is_denied =
-            self.denials.without_rules || (self.denials.unnamed && self.account.is_unnamed(action));
-        let is_closed = is_denied && self.account.is_open(roles, action);
-        !is_closed && self.account.allows(roles, client, action)
+        self.account.allows(roles, client, action)
     }
 
     /// Whether the user's `acl` lets a message with this topic pass to a client.

@@ -1,10 +1,10 @@
-//! The result of a check against roles, with its reason.
+//! The result of a check, with its reason.
 
 use std::fmt;
 
 use super::RoleRule;
 
-/// Why a client with roles may or may not perform an action. It is displayed as the reason, for people.
+/// Why a client may or may not perform an action. It is displayed as the reason, for people.
 #[derive(Clone, Copy, Debug)]
 pub enum Decision<'a> {
     /// One of the ordered rules of this role allows or denies the action.
@@ -19,6 +19,10 @@ pub enum Decision<'a> {
     MissingRole(&'a str),
     /// This node cannot read this role.
     UnreadableRole(&'a str),
+    /// The `acl` of the client's user does not allow the publish.
+    Acl,
+    /// A client may always remove its subscriptions.
+    Unsubscribe,
 }
 
 impl Decision<'_> {
@@ -26,8 +30,8 @@ impl Decision<'_> {
     pub fn is_allowed(self) -> bool {
         match self {
             Self::Rule(_, rule) => rule.allows(),
-            Self::List(..) | Self::OwnRule => true,
-            Self::NoRule(..) | Self::MissingRole(_) | Self::UnreadableRole(_) => false,
+            Self::List(..) | Self::OwnRule | Self::Unsubscribe => true,
+            Self::NoRule(..) | Self::MissingRole(_) | Self::UnreadableRole(_) | Self::Acl => false,
         }
     }
 }
@@ -53,6 +57,8 @@ impl fmt::Display for Decision<'_> {
                     _ => write!(f, "the client has the roles {}", roles.join(", ")),
                 }
             }
+            Self::Acl => f.write_str("the user's acl denies it"),
+            Self::Unsubscribe => f.write_str("a client may always unsubscribe"),
             Self::MissingRole(role) => {
                 write!(f, "the role {role} does not exist, so everything is denied")
             }

@@ -174,16 +174,10 @@ fn a_denial_or_a_missing_role_outweighs_other_roles_and_own_rules() {
         (&["wide", "future"], "a/b", true, false, "cannot read"),
     ] {
         let names: Vec<Box<str>> = names.iter().map(|it| Box::from(*it)).collect();
-        let decision = all
-            .decide(named(&names), &client("c"), publish(topic), || own)
-            .unwrap();
+        let decision = all.decide(named(&names), &client("c"), publish(topic), || own);
         assert_eq!(decision.is_allowed(), is_allowed, "{decision}");
         assert!(decision.to_string().contains(reason), "{decision}");
     }
-    assert!(
-        all.decide(Held::default(), &client("c"), publish("b"), || false)
-            .is_none()
-    );
 }
 
 #[test]
@@ -199,11 +193,7 @@ fn own_rules_and_roles_add_to_a_default_role_and_never_lift_its_denials() {
             empty_lists: [true, false],
         },
     );
-    let may = |held, action, own| {
-        all.decide(held, &client("c"), action, || own)
-            .unwrap()
-            .is_allowed()
-    };
+    let may = |held, action, own| all.decide(held, &client("c"), action, || own).is_allowed();
     for (held, gains) in [
         (Held::default(), true),
         (named(&more), true),

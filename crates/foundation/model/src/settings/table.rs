@@ -5,12 +5,14 @@
 //!
 //! Add a new row at the end, with the cluster version of the coming release. The registry then refuses the setting, and
 //! holds back its value in the config, until all nodes know it. A restriction that is off by default also belongs into
-//! [`Settings::with_safeguards_of`].
+//! [`Settings::with_safeguards_of`]. A row that goes moves to [`RETIRED`].
 
 use std::sync::LazyLock;
 
 use super::value::Value;
-use super::{Durability, ForbiddenPublish, KnownSetting, SettingRow, optional_limit};
+use super::{
+    Durability, ForbiddenPublish, KnownSetting, RetiredSetting, SettingRow, optional_limit,
+};
 
 macro_rules! settings {
     ($(
@@ -145,9 +147,6 @@ settings! {
     1 "MaxPersistentFanoutBytes" max_persistent_fanout_bytes: u64 = i64::MAX as u64, 1..=i64::MAX as u64;
     /// Record the origin of each message, for subscribers that ask for it.
     4 "MessageOrigin" message_origin: bool = false;
-    /// A client with topic rules only for subscribing may not publish, and one with rules only for publishing may not
-    /// subscribe.
-    5 "DenyUnnamedDirection" deny_unnamed_direction: bool = false;
     /// After a user's login, replace its imported password hash with argon2id if that hash is quick to crack. Turn it off
     /// only for a large fleet with long random passwords, whose logins argon2id would slow down.
     5 "ReplaceWeakHashes" replace_weak_hashes: bool = true;
@@ -185,3 +184,9 @@ settings! {
     /// with all identifiers.
     7 "CopyPerSubscriptionId" copy_per_subscription_id: bool = false;
 }
+
+pub(super) const RETIRED: &[RetiredSetting] = &[RetiredSetting {
+    name: "DenyUnnamedDirection",
+    value: true,
+    step: "a direction without topic rules allows no topic; give rules for both directions to the clients that need them",
+}];

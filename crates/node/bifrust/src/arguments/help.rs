@@ -69,9 +69,19 @@ const TASKS: [(&str, &[&str]); 8] = [
 impl Arguments {
     /// Parses the arguments of this process. Exits after printing the help or a mistake.
     pub(crate) fn of_process() -> Self {
-        let matches = with_tasks(Self::command()).get_matches();
+        let matches = with_retired_flags(with_tasks(Self::command())).get_matches();
         Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
+}
+
+/// Accepts the retired flags without showing them.
+fn with_retired_flags(mut program: clap::Command) -> clap::Command {
+    for &(command, flag) in bifrust_node::config::RETIRED_FLAGS {
+        let flag = clap::Arg::new(flag).long(flag).hide(true);
+        program =
+            program.mut_subcommand(command, |it| it.arg(flag.action(clap::ArgAction::SetTrue)));
+    }
+    program
 }
 
 fn with_tasks(program: clap::Command) -> clap::Command {
@@ -103,6 +113,15 @@ fn with_tasks(program: clap::Command) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_retired_flag_is_accepted_and_not_shown() {
+        let mut program = with_retired_flags(Arguments::command());
+        let line = ["bifrust", "init", "--to", "etc", "--deny-without-rules"];
+        program.try_get_matches_from_mut(line).unwrap();
+        let init = program.find_subcommand_mut("init").unwrap();
+        assert!(!init.render_long_help().to_string().contains("deny-without"));
+    }
 
     #[test]
     fn the_help_lists_each_command_under_one_task() {

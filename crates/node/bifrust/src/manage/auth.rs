@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use bifrust_api::types::{AuthTest, AuthTestReport, MethodAnswer, UnnamedDirection};
+use bifrust_api::types::{AuthTest, AuthTestReport, MethodAnswer};
 use bifrust_text::time::format_seconds;
 use clap::{Args, Subcommand};
 
@@ -108,7 +108,6 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             "publish reason" => it.publish_reason,
             "may subscribe" => it.may_subscribe,
             "subscribe reason" => it.subscribe_reason,
-            "unnamed direction" => it.unnamed_direction.map(unnamed),
         );
         output.lines(&*report, lines)?;
     }
@@ -120,15 +119,6 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .iter()
         .all(|(topic, may)| topic.is_none() || *may == Some(true));
     Ok(u8::from(!(report.accepted && is_permitted)).into())
-}
-
-fn unnamed(UnnamedDirection { direction, denied }: UnnamedDirection) -> String {
-    let effect = if denied {
-        "denied by the setting DenyUnnamedDirection"
-    } else {
-        "all topics are allowed, because the setting DenyUnnamedDirection is off"
-    };
-    format!("{}: {effect}", direction.name())
 }
 
 /// `None` after the year 9999, which RFC 3339 cannot express.

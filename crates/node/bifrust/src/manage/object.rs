@@ -264,15 +264,6 @@ fn warn(object: &TenantObject) {
              is normal after a delta list or a partial list, and needs no action"
         );
     }
-    if let Some(unnamed) = object.unnamed_direction {
-        let verb = unnamed.direction.name();
-        match unnamed.warning() {
-            Some(warning) => eprintln!("warning: {name}: {warning}"),
-            None => eprintln!(
-                "note: {name}: it has no {verb} rules, so DenyUnnamedDirection lets its clients {verb} to no topic"
-            ),
-        }
-    }
     if object
         .fields
         .get("user")

@@ -9,7 +9,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::output::Column;
-use super::tenant::{assignment, in_words, plain, table, watching_denial};
+use super::tenant::{assignment, in_words, plain, table};
 use super::{Answer, Common, Unread, columns, segment};
 
 #[derive(Args, Debug)]
@@ -122,8 +122,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
                 quotas: table(quota)?,
                 adjustable: table(adjustable)?,
             };
-            let change = || client.send(Method::PUT, &path(name), &[], &fields);
-            let answer: Unread = watching_denial(&client, &path(name), change)?;
+            let answer: Unread = client.send(Method::PUT, &path(name), &[], &fields)?;
             output.done(&answer, &format!("stored the plan {name}"))
         }
         Command::Delete { name } => output.done(

@@ -184,32 +184,6 @@ pub(super) fn table<K: Ord + TryFrom<String, Error = String>, V: Clone>(
     .collect()
 }
 
-/// Makes a change, and warns if it turns `DenyUnnamedDirection` off in the plan or the list of settings at `path`.
-pub(super) fn watching_denial<T>(
-    client: &Client,
-    path: &str,
-    change: impl FnOnce() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    const NAME: &str = "DenyUnnamedDirection";
-    let denies = || {
-        let shown: Value = client.get(path, &[]).ok()?;
-        let mut items = shown["items"].as_array().into_iter().flatten();
-        Some(
-            shown["settings"][NAME] == true
-                || items.any(|it| it["name"] == NAME && it["value"] == true),
-        )
-    };
-    let denied = denies() == Some(true);
-    let answer = change()?;
-    if denied && denies() == Some(false) {
-        eprintln!(
-            "warning: {}",
-            bifrust_api::types::UnnamedDirection::NO_LONGER_DENIED
-        );
-    }
-    Ok(answer)
-}
-
 /// Reads `NAME=VALUE`. An empty value becomes null, which removes the setting or limit.
 pub(super) fn assignment(text: &str) -> Result<(String, Value), &'static str> {
     let (name, value) = (text.split_once('=')).ok_or("write NAME=VALUE, or NAME= to remove it")?;
@@ -260,9 +234,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             &client.post(&tenant.path("/preview"), &values.changes()?)?,
         ),
         Command::Set { tenant, values, .. } => {
-            let (changes, settings) = (values.changes()?, tenant.path("/settings"));
-            let change = || client.send(Method::PATCH, &tenant.path(""), &[], &changes);
-            let answer = watching_denial(&client, &settings, change)?;
+            let answer = client.send(Method::PATCH, &tenant.path(""), &[], &values.changes()?)?;
             done(answer, "changed", tenant)
         }
         Command::Suspend(tenant) => done(

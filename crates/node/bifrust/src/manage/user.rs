@@ -340,14 +340,6 @@ pub(crate) fn list(client: &Client, output: &Output, list: &UserList) -> anyhow:
     })?;
     // The exit code stays 0: the registry is complete, and the nodes usually have equal files.
     warn_of_missing(client, &missing);
-    let is_open = |user: &&Answer<User>| user.unnamed_direction.is_some_and(|it| !it.denied);
-    let open = users.iter().filter(is_open).count();
-    if open > 0 {
-        eprintln!(
-            "warning: {open} of these users may use every topic in one direction, because their rules name only the \
-             other; the tenant's setting DenyUnnamedDirection denies that"
-        );
-    }
     if list.json {
         let mut out = std::io::stdout().lock();
         let mut lines = users.iter().map(|user| json_line(user));

@@ -12,7 +12,7 @@ use self::section::Section;
 use crate::Listener;
 use crate::assemble::Assembly;
 use crate::assemble::listeners::entry_of;
-use crate::keys::{self, listener, method};
+use crate::keys::{listener, method};
 use crate::value_kind::{auth_method, items};
 
 /// Named authentication methods, and the chains that belong to no single listener.
@@ -144,9 +144,6 @@ impl Assembly<'_> {
             (chains.tenants.iter())
                 .map(|(tenant, chain)| format!("tenant {tenant} {:?}", chain.names)),
         );
-        if self.values.switch(keys::AUTH_DENY_WITHOUT_RULES) {
-            lines.insert("deny_without_rules".to_owned());
-        }
         if let Some(own) = self_service {
             lines.insert("self_service".to_owned());
             lines.extend(

@@ -46,8 +46,14 @@ keys! {
     TOKEN = "token", Secret, "the bearer token of each request";
     TOKEN_FILE = "token_file", Path, "a file that holds that token";
     CHECK_TOPICS = "check_topics", Switch,
-        "whether the service is asked about topics for which it gave no rules; otherwise they are permitted",
+        "whether the service is asked about topics for which it gave no rules",
         default("true");
+    PUBLISH, Rules,
+        "required with check_topics = false: the topics that a client may publish to if the service gives it no rules for that",
+        restricting();
+    SUBSCRIBE, Rules,
+        "required with check_topics = false: the topics that a client may subscribe to if the service gives it no rules for that",
+        restricting();
     BATCH = "batch", Number(1..=1000), "maximum number of checks in one request", default("16");
     CONCURRENCY = "concurrency", Number(1..=1024), "maximum number of simultaneous requests", default("64");
 }
@@ -75,13 +81,13 @@ keys! {
         "the claim with the only client id that may be used",
         default("\"clientid\""), restricting();
     PUBLISH_CLAIM = "publish_claim", A_TEXT,
-        "the claim with the topic rules for publishing; a token that lacks it gets those of publish, or else none. If left out: the optional claim publish",
+        "the claim with the topic rules for publishing; a token that lacks it gets those of publish. If left out: the optional claim publish",
         restricting();
     SUBSCRIBE_CLAIM = "subscribe_claim", A_TEXT,
-        "the claim with the topic rules for subscribing; a token that lacks it gets those of subscribe, or else none. If left out: the optional claim subscribe",
+        "the claim with the topic rules for subscribing; a token that lacks it gets those of subscribe. If left out: the optional claim subscribe",
         restricting();
-    PUBLISH, Rules, "the topics that a token without rules for publishing may publish to", restricting();
-    SUBSCRIBE, Rules, "the topics that a token without rules for subscribing may subscribe to", restricting();
+    PUBLISH, Rules, "required: the topics that a token without rules for publishing may publish to", restricting();
+    SUBSCRIBE, Rules, "required: the topics that a token without rules for subscribing may subscribe to", restricting();
     REFRESH_SECONDS =  "refresh_seconds", Number(1..=86_400),
         "seconds between two requests to jwks_url while all tokens have known keys",
         default("300");
@@ -106,8 +112,8 @@ keys! {
     BIND_DN = "bind_dn", A_TEXT, "the account that searches; anonymous if left out";
     BIND_PASSWORD = "bind_password", Secret, "the password of that account";
     BIND_PASSWORD_FILE = "bind_password_file", Path, "a file that holds that password";
-    PUBLISH = "publish", Rules, "the topics that its users may publish to; all if left out", restricting();
-    SUBSCRIBE = "subscribe", Rules, "the topics that its users may subscribe to; all if left out", restricting();
+    PUBLISH = "publish", Rules, "required: the topics that its users may publish to", restricting();
+    SUBSCRIBE = "subscribe", Rules, "required: the topics that its users may subscribe to", restricting();
     CONCURRENCY, Number(1..=1024), "maximum number of connections to the server", default("16");
 }
 

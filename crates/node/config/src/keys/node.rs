@@ -100,9 +100,6 @@ keys! {
         default("users.toml beside the config file, else in the data folder");
     AUTH_THREADS = "auth.threads", Number(1..=256), "threads that hash passwords, with 19 MiB each",
         default("one per core, within a sixteenth of the memory");
-    AUTH_DENY_WITHOUT_RULES = "auth.deny_without_rules", Switch,
-        "whether a user may use no topic in a direction for which neither it nor a role has rules; otherwise it may use all topics of its tenant",
-        restricting();
     AUTH_QUEUE = "auth.queue", Number(1..=1_000_000), "maximum number of queued password checks";
     LIMITS_SHARDS = "limits.shards", Number(1..=memory::SHARDS_MAX),
         "connection shards, and the most threads that serve them",

@@ -160,16 +160,15 @@ impl Method {
     }
 }
 
-/// A missing list of rules permits all topics, as in the users file.
 struct ByRules(Arc<Rules>);
 
 impl Permissions for ByRules {
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
-        Answer::Now(Ok(self.0.allow(client, action).unwrap_or(true)))
+        Answer::Now(Ok(self.0.allow(client, action)))
     }
 
-    fn is_unnamed(&self, action: Action<'_>) -> bool {
-        self.0.is_unnamed(action)
+    fn lacks_direction(&self, action: Action<'_>) -> bool {
+        self.0.lack_direction(None, action)
     }
 
     fn are_fixed(&self) -> bool {
@@ -184,8 +183,9 @@ impl Permissions for ByService {
         self.0.access(&self.1, client, action)
     }
 
-    fn is_unnamed(&self, action: Action<'_>) -> bool {
-        self.0.is_unnamed(&self.1, action)
+    fn lacks_direction(&self, action: Action<'_>) -> bool {
+        let rules = self.0.rules_for(&self.1, action);
+        rules.is_some_and(|it| it.lack_direction(None, action))
     }
 }
 

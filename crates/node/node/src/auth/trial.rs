@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bifrust_api::TestAuth;
-use bifrust_api::types::{
-    AuthTest, AuthTestReport, Direction, MethodAnswer, MethodResult, UnnamedDirection,
-};
+use bifrust_api::types::{AuthTest, AuthTestReport, MethodAnswer, MethodResult};
 use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, TenantName, Topic, TopicFilter};
 use bifrust_mqtt::{ChainAnswer, Grant, Habits, Listener, Services};
 use bifrust_mqtt_codec::UserProperties;
@@ -253,7 +251,6 @@ async fn report(
     });
     let takes_topic = !topic.is_some_and(|it| asked.habits.refuses_topic(it));
     let takes_filter = !filter.is_some_and(|it| asked.habits.refuses_filter(it.as_str()));
-    let unnamed_direction = (client.as_ref()).and_then(|it| unnamed(&services, it, grant.as_ref()));
     let [publish_reason, subscribe_reason] = [
         publish.filter(|_| takes_topic),
         subscribe.filter(|_| takes_filter),
@@ -266,7 +263,6 @@ async fn report(
         )
     });
     AuthTestReport {
-        unnamed_direction,
         publish_reason,
         subscribe_reason,
         listener,
@@ -286,23 +282,6 @@ async fn report(
             .await
             .map(|may| may && takes_filter),
     }
-}
-
-fn unnamed(
-    services: &Services,
-    client: &ClientInfo,
-    grant: Option<&Grant>,
-) -> Option<UnnamedDirection> {
-    if grant.is_none() && services.registry.denies_without_rules() {
-        return None;
-    }
-    let is_unnamed = |it: &Direction| services.is_unnamed(client, grant, it.action());
-    Some(UnnamedDirection {
-        direction: [Direction::Publish, Direction::Subscribe]
-            .into_iter()
-            .find(is_unnamed)?,
-        denied: services.registry.denies_unnamed_direction(&client.tenant),
-    })
 }
 
 /// The grant is borrowed mutably because only then may it cross threads.

@@ -51,11 +51,11 @@ pub(super) fn open(
 }
 
 pub(super) fn serve_backups(node: &RunningNode, config: Config, ranges: bifrust_kv::Node) {
-    let users = (!config.is_dev).then(|| UserFile::new(&config.auth.file));
+    let users_file = UserFile::new(&config.auth.file);
     let passwords = node.passwords();
     let cluster = node.part().map(|part| part.cluster().clone());
     node.backup_slot.set(move || {
-        let users = users.as_ref().map(UserFile::text).transpose()?.flatten();
+        let users = users_file.text()?;
         let in_force = passwords.as_ref().map_or(0, |it| it.user_count());
         if users.is_none() && in_force > 0 {
             let path = config.auth.file.display();

@@ -47,7 +47,9 @@ pub(super) fn start(
     // Only now, because wills need complete routes. Marks the sessions of the previous run as disconnected, before any
     // client connects.
     services.inbox.start();
-    if let (Some(first), Some(passwords)) = (&config.first_user, node.passwords()) {
+    if let (Some(first), Some(passwords)) = (&config.first_user, node.passwords())
+        && !config.is_dev
+    {
         crate::first_user::add(first, &services.registry, &passwords)
             .map_err(StartError::service("a node with BIFRUST_FIRST_USER"))?;
     }

@@ -91,7 +91,6 @@ pub(super) fn registry_config(config: &Config) -> bifrust_registry::Config {
         tenants_max: NonZeroU64::new(config.limits.max_tenants).unwrap_or(default.tenants_max),
         bytes_max: config.limits.registry_bytes.unwrap_or(default.bytes_max),
         must_exist: config.tenants_must_exist,
-        denies_without_rules: config.auth.denies_without_rules,
         ..default
     }
 }

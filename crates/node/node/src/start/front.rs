@@ -53,12 +53,14 @@ pub(super) fn open(
     let has_dev_auth = config.is_dev && providers.auth.is_none();
     let auth: Arc<dyn Auth> = if let Some(provided) = providers.auth.take() {
         provided
-    } else if config.is_dev {
-        Arc::new(DevAuth::default())
     } else {
         let passwords = Arc::new(open_users(config, &node.weights)?);
         node.set_passwords(passwords.clone());
-        passwords
+        if has_dev_auth {
+            Arc::new(DevAuth::with_users(passwords))
+        } else {
+            passwords
+        }
     };
 
     let users = Users {
@@ -96,11 +98,15 @@ pub(super) fn open(
 fn open_users(config: &Config, weights: &Weights) -> Result<PasswordAuth, StartError> {
     let passwords = PasswordAuth::open(&PasswordConfig {
         file: config.auth.file.clone(),
-        threads: config.auth.threads,
+        // Development mode checks no password.
+        threads: if config.is_dev {
+            1
+        } else {
+            config.auth.threads
+        },
         queue_max: config.auth.queue_max,
         wait_max: Duration::from_secs(config.limits.connect_timeout_seconds),
         weights: weights.clone(),
-        denies_without_rules: config.auth.denies_without_rules,
     })?;
     Ok(passwords)
 }

@@ -9,9 +9,11 @@ use bifrust_registry::Registry;
 use crate::auth::anonymous_warnings;
 use crate::config::Config;
 
-/// `passwords` is `None` in development mode, and with a provider of an embedding program.
+/// `passwords` is `None` with a provider of an embedding program.
 pub(super) fn log(config: &Config, passwords: Option<&PasswordAuth>, registry: &Registry) {
-    let Some(passwords) = passwords else { return };
+    let Some(passwords) = passwords.filter(|_| !config.is_dev) else {
+        return;
+    };
     if !passwords.has_users() && !config.has_named_methods() {
         warn_of_no_users(config);
     }

@@ -219,11 +219,6 @@ impl Registry {
         Arc::unwrap_or_clone(self.tenants.state(tenant).unwrap_or_default())
     }
 
-    /// Whether a user may use no topic in a direction for which neither it nor a role has rules.
-    pub fn denies_without_rules(&self) -> bool {
-        self.config.denies_without_rules
-    }
-
     /// The plan of a tenant with this state; an empty one if there is not even a default plan.
     pub fn plan_of(&self, state: &TenantState) -> Arc<Plan> {
         self.tenants.plan_of(state)

@@ -30,11 +30,6 @@ impl Registry {
         self.setting(tenant, |it| it.message_origin)
     }
 
-    /// The tenant's setting `DenyUnnamedDirection`.
-    pub fn denies_unnamed_direction(&self, tenant: &TenantName) -> bool {
-        self.settings_by_name(tenant).deny_unnamed_direction
-    }
-
     /// The expiry interval of a message in a persistent queue, given the interval that its publisher has `asked` for.
     pub fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {
         self.setting(tenant, |it| {

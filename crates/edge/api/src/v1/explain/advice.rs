@@ -29,8 +29,7 @@ pub(super) const SILENT_SYS: &str = "The figures below $SYS/broker/ cover all te
 
 pub(super) const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and its roles: a denial in a role \
      overrides every rule that allows the topic. `bifrust user rights --user NAME` lists a user's rights with their sources. \
-     For a token, run `bifrust auth test` with --publish or --subscribe. With the tenant's setting \
-     DenyUnnamedDirection, rules for only one direction allow nothing in the other.";
+     For a token, run `bifrust auth test` with --publish or --subscribe.";
 
 const REVOKED_PASSWORD: &str = "The user was removed, its password was changed, or its old password has ended. Check that \
      `bifrust user list` has the user, and give the client the current password. A persistent session keeps its queue \

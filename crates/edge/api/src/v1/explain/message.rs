@@ -242,27 +242,7 @@ impl Way<'_> {
         }
         let [verdict, _] = roles::verdicts(self.broker, &found, &client, &self.topic, qos).await;
         roles::add(&mut self.all, Direction::Publish, verdict);
-        if of_connection.is_none() {
-            self.check_unnamed(&client, Direction::Publish);
-        }
         Ok(())
-    }
-
-    /// Reports that the tenant's setting denies a direction, because the client's user has rules only for the other one.
-    fn check_unnamed(&mut self, client: &ClientInfo, direction: Direction) {
-        let (services, verb) = (&self.broker.services, direction.name());
-        if !services.is_unnamed(client, None, direction.action())
-            || !services.registry.denies_unnamed_direction(&client.tenant)
-        {
-            return;
-        }
-        let text = format!(
-            "The user of {:?} has no {verb} rules, so the tenant's setting DenyUnnamedDirection lets it {verb} to no topic.",
-            client.client
-        );
-        let advice = format!("Give the user {verb} rules.");
-        self.all
-            .add(Level::Problem, "unnamed_direction", text, &advice);
     }
 
     /// Whether the client's connection has permissions of its own, so that the rules of its user do not apply.
@@ -332,10 +312,6 @@ impl Way<'_> {
             .as_ref()
             .map(|it| time(wall_ms_of(clock, it.incarnation)));
         let client = self.client_info(to.clone(), &found);
-        let action = Direction::Subscribe.action();
-        if self.broker.services.is_unnamed(&client, None, action) && !self.has_grant(&found).await {
-            self.check_unnamed(&client, Direction::Subscribe);
-        }
         let qos = self.qos.unwrap_or(Qos::AtMostOnce);
         let [_, verdict] = roles::verdicts(self.broker, &found, &client, &self.topic, qos).await;
         roles::add(&mut self.all, Direction::Subscribe, verdict);

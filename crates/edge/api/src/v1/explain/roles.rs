@@ -1,9 +1,9 @@
-//! Names the topic role that lets a client use a topic, or keeps it from doing so.
+//! Names the topic role that lets a client use a topic, or keeps it from doing so, and reports a client without rules.
 
 use bifrust_management::broker::Broker;
 use bifrust_management::clients::Found;
 use bifrust_model::{ClientInfo, Qos};
-use bifrust_mqtt::RoleVerdict;
+use bifrust_mqtt::{NO_RULE, RoleVerdict};
 use bifrust_plugin_api::Action;
 
 use super::findings::Findings;
@@ -33,6 +33,18 @@ pub(super) fn add(all: &mut Findings, direction: Direction, verdict: Option<Role
     let Some(RoleVerdict { is_allowed, reason }) = verdict else {
         return;
     };
+    if NO_RULE.contains(&reason.as_str()) {
+        let (who, verb) = (
+            ["publisher", "receiver"][direction as usize],
+            direction.name(),
+        );
+        let text = format!("The {who} may {verb} to no topic, because {reason}.");
+        let advice = format!(
+            "Give its user or CA rules with --{verb}, or a role. For a token or an HTTP service, check that it has the \
+             list {verb}, or give the authenticator such rules."
+        );
+        return all.add(Level::Problem, "no_rule", text, &advice);
+    }
     let text = match direction {
         Direction::Publish => format!("Topic roles of the publisher: {reason}"),
         Direction::Subscribe => {

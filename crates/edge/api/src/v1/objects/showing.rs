@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::problem::Problem;
-use crate::types::{Direction, Page, TenantObject, UnnamedDirection};
+use crate::types::{Page, TenantObject};
 use crate::v1::roles::{Uses, joined, placeholder_warning_in};
 
 /// Asks a node how the objects of a tenant fare.
@@ -143,16 +143,10 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
         .filter_map(|it| it.last_error.clone())
         .max()
         .unzip();
-    let (fields, registry) = (shown_fields(object), &broker.services.registry);
+    let fields = shown_fields(object);
     let default_roles = (tenant.as_ref().filter(|_| kind == Kind::Authority))
         .map(|it| broker.objects.default_roles(it))
         .filter(|names| !names.is_empty());
-    let has_roles = kind == Kind::Role || default_roles.is_some();
-    let unnamed = Direction::unnamed_in(&fields).zip(tenant.as_ref().filter(|_| !has_roles));
-    let unnamed_direction = unnamed.map(|(direction, tenant)| UnnamedDirection {
-        direction,
-        denied: registry.denies_unnamed_direction(tenant),
-    });
     let placeholders = placeholder_warning_in(&fields);
     let owned = tenant.map(|it| broker.objects.of(&it));
     let entry = owned.as_ref().and_then(|it| it.find(kind, &name).cloned());
@@ -170,7 +164,6 @@ Some(if works_somewhere { format!("the operator has to give the node {node} the 
     TenantObject {
         name,
         fields,
-        unnamed_direction,
         facts,
         problem: entry.and_then(|it| it.lapse()).or(problem),
         warning: joined(of_authority.into_iter().chain(flaw).chain(placeholders)),

@@ -8,16 +8,15 @@ use bifrust_management::broker::Broker;
 use bifrust_management::registry;
 use bifrust_management::rights::user_warnings;
 use bifrust_model::TenantName;
-use bifrust_registry::{Item, Kind, Registry, Target};
+use bifrust_registry::{Item, Kind, Target};
 use bifrust_text::search::Search;
 
 use super::files::{self, FileUser, Key, ReadFile};
 use crate::problem::Problem;
-use crate::types::{ClusterPage, UnnamedDirection, User, UserSource};
+use crate::types::{ClusterPage, User, UserSource};
 use crate::v1::roles::{self, joined};
 
 pub(super) fn of_registry(
-    registry: &Registry,
     target: &Target,
     user: bifrust_registry::User,
     hides_file_user: bool,
@@ -38,40 +37,29 @@ pub(super) fn of_registry(
         roles: user.roles,
         default_roles: Vec::new(),
         warning: joined(doubts),
-        unnamed_direction: None,
         source: UserSource::Registry,
         hides_file_user,
         differs_between_nodes: false,
-        denied_without_rules: false,
         old_password_until,
         secret: None,
     };
-    with_setting(registry, user)
+    with_placeholder_warning(user)
 }
 
-pub(super) fn of_file(registry: &Registry, found: FileUser) -> User {
+pub(super) fn of_file(found: FileUser) -> User {
     let user = User {
         differs_between_nodes: found.has_other_rules || found.lacking > 0,
         ..found.user.into()
     };
-    with_setting(registry, user)
+    with_placeholder_warning(user)
 }
 
-fn with_setting(registry: &Registry, mut user: User) -> User {
+fn with_placeholder_warning(mut user: User) -> User {
     user.warning = joined(
         user.placeholder_warning()
             .into_iter()
             .chain(user.warning.take()),
     );
-    user.denied_without_rules = registry.denies_without_rules();
-    user.unnamed_direction = user
-        .direction_without_rules()
-        .filter(|_| !user.denied_without_rules)
-        .map(|direction| UnnamedDirection {
-            direction,
-            denied: TenantName::new(&user.tenant)
-                .is_ok_and(|it| registry.denies_unnamed_direction(&it)),
-        });
     user
 }
 
@@ -99,7 +87,7 @@ pub(super) async fn page(
     };
     let mut files = files::read(&broker.nodes, &request).await;
     let show = |target: Target, item| match item {
-        Item::User(user) => Some(of_registry(registry, &target, user, false)),
+        Item::User(user) => Some(of_registry(&target, user, false)),
         _ => None,
     };
     let registered = registry::search(registry, Kind::User, only, search, paging, show).await?;
@@ -109,7 +97,7 @@ pub(super) async fn page(
         user.hides_file_user = files.users.remove(&key).is_some();
         all.insert(key, user);
     }
-    all.extend((files.users.into_iter()).map(|(key, user)| (key, of_file(registry, user))));
+    all.extend((files.users.into_iter()).map(|(key, user)| (key, of_file(user))));
     let full_at = all.keys().nth(limit - 1).filter(|_| all.len() > limit);
     let ends = [
         registered.next.as_deref().and_then(split),

@@ -81,7 +81,6 @@ impl Client<'_, Phase> {
         session.wants_explanations = wants_explanations;
         session.is_v3_bridge = is_v3_bridge;
         session.records_origin = records_origin;
-        session.follow_denial(&self.cx.edge.services.registry);
         session.may_set_expiry = may_set_expiry;
         let with_events = &self.cx.edge.services.exports.deliveries;
         session.has_delivery_events = with_events.contains(&accepted.client.tenant);
@@ -245,7 +244,6 @@ fn session(
         has_acl: false,
         records_origin: false,
         hints: 0,
-        denies_unnamed: false,
         may_set_expiry: false,
     }
 }

@@ -149,7 +149,12 @@ impl Client<'_, Connected> {
                 if self.is_granted(access, bypass) {
                     Verdict::Allowed(topic)
                 } else {
-                    Verdict::Refused(Refusal::forbidden(topic))
+                    let (services, session) = (&self.cx.edge.services, &self.state);
+                    let why = services.missing_rule(&session.client, session.grant(), action);
+                    Verdict::Refused(Refusal {
+                        detail: why.map(str::to_owned),
+                        ..Refusal::forbidden(topic)
+                    })
                 }
             }
             Answer::Later(later) => {

@@ -35,14 +35,13 @@ impl Client<'_, Connected> {
             None if before == version => Review::Same,
             None => auth.review(&self.state.client, before),
         };
-        let has_new_setting = self.state.follow_denial(&self.cx.edge.services.registry);
         let may_be_member = self.state.seats().is_some() || self.state.filter_request.is_some();
         let join_rules = &self.cx.edge.services.join_rules;
         let has_new_join_rule = may_be_member
             && join_rules.have_changed(&self.state.client.tenant, join_version)
             && !planted(Fault::JoinRulesUnreviewed);
         let review = match review {
-            Review::Same if has_new_setting || has_new_join_rule => Review::NewRules,
+            Review::Same if has_new_join_rule => Review::NewRules,
             review => review,
         };
         if let (Review::NewRules, Some(last_topic)) = (&review, &mut self.state.last_topic) {

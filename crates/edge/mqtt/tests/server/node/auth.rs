@@ -185,7 +185,7 @@ impl bifrust_mqtt::Acls for Provider {
             .any(|it| *it == (client.client.as_str(), topic))
     }
 
-    fn is_unnamed(&self, _: &ClientInfo, _: Action<'_>) -> bool {
+    fn lacks_direction(&self, _: &ClientInfo, _: Action<'_>) -> bool {
         false
     }
 

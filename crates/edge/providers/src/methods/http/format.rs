@@ -167,7 +167,7 @@ struct Response {
     results: Vec<serde_json::Value>,
 }
 
-/// Unknown fields are errors, because a misspelt `publish` could permit all topics.
+/// Unknown fields are errors, because the fallback rules may permit more than a misspelt `publish`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CheckResult {

@@ -24,7 +24,7 @@ pub struct ClaimNames {
     pub user: String,
     /// Its client identifier.
     pub client_id: String,
-    /// Its rules for publishing; a token without them gets the default rules, or may not publish. `None` for the optional claim `publish`.
+    /// Its rules for publishing; a token without them gets the default rules. `None` for the optional claim `publish`.
     pub publish: Option<String>,
     /// The same for subscribing.
     pub subscribe: Option<String>,
@@ -34,9 +34,9 @@ pub struct ClaimNames {
 #[derive(Clone, Debug, Default)]
 pub struct DefaultRules {
     /// Those for publishing.
-    pub publish: Option<Vec<String>>,
+    pub publish: Vec<String>,
     /// Those for subscribing.
-    pub subscribe: Option<Vec<String>>,
+    pub subscribe: Vec<String>,
 }
 
 /// Logs the first token of a method whose rules are not found, for each direction.
@@ -87,16 +87,14 @@ pub(super) fn identity(
         return Err(format!("the token lacks the claim {name:?}"));
     }
     let DefaultRules { publish, subscribe } = &config.default_rules;
-    let rules = Rules::new(
-        rules(claims, names.publish.as_deref(), publish, &notices.publish)?.as_deref(),
-        rules(
-            claims,
-            names.subscribe.as_deref(),
-            subscribe,
-            &notices.subscribe,
-        )?
-        .as_deref(),
-    );
+    let publish = rules(claims, names.publish.as_deref(), publish, &notices.publish)?;
+    let subscribe = rules(
+        claims,
+        names.subscribe.as_deref(),
+        subscribe,
+        &notices.subscribe,
+    )?;
+    let rules = Rules::new(Some(&publish), Some(&subscribe));
     Ok(Identity {
         tenant: names.tenant.as_ref().map_or(Ok(None), |name| {
             claim(claims, name, |value| {
@@ -137,23 +135,22 @@ pub(in crate::methods) fn check_audience(claims: &Claims, own: Option<&str>) -> 
     }
 }
 
-/// The rules of one direction; `None` permits all topics. Rules that should be there and are not found permit nothing,
-/// so that a wrong name in the config cannot open all topics.
+/// The rules of one direction. A claim replaces the default rules, and so do the rules of another broker.
 fn rules(
     claims: &Claims,
     named: Option<&str>,
-    default: &Option<Vec<String>>,
+    default: &[String],
     notice: &Notice,
-) -> Result<Option<Vec<String>>, String> {
+) -> Result<Vec<String>, String> {
     let name = named.unwrap_or(notice.direction);
     if find(claims, name).is_some() {
         // Some languages write an empty list as null.
-        return Ok(Some(claim(claims, name, list)?.unwrap_or_default()));
+        return Ok(claim(claims, name, list)?.unwrap_or_default());
     }
     let has_foreign_rules =
         named.is_none() && find(claims, FOREIGN_RULES).is_some_and(|it| !it.is_null());
-    if !has_foreign_rules && (named.is_none() || default.is_some()) {
-        return Ok(default.clone());
+    if !has_foreign_rules && (named.is_none() || !default.is_empty()) {
+        return Ok(default.to_vec());
     }
     notice.is_logged.call_once(|| {
         let (method, direction) = (&notice.method, notice.direction);
@@ -163,7 +160,7 @@ fn rules(
              claim, name that in {direction}_claim. Further such tokens are not logged"
         );
     });
-    Ok(Some(Vec::new()))
+    Ok(Vec::new())
 }
 
 /// The claim with this name, else the nested claim to which the name is a path, such as `acl.pub`. The names on that

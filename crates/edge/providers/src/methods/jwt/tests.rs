@@ -125,7 +125,7 @@ fn claims_are_read_as_issuers_write_them() {
 #[test]
 fn default_rules_apply_only_to_tokens_without_rules() {
     let mut config = config();
-    config.default_rules.publish = Some(vec!["users/%u".to_owned()]);
+    config.default_rules.publish = vec!["users/%u".to_owned()];
     let client = ClientInfo::new(
         TenantName::new("acme").unwrap(),
         Some("bob".into()),
@@ -142,11 +142,7 @@ fn default_rules_apply_only_to_tokens_without_rules() {
         let rules = accepted(&config, &with(claims)).unwrap().rules.clone();
         let (qos, retain) = (Qos::AtMostOnce, false);
         let allows = |topic| rules.allow(&client, Action::Publish { topic, qos, retain });
-        assert_eq!(
-            ["users/bob", "own"].map(allows),
-            expected.map(Some),
-            "{claims}"
-        );
+        assert_eq!(["users/bob", "own"].map(allows), expected, "{claims}");
     }
 }
 

@@ -51,7 +51,6 @@ impl Bed {
             queue_max,
             wait_max: WAIT_MAX,
             weights: weights.clone(),
-            denies_without_rules: false,
         };
         let mut auth = PasswordAuth::open(&config).unwrap();
         auth.pool.stop();

@@ -1,21 +1,17 @@
-//! Generated secrets, proofs, two passwords, and users without rules.
+//! Generated secrets, proofs, and two passwords.
 
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use bifrust_fair_queue::Weights;
-use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, TenantName};
-use bifrust_plugin_api::{Action, Auth as _, AuthError, Review};
+use bifrust_model::{ClientId, ClientInfo, Protocol, TenantName};
+use bifrust_plugin_api::{Auth as _, AuthError, Review};
 use serde_json::Value;
 
 use super::{Bed, SHA256_OF_S3CRET, ask, bed, in_registry, quick_hash, user, wait};
 use crate::password::REFUSED;
 use crate::password::old_password::wall_ms;
-use crate::{
-    Denials, GeneratedSecret, ListedUser, PasswordAuth, PasswordConfig, RegistryUser, SharedProof,
-    TopicRole, TrialUser, User, WeakPasswords,
-};
+use crate::{GeneratedSecret, PasswordAuth, RegistryUser, SharedProof, User, WeakPasswords};
 
 const PUMP: &str = "acme/pump";
 
@@ -319,68 +315,4 @@ fn a_change_of_a_user_keeps_the_number_of_connections_with_its_old_password() {
     // The table of users frees the replaced account only later.
     store(auth, PUMP, new, Some((old.as_str(), overlap.until + 60)));
     assert_eq!(auth.password_use(&acme(), "pump").old_connections, 1);
-}
-
-/// Whether the user may publish and subscribe to the topic `a`. A preview must say the same as the check of a client.
-fn rights_of(auth: &PasswordAuth, user: &User, roles: Option<&[String]>) -> [bool; 2] {
-    let stored = RegistryUser {
-        roles: roles.map(<[String]>::to_vec),
-        ..in_registry(user.clone())
-    };
-    auth.change_users(vec![(acme(), user.name.clone(), Some(stored))]);
-    let denials = Denials {
-        unnamed: false,
-        without_rules: auth.inner.denies_without_rules,
-    };
-    let trial = TrialUser::new(ListedUser::from(user), roles, denials).unwrap();
-    let client = client_of(Some(user.name.as_str().into()));
-    let (topic, filter, qos, retain) = ("a", "a", Qos::AtMostOnce, false);
-    let actions = [
-        Action::Publish { topic, qos, retain },
-        Action::Subscribe { filter, qos },
-    ];
-    actions.map(|action| {
-        let is_allowed = wait(auth.access(&client, action)).unwrap();
-        let in_preview = trial.allows(&auth.inner.accounts.roles, &client, action);
-        assert_eq!(in_preview, is_allowed, "{action:?}");
-        is_allowed
-    })
-}
-
-#[test]
-fn denies_without_rules_closes_only_the_directions_that_nothing_limits() {
-    for denies_without_rules in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let config = PasswordConfig {
-            file: folder.path().join("users.toml"),
-            threads: 1,
-            queue_max: 10,
-            wait_max: std::time::Duration::from_secs(300),
-            weights: Weights::default(),
-            denies_without_rules,
-        };
-        let auth = PasswordAuth::open(&config).unwrap();
-        let (topics, open) = (vec!["a".to_owned()], !denies_without_rules);
-        let set_role = |is_default| {
-            let role = TopicRole::new(&[], &[], &topics, is_default).unwrap();
-            auth.change_roles(&[(acme(), "readers".to_owned(), Some(Arc::new(role)))]);
-        };
-        let bare = user("acme", "pump", "");
-        let publisher = User {
-            publish: Some(topics.clone()),
-            ..bare.clone()
-        };
-        let with_acl = User {
-            acl: Some(vec!["write a".to_owned(), "read a".to_owned()]),
-            ..bare.clone()
-        };
-        set_role(false);
-        assert_eq!(rights_of(&auth, &bare, None), [open, open]);
-        assert_eq!(rights_of(&auth, &publisher, None), [true, open]);
-        assert_eq!(rights_of(&auth, &with_acl, None), [true, true]);
-        let roles = ["readers".to_owned()];
-        assert_eq!(rights_of(&auth, &bare, Some(&roles[..])), [false, true]);
-        set_role(true);
-        assert_eq!(rights_of(&auth, &bare, None), [false, true]);
-    }
 }

@@ -25,32 +25,31 @@ pub(super) struct Section<'a, 'b> {
 impl Section<'_, '_> {
     pub(super) fn http(&mut self) -> Option<HttpConfig> {
         let token = self.secret(method::TOKEN);
-        if !self.switch(method::CHECK_TOPICS) {
-            let message = "is false, so a client for which the service gives no rules may use all topics of its tenant";
-            self.assembly
-                .warn(&self.key(method::CHECK_TOPICS), message.to_owned());
-        }
+        let fallback = if self.switch(method::CHECK_TOPICS) {
+            for name in [method::PUBLISH, method::SUBSCRIBE] {
+                if self.text(name).is_some() {
+                    let message = "has no effect, because the service is asked about topics; remove it, or add \
+                                   check_topics = false";
+                    self.assembly.tell(&self.key(name), message.to_owned());
+                }
+            }
+            None
+        } else {
+            Some(self.compiled_rules("a client for which the service gives no rules")?)
+        };
         Some(HttpConfig {
             url: self.url(method::URL, "http", "https://auth.example.com/mqtt")?,
             ca_file: self.text(method::CA_FILE).map(PathBuf::from),
             token,
             batch_max: size(self.number(method::BATCH)),
-            checks_topics: self.switch(method::CHECK_TOPICS),
+            fallback,
             limits: self.limits(),
         })
     }
 
     pub(super) fn jwt(&mut self, threads: usize) -> Option<JwtConfig> {
         let keys = self.jwt_keys()?;
-        let [publish, subscribe] = self.rules();
-        for (name, claim) in [
-            (method::PUBLISH, method::PUBLISH_CLAIM),
-            (method::SUBSCRIBE, method::SUBSCRIBE_CLAIM),
-        ] {
-            if self.text(claim).is_none() {
-                self.warn_if_open(name, &format!("a token without the claim {name:?}"));
-            }
-        }
+        let [publish, subscribe] = self.rules("a token without rules of its own");
         let required = self
             .assembly
             .values
@@ -108,20 +107,28 @@ impl Section<'_, '_> {
         })
     }
 
-    /// The rules for publishing and for subscribing.
-    fn rules(&self) -> [Option<Vec<String>>; 2] {
-        [method::PUBLISH, method::SUBSCRIBE].map(|name| Some(items(&self.text(name)?)))
+    /// The rules of `who` for publishing and for subscribing. Both keys are required, so that nobody is left without topics
+    /// by accident.
+    fn rules(&mut self, who: &str) -> [Vec<String>; 2] {
+        [method::PUBLISH, method::SUBSCRIBE].map(|name| {
+            let text = self.text(name);
+            if text.is_none() && !self.assembly.has_problem(&self.key(name)) {
+                let message = format!(
+                    "needs the key {name}, with the topics that {who} may {name} to; add {name} = [] for none, or for \
+                     example {name} = [\"users/%u/#\"]"
+                );
+                self.assembly.tell(&self.path, message);
+            }
+            items(&text.unwrap_or_default())
+        })
     }
 
-    /// Warns if the key `publish` or `subscribe` is left out.
-    fn warn_if_open(&mut self, name: &str, who: &str) {
-        if self.text(name).is_none() {
-            let message = format!(
-                "{who} may {name} to all topics of its tenant; add for example {name} = [\"users/%u/#\"], or \
-                 {name} = [\"#\"] if that is meant"
-            );
-            self.assembly.warn(&self.path, message);
-        }
+    fn compiled_rules(&mut self, who: &str) -> Option<Arc<Rules>> {
+        let [publish, subscribe] = self.rules(who);
+        // The keys accept only valid rules.
+        Rules::new(Some(&publish), Some(&subscribe))
+            .ok()
+            .map(Arc::new)
     }
 
     pub(super) fn ldap(&mut self) -> Option<LdapConfig> {
@@ -146,18 +153,14 @@ impl Section<'_, '_> {
                 "is read from the user's entry, but user_dn is no distinguished name; use search_base instead of user_dn",
             );
         }
-        let [publish, subscribe] = self.rules();
-        for name in [method::PUBLISH, method::SUBSCRIBE] {
-            self.warn_if_open(name, "each user of the directory");
-        }
+        let rules = self.compiled_rules("each user of the directory")?;
         Some(LdapConfig {
             url,
             uses_starttls,
             ca_file: self.text(method::CA_FILE).map(PathBuf::from),
             entry,
             name_attribute: self.text(method::NAME_ATTRIBUTE),
-            // The keys accept only valid rules.
-            rules: Arc::new(Rules::new(publish.as_deref(), subscribe.as_deref()).ok()?),
+            rules,
             limits: self.limits(),
         })
     }

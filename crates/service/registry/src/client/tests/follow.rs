@@ -149,26 +149,31 @@ fn a_tenant_records_origins_once_the_setting_is_on() {
 }
 
 #[test]
-fn the_unnamed_direction_is_denied_by_the_tenant_or_its_plan() {
+fn a_setting_is_turned_on_by_the_tenant_or_its_plan() {
     let node = node();
     let registry = open(&node);
     let tenant = find(&registry, "a").unwrap().name.clone();
     let mut on = Overrides::default();
-    on.set("DenyUnnamedDirection", &true.into()).unwrap();
+    on.set("LimitGroupInflight", &true.into()).unwrap();
     let (mut given, mut chosen) = (TenantState::default(), TenantState::default());
     let (mut plan, mut adjustable) = (crate::Plan::default(), crate::Plan::default());
     (given.settings, chosen.chosen, plan.settings) = (on.clone(), on.clone(), on);
-    adjustable.adjustable = [("DenyUnnamedDirection".into(), crate::Adjustable::Freely)].into();
-    for (target, item, denies) in [
+    adjustable.adjustable = [("LimitGroupInflight".into(), crate::Adjustable::Freely)].into();
+    for (target, item, is_on) in [
         (Target::tenant(&tenant), Item::Tenant(given), true),
         (Target::tenant(&tenant), Item::Tenant(chosen), false),
         (Target::plan("default"), Item::Plan(adjustable), true),
         (Target::plan("default"), Item::Plan(plan), true),
     ] {
         set(&registry, target, Some(item)).unwrap();
-        assert_eq!(registry.denies_unnamed_direction(&tenant), denies);
+        let settings = registry.settings_by_name(&tenant);
+        assert_eq!(settings.limit_group_inflight, is_on);
     }
-    assert!(registry.denies_unnamed_direction(&name("later")));
+    assert!(
+        registry
+            .settings_by_name(&name("later"))
+            .limit_group_inflight
+    );
     node.stop();
 }
 
