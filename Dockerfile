@@ -1,6 +1,6 @@
 # Builds the image from the source. It needs only Docker, also on macOS and Windows:
 #     docker build -t bifrust:0.6.0 .
-#     docker run -d -p 1883:1883 -v bifrust:/var/lib/bifrust -e BIFRUST_FIRST_USER=alice -e BIFRUST_FIRST_PASSWORD=s3cret bifrust:0.6.0
+#     docker run -d -p 127.0.0.1:1883:1883 -v bifrust:/var/lib/bifrust -e BIFRUST_FIRST_USER=alice -e BIFRUST_FIRST_PASSWORD=s3cret bifrust:0.6.0
 # The build takes up to 30 CPU-minutes. The files in deploy/compose use the image under this name.
 #
 

@@ -1,5 +1,5 @@
 # Three nodes that are one broker. docs/getting-started/containers.md explains how to start them.
-#     BIFRUST_FIRST_PASSWORD=... BIFRUST_CLUSTER_KEY=... docker compose up -d --wait
+#     BIFRUST_MQTT_ADDRESS=127.0.0.1 BIFRUST_FIRST_PASSWORD=... BIFRUST_CLUSTER_KEY=... docker compose up -d --wait
 # The first start builds the image if it is missing; `docker compose build` builds it again after a change.
 # To use another image, set BIFRUST_IMAGE and add --no-build, so that a failed download does not start a build.
 # The names of the volumes depend on this name.
@@ -27,6 +27,8 @@ x-environment: &environment
   BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:-}
   # The names under which other containers may use the API.
   BIFRUST__API__HOSTS: node1,node2,node3
+  # Without it, nobody can read /metrics.
+  BIFRUST__API__METRICS_TOKEN: ${BIFRUST_METRICS_TOKEN:-}
   BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE: "true"
   BIFRUST__CLUSTER__BIND: 0.0.0.0:8092
   BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:-}
@@ -34,7 +36,7 @@ x-environment: &environment
   BIFRUST__CLUSTER__EXPECT: "3"
 
 # No service depends on another one: new nodes become healthy only together.
-# The API has no TLS here and /metrics needs no key, so only this machine reaches it.
+# The API has no TLS here, so only this machine reaches it.
 services:
   node1:
     <<: *node
@@ -44,7 +46,9 @@ services:
     environment:
       <<: *environment
       BIFRUST__CLUSTER__ADVERTISE: node1:8092
-    ports: ["1883:1883", "127.0.0.1:8091:8091"]
+    ports:
+      - "${BIFRUST_MQTT_ADDRESS:?set it to 127.0.0.1 for this machine, or to 0.0.0.0 to take passwords without TLS from the network}:1883:1883"
+      - "127.0.0.1:8091:8091"
     volumes: ["data1:/var/lib/bifrust"]
   node2:
     <<: *node
@@ -52,7 +56,7 @@ services:
     environment:
       <<: *environment
       BIFRUST__CLUSTER__ADVERTISE: node2:8092
-    ports: ["1884:1883", "127.0.0.1:8191:8091"]
+    ports: ["${BIFRUST_MQTT_ADDRESS:-}:1884:1883", "127.0.0.1:8191:8091"]
     volumes: ["data2:/var/lib/bifrust"]
   node3:
     <<: *node
@@ -60,7 +64,7 @@ services:
     environment:
       <<: *environment
       BIFRUST__CLUSTER__ADVERTISE: node3:8092
-    ports: ["1885:1883", "127.0.0.1:8291:8091"]
+    ports: ["${BIFRUST_MQTT_ADDRESS:-}:1885:1883", "127.0.0.1:8291:8091"]
     volumes: ["data3:/var/lib/bifrust"]
 
 volumes:

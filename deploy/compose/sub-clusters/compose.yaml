@@ -1,5 +1,5 @@
 # Three nodes that store the data, and two that serve clients. docs/getting-started/containers.md explains how to start them.
-#     BIFRUST_FIRST_PASSWORD=... BIFRUST_CLUSTER_KEY=... docker compose up -d --wait
+#     BIFRUST_MQTT_ADDRESS=127.0.0.1 BIFRUST_FIRST_PASSWORD=... BIFRUST_CLUSTER_KEY=... docker compose up -d --wait
 # The first start builds the image if it is missing; `docker compose build` builds it again after a change.
 # To use another image, set BIFRUST_IMAGE and add --no-build, so that a failed download does not start a build.
 # The names of the volumes depend on this name.
@@ -27,6 +27,8 @@ x-environment: &environment
   BIFRUST_FIRST_PASSWORD: ${BIFRUST_FIRST_PASSWORD:-}
   # The names under which other containers may use the API.
   BIFRUST__API__HOSTS: mqtt1,mqtt2
+  # Without it, nobody can read /metrics.
+  BIFRUST__API__METRICS_TOKEN: ${BIFRUST_METRICS_TOKEN:-}
   BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE: "true"
   BIFRUST__CLUSTER__BIND: 0.0.0.0:8092
   BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:-}
@@ -44,7 +46,7 @@ x-mqtt-environment: &mqtt-environment
   BIFRUST__CLUSTER__ROLES: mqtt
 
 # No service depends on another one: new nodes become healthy only together.
-# The API has no TLS here and /metrics needs no key, so only this machine reaches it.
+# The API has no TLS here, so only this machine reaches it.
 services:
   store1:
     <<: *node
@@ -75,7 +77,9 @@ services:
     environment:
       <<: *mqtt-environment
       BIFRUST__CLUSTER__ADVERTISE: mqtt1:8092
-    ports: ["1883:1883", "127.0.0.1:8091:8091"]
+    ports:
+      - "${BIFRUST_MQTT_ADDRESS:?set it to 127.0.0.1 for this machine, or to 0.0.0.0 to take passwords without TLS from the network}:1883:1883"
+      - "127.0.0.1:8091:8091"
     volumes: ["mqtt1:/var/lib/bifrust"]
   mqtt2:
     <<: *node
@@ -83,7 +87,7 @@ services:
     environment:
       <<: *mqtt-environment
       BIFRUST__CLUSTER__ADVERTISE: mqtt2:8092
-    ports: ["1884:1883", "127.0.0.1:8191:8091"]
+    ports: ["${BIFRUST_MQTT_ADDRESS:-}:1884:1883", "127.0.0.1:8191:8091"]
     volumes: ["mqtt2:/var/lib/bifrust"]
 
 volumes:

@@ -53,6 +53,12 @@ cluster:
   # A secret with the key `key`, which admits nodes. Empty: the chart creates one with a random key.
   existingSecret: ""
 
+metrics:
+  # A secret with the key `token`, which opens /metrics and nothing else. Empty: the chart creates one with a random token.
+  existingSecret: ""
+  # Lets everybody who reaches the pods read /metrics, which names tenants, groups and topic filters, without a token.
+  public: false
+
 tls:
   # A secret of type kubernetes.io/tls. It turns on MQTT over TLS (8883) and over secure WebSocket (8084).
   secret: ""
@@ -92,7 +98,8 @@ drain:
 closeWhenUnavailable: true
 
 # The text of bifrust.toml: docs/reference/config.md. The chart overrides the data folder, the addresses of [listen] and [api],
-# api.hosts, limits.stop_seconds, and bind, advertise, seeds, expect and key_file of [cluster]. Set roles above, not here.
+# api.hosts, api.metrics_token_file, limits.stop_seconds, and bind, advertise, seeds, expect and key_file of [cluster].
+# Set roles above, not here.
 config: |
   [log]
   format = "json"

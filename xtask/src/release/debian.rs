@@ -12,7 +12,7 @@ const MAN: &str = "usr/share/man/man1";
 const PLACES: [(&str, &str); 7] = [
     ("bifrust", "usr/bin/bifrust"),
     ("bifrust-connect", "usr/bin/bifrust-connect"),
-    ("bifrust.toml", "etc/bifrust/bifrust.toml"),
+    ("bifrust.toml", "usr/share/bifrust/bifrust.toml"),
     ("man", MAN),
     (
         "completion/bifrust.bash",
@@ -42,8 +42,7 @@ pub(super) fn write(
     let kib: u64 = sizes.map(|bytes| bytes.div_ceil(1024)).sum();
     let sums = shell(tree, "find lib usr -type f | sort | xargs -d '\\n' md5sum")?;
     tools::write(&tree.join("DEBIAN/md5sums"), sums)?;
-    tools::copy(&source.join("conffiles"), &tree.join("DEBIAN/conffiles"))?;
-    for name in ["postinst", "prerm", "postrm"] {
+    for name in ["preinst", "postinst", "prerm", "postrm"] {
         let script = tree.join("DEBIAN").join(name);
         tools::copy(&source.join(name), &script)?;
         tools::make_executable(&script)?;
@@ -78,6 +77,8 @@ fn lay_out(contents: &Path, source: &Path, tree: &Path) -> anyhow::Result<()> {
     for (name, place) in PLACES {
         tools::copy(&contents.join(name), &tree.join(place))?;
     }
+    // postinst writes the config into it.
+    std::fs::create_dir_all(tree.join("etc/bifrust"))?;
     shell(&tree.join(MAN), "gzip -9n -- *")?;
     // Debian 12 expects units below /lib; later versions find them there too.
     let names = ["bifrust.service", "bifrust-connect.service"];

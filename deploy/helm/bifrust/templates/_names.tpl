@@ -23,6 +23,13 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- .Values.firstUser.existingSecret | default (printf "%s-first-user" (include "bifrust.name" .)) -}}
 {{- end -}}
 
+{{/* Empty if /metrics needs no token. `helm upgrade --reuse-values` from an earlier chart has no value `metrics`. */}}
+{{- define "bifrust.metricsSecret" -}}
+{{- if not (.Values.metrics).public -}}
+{{- (.Values.metrics).existingSecret | default (printf "%s-metrics" (include "bifrust.name" .)) -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The open MQTT listeners: their keys in [listen], and their ports. */}}
 {{- define "bifrust.listeners" -}}
 {{- if or (not .Values.tls.secret) .Values.tls.keepPlainPorts }}

@@ -107,6 +107,13 @@
             - {name: BIFRUST__API__CERT, value: /run/bifrust/api-tls/tls.crt}
             - {name: BIFRUST__API__KEY, value: /run/bifrust/api-tls/tls.key}
             {{- end }}
+            {{- if not (regexMatch "^0\\.[1-5]\\." (toString .Values.image.tag)) }}
+            {{- if include "bifrust.metricsSecret" . }}
+            - {name: BIFRUST__API__METRICS_TOKEN_FILE, value: /run/bifrust/metrics/token}
+            {{- else }}
+            - {name: BIFRUST__API__PUBLIC_METRICS, value: "true"}
+            {{- end }}
+            {{- end }}
             {{- if and .Values.closeWhenUnavailable (not (regexMatch "^0\\.[1-4]\\." (toString .Values.image.tag))) }}
             - {name: BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE, value: "true"}
             {{- end }}
@@ -172,6 +179,7 @@
             capabilities: {drop: [ALL]}
           {{- $secrets := dict "cluster" (include "bifrust.clusterSecret" .) "tls" .Values.tls.secret "api-tls" .Values.api.tlsSecret }}
           {{- $_ := set $secrets "backup" (.Values.backup | default dict).credentialsSecret }}
+          {{- $_ := set $secrets "metrics" (include "bifrust.metricsSecret" .) }}
           {{- if .Values.firstUser.name }}
           {{- $_ := set $secrets "first-user" (include "bifrust.firstUserSecret" .) }}
           {{- end }}

@@ -16,6 +16,10 @@ spec:
     - port: api
       path: /metrics
       interval: {{ .Values.podMonitor.interval }}
+      {{- with include "bifrust.metricsSecret" . }}
+      authorization:
+        credentials: {name: {{ quote . }}, key: token}
+      {{- end }}
       {{- if .Values.api.tlsSecret }}
       {{- if not .Values.podMonitor.tlsConfig }}
       {{- fail "with api.tlsSecret, set podMonitor.tlsConfig: its ca, and as serverName a name of the certificate" }}

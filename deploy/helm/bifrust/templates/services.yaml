@@ -23,7 +23,7 @@ spec:
     - {name: mqtt-{{ $listener }}, port: {{ $port }}, targetPort: mqtt-{{ $listener }}, appProtocol: tcp}
     {{- end }}
 ---
-# The management API. It is not on the service above, which may be public: /metrics needs no key.
+# The management API. It is not on the service above, which may be public.
 apiVersion: v1
 kind: Service
 metadata:
