@@ -36,7 +36,7 @@ def answer(accounts: Json, check: Json) -> Json:
         return {"result": "ignore", "reason": "no such user"}
     if not hmac.compare_digest((check["password"] or "").encode(), expected.encode()):
         return {"result": "deny", "reason": "wrong password"}
-    return {"result": "allow", "publish": ["devices/%u/#"], "subscribe": ["commands/%u/#"]}
+    return {"result": "allow", "tenant": check["tenant"], "publish": ["devices/%u/#"], "subscribe": ["commands/%u/#"]}
 
 
 def is_signed(header: str, body: bytes) -> bool:

@@ -49,11 +49,6 @@ impl HostTenants {
         found.map(|(_, tenant)| tenant.clone()).reduce(Option::or)
     }
 
-    /// Whether the config names the tenant of this host. By other names, a client can claim any tenant.
-    pub fn is_fixed(&self, host: &str) -> bool {
-        matches!(self.find(host), HostTenant::Fixed(_))
-    }
-
     /// The tenant that a name leads to.
     pub fn tenant_of(&self, host: &str) -> Option<TenantName> {
         match self.find(host) {

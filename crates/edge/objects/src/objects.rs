@@ -3,6 +3,7 @@
 pub(crate) mod devices;
 pub(crate) mod entering;
 pub(crate) mod hosts;
+mod ownership;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,13 +1,14 @@
 //! Makes working objects of their fields. Opening connects to no server.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use bifrust_egress::{Egress, Endpoint, Lane, RequestError, Slots};
 use bifrust_model::TenantName;
-use bifrust_providers::TenantShare;
+use bifrust_providers::{Location, TenantShare};
 use bifrust_registry::{Kind, Target};
+use bifrust_tls_files::{Issued, Issuer, certificates};
 use parking_lot::Mutex;
 
 use crate::authority::DeviceAuthority;
@@ -26,14 +27,34 @@ const CHAIN_MAX: usize = 32;
 pub struct Config {
     /// The file with the keys that encrypt secrets.
     pub key_file: Option<PathBuf>,
+    /// The PEM file with the authorities that several tenants may register.
+    pub shared_ca_file: Option<PathBuf>,
+    /// Whether the methods of tenants may reach servers on other machines without TLS.
+    pub allows_insecure: bool,
     /// Where the requests of tenants may go.
     pub egress: bifrust_egress::Config,
     /// Maximum number of simultaneous requests of all methods, and again of all webhooks.
     pub requests_max: usize,
 }
 
+impl Config {
+    /// Reads the identities of the authorities that several tenants may register.
+    pub fn shared_authorities(&self) -> Result<HashSet<Issuer>, String> {
+        let Some(path) = &self.shared_ca_file else {
+            return Ok(HashSet::new());
+        };
+        let all = certificates(path, &[]).map_err(in_field("self_service.shared_ca_file"))?;
+        Ok((all
+            .iter()
+            .filter_map(|der| Some(Issued::read(der)?.identity)))
+        .collect())
+    }
+}
+
 /// What the objects of all tenants share.
 pub struct Opener {
+    pub(crate) shared_authorities: HashSet<Issuer>,
+    allows_insecure: bool,
     pub(crate) keyring: Keyring,
     pub(crate) share: Arc<TenantShare>,
     egress: Arc<Egress>,
@@ -59,7 +80,7 @@ impl Opener {
         &self.traffic
     }
 
-    /// Reads the file of keys.
+    /// Reads the files of the config.
     pub fn new(
         config: &Config,
         egress: Arc<Egress>,
@@ -67,6 +88,8 @@ impl Opener {
     ) -> Result<Self, String> {
         Ok(Self {
             keyring: Keyring::read(config.key_file.as_deref())?,
+            shared_authorities: config.shared_authorities()?,
+            allows_insecure: config.allows_insecure,
             share,
             egress,
             traffic: Traffic::default(),
@@ -111,6 +134,13 @@ impl Opener {
         let sent = self.traffic.counter(target);
         let mut endpoint =
             Endpoint::new(&self.egress, &self.lane(target), url, sent).map_err(in_field(field))?;
+        let is_secure = Location::of_http(url).is_ok_and(|it| it.is_secure());
+        if target.kind == Kind::Method && !is_secure && !self.allows_insecure {
+            return Err(format!(
+                "{field}: it has no TLS, so others on the network can read requests and forge answers; use https://, or \
+                 ask the operator to set self_service.allow_insecure"
+            ));
+        }
         ca.map_or(Ok(()), |ca| endpoint.trust(ca))
             .map_err(in_field("ca"))?;
         token

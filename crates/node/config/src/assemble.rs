@@ -12,6 +12,7 @@ mod oidc;
 mod plain_passwords;
 mod self_service;
 mod settings;
+pub(crate) mod tenant_proof;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,14 +1,18 @@
 //! What `bifrust-node` derives from the config and the machine.
 //!
-//! That crate re-exports the types of the config, but none of these functions except [`is_temporary`].
+//! That crate re-exports the types of the config, but none of these functions except [`is_temporary`] and
+//! [`unproved_logins`].
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
+use bifrust_model::TenantName;
 use bifrust_providers::SettingLayers;
 
 pub use crate::advertised_name::{AdvertisedName, is_of_this_machine};
 pub use crate::assemble::cluster::placement_of;
 pub use crate::assemble::localhost::check_addresses;
+use crate::assemble::tenant_proof::Entrance;
 pub use crate::profile::profile;
 pub use crate::value_kind::auth_method;
 use crate::{Config, Export, Problems};
@@ -76,6 +80,32 @@ pub fn host_tenants(listener: &crate::Listener) -> bifrust_mqtt::HostTenants {
     let hosts = listener.tls.iter().flat_map(|files| &files.hosts);
     let entries = hosts.map(|host| (host.name.clone(), host.tenant.clone()));
     bifrust_mqtt::HostTenants(entries.collect())
+}
+
+/// The tenants that credentials of an authenticator enter at this listener without proving them, besides `default` and
+/// the listener's own.
+pub fn vouched_tenants(
+    config: &Config,
+    listener: &crate::Listener,
+    name: &str,
+) -> BTreeSet<TenantName> {
+    let entrance = Entrance {
+        chains: &config.chains,
+        listeners: &Vec::from_iter(&config.listeners),
+        listener,
+    };
+    entrance.vouched_tenants(name)
+}
+
+/// The logins that release 0.5.0 admitted to a tenant without proof, each with what keeps them working.
+pub fn unproved_logins(config: &Config) -> BTreeSet<String> {
+    let listeners = Vec::from_iter(&config.listeners);
+    let entrances = listeners.iter().map(|listener| Entrance {
+        chains: &config.chains,
+        listeners: &listeners,
+        listener,
+    });
+    entrances.flat_map(Entrance::newly_refused).collect()
 }
 
 /// The host name in `cluster.advertise`; `None` if the node advertises a fixed address.

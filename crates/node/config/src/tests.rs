@@ -6,6 +6,7 @@ use super::*;
 use crate::memory::Memory;
 
 mod file;
+mod identity;
 mod listeners;
 mod network;
 mod oidc;

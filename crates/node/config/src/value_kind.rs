@@ -64,6 +64,8 @@ pub(crate) enum ValueKind {
     Hosts,
     /// Roles of a node, in the same form.
     Roles,
+    /// Names of tenants, in the same form.
+    Tenants,
     /// Names of claims, in the same form; there may be none.
     Claims,
     /// Topic rules, in the same form; there may be none.
@@ -133,6 +135,7 @@ impl fmt::Display for ValueKind {
             Self::AuthMethods => f.write_str(
                 "a list of \"certificate\", \"password\", \"anonymous\" and names of authenticators",
             ),
+            Self::Tenants => f.write_str("a list of tenants, as [\"acme\", \"beta\"]"),
             Self::Claims => f.write_str("a list of claims, as [\"exp\", \"tenant\"]"),
             Self::Rules => {
                 f.write_str("a list of topic rules without commas, as [\"devices/%u/#\"]")
@@ -193,6 +196,7 @@ impl ValueKind {
                 | Self::Nodes
                 | Self::Hosts
                 | Self::Roles
+                | Self::Tenants
                 | Self::Claims
                 | Self::Rules
         )
@@ -262,6 +266,9 @@ impl ValueKind {
                 Ok(_) => taken(),
                 Err(error) => Err(error.to_string()),
             },
+            Self::Tenants => (items(text).iter())
+                .try_for_each(|name| Self::Tenant.text(name).map(drop))
+                .and_then(|()| taken()),
             Self::Zone if is_zone(text) => taken(),
             Self::Zone => Err(format!("{text:?} is not a zone; expected {self}")),
             Self::NodeName if text.is_empty() || bifrust_api::node_names::is_valid(text) => taken(),

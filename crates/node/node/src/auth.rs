@@ -8,7 +8,7 @@ mod trial;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use bifrust_config::internal::{auth_method, host_tenants};
+use bifrust_config::internal::{auth_method, vouched_tenants};
 use bifrust_fair_queue::Weights;
 
 use bifrust_model::{DEFAULT_TENANT, TenantName};
@@ -16,10 +16,10 @@ use bifrust_plugin_api::{Auth, AuthMethod, Meters, NoMeters};
 use bifrust_providers::{ANONYMOUS, PasswordAuth, Surroundings};
 
 pub(crate) use self::chain::ListenerChain;
-use self::chain::{Common, Step};
+use self::chain::{Common, Step, Vouching};
 use self::method::Method;
 pub(crate) use self::trial::tester;
-use crate::config::{ChainNames, Config, Transport};
+use crate::config::{ChainNames, Config, Listener, Transport};
 use crate::error::StartError;
 
 /// Providers of a program that embeds the broker, by the names under which chains use them.
@@ -42,6 +42,9 @@ pub(crate) struct Users {
 /// The result lists what is unusual in the secrets and keys of the methods.
 pub fn auth_warnings(config: &Config) -> Result<Vec<String>, StartError> {
     crate::self_service::keyring(config).map_err(mistake)?;
+    if let Some(own) = &config.self_service {
+        own.shared_authorities().map_err(mistake)?;
+    }
     if let Some(oidc) = &config.oidc {
         oidc.client.check().map_err(oidc_mistake)?;
     }
@@ -124,11 +127,7 @@ pub(crate) fn open_chains(
         chains.push(Arc::new(ListenerChain {
             listener: format!("{kind}://{}", listener.address).into(),
             steps,
-            hosts: listener
-                .tenant
-                .is_none()
-                .then(|| host_tenants(listener).into()),
-            has_certificate_tenant: listener.certificate_tenant.is_some(),
+            vouching: Arc::new(vouching(config, listener)),
             common: common.clone(),
             objects: (objects.opener().is_ok() && !has_client_ca).then(|| objects.clone()),
         }));
@@ -138,6 +137,19 @@ pub(crate) fn open_chains(
         method.start().map_err(StartError::service("jwt-keys"))?;
     }
     Ok(chains)
+}
+
+fn vouching(config: &Config, listener: &Listener) -> Vouching {
+    let names = config.chains.methods.keys().map(String::as_str);
+    let tenants = (names.chain([bifrust_objects::CERTIFICATE]))
+        .map(|name| (name.to_owned(), vouched_tenants(config, listener, name)));
+    let tls = listener.tls.as_ref();
+    Vouching {
+        has_tenant: listener.tenant.is_some(),
+        has_certificate_tenant: listener.certificate_tenant.is_some(),
+        has_hosts_and_client_ca: tls.is_some_and(|it| it.clients.is_some() && !it.hosts.is_empty()),
+        tenants: tenants.collect(),
+    }
 }
 
 fn open_methods(

@@ -4,7 +4,7 @@
 //! its key and the correct form.
 
 pub use bifrust_api::{Access, MetricsAccess, MetricsToken, OidcConfig};
-pub use bifrust_config::internal::is_temporary;
+pub use bifrust_config::internal::{is_temporary, unproved_logins};
 pub use bifrust_config::{
     Advertised, Auth, BackupConfig, ChainNames, Chains, ClientFiles, Cluster, ClusterFiles,
     ClusterTimes, Config, DEFAULT_FILE, Documented, Effective, Export, FirstUser, Flags, HostFiles,

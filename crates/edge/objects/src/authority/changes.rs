@@ -46,8 +46,6 @@ pub fn revocation_gap(before: Option<&Object>, after: &Object) -> Option<String>
 pub struct StoredAuthorities {
     tenant: TenantName,
     objects: BTreeMap<String, Object>,
-    /// Whether a new authority is strict if the request does not say.
-    is_strict_by_default: bool,
 }
 
 impl StoredAuthorities {
@@ -58,16 +56,7 @@ impl StoredAuthorities {
         Self {
             tenant: tenant.clone(),
             objects: objects.collect(),
-            is_strict_by_default: true,
         }
-    }
-
-    /// For the changes of a document. The export of an authority that was stored without
-    /// `strict_certificates` lacks that field, and its devices must also get into the cluster that the export is applied to.
-    #[must_use]
-    pub fn for_document(mut self) -> Self {
-        self.is_strict_by_default = false;
-        self
     }
 
     /// Checks and completes all changes that one request makes to these authorities. `drops` says for a name whether the
@@ -137,7 +126,7 @@ impl StoredAuthorities {
         let mut stored = self.objects.values().map(stored_fields);
         match stored.find(|it| has_same_signer(it, fields)) {
             Some(twin) => twin.get(STRICT).cloned(),
-            None => self.is_strict_by_default.then_some(true.into()),
+            None => Some(true.into()),
         }
     }
 

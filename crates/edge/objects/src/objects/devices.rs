@@ -31,20 +31,21 @@ const NOTED_MAX: usize = 16;
 /// A name of an authority, its tenant and its number. `None` is only the start of a search.
 type Key = (Issuer, Option<TenantName>, u64);
 
-/// The authorities of all tenants, by the names that certificates have for them.
+/// The authorities of all tenants, by the names that certificates have for them, and by their identities.
 #[derive(Default)]
 pub(crate) struct Issuers(RwLock<BTreeMap<Key, Arc<Entry>>>);
 
 impl Issuers {
     pub(crate) fn replace(&self, old: Option<&Entry>, new: Option<&Arc<Entry>>) {
         let keys = |entry: &Entry| {
-            let issuers = entry
-                .authority()
-                .into_iter()
-                .flat_map(|it| it.signer.issuers());
-            Vec::from_iter(
-                issuers.map(|issuer| (*issuer, Some(entry.tenant.clone()), entry.number)),
-            )
+            let issuers = entry.authority().into_iter().flat_map(|it| {
+                it.signer
+                    .issuers()
+                    .iter()
+                    .copied()
+                    .chain([it.signer.identity()])
+            });
+            Vec::from_iter(issuers.map(|issuer| (issuer, Some(entry.tenant.clone()), entry.number)))
         };
         let mut all = self.0.write();
         for key in old.into_iter().flat_map(keys) {
@@ -53,6 +54,14 @@ impl Issuers {
         if let Some(new) = new {
             all.extend(keys(new).into_iter().map(|key| (key, new.clone())));
         }
+    }
+
+    /// The authorities of other tenants that have this name or identity.
+    pub(super) fn of_others(&self, issuer: Issuer, tenant: &TenantName) -> Vec<Arc<Entry>> {
+        let all = self.0.read();
+        let from = all.range((issuer, None, 0)..);
+        let found = from.take_while(|(key, _)| key.0 == issuer).map(|it| it.1);
+        found.filter(|it| it.tenant != *tenant).cloned().collect()
     }
 
     /// The authorities that may have signed a certificate of the chain, the nearest first; more than [`CANDIDATES_MAX`] if
@@ -158,7 +167,15 @@ impl Objects {
         let lane = Some(first.tenant.clone())
             .filter(|tenant| candidates.iter().all(|it| it.tenant == *tenant));
         let (objects, bytes) = (self.clone(), chain.iter().map(|it| it.len()).sum());
-        let verify = move || objects.device(signer(&candidates, &chain)?, &chain, &issued[0]);
+        let is_named = only.is_some();
+        let verify = move || {
+            let objection = |it: &Signer<'_>| {
+                objects.why_not_own((&it.0.tenant, &it.1.signer), &issued, is_named)
+            };
+            let signers = signer(&candidates, &chain, objection)?;
+            let objection = objection(&signers.0);
+            objects.device(signers, objection, &chain, &issued[0])
+        };
         self.opener()
             .map_err(AuthError::Failed)?
             .share
@@ -184,6 +201,7 @@ impl Objects {
     fn device(
         self: Arc<Self>,
         ((entry, authority, flaw), signers): Signers<'_>,
+        objection: Option<&str>,
         chain: &Offered,
         issued: &Issued,
     ) -> Result<Device, Unidentified> {
@@ -198,6 +216,9 @@ impl Objects {
                 tenant: entry.tenant.clone(),
                 user: user.ok(),
             }));
+        }
+        if let Some(why) = objection {
+            return Err(refuse(entry, why));
         }
         if !owned.uses_certificates() {
             return Err(refuse(
@@ -254,8 +275,13 @@ type Signer<'a> = (&'a Arc<Entry>, &'a Arc<DeviceAuthority>, Option<Flaw>);
 /// The authority that decides, and the names of all that have verified the chain.
 type Signers<'a> = (Signer<'a>, Box<[Box<str>]>);
 
-/// The first candidate that has signed the chain, unless one of another tenant has too.
-fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signers<'a>, Unidentified> {
+/// The first candidate that has signed the chain, unless one of another tenant has too. A candidate with an `objection`
+/// counts only if all have one.
+fn signer<'a>(
+    candidates: &'a [Arc<Entry>],
+    chain: &Offered,
+    objection: impl Fn(&Signer<'_>) -> Option<&'static str>,
+) -> Result<Signers<'a>, Unidentified> {
     let (mut signers, mut refusal) = (Vec::new(), None);
     for (entry, authority) in candidates
         .iter()
@@ -273,16 +299,20 @@ fn signer<'a>(candidates: &'a [Arc<Entry>], chain: &Offered) -> Result<Signers<'
             }
         }
     }
+    let has_several_tenants =
+        |all: &[Signer<'_>]| all.iter().any(|it| it.0.tenant != all[0].0.tenant);
+    if has_several_tenants(&signers) && signers.iter().any(|it| objection(it).is_none()) {
+        signers.retain(|it| objection(it).is_none());
+    }
     let first = signers.first().cloned().ok_or_else(|| match refusal {
         Some((why, Some(entry))) => refuse(entry, &why),
         Some((why, None)) => unknown(&why),
         None => not_signed(chain),
     })?;
-    if signers.iter().any(|it| it.0.tenant != first.0.tenant) {
-        return Err(refuse(
-            first.0,
-            "several tenants have registered the certificate's authority; connect by the tenant's host name",
-        ));
+    if has_several_tenants(&signers) {
+        let why =
+            "CAs of several tenants have signed the certificate; connect by the tenant's host name";
+        return Err(refuse(first.0, objection(&first).unwrap_or(why)));
     }
     Ok((
         first,

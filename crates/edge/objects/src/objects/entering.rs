@@ -186,6 +186,12 @@ impl Objects {
         let entered = self
             .opener()
             .and_then(|opener| check_and_encrypt(opener, target, fields, before));
+        let entered = entered.and_then(|entered| match (target.kind, &target.tenant) {
+            (Kind::Authority, Some(tenant)) => self
+                .check_unclaimed(tenant, &entered.object)
+                .map(|()| entered),
+            _ => Ok(entered),
+        });
         // An object that has stopped working must not keep a document that names it from being applied.
         entered.or_else(|why| {
             unchanged

@@ -156,9 +156,10 @@ impl HttpAuth {
         let Outcome::Allow(told) = outcome else {
             return Ok(outcome);
         };
-        // The service has accepted the tenant and the user of the check, unless it names others.
+        // The service has accepted the user of the check, unless it names another. It proves only a tenant that it names,
+        // because a service that knows nothing of tenants would otherwise open all of them.
         let identity = Arc::new(Identity {
-            tenant: Some((told.tenant.as_ref().unwrap_or(&applicant.tenant)).clone()),
+            tenant: told.tenant.clone(),
             user: (told.user.clone()).or_else(|| applicant.user.as_deref().map(Into::into)),
             client_id: None,
             expires: told.expires,

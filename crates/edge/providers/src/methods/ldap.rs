@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bifrust_model::TenantName;
 use bifrust_plugin_api::AuthError;
 use ldap3::controls::RawControl;
 use ldap3::{
@@ -34,7 +35,8 @@ pub struct LdapConfig {
     pub ca_file: Option<PathBuf>,
     /// How the entry of a user is found.
     pub entry: LdapEntry,
-    /// The attribute of the entry that names the user; `None` for the name that the client has sent.
+    /// The attribute of the entry that names the user; `None` for the name that the client has sent,
+    /// [in its plain form](LdapAuth::plain_name).
     pub name_attribute: Option<String>,
     /// The topic rules of all its users.
     pub rules: Arc<Rules>,
@@ -58,14 +60,25 @@ pub enum LdapEntry {
     },
 }
 
+impl LdapEntry {
+    /// Whether a bind proves this tenant. Directories ignore case, so a user of `acme` could also claim the tenant `ACME`.
+    pub fn proves(&self, tenant: &TenantName) -> bool {
+        let names_tenant = |template: &String| template.replace("%%", "").contains("%t");
+        let has_tenant = match self {
+            Self::Named(dn) => names_tenant(dn),
+            Self::Searched { base, filter, .. } => [base, filter].into_iter().any(names_tenant),
+        };
+        has_tenant && !tenant.as_str().contains(char::is_uppercase)
+    }
+}
+
 /// An LDAP method.
 pub struct LdapAuth {
     pool: Pool<Login, Bound>,
     /// The users of right logins.
     cache: Cache<Arc<str>>,
     rules: Arc<Rules>,
-    /// Whether a template has the tenant. Otherwise a bind says nothing about it.
-    proves_tenant: bool,
+    directory: Arc<Directory>,
 }
 
 struct Login {
@@ -102,8 +115,8 @@ impl LdapAuth {
     /// Checks the config and reads its files; does not connect yet.
     pub fn open(config: &LdapConfig, around: Surroundings<'_>) -> Result<Self, String> {
         let directory = Arc::new(Directory::new(config)?);
-        let names_tenant = |template: &String| template.replace("%%", "").contains("%t");
         Ok(Self {
+            directory: directory.clone(),
             pool: Pool::for_server(&config.limits, 1, around, move || {
                 let (directory, mut connection) = (directory.clone(), None);
                 Box::new(move |logins: &[Login]| {
@@ -116,13 +129,16 @@ impl LdapAuth {
             }),
             cache: Cache::new(&config.limits, around)?,
             rules: config.rules.clone(),
-            proves_tenant: match &config.entry {
-                LdapEntry::Named(dn) => names_tenant(dn),
-                LdapEntry::Searched { base, filter, .. } => {
-                    [base, filter].into_iter().any(names_tenant)
-                }
-            },
         })
+    }
+
+    /// The one form of all spellings that a directory takes for the same name (RFC 4518): in lower case, and without
+    /// insignificant spaces. `None` beyond printable ASCII, where directories differ in what they take for equal.
+    pub fn plain_name(name: &str) -> Option<String> {
+        let words: Vec<_> = name.split(' ').filter(|word| !word.is_empty()).collect();
+        let is_plain = |word: &&str| word.bytes().all(|byte| byte.is_ascii_graphic());
+        (!words.is_empty() && words.iter().all(is_plain))
+            .then(|| words.join(" ").to_ascii_lowercase())
     }
 
     /// Checks the client's user name and password. Only acceptances are cached.
@@ -139,6 +155,15 @@ impl LdapAuth {
         if user.len().max(password.len()) > CREDENTIAL_BYTES_MAX {
             return Ok(wrong("the user name or the password is too long"));
         }
+        // The directory gets the plain name too. Otherwise two entries that differ only in case could become one user.
+        let name = match self.directory.name_attribute {
+            Some(_) => Some(user.to_owned()),
+            None => Self::plain_name(user),
+        };
+        let Some(user) = name.as_deref() else {
+            let why = "the user name is not printable ASCII, so only the directory can tell its user; set name_attribute";
+            return Ok(Outcome::Pass(why.to_owned()));
+        };
         let tenant = applicant.tenant.as_str();
         let key = self.cache.key(&[tenant, user, password].map(str::as_bytes));
         let user = if let Some(user) = self.cache.get(&key, Instant::now()) {
@@ -159,8 +184,7 @@ impl LdapAuth {
             (self.cache).put(key, user.clone(), 1, Duration::MAX, Instant::now());
             user
         };
-        // Directories ignore case, so a user of `acme` could also claim the tenant `ACME`.
-        let is_proved = self.proves_tenant && !tenant.contains(char::is_uppercase);
+        let is_proved = self.directory.entry.proves(&applicant.tenant);
         Ok(Outcome::Allow(Arc::new(Identity {
             tenant: is_proved.then(|| applicant.tenant.clone()),
             user: Some(user),
@@ -306,6 +330,16 @@ fn fill(template: &str, tenant: &str, user: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_spellings_of_a_name_have_one_plain_form() {
+        for name in ["bob m", "BOB M", " Bob   m "] {
+            assert_eq!(LdapAuth::plain_name(name).as_deref(), Some("bob m"));
+        }
+        for name in [" ", "bob\t", "ｂｏｂ", "bo\u{ad}b", "böb"] {
+            assert_eq!(LdapAuth::plain_name(name), None, "{name:?}");
+        }
+    }
 
     #[test]
     fn values_are_not_taken_for_placeholders() {

@@ -74,7 +74,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (name, mut context) = arguments.context()?;
     let target = context.target()?;
     // The node says which token to get, and then receives that token.
-    let is_safe = |url: &str| Location::of_http(url).is_ok_and(|it| it.has_tls || it.is_loopback());
+    let is_safe = |url: &str| Location::of_http(url).is_ok_and(|it| it.is_secure());
     ensure!(
         target.has_tls || is_safe(&format!("http://{}", target.authority())),
         "a login needs TLS, because others on the network could take the token; use --api https://HOST:PORT"

@@ -23,6 +23,8 @@ pub struct Chains {
     pub methods: BTreeMap<String, MethodConfig>,
     /// The chains of the tenants that have their own.
     pub tenants: HashMap<TenantName, ChainNames>,
+    /// The tenants that share a named method, by its name.
+    pub(crate) shared_by: BTreeMap<String, BTreeSet<TenantName>>,
     /// The chain of `[listen]`. Its names are checked even if all listeners override it.
     default: Option<ChainNames>,
     /// Equal on nodes whose listeners and tenants have the same chains, of the same methods.
@@ -105,6 +107,7 @@ impl Assembly<'_> {
         let mut chains = Chains {
             methods: BTreeMap::new(),
             tenants: of_tenants.collect(),
+            shared_by: BTreeMap::new(),
             fingerprint: 0,
             default: self.chain(&listener::for_all(listener::AUTH)),
         };
@@ -116,6 +119,7 @@ impl Assembly<'_> {
                 self.add_method(&mut chains, listeners, kind, name, threads);
             }
         }
+        self.check_tenant_proofs(&chains, listeners);
         chains.fingerprint = self.fingerprint(&chains, listeners, self_service);
         chains
     }
@@ -150,6 +154,7 @@ impl Assembly<'_> {
                 (own.egress.webhook_origin.iter()).map(|it| format!("webhook_origin {it}")),
             );
         }
+        lines.extend((chains.shared_by.iter()).map(|it| format!("shared_by {it:?}")));
         for (name, config) in &chains.methods {
             let path = format!("auth.{}.{name}", config.kind());
             let value = |key| self.values.text(&format!("{path}.{key}"));
@@ -189,6 +194,12 @@ impl Assembly<'_> {
                 "no chain uses this authenticator; add auth = [{name:?}] to a listener or a tenant"
             );
             self.warn(&path, message);
+        }
+        if let Some(list) = self.values.text(&keys::join(&path, method::SHARED_BY)) {
+            // The key accepts only valid names.
+            let tenants = items(list).into_iter();
+            let tenants = tenants.filter_map(|it| TenantName::new(&it).ok());
+            chains.shared_by.insert(name.clone(), tenants.collect());
         }
         let mut section = Section {
             assembly: self,

@@ -134,7 +134,7 @@ impl Assembly<'_> {
                            \"FILE.pem\", or remove this key";
             self.tell(&tenant_key, message.to_owned());
         }
-        let listener = Listener {
+        Listener {
             transport,
             address,
             auth: self.auth(entry, tls.as_ref()),
@@ -157,9 +157,7 @@ impl Assembly<'_> {
                 allowed_origins: self.allowed_origins(entry),
                 needs_protocol: self.option(entry, listener::SUBPROTOCOL) != Some("optional"),
             },
-        };
-        self.check_wildcards(entry, &listener);
-        listener
+        }
     }
 
     fn habits(&self, entry: &str) -> Habits {
@@ -197,29 +195,6 @@ impl Assembly<'_> {
             self.warn(&key, format!("{origin:?} never matches: {advice}"));
         }
         origins
-    }
-
-    /// Refuses a wildcard by which the holder of any certificate could choose its tenant.
-    fn check_wildcards(&mut self, entry: &str, listener: &Listener) {
-        let is_wildcard = |host: &HostFiles| host.name.starts_with("*.") && host.tenant.is_none();
-        // The chain of a tenant applies on all listeners, with their authorities.
-        let values = self.values;
-        let mut of_tenants = (values.under("tenants."))
-            .filter_map(|(rest, _)| rest.strip_suffix(listener::AUTH)?.strip_suffix('.'))
-            .filter_map(|name| values.text(&join(&join("tenants", name), listener::AUTH)))
-            .flat_map(items);
-        let accepts_certificates = listener.auth.contains(&AuthMethod::Certificate)
-            || of_tenants.any(|name| auth_method(&name) == Some(AuthMethod::Certificate));
-        if let Some(tls) = listener.tls.as_ref().filter(|tls| tls.clients.is_some())
-            && accepts_certificates
-            && listener.tenant.is_none()
-            && listener.certificate_tenant.is_none()
-            && let Some(index) = tls.hosts.iter().position(is_wildcard)
-        {
-            let message = "with this wildcard, one client certificate would open every tenant that \
-                           accepts certificates; add certificate_tenant to the listener";
-            self.tell(&format!("{entry}.hosts.{index}"), message.to_owned());
-        }
     }
 
     fn auth(&mut self, entry: &str, tls: Option<&TlsFiles>) -> Vec<AuthMethod> {

@@ -74,7 +74,7 @@ impl Assembly<'_> {
                     .to_owned(),
             );
         }
-        if !location.has_tls && !location.is_loopback() {
+        if !location.is_secure() {
             let message =
                 "has no TLS, so others on the network could log in as anybody; use https://";
             self.tell(oidc::ISSUER, message.to_owned());

@@ -37,6 +37,7 @@ impl Assembly<'_> {
             .values
             .text(keys::SELF_SERVICE_KEY_FILE)
             .map(PathBuf::from);
+        let allows_insecure = self.values.switch(keys::SELF_SERVICE_ALLOW_INSECURE);
         if !self.values.switch(keys::SELF_SERVICE_ENABLED) {
             if key_file.is_some() {
                 self.warn(
@@ -52,6 +53,9 @@ impl Assembly<'_> {
             .collect();
         Some(bifrust_objects::Config {
             key_file,
+            shared_ca_file: (self.values.text(keys::SELF_SERVICE_SHARED_CA_FILE))
+                .map(PathBuf::from),
+            allows_insecure,
             egress: bifrust_egress::Config {
                 allowed_networks,
                 name_servers,

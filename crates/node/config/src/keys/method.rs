@@ -1,7 +1,9 @@
 //! The keys of named authentication methods, by their names within `[auth.KIND.NAME]`.
 
 use super::row::{Row, keys};
-use crate::value_kind::ValueKind::{self, Claims, Number, Path, Rules, Secret, Switch, Text};
+use crate::value_kind::ValueKind::{
+    self, Claims, Number, Path, Rules, Secret, Switch, Tenants, Text,
+};
 
 const A_TEXT: ValueKind = Text("a text in quotes");
 const A_URL: ValueKind = Text("a URL in quotes");
@@ -18,6 +20,10 @@ keys! {
     REQUESTS:
     CA_FILE = "ca_file", Path,
         "PEM file with the CAs that may sign the server's certificate; those of the system if left out";
+    ALLOW_INSECURE = "allow_insecure", Switch,
+        "whether a server on another machine may be reached without TLS",
+        default("false");
+    SHARED_BY = "shared_by", Tenants, "tenants that all its users may enter, although their credentials name no tenant";
     TIMEOUT_MS = "timeout_ms", Number(10..=60_000), "time limit of one request in milliseconds", default("2000");
     QUEUE = "queue", Number(2..=1_000_000),
         "maximum number of waiting checks; one tenant may use half of the free places",
@@ -107,7 +113,7 @@ keys! {
         "the filter of that search, with the same placeholders",
         default("\"(uid=%u)\""), restricting();
     NAME_ATTRIBUTE = "name_attribute", A_TEXT,
-        "the attribute of the entry that names the user, such as uid; if left out, each spelling of a name is another user",
+        "the attribute of the entry that names the user, such as uid; if left out, the user is the name that the client sends, in lower case",
         restricting();
     BIND_DN = "bind_dn", A_TEXT, "the account that searches; anonymous if left out";
     BIND_PASSWORD = "bind_password", Secret, "the password of that account";

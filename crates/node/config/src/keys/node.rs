@@ -182,6 +182,10 @@ keys! {
         "a file with the keys that encrypt the private keys and secrets of tenants, one per line and the same on all nodes; the first one encrypts";
     SELF_SERVICE_ALLOWED_NETWORKS = "self_service.allowed_networks", Networks,
         "networks that the URLs of all tenants may lead to, although they are not public";
+    SELF_SERVICE_ALLOW_INSECURE = "self_service.allow_insecure", Switch,
+        "whether the authenticators of tenants may reach servers on other machines without TLS";
+    SELF_SERVICE_SHARED_CA_FILE = "self_service.shared_ca_file", Path,
+        "PEM file with the CAs that several tenants may register; each device of such a CA can enter all of these tenants";
     SELF_SERVICE_NAME_SERVERS = "self_service.name_servers", List("a list of addresses, with or without a port"),
         "the name servers for the URLs of tenants; those of the system if left out";
     SELF_SERVICE_WEBHOOK_ORIGIN = "self_service.webhook_origin", Host,

@@ -248,11 +248,8 @@ fn a_wildcard_is_a_whole_first_label_and_lets_no_certificate_choose_its_tenant()
         assert!(told.len() == 1 && told[0].contains("*.DOMAIN"), "{told:?}");
     }
     let by_certificate = "auth = [\"certificate\"]\n";
-    let in_tenant = format!("{}[tenants.a]\n{by_certificate}", text("", "*.example"));
-    for unsafe_config in [text(by_certificate, "*.example"), in_tenant] {
-        let told = problems(&unsafe_config);
-        assert!(told[0].contains("would open every tenant"), "{told:?}");
-    }
+    let told = problems(&text(by_certificate, "*.example"));
+    assert!(told[0].contains("proves no tenant"), "{told:?}");
     let certified = format!("{by_certificate}certificate_tenant = \"organization\"");
     for more in ["", &certified] {
         let listeners = config(&text(more, "*.Example")).listeners;

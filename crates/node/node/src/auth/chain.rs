@@ -5,13 +5,13 @@
 
 mod attempt;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 
 use bifrust_api::types::MethodResult;
 use bifrust_model::{DEFAULT_TENANT, TenantName, tenant_of};
-use bifrust_mqtt::{AuthChain, ChainAnswer, Denial, Grant, HostTenants, Offered};
+use bifrust_mqtt::{AuthChain, ChainAnswer, Denial, Grant, Offered};
 use bifrust_mqtt_codec::UserProperties;
 use bifrust_objects::{Objects, Unidentified};
 use bifrust_plugin_api::{
@@ -85,16 +85,42 @@ pub(super) struct Common {
     pub(super) providers: Vec<Arc<dyn Auth>>,
 }
 
+/// The tenants that the config lets the clients of a listener enter without proof.
+pub(super) struct Vouching {
+    /// Whether the listener has one tenant for all clients.
+    pub(super) has_tenant: bool,
+    /// Whether certificates name the tenant, and so take precedence over host names.
+    pub(super) has_certificate_tenant: bool,
+    pub(super) has_hosts_and_client_ca: bool,
+    /// By the name of the method.
+    pub(super) tenants: HashMap<String, BTreeSet<TenantName>>,
+}
+
+impl Vouching {
+    /// Whether the client has chosen its tenant itself, by a host name or its user name.
+    fn is_chosen(&self, request: &AuthRequest) -> bool {
+        !(self.has_tenant || self.has_certificate_tenant && has_certificate(request))
+    }
+
+    /// Whether a certificate of `client_ca` can come with a tenant that it does not name.
+    fn has_unproved_certificates(&self) -> bool {
+        self.has_hosts_and_client_ca && !self.has_tenant && !self.has_certificate_tenant
+    }
+
+    /// Whether credentials of this method that name no tenant enter the one that the client has chosen.
+    fn admits(&self, method: &str, tenant: &TenantName) -> bool {
+        tenant.as_str() == DEFAULT_TENANT
+            || (self.tenants.get(method)).is_some_and(|all| all.contains(tenant))
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct ListenerChain {
     /// Such as `tls://0.0.0.0:8883`.
     pub(super) listener: Arc<str>,
     /// `None` if the listener has only built-in methods.
     pub(super) steps: Option<Arc<[Step]>>,
-    /// `None` if the listener has one tenant for all clients.
-    pub(super) hosts: Option<Arc<HostTenants>>,
-    /// Whether certificates name the tenant, and so take precedence over host names.
-    pub(super) has_certificate_tenant: bool,
+    pub(super) vouching: Arc<Vouching>,
     pub(super) common: Arc<Common>,
     /// Set if the objects of tenants apply at the listener.
     pub(crate) objects: Option<Arc<Objects>>,
@@ -177,24 +203,17 @@ pub(super) struct Attempt {
     applicant: Applicant,
     /// The only tenant that the client may enter: that of its listener, or the one whose own chain it takes.
     bound: Option<TenantName>,
-    /// Whether the config names `bound` for this chain, so that the credentials need not prove it.
-    is_vouched_for: bool,
+    vouching: Arc<Vouching>,
     exchange: Option<ExchangeRequest>,
 }
 
 impl ListenerChain {
     /// Whether the listener's clients need more than the users.
     pub(crate) fn is_needed(&self) -> bool {
-        self.steps.is_some() || self.objects.is_some() || !self.common.tenants.is_empty()
-    }
-
-    /// Whether a tenant from the TLS handshake is one that the client has chosen, and not one that the config names.
-    fn is_claimed_by_host(&self, request: &AuthRequest) -> bool {
-        let (Some(hosts), Some(tls)) = (&self.hosts, &request.tls) else {
-            return false;
-        };
-        let is_certified = self.has_certificate_tenant && tls.certificate.is_some();
-        !is_certified && (tls.server_name.as_deref()).is_none_or(|host| !hosts.is_fixed(host))
+        self.steps.is_some()
+            || self.objects.is_some()
+            || !self.common.tenants.is_empty()
+            || self.vouching.has_unproved_certificates()
     }
 
     /// Verifies an offered certificate. Its authority decides the tenant, unless the client has asked for one. A revoked
@@ -251,7 +270,6 @@ impl ListenerChain {
         let user = (!user.is_empty()).then(|| user.to_owned());
         let own = self.common.tenants.get(&tenant);
         let bound = listener.or_else(|| own.map(|_| tenant.clone()));
-        let is_vouched_for = own.is_some() || !self.is_claimed_by_host(&request);
         let of_listener = || match &self.steps {
             Some(steps) => steps.to_vec(),
             None => request.methods.iter().copied().map(Step::BuiltIn).collect(),
@@ -278,7 +296,7 @@ impl ListenerChain {
                 user,
             },
             bound,
-            is_vouched_for,
+            vouching: self.vouching.clone(),
             exchange,
         }
     }
@@ -390,6 +408,10 @@ fn named_tenant(request: &AuthRequest) -> Option<TenantName> {
     let name = request.credentials.user_name.as_deref();
     let name = name.filter(|name| name.contains('/'));
     (request.listener_tenant.clone()).or_else(|| Some(tenant_of(name?, None)?.tenant))
+}
+
+fn has_certificate(request: &AuthRequest) -> bool {
+    (request.tls.as_ref()).is_some_and(|tls| tls.certificate.is_some())
 }
 
 fn common_name(request: &AuthRequest) -> Option<&str> {

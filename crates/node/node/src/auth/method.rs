@@ -92,6 +92,10 @@ impl Method {
         }
     }
 
+    pub(super) fn is_ldap(&self) -> bool {
+        matches!(self.kind, Kind::Ldap(_))
+    }
+
     /// Whether it is known to support this authentication method of MQTT 5.
     pub(super) fn speaks(&self, method: &str) -> bool {
         matches!(self.kind, Kind::Jwt(_)) && method == JwtAuth::METHOD

@@ -25,7 +25,6 @@ fn list(name: &str) -> Value {
 /// The authorities of a tenant.
 struct Bed {
     stored: BTreeMap<String, Item>,
-    has_documents: bool,
 }
 
 impl Bed {
@@ -37,10 +36,7 @@ impl Bed {
     fn with(fields: &Value) -> Self {
         let object = object(Kind::Authority, fields.as_object().unwrap().clone());
         let stored = [("ca".to_owned(), Item::Object(object))].into();
-        Self {
-            stored,
-            has_documents: false,
-        }
+        Self { stored }
     }
 
     fn fields(&self, name: &str) -> Fields {
@@ -63,10 +59,7 @@ impl Bed {
         });
         let drops = |_: &str| all[0].1.as_object().is_some_and(drops_revocations);
         let items = self.stored.clone().into_iter().collect();
-        let mut stored = StoredAuthorities::new(&tenant, items);
-        if self.has_documents {
-            stored = stored.for_document();
-        }
+        let stored = StoredAuthorities::new(&tenant, items);
         let changes = stored.complete(changes.collect(), drops);
         for Change { target, after, .. } in changes.map_err(|it| it.1)? {
             match after {
@@ -229,19 +222,6 @@ fn only_a_new_authority_is_strict() {
     assert_eq!(is_strict, [true, false, false]);
     let error = bed.put("unfit", json!({"certificate": file("unfit")}));
     assert!(error.unwrap_err().contains("lacks keyCertSign"));
-}
-
-#[test]
-fn a_document_makes_no_authority_strict_that_was_not() {
-    let mut bed = Bed::new("base");
-    bed.register("root");
-    bed.has_documents = true;
-    bed.register("unfit");
-    let renamed = json!({"certificate": file("root")});
-    bed.change(&[("root", Value::Null), ("renamed", renamed)])
-        .unwrap();
-    let is_strict = ["unfit", "renamed"].map(|it| bed.fields(it).contains_key(STRICT));
-    assert_eq!(is_strict, [false, true]);
 }
 
 #[test]

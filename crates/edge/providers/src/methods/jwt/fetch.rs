@@ -202,10 +202,11 @@ pub(in crate::methods) fn members_of<T: DeserializeOwned>(
     Ok(rest)
 }
 
-/// An issuer with TLS must not name a URL without it.
+/// An issuer with TLS must not name a URL without it, and an issuer on this machine no such URL on another machine.
 pub(in crate::methods) fn check_tls(issuer: &str, member: &str, url: &str) -> Result<(), String> {
     let has_tls = |url| Location::of_http(url).is_ok_and(|it| it.has_tls);
-    if has_tls(issuer) && !has_tls(url) {
+    let is_secure = |url| Location::of_http(url).is_ok_and(|it| it.is_secure());
+    if (has_tls(issuer) && !has_tls(url)) || (is_secure(issuer) && !is_secure(url)) {
         return Err(format!("its {member} does not begin with https://"));
     }
     Ok(())

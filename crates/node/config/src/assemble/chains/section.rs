@@ -147,6 +147,21 @@ impl Section<'_, '_> {
         let is_short_name = self
             .text(method::USER_DN)
             .is_some_and(|it| !it.contains('='));
+        if self.text(method::USER_DN).is_some_and(|it| it == "%u") {
+            return self.mistake(
+                method::USER_DN,
+                "lets one account log in under several names; write it like \"%u@example.com\", or use search_base",
+            );
+        }
+        if let LdapEntry::Searched { filter, .. } = &entry
+            && filter.replace("%%", "").matches("%u").count() > 1
+            && self.text(method::NAME_ATTRIBUTE).is_none()
+        {
+            return self.mistake(
+                method::SEARCH_FILTER,
+                "finds one entry under several names, which would be several users; add for example name_attribute = \"uid\"",
+            );
+        }
         if is_short_name && self.text(method::NAME_ATTRIBUTE).is_some() {
             return self.mistake(
                 method::NAME_ATTRIBUTE,
@@ -239,11 +254,12 @@ impl Section<'_, '_> {
         };
         let has_starttls =
             self.assembly.values.get(&self.key(method::STARTTLS)) == Some(&Value::Switch(true));
-        if !location.has_tls && !location.is_loopback() && !has_starttls {
+        if !self.switch(method::ALLOW_INSECURE) && !location.is_secure() && !has_starttls {
             let message = format!(
-                "has no TLS, so others on the network can read and forge answers; use {plain}s://"
+                "has no TLS, so others on the network can read requests and forge answers; use {plain}s://, or add \
+                 allow_insecure = true if you trust that network"
             );
-            self.assembly.warn(&self.key(name), message);
+            return self.mistake(name, &message);
         }
         Some(url)
     }

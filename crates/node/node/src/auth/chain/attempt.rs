@@ -3,8 +3,9 @@
 use std::time::SystemTime;
 
 use bifrust_api::types::MethodResult;
-use bifrust_model::{DEFAULT_TENANT, TenantName};
+use bifrust_model::TenantName;
 use bifrust_mqtt::{ChainAnswer, Denial, Grant};
+use bifrust_objects::CERTIFICATE;
 use bifrust_plugin_api::{AuthError, AuthMethod, ExchangeRequest, Exchanged, Granted, Refusal};
 use bifrust_providers::JwtAuth;
 use bytes::Bytes;
@@ -74,7 +75,7 @@ impl Attempt {
                     continue;
                 }
                 Ok(reply @ Reply::Challenge { .. }) => return Ok(self.conclude(name, reply)),
-                Ok(reply) => Ok(self.conclude(name, reply)),
+                Ok(reply) => Ok(self.conclude(name, self.unless_hidden(&steps[..=index], reply))),
                 Err(AuthError::Failed(why)) => Err(AuthError::Failed(format!("{name}: {why}"))),
                 Err(AuthError::Busy) => Err(AuthError::Busy),
             };
@@ -86,6 +87,26 @@ impl Attempt {
             passes.join("; ")
         );
         Ok(Err(denial(self.refusal_by_none(&steps), why)))
+    }
+
+    /// A user of the broker hides the directory's user of that name, however the client has spelt it. The reply is that of
+    /// the last step.
+    fn unless_hidden(&self, steps: &[Step], reply: Reply) -> Reply {
+        let users = &self.common.users;
+        let is_password = |step: &Step| matches!(step, Step::BuiltIn(AuthMethod::Password));
+        if let [earlier @ .., Step::Named(method)] = steps
+            && method.is_ldap()
+            && earlier.iter().any(is_password)
+            && let Reply::Accept {
+                user: Some(user), ..
+            } = &reply
+            && let Some(file) = users.file.as_ref().filter(|_| !users.is_dev)
+            && file.has_user(&self.applicant.tenant, user)
+        {
+            let why = format!("the broker's own user {user:?} hides the directory's");
+            return Reply::Deny(Refusal::BadUserOrPassword, why);
+        }
+        reply
     }
 
     /// The state of an exchange begins with the name of the method that made the challenge, and a zero. A position would not
@@ -221,20 +242,32 @@ impl Attempt {
 
     /// The tenant of a client that the method `name` has accepted, or why it may not enter.
     fn tenant(&self, name: &str, proved: Option<TenantName>) -> Result<TenantName, String> {
-        let claimed = &self.applicant.tenant;
-        let tenant = match (proved, &self.bound) {
+        let (claimed, request) = (&self.applicant.tenant, &self.applicant.request);
+        // The users find the account of a certificate in the tenant of the host name, which the certificate has not proved.
+        // The provider of an embedding program decides by itself.
+        let is_by_host = name == CERTIFICATE
+            && self.vouching.has_unproved_certificates()
+            && request.listener_tenant.is_some()
+            && self.common.users.file.is_some();
+        let is_vouched_for =
+            !self.vouching.is_chosen(request) || self.vouching.admits(name, claimed);
+        let tenant = match (proved.filter(|_| !is_by_host), &self.bound) {
             (Some(proved), Some(bound)) if proved != *bound => {
                 return Err(format!(
                     "the credentials are for the tenant {proved}, but the client connects to {bound}"
                 ));
             }
             (Some(proved), _) => proved,
-            (None, Some(bound)) if self.is_vouched_for => bound.clone(),
-            (None, _) if claimed.as_str() == DEFAULT_TENANT => claimed.clone(),
-            // Otherwise any valid password would open every tenant.
+            (None, _) if is_vouched_for => claimed.clone(),
+            // Otherwise any valid credentials would open every tenant.
             (None, _) => {
+                let remedy = if is_by_host {
+                    "add certificate_tenant to the listener"
+                } else {
+                    "let them name it, or list it in the authenticator's shared_by if all its users may enter this tenant"
+                };
                 return Err(format!(
-                    "the credentials do not prove the tenant {claimed}; let them name it, or list the authenticator in tenants.{claimed}.auth if all its users belong to this tenant"
+                    "the credentials do not prove the tenant {claimed}; {remedy}"
                 ));
             }
         };
