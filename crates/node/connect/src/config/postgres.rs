@@ -36,6 +36,7 @@ impl PostgresConfig {
             "key",
             "table",
             "create_table",
+            "allow_insecure",
         ];
         let section = route.section("postgres", &keys)?;
         let (files, password) = (TlsFiles::read(&section), section.secret("password_file"));
@@ -46,7 +47,15 @@ impl PostgresConfig {
         let creates_table = section.switch("create_table").unwrap_or(false);
         let url_file = section.secret("url_file");
         let (key, mut url) = read_url(&section, url_file.as_ref())?;
+        let allows_insecure = section.switch("allow_insecure").unwrap_or(false);
         let tls = tls(&section, key, &mut url, files)?;
+        if url.server.get_ssl_mode() != SslMode::Require && !url.is_local() && !allows_insecure {
+            section.tell(
+                key,
+                "does not require TLS, so others on the network could read the messages or pose as the server; add \
+                 sslmode=verify-full, or add allow_insecure = true if you trust that network",
+            );
+        }
         Some(Self {
             server: url.server,
             password,

@@ -37,7 +37,7 @@ fn secrets_follow_their_files_and_survive_an_unusable_one() {
         route(
             "a",
             "postgres",
-            "url = \"postgresql://me@b\"\npassword_file = \"secret\"\ntable = \"m\"",
+            "url = \"postgresql://me@b\"\nallow_insecure = true\npassword_file = \"secret\"\ntable = \"m\"",
         ),
         route("b", "postgres", "url_file = \"url\"\ntable = \"m\""),
         route(
@@ -48,9 +48,9 @@ fn secrets_follow_their_files_and_survive_an_unusable_one() {
     ];
     write("connect.toml", &text.concat());
     write("secret", "old");
-    write("url", "postgresql://me:old@b");
+    write("url", "postgresql://me:old@localhost");
     let config = Config::load(&folder.path().join("connect.toml"), None).unwrap();
-    write("url", "postgresql://me:new@b");
+    write("url", "postgresql://me:new@localhost");
     for content in ["new\n", ""] {
         let in_use = || {
             let of_routes = config.routes.iter().flat_map(|route| match &route.target {
@@ -86,7 +86,7 @@ fn all_mistakes_are_reported_with_their_lines_and_without_secrets() {
     let found = mistakes(
         "[source]\nurl = \"mqtt://me:hunter2@a\"\npassword = \"hunter2\"\n\
          [routes.db]\ntopics = [\"a/#/b\", \"$share/g/a\"]\nbatch_mesages = 5\n\
-         [routes.db.postgres]\nurl = \"postgresql://me:hunter2@b\"\ntable = \"m; DROP TABLE m\"\n\
+         [routes.db.postgres]\nurl = \"postgresql://me:hunter2@localhost\"\ntable = \"m; DROP TABLE m\"\n\
          [routes.none]\ntopics = \"a\"\n",
     );
     let expected = [
@@ -128,6 +128,8 @@ fn wrong_headers_and_contradicting_keys_of_a_target_are_reported() {
         (http("a = {}"), "headers.a.file: is missing"),
         (http("a = { file = \"none\" }"), "none: cannot be read"),
         (postgres("", ", url_file = \"secret\""), "replaces url"),
+        (postgres("", ""), "does not require TLS"),
+        (postgres("sslmode=disable", ""), "does not require TLS"),
         (postgres("sslrootcert=none", ""), "postgres.url: "),
         (postgres("sslrootcert=a", ", ca_file = \"b\""), "ca_file;"),
         (postgres("sslrootcert=a&sslmode=disable", ""), "need TLS"),

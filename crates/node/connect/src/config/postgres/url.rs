@@ -1,12 +1,13 @@
 //! A connection string of libpq, as a URL or as `key=value` pairs. The client library knows only some of its parameters,
 //! so the others are taken out first.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{Host, LoadBalanceHosts, SslMode, TargetSessionAttrs};
 
 /// Hints for the connection pools of other clients, and settings that the connector makes itself.
 const IGNORED: [&str; 9] = [
@@ -90,6 +91,21 @@ impl Url {
             identity: cert.zip(key),
             is_verify_ca: mode.as_deref() == Some("verify-ca"),
         })
+    }
+
+    /// Whether all servers are on this machine. As in libpq, `hostaddr` takes precedence over `host`.
+    pub(super) fn is_local(&self) -> bool {
+        let is_local = |host: &Host| match host {
+            Host::Tcp(name) => {
+                name.eq_ignore_ascii_case("localhost")
+                    || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+            }
+            Host::Unix(_) => true,
+        };
+        match self.server.get_hostaddrs() {
+            [] => self.server.get_hosts().iter().all(is_local),
+            addresses => addresses.iter().all(IpAddr::is_loopback),
+        }
     }
 }
 
@@ -175,7 +191,7 @@ fn pairs(mut rest: &str) -> Option<Vec<Parameter<'_>>> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use tokio_postgres::config::{ChannelBinding, Host};
+    use tokio_postgres::config::ChannelBinding;
 
     use super::*;
 
@@ -209,6 +225,19 @@ mod tests {
         assert_eq!(server.get_password(), Some(&b"a?sslmode=verify-ca"[..]));
         assert_eq!(server.get_channel_binding(), ChannelBinding::Require);
         assert_eq!(server.get_options(), Some("endpoint=ep-1"));
+    }
+
+    #[test]
+    fn a_url_is_local_only_if_all_its_servers_are() {
+        for (text, is_local) in [
+            ("postgres://localhost,127.0.0.2,[::1]/iot", true),
+            ("postgres:///iot?host=/var/run/postgresql", true),
+            ("host=db.example hostaddr=127.0.0.1", true),
+            ("postgres://localhost,db.example/iot", false),
+            ("host=localhost hostaddr=192.0.2.1", false),
+        ] {
+            assert_eq!(parsed(text).is_local(), is_local, "{text}");
+        }
     }
 
     #[test]
