@@ -22,6 +22,7 @@ macro_rules! on_one_node_and_three {
 
 mod creation;
 mod matrix;
+mod network;
 
 /// Starts this number of nodes, and returns them with the API of the first. Three nodes each have all data by then.
 fn start(builder: Builder, count: usize) -> (Broker, Api) {

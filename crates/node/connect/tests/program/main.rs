@@ -1,5 +1,6 @@
 //! The connector as a process, between real brokers, PostgreSQL and Kafka.
 
+mod addresses;
 mod bridges;
 mod connector;
 mod gate;

@@ -120,6 +120,7 @@ fn all_options() -> Value {
         "image": {"repository": "registry.example/bifrust", "tag": "1", "pullSecrets": ["pull"]},
         "firstUser": {"name": "acme/a: b", "existingSecret": "1"},
         "cluster": {"existingSecret": "key"},
+        "metrics": {"existingSecret": "token"},
         "tls": {"secret": "tls", "keepPlainPorts": true},
         "api": {"tlsSecret": "tls", "hosts": ["api.example"]},
         "service": {"type": "LoadBalancer", "annotations": {"a": "1"}, "externalTrafficPolicy": "Local"},
@@ -149,9 +150,9 @@ fn the_manifests_are_valid_and_refer_to_each_other() {
             .arg(in_repository("deploy/helm/bifrust")),
         "",
     );
-    let alone = json!({"replicas": 1, "firstUser": {"name": ""}, "tls": {"secret": "tls"}});
+    let alone = json!({"replicas": 1, "firstUser": {"name": ""}, "tls": {"secret": "tls"}, "metrics": {"public": true}});
     let releases = [json!({}), alone, all_options()].map(|values| chart.render(&values));
-    assert_eq!(releases.each_ref().map(|it| it.0.len()), [10, 8, 9]);
+    assert_eq!(releases.each_ref().map(|it| it.0.len()), [11, 8, 9]);
 
     // Kubernetes itself has no schema of a PodMonitor.
     let objects = releases.iter().flat_map(|release| &release.0);

@@ -7,15 +7,19 @@ use std::time::Duration;
 use bifrust_e2e::broker::{Output, run_command};
 use bifrust_e2e::network::Network;
 use bifrust_e2e::page::Page;
-use bifrust_e2e::tools;
+use bifrust_e2e::{Api, tools};
 use serde_json::Value;
 
 use crate::deploy::container::{Container, user};
 use crate::deploy::{in_repository, items, text};
 
-const VARIABLES: [(&str, &str); 2] = [
+const ADDRESS: (&str, &str) = ("BIFRUST_MQTT_ADDRESS", "127.0.0.1");
+const METRICS_TOKEN: &str = "the-token-of-prometheus";
+const VARIABLES: [(&str, &str); 4] = [
     ("BIFRUST_FIRST_PASSWORD", "s3cret"),
     ("BIFRUST_CLUSTER_KEY", "0123456789abcdef0123456789abcdef"),
+    ("BIFRUST_METRICS_TOKEN", METRICS_TOKEN),
+    ADDRESS,
 ];
 
 fn resolve(project: &str, variables: &[(&str, &str)]) -> Output {
@@ -103,7 +107,8 @@ fn up(project: &str, network: &Network) -> (Container, Vec<Service>) {
 fn no_file_has_a_default_secret_and_each_takes_secrets_from_files() {
     let network = Network::new(1);
     for project in ["single", "cluster", "sub-clusters"] {
-        let config: Value = serde_json::from_str(&resolve(project, &[]).stdout).expect("JSON");
+        let config: Value =
+            serde_json::from_str(&resolve(project, &[ADDRESS]).stdout).expect("JSON");
         let (name, spec) = config["services"]
             .as_object()
             .and_then(|it| it.iter().next())
@@ -126,6 +131,30 @@ fn no_file_has_a_default_secret_and_each_takes_secrets_from_files() {
                 .map(|it| ((*it).to_owned(), "/secret".to_owned())),
         );
         node.output("config check /etc/bifrust/bifrust.toml");
+    }
+}
+
+#[test]
+fn no_file_publishes_a_port_without_an_address() {
+    for project in ["single", "cluster", "sub-clusters"] {
+        for variables in [&[][..], &[(ADDRESS.0, "")]] {
+            let refused = resolve(project, variables);
+            assert!(
+                refused.code != 0 && refused.stderr.contains(ADDRESS.0),
+                "{refused:?}"
+            );
+        }
+        let config: Value =
+            serde_json::from_str(&resolve(project, &[(ADDRESS.0, "[::1]")]).stdout).expect("JSON");
+        let services = config["services"].as_object().expect("services").values();
+        for port in services.flat_map(|it| items(&it["ports"])) {
+            let expected = if port["target"] == 8091 {
+                "127.0.0.1"
+            } else {
+                "::1"
+            };
+            assert_eq!(port["host_ip"], expected, "{port}");
+        }
     }
 }
 
@@ -321,6 +350,10 @@ fn one_node_serves_its_first_user_and_keeps_its_data() {
         node.container.address
     ));
     assert_ne!(anonymous.code, 0);
+    network.enter(0);
+    let api = Api::at((node.container.address, 8091).into()).over_tcp();
+    assert_eq!(api.get("/metrics").status, 401);
+    assert_eq!(api.with_key(METRICS_TOKEN).get("/metrics").status, 200);
     node.stop();
     node.container.start();
     node.wait_healthy();

@@ -209,6 +209,7 @@ fn promtool_accepts_the_alerts_and_each_one_fires_in_a_test() {
     for arguments in [
         "check rules alerts.yaml",
         "check config prometheus.yaml",
+        "check config --syntax-only with-token.yaml",
         "test rules alerts.test.yaml",
     ] {
         let mut promtool = tools::command("promtool");

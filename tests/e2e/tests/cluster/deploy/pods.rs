@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use bifrust_e2e::authority::{Authority, Subject};
 use bifrust_e2e::broker::run_command;
 use bifrust_e2e::network::Network;
-use bifrust_e2e::{Carrier, Client, Connect, Publish, Version, tools};
+use bifrust_e2e::{Api, Carrier, Client, Connect, Publish, Version, tools};
 use serde_json::{Value, json};
 
 use crate::deploy::chart::{Chart, Manifests, selects};
@@ -305,7 +305,28 @@ fn three_pods_keep_sessions_through_updates_new_addresses_and_scaling() {
 #[test]
 fn one_pod_does_not_wait_for_a_drain_and_grows_to_three_without_a_restart() {
     let (chart, network) = (Chart::new(), Network::new(4));
-    let mut release = Release::install(chart.render(&json!({"replicas": 1})), &network);
+    let values = json!({"replicas": 1, "podMonitor": {"enabled": true}});
+    let mut release = Release::install(chart.render(&values), &network);
+    let scrape = &release.manifests.get("PodMonitor", NAME)["spec"]["podMetricsEndpoints"][0];
+    let named = &scrape["authorization"]["credentials"];
+    let token = decoded(
+        &release.manifests.get("Secret", text(&named["name"]))["data"][text(&named["key"])],
+    );
+    let api = Api::at(
+        (
+            release.pods[0].address,
+            port(release.spec(0), &scrape["port"]),
+        )
+            .into(),
+    );
+    assert_eq!(api.over_tcp().get("/metrics").status, 401);
+    assert_eq!(
+        api.with_key(&String::from_utf8_lossy(&token))
+            .get("/metrics")
+            .status,
+        200
+    );
+
     let mut client = release.connect(0, Connect::persistent(Version::V5, "worker"));
     client.subscribe("jobs", 1);
     let hook = run_command(&mut release.pre_stop(0), "");

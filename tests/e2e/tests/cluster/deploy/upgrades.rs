@@ -286,7 +286,11 @@ fn no_secret_is_replaced_by_a_new_random_one() {
     let chart = Chart::new();
     let blind = [(); 2].map(|()| chart.render(&json!({})));
     let installed = chart.rendered(&upgrade(&chart, &json!([]), &json!({})));
-    for name in ["mqtt-bifrust-cluster", "mqtt-bifrust-first-user"] {
+    for name in [
+        "mqtt-bifrust-cluster",
+        "mqtt-bifrust-first-user",
+        "mqtt-bifrust-metrics",
+    ] {
         let [first, second, usual] =
             [&blind[0], &blind[1], &installed].map(|it| &it.get("Secret", name)["type"]);
         assert_eq!(usual, "Opaque");
