@@ -34,8 +34,8 @@ pub use join_rules::stored_join_rule;
 pub use method::Asked;
 pub use objects::devices::{Device, Unidentified};
 pub use objects::entering::{
-    Entered, Fields, HIDDEN, SECRET_FIELDS, check_name, needs_self_service, shown_fields,
-    stored_fields,
+    Entered, Fields, HIDDEN, SECRET_FIELDS, check_name, needs_self_service,
+    object as stored_object, shown_fields, stored_fields,
 };
 pub use objects::{Objects, Owned};
 pub use opening::{Config, Opener};

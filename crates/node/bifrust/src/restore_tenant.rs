@@ -30,6 +30,9 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
     if arguments.backup.from == Path::new("-") {
         bail!("--tenant reads the backup several times: use a file instead of stdin");
     }
+    if arguments.all_topics && !arguments.all {
+        bail!("--all-topics concerns users and CAs, which --tenant restores only with --all");
+    }
     let (name, backup) = stored::open(&arguments.backup, || arguments.sources())?;
     let mut told = Instant::now();
     let selection = Selection::read(backup, tenant, |totals| {
@@ -41,7 +44,7 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
     let selection = selection.with_context(|| name.clone())?;
 
     let node = arguments.remote.client_of_own_node()?;
-    let [state, owned] = selection.registry_rows().with_context(|| name.clone())?;
+    let [state, mut owned] = selection.registry_rows().with_context(|| name.clone())?;
     if !arguments.all {
         restore_data(&node, tenant, &selection, name)?;
         if !owned.is_empty() {
@@ -52,6 +55,8 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
         }
         return Ok(ExitCode::SUCCESS);
     }
+    let without_rules = selection.settle_rights(&mut owned, arguments.all_topics);
+    let without_rules = without_rules.with_context(|| name.clone())?;
     // The settings decide how much a queue takes. Credentials come last, so that no client starts an empty session.
     restore_items(&node, tenant, &state)?;
     restore_data(&node, tenant, &selection, name)?;
@@ -60,6 +65,8 @@ pub(crate) fn run(arguments: &RestoreArguments, tenant: &TenantName) -> anyhow::
         restore_items(&node, tenant, &owned).context(INCOMPLETE)?,
         owned.len()
     );
+    let remedy = "to open all of them, remove them and restore with --all-topics";
+    crate::restore::list_without_rules(&without_rules, remedy);
     if node
         .get::<bifrust_api::types::Tenant>(&format!("tenants/{tenant}"), &[])?
         .suspended

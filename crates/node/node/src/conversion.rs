@@ -6,11 +6,15 @@
 //! | was restored from a backup | gets its first ranges |
 //! | has a cluster version below [`OLDEST`] | takes that version; in a cluster, see [`oldest`] |
 //! | belonged to a node without a cluster | its ranges become the first replicas |
+//! | has users or CAs without rules | they get [`lists`] for the topics that they had, unless they were [`restored`] |
 //!
-//! Each conversion can be repeated after a crash. The store repairs its tables itself when it opens. Rows and log entries
-//! are never converted, because the services read those of all releases.
+//! Each conversion can be repeated after a crash. The store repairs its tables itself when it opens. The formats of rows and
+//! log entries are never converted, because the services read those of all releases.
 
+pub(crate) mod lists;
+pub mod old_rights;
 mod oldest;
+pub(crate) mod restored;
 
 use std::io;
 use std::path::Path;

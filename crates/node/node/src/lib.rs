@@ -58,6 +58,9 @@ pub use builder::Builder;
 pub use certificates::{CertificateError, certificate_warnings};
 pub use cluster::{ClusterError, Ended};
 pub use config::Config;
+#[doc(hidden)]
+pub use conversion::old_rights;
+pub use conversion::restored::WithoutRules;
 pub use error::StartError;
 pub use probe::Probe;
 pub use restore::{RestoreError, Restored, Users, restore};

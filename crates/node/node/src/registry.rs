@@ -17,7 +17,7 @@ use bifrust_registry::{Changed, Item, Kind, Registry, Target};
 
 use crate::{StartError, waiting};
 
-pub(crate) use deletions::Deletions;
+pub(crate) use deletions::{Deletions, Failure, ask};
 pub(crate) use old_passwords::delete_ended_passwords;
 pub(crate) use removed_users::RemovedUsers;
 pub(crate) use rollbacks::Rollbacks;

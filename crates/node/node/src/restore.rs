@@ -1,14 +1,14 @@
 //! Restores a backup into the data folder of a node that is not running.
 
 use std::io::Read;
-use std::ops::Bound::Unbounded;
 use std::sync::{Arc, OnceLock};
 
 use bifrust_kv::backup::{self, Header, Totals};
 use bifrust_providers::{UserFile, UserFileError};
-use bifrust_storage::{Direction, FatalHandler, Manifest, Restoring, StorageError, Store};
+use bifrust_storage::{FatalHandler, Manifest, Restoring, StorageError, Store};
 
 use crate::config::Config;
+use crate::conversion::restored::{RestoredRights, WithoutRules, for_each_item};
 use crate::start::{keyspaces, service_keyspaces, storage_config};
 
 /// The result of a restore.
@@ -25,6 +25,8 @@ pub struct Restored {
     pub users: Users,
     /// Names the objects of tenants whose secrets the configured keys cannot decrypt.
     pub warnings: Vec<String>,
+    /// The users and authorities without rules in a backup of release 0.5.0 or earlier.
+    pub without_rules: Vec<WithoutRules>,
 }
 
 /// What happened to the users in a backup.
@@ -59,10 +61,12 @@ pub enum RestoreError {
 
 /// Restores a backup into the configured data folder, which must be empty or missing, as a new
 /// node. The folder becomes valid only after the whole backup was read, checked and synced. `told`
-/// is called regularly with the progress.
+/// is called regularly with the progress. With `all_topics`, the users and authorities without rules
+/// in a backup of release 0.5.0 or earlier get what an upgrade with this config would give them.
 pub fn restore(
     config: &Config,
     from: &mut dyn Read,
+    all_topics: bool,
     told: impl FnMut(Totals),
 ) -> Result<Restored, RestoreError> {
     let failure = Arc::new(OnceLock::new());
@@ -77,11 +81,14 @@ pub fn restore(
         let services = service_keyspaces();
         let (backup, totals) = backup::restore(from, restoring.store(), &services, told)?;
         record_rollback(restoring.store()).map_err(backup::RestoreError::from)?;
+        let had_key = config.auth.had_deny_without_rules;
+        let mut rights = RestoredRights::settle(restoring.store(), all_topics, had_key)
+            .map_err(backup::RestoreError::from)?;
         // The users are written before the folder becomes valid: the node must not serve without
         // them.
         let users = match &backup.users {
             None => Users::None,
-            Some(text) if file.make(text)? => Users::Restored,
+            Some(text) if rights.make_users_file(&file, text)? => Users::Restored,
             Some(_) => Users::Kept,
         };
         let warnings =
@@ -93,6 +100,7 @@ pub fn restore(
             node,
             users,
             warnings,
+            without_rules: rights.without_rules,
         })
     };
     let restored: Result<_, RestoreError> = fill();
@@ -112,20 +120,8 @@ fn unreadable_objects(config: &Config, store: &Store) -> Result<Vec<String>, Sto
     let keyring = crate::self_service::keyring(config)
         .map_err(|why| warnings.push(why))
         .unwrap_or_default();
-    for keyspace in bifrust_registry::keyspaces() {
-        for row in store
-            .read()
-            .range(*keyspace, Unbounded, Unbounded, Direction::Forward)
-        {
-            let (key, value) = row?;
-            // The start of the node reports a row that cannot be decoded.
-            if let Ok(Some((target, item))) = bifrust_registry::item_of_row(&key, value) {
-                warnings.extend(
-                    item.object()
-                        .and_then(|object| keyring.warning(&target, object)),
-                );
-            }
-        }
-    }
+    for_each_item(store, |target, item| {
+        warnings.extend(item.object().and_then(|it| keyring.warning(&target, it)));
+    })?;
     Ok(warnings)
 }

@@ -289,7 +289,8 @@ fn reveal_kept_secrets(
     Ok(())
 }
 
-pub(crate) fn object(kind: Kind, mut fields: Fields) -> Object {
+/// The object with these fields, whose secrets are encrypted already.
+pub fn object(kind: Kind, mut fields: Fields) -> Object {
     fields.sort_keys();
     Object {
         kind,

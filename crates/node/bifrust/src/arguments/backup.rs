@@ -138,6 +138,9 @@ pub(crate) struct RestoreArguments {
     /// Also restore the tenant's plan, settings, quotas, users, keys and objects, unless they exist
     #[arg(long, requires = "tenant")]
     pub(crate) all: bool,
+    /// Give all topics to the users and CAs without rules in a backup of release 0.5.0 or earlier [default: no topic]
+    #[arg(long)]
+    pub(crate) all_topics: bool,
     /// Config file of the new node, which also names the S3 server; by default as for `bifrust start`
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,

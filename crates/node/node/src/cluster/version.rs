@@ -3,7 +3,8 @@
 //! A node that has just started, or is cut off, does not know all nodes. So each node publishes the version that it
 //! *agrees* to: the version of the oldest program that it knows, provided that it knows the programs of all nodes that
 //! it shares a range with. A node with replicas raises the version to the lowest one that the visible nodes agree to.
-//! The others then read the version in that node's row, and store it too.
+//! The others then read the version in that node's row, and store it too. No node agrees while the [conversion](Lists) of
+//! what older programs have stored is incomplete.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -14,8 +15,10 @@ use bifrust_cluster::{
 use bifrust_kv::{RangeSummary, Replica, Role};
 use bifrust_registry::Registry;
 use bifrust_storage::Store;
-use bifrust_versions::{CURRENT, OLDEST};
+use bifrust_versions::{CURRENT, NO_RULE_NO_RIGHT, OLDEST};
 use tokio::sync::oneshot;
+
+use crate::conversion::lists::Lists;
 
 /// Under this name, a node publishes its stored version and the one that it agrees to: 2 bytes each, 0 for none.
 const ROW: &str = "version";
@@ -64,6 +67,12 @@ fn highest_published(all: &[Published]) -> u16 {
     versions.max().unwrap_or_default().min(CURRENT)
 }
 
+/// Whether any node has stored the version at which the [conversion](Lists) ends.
+pub(crate) fn has_ended_conversion(cluster: &Cluster) -> bool {
+    let all = Published::of_all(&cluster.landscape().topology());
+    all.iter().any(|it| it.stored >= NO_RULE_NO_RIGHT)
+}
+
 /// Waits until [`Version`] has stored a version that another node has already, or that a new cluster is about to get.
 /// Otherwise a node would begin to serve as if its cluster had older programs.
 pub(crate) fn wait_until_known(cluster: &Cluster, store: &Store, registry: &Registry) {
@@ -91,6 +100,8 @@ enum Objection {
     Unknown(NodeId),
     #[error("this node reaches too few of the others")]
     CutOff,
+    #[error("this node has yet to give rules to the users and CAs that have none")]
+    Converting,
 }
 
 /// Checks that this node knows the nodes that it shares ranges with. `running` is the time since its start.
@@ -189,6 +200,9 @@ pub(crate) struct Version {
     store: Store,
     ranges: bifrust_kv::Node,
     registry: Registry,
+    lists: Lists,
+    /// False only while the node knows neither old data nor an older program, so that a new cluster does not wait.
+    may_have_old_rights: bool,
     started: Instant,
     said: Instant,
     published: Option<Published>,
@@ -201,12 +215,16 @@ impl Version {
         store: &Store,
         ranges: &bifrust_kv::Node,
         registry: &Registry,
+        lists: &Lists,
+        had_ranges: bool,
     ) -> Self {
         Self {
             cluster: cluster.clone(),
             store: store.clone(),
             ranges: ranges.clone(),
             registry: registry.clone(),
+            lists: lists.clone(),
+            may_have_old_rights: had_ranges,
             started: Instant::now(),
             said: Instant::now(),
             published: None,
@@ -244,7 +262,12 @@ impl Version {
         let ranges = told.await.map_err(|_| Gone)?;
         let running = self.started.elapsed();
         let older = self.cluster.older_host().await?;
-        let checked = check_ranges(status, &ranges, running);
+        let mut checked = check_ranges(status, &ranges, running);
+        self.may_have_old_rights |= older.is_some();
+        let is_last_step = checked.is_ok() && older.is_none();
+        if is_last_step && self.may_have_old_rights && !self.lists.is_complete().await {
+            checked = Err(Objection::Converting);
+        }
         let has_waited = running >= ANSWERS_WITHIN || !self.store.manifest().is_replicated();
         let agrees = checked.is_ok() && has_waited;
         if let Some(objection) = older.map(Objection::Older).or_else(|| checked.err())

@@ -33,7 +33,7 @@ enum Step {
     Confirm(Instant),
 }
 
-pub(super) type Failure = Box<dyn Error + Send + Sync>;
+pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
 impl Deletions {
     pub(crate) async fn run(self) {
@@ -88,7 +88,7 @@ impl Deletions {
     }
 }
 
-pub(super) async fn ask<T, E>(call: impl FnOnce(Then<Result<T, E>>)) -> Result<T, Failure>
+pub(crate) async fn ask<T, E>(call: impl FnOnce(Then<Result<T, E>>)) -> Result<T, Failure>
 where
     T: Send + 'static,
     E: Error + Send + Sync + 'static,

@@ -12,7 +12,8 @@ use super::front::Front;
 use super::services::Connected;
 use super::storage::Storage;
 use super::{hints, proofs, replication};
-use crate::cluster::version;
+use crate::cluster::version::{self, Version};
+use crate::conversion::lists::Lists;
 use crate::registry::{self, Deletions, RemovedUsers, Rollbacks};
 use crate::runtime::Runtime;
 use crate::timing::Timing;
@@ -42,6 +43,8 @@ pub(super) fn start(
             cluster,
             &background,
         )?;
+    } else {
+        lists(config, services).start(&background, true)?;
     }
     reconcile_rollbacks(node, storage, services, &background)?;
     // Only now, because wills need complete routes. Marks the sessions of the previous run as disconnected, before any
@@ -78,6 +81,14 @@ pub(super) fn start(
         );
     }
     Ok(background)
+}
+
+fn lists(config: &Config, services: &Services) -> Lists {
+    Lists::new(
+        &services.registry,
+        &services.dist,
+        config.auth.had_deny_without_rules,
+    )
 }
 
 /// Starts to collect the figures of the dashboard and the input of the health.
@@ -144,12 +155,24 @@ fn wait_for_shared_data(
     let lost = sharing::take_lost_nodes(&config.data);
     serve_recovery(node, config, connected, ranges, cluster);
     front.broker.set_sharing_nodes(nodes.clone());
-    let led = replication::start_tasks(node, cluster, services, nodes, ranges, store, background);
+    let lists = lists(config, services);
+    let raising = Version::new(
+        cluster,
+        store,
+        ranges,
+        &services.registry,
+        &lists,
+        storage.had_ranges,
+    );
+    let led = replication::start_tasks(node, cluster, services, nodes, ranges, raising, background);
     let expect = config.cluster.as_ref().and_then(|cluster| cluster.expect);
     sharing::wait_for_ranges(cluster, expect, storage.is_creator, led, &node.cluster_slot)?;
     // Only now may sessions expire.
     ranges.settle_time();
     registry::wait_until_read(&services.registry)?;
+    if !version::has_ended_conversion(cluster) {
+        lists.start(background, false)?;
+    }
     version::wait_until_known(cluster, store, &services.registry);
     if let Some((links, passwords)) = config.cluster.as_ref().zip(node.passwords()) {
         proofs::exchange(links, nodes, passwords, background);

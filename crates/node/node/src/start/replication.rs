@@ -97,7 +97,7 @@ pub(super) fn start_tasks(
     services: &Services,
     nodes: &Nodes,
     ranges: &bifrust_kv::Node,
-    store: &Store,
+    version: Version,
     background: &Runtime,
 ) -> watch::Receiver<sharing::Led> {
     let (tell_led, led) = watch::channel(sharing::Led::default());
@@ -111,7 +111,6 @@ pub(super) fn start_tasks(
         Timing::of_process().leaderless,
     );
     background.spawn("leaders", leaders);
-    let version = Version::new(cluster, store, ranges, &services.registry);
     background.spawn("version", version.run());
     background.spawn(
         "gatekeeper",

@@ -9,7 +9,7 @@ use super::configs::kv_config;
 use super::front::Front;
 use super::replication;
 use crate::run_mark::RunMark;
-use crate::sharing::FetchingMark;
+use crate::sharing::{Data, FetchingMark};
 use crate::{Config, RunningNode, StartError, conversion, damage};
 
 /// The node's data.
@@ -20,6 +20,8 @@ pub(super) struct Storage {
     pub(super) ranges: bifrust_kv::Node,
     /// Whether the node has just created the ranges of its cluster.
     pub(super) is_creator: bool,
+    /// Whether the node shares ranges that its folder had before this start.
+    pub(super) had_ranges: bool,
     /// Damaged files that wait for their replacement.
     pub(super) set_aside: Option<SetAside>,
     pub(super) fetching: Option<FetchingMark>,
@@ -81,6 +83,7 @@ pub(super) fn open(
         clock,
         ranges,
         is_creator,
+        had_ranges: data == Some(Data::Replicated),
         set_aside,
         fetching,
     })

@@ -4,14 +4,16 @@ use std::collections::HashMap;
 use std::io::{Read, Seek};
 
 use bifrust_inbox::saved::{self, SavedMessage, SavedPartition, SavedSession};
-use bifrust_kv::backup::{Contents, Header, ReadError, RestoreError, Rows, Totals};
+use bifrust_kv::backup::{Contents, Header, ReadError, Reader, RestoreError, Rows, Totals};
 use bifrust_model::record::RecordError;
-use bifrust_model::{TenantName, TenantNumber};
+use bifrust_model::{TenantName, TenantNumber, TopicFilter};
 use bifrust_registry::Kind as ItemKind;
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::{Kind, Piece, Row};
+use crate::conversion::old_rights::Levels;
+use crate::conversion::restored::{WithoutRules, settle_tenant};
 
 /// Bytes of rows in one piece, exceeded by at most one row.
 const PIECE_BYTES: usize = 1024 * 1024;
@@ -55,15 +57,18 @@ pub struct Selection {
     contents: Contents,
     name: TenantName,
     tenant: TenantNumber,
+    /// The highest cluster version whose data the backup may contain.
+    version: u16,
 }
 
 impl Selection {
     /// Reads and checks the whole backup, and finds the tenant in it. `told` is called regularly with the progress.
     pub fn read(
-        backup: impl Read + Seek + Send + 'static,
+        mut backup: impl Read + Seek + Send + 'static,
         name: &TenantName,
         told: impl FnMut(Totals),
     ) -> Result<Self, SelectError> {
+        let version = Reader::begin(&mut backup)?.cluster_version();
         let contents = Contents::read(backup, told)?;
         let mut names = Vec::new();
         for keyspace in bifrust_registry::keyspaces() {
@@ -76,6 +81,7 @@ impl Selection {
                                 contents,
                                 name: found,
                                 tenant,
+                                version,
                             });
                         }
                         found => names.extend(found.map(|(name, _)| name)),
@@ -119,6 +125,47 @@ impl Selection {
         // No client may get in before what would refuse it is there.
         let [state, restrictions, others] = parts;
         Ok([state, [restrictions, others].concat()])
+    }
+
+    /// Gives lists to the users and authorities without rules among these [rows](Self::registry_rows), if the backup is
+    /// from release 0.5.0 or earlier: those for all topics, or else empty ones.
+    pub fn settle_rights(
+        &self,
+        rows: &mut [(Bytes, Bytes)],
+        all_topics: bool,
+    ) -> Result<Vec<WithoutRules>, SelectError> {
+        if self.version >= bifrust_versions::NO_RULE_NO_RIGHT {
+            return Ok(Vec::new());
+        }
+        let levels = all_topics.then(|| self.levels()).transpose()?;
+        Ok(settle_tenant(rows, levels.as_ref())?)
+    }
+
+    /// The levels with `$` that the tenant's sessions and declared groups subscribe to.
+    fn levels(&self) -> Result<Levels, SelectError> {
+        let (prefix, mut levels) = (self.tenant.key(), Levels::default());
+        let mut add = |filter: &str| {
+            if let Ok(filter) = TopicFilter::new(filter.to_owned().into()) {
+                levels.add(&filter);
+            }
+        };
+        self.declared_groups()?.iter().for_each(|it| add(it));
+        for range in self.contents.ranges(saved::SESSIONS, &prefix) {
+            let rows = |keyspace| self.contents.rows(range, keyspace, &prefix);
+            let mut subscriptions = Ahead::new(rows(saved::SUBSCRIPTIONS));
+            for row in rows(saved::SESSIONS) {
+                let (key, value) = row?;
+                let Some(client) = SavedSession::client_of(&key) else {
+                    continue;
+                };
+                let prefix = SavedSession::decode(client, value)?.prefix(self.tenant);
+                subscriptions.skip_to(&prefix)?;
+                while let Some((key, _)) = subscriptions.next_of(&prefix)? {
+                    add(&String::from_utf8_lossy(&key[prefix.len()..]));
+                }
+            }
+        }
+        Ok(levels)
     }
 
     /// Passes the tenant's rows to `send`, in pieces of about 1 MiB for the node.
