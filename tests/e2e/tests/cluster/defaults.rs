@@ -21,6 +21,7 @@ macro_rules! on_one_node_and_three {
 }
 
 mod creation;
+mod identity;
 mod matrix;
 mod network;
 

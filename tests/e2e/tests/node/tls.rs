@@ -189,7 +189,7 @@ fn certificates_of_clients_are_checked() {
 }
 
 #[test]
-fn a_listener_keeps_the_revocations_of_all_lists_and_can_be_strict() {
+fn a_listener_keeps_the_revocations_of_all_lists_and_is_strict_unless_told_otherwise() {
     let ours = Authority::new("ours");
     let client = |serial, usages: &[_]| {
         let subject = Subject {
@@ -203,7 +203,7 @@ fn a_listener_keeps_the_revocations_of_all_lists_and_can_be_strict() {
         let (signers, list) = (path.join("ca.pem"), path.join("crl.pem"));
         fs::write(&signers, ours.pem()).expect("written");
         fs::write(&list, ours.revoke(&[]) + &ours.revoke(&[1])).expect("written");
-        format!("client_ca = {signers:?}\nclient_crl = {list:?}\nstrict_certificates = true")
+        format!("client_ca = {signers:?}\nclient_crl = {list:?}")
     });
     let lets_in = |serial| secured.lets_in(Some(&client(serial, &[])), false);
     assert_eq!([1, 2].map(lets_in), [false, true]);
@@ -215,6 +215,11 @@ fn a_listener_keeps_the_revocations_of_all_lists_and_can_be_strict() {
     fs::write(secured.folder.path().join("crl.pem"), ours.revoke(&[2])).expect("written");
     wait_until("the list is in force", || !lets_in(2));
     assert_eq!([1, 3].map(lets_in), [false, true]);
+
+    let signers = secured.folder.path().join("ca.pem");
+    let lenient =
+        Secured::start(|_| format!("client_ca = {signers:?}\nstrict_certificates = false"));
+    assert!(lenient.lets_in(Some(&client(3, &[KeyUsagePurpose::KeyAgreement])), false));
 }
 
 #[test]

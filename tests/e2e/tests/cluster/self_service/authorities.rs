@@ -1,25 +1,30 @@
 //! Which tenant a certificate opens, and for how long.
 
+use std::fs;
 use std::sync::Arc;
 
 use bifrust_e2e::authority::{Authority, Subject};
 use bifrust_e2e::rules::{open_user, with_all_topics};
 use bifrust_e2e::secure::{Options, Secure};
-use bifrust_e2e::{Client, Connect, Filter, Property, Publish, Version};
+use bifrust_e2e::{Api, Client, Connect, Filter, Property, Publish, Version};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use serde_json::json;
+use tempfile::NamedTempFile;
 
-use super::{KEY, NO_HOST, SECRET, Service, issue, token};
+use super::{Admin, KEY, NO_HOST, SECRET, Service, issue, token};
 use crate::registry::{NOT_AUTHORIZED, WRONG_PASSWORD, login, until};
 
 #[test]
-fn an_authority_of_two_tenants_needs_the_name_of_one() {
-    let (service, authority) = (Service::start(1), Authority::new("devices"));
+fn two_tenants_have_one_authority_only_while_the_operator_lists_it() {
+    let (authority, listed) = (Authority::new("devices"), NamedTempFile::new().unwrap());
+    fs::write(&listed, authority.pem()).unwrap();
+    let mut service = Service::with(1, KEY, &format!("shared_ca_file = {:?}", listed.path()));
     let ([acme, other], device) = (
         ["acme", "other"].map(|it| service.tenant(it)),
         issue(&authority, "pump", 1),
     );
     acme.register(&authority);
+    assert_eq!(service.device(NO_HOST, &device).err(), Some(WRONG_PASSWORD));
     other.register(&authority);
     assert_eq!(service.device(NO_HOST, &device).err(), Some(WRONG_PASSWORD));
     let _named = service
@@ -37,10 +42,61 @@ fn an_authority_of_two_tenants_needs_the_name_of_one() {
         json!({"revocation_list": authority.revoke(&[1])}),
     );
     assert!(service.device("acme.mqtt.test", &device).is_ok());
+
+    fs::write(&listed, Authority::new("another").pem()).unwrap();
+    service.broker.kill_and_restart(0, |_| {});
+    service.operator = Api::of(&service.broker);
+    let acme = service.tenant("acme");
+    assert_eq!(
+        service.device("acme.mqtt.test", &device).err(),
+        Some(WRONG_PASSWORD)
+    );
+    acme.expect_error(
+        "authorities/devices",
+        "another tenant has registered this CA too",
+    );
+    acme.put(
+        "authorities/devices",
+        json!({"revocation_list": authority.revoke(&[2])}),
+    );
     service.operator.delete("/v1/tenants/other").ok();
     service.tenant("other");
     assert!(service.device("other.mqtt.test", &device).is_err());
     assert!(service.device(NO_HOST, &device).is_ok());
+}
+
+#[test]
+fn an_intermediate_authority_and_its_root_do_not_share_devices_between_tenants() {
+    let (service, root) = (Service::start(1), Authority::new("root"));
+    let [acme, other] = ["acme", "other"].map(|it| service.tenant(it));
+    let (early, late) = (root.below("early", 200), root.below("late", 201));
+    acme.register(&early);
+    other.register(&root);
+    let words = "another tenant has registered the CA that has signed this one";
+    acme.is_refused(
+        "authorities/late",
+        super::proved(&acme.api, "acme", &late),
+        400,
+        words,
+    );
+    acme.put(
+        "authorities/renamed",
+        super::proved(&acme.api, "acme", &early),
+    );
+
+    let [of_acme, of_other] = [&early, &late].map(|it| issue(it, "pump", 1).followed_by(it));
+    for (device, own, foreign) in [(&of_acme, &acme, &other), (&of_other, &other, &acme)] {
+        let at = |admin: &Admin| {
+            service
+                .device(&format!("{}.mqtt.test", admin.name), device)
+                .err()
+        };
+        assert_eq!([at(own), at(foreign)], [None, Some(WRONG_PASSWORD)]);
+        let _unnamed = service
+            .connect(0, NO_HOST, Some(device), &Connect::v5("c"))
+            .unwrap();
+        assert_eq!(own.get("clients/c")["user"], "pump");
+    }
 }
 
 #[test]

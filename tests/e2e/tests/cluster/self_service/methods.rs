@@ -270,3 +270,16 @@ fn the_rules_of_a_token_count_as_memory_of_the_tenant() {
         acme.get("usage")["current"]["session_memory_bytes"].as_u64() > Some(40_000)
     });
 }
+
+#[test]
+fn an_authenticator_needs_tls_for_a_server_on_another_machine() {
+    let service = Service::start(1);
+    let acme = service.tenant("acme");
+    for (kind, field) in [("http", "url"), ("jwt", "issuer"), ("jwt", "jwks_url")] {
+        let mut fields = json!({"kind": kind, field: "http://login.invalid/"});
+        if kind == "jwt" {
+            (fields["publish"], fields["subscribe"]) = (json!([]), json!([]));
+        }
+        acme.is_refused("methods/m", fields, 400, &format!("{field}: it has no TLS"));
+    }
+}

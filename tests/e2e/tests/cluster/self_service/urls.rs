@@ -60,7 +60,11 @@ impl World {
         let mut forbidden = Vec::from([PRIVATE, LINK_LOCAL].map(provider));
         network.enter(0);
         forbidden.extend([NODE, "127.0.0.1"].map(provider));
-        let service = Service::with(1, KEY, &format!("name_servers = [{PRIVATE:?}]"));
+        let service = Service::with(
+            1,
+            KEY,
+            &format!("name_servers = [{PRIVATE:?}]\nallow_insecure = true"),
+        );
         Self {
             service,
             names,

@@ -71,7 +71,8 @@ fn no_method_admits_to_a_tenant_that_the_listener_or_its_chain_excludes() {
     let service = WebServer::start(|request| answer(request, echo));
     let fixed = free_address();
     let config = [
-        jwt::method("shared", ""),
+        jwt::method("shared", "shared_by = [\"open\"]"),
+        "[tenants.closed]\nauth = [\"shared\"]\n".to_owned(),
         http::method(&service.url("/"), ""),
         "[tenants.acme]\nauth = [\"web\"]\n[tenants.open]\nauth = [\"shared\"]\n".to_owned(),
         format!("[[listeners]]\naddress = \"{fixed}\"\ntenant = \"fixed\"\n"),
@@ -117,6 +118,12 @@ fn no_method_admits_to_a_tenant_that_the_listener_or_its_chain_excludes() {
             "other",
             NOT_AUTHORIZED,
             "do not prove the tenant other",
+        ),
+        (
+            login("closed/any", &plain),
+            "closed",
+            NOT_AUTHORIZED,
+            "do not prove the tenant closed",
         ),
     ] {
         bed.expect_refusal(&connect, tenant, code, reason);

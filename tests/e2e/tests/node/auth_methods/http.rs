@@ -27,8 +27,12 @@ pub(crate) fn answer(request: &Request, result: impl Fn(&Value) -> Value) -> Rep
     Reply::Status(200, json!({ "results": results }).to_string().into())
 }
 
-pub(crate) fn allow(_: &Value) -> Value {
-    json!({"result": "allow"})
+pub(crate) fn allow(check: &Value) -> Value {
+    json!({"result": "allow", "tenant": check["tenant"]})
+}
+
+fn allow_with_context(check: &Value) -> Value {
+    json!({"result": "allow", "tenant": check["tenant"], "context": "role-7"})
 }
 
 /// A service whose result for a CONNECT is the JSON in its password. It permits topics that begin with the context.
@@ -56,7 +60,14 @@ pub(crate) fn method(url: &str, more: &str) -> String {
 fn the_service_decides_who_connects_and_until_when() {
     let service = WebServer::start(|request| answer(request, echo));
     let mut bed = Bed::new(&["web"], &method(&service.url("/"), ""));
-    let _bob = bed.broker.connect(&allowed("acme/bob", json!({})));
+    let _bob = (bed.broker).connect(&allowed("acme/bob", json!({"tenant": "acme"})));
+    let without_tenant = allowed("acme/bob", json!({}));
+    bed.expect_refusal(
+        &without_tenant,
+        "acme",
+        NOT_AUTHORIZED,
+        "do not prove the tenant acme",
+    );
     let _moved = (bed.broker).connect(&allowed("x", json!({"tenant": "acme", "user": "eve"})));
     let mut users = bed.users("acme");
     users.sort();
@@ -80,7 +91,10 @@ fn the_service_decides_who_connects_and_until_when() {
         "the reason is for the operator"
     );
 
-    let expired = allowed("acme/bob", json!({"expires_at": now() - 1}));
+    let expired = allowed(
+        "acme/bob",
+        json!({"tenant": "acme", "expires_at": now() - 1}),
+    );
     bed.expect_refusal(
         &expired,
         "acme",
@@ -102,7 +116,7 @@ fn checks_have_the_documented_form_and_answers_are_cached() {
     let service = WebServer::start(move |request| {
         assert_eq!(request.header("authorization"), Some("Bearer t0ken"));
         noted.lock().unwrap().extend(checks(request));
-        answer(request, |_| json!({"result": "allow", "context": "role-7"}))
+        answer(request, allow_with_context)
     });
     let config = method(&service.url("/"), "token = \"t0ken\"\ncache_seconds = 3600");
     let bed = Bed::new(&["web"], &config);
@@ -460,7 +474,7 @@ fn a_later_tenant_inherits_no_cached_answer() {
     let counted = asked.clone();
     let service = WebServer::start(move |request| {
         *counted.lock().unwrap() += checks(request).len();
-        answer(request, |_| json!({"result": "allow", "context": "role"}))
+        answer(request, allow_with_context)
     });
     let bed = Bed::new(&["web"], &method(&service.url("/"), "cache_seconds = 3600"));
     let checks_after_a_visit = || {

@@ -314,6 +314,33 @@ fn all_spellings_of_a_name_are_the_user_that_the_entry_names() {
 }
 
 #[test]
+fn without_an_attribute_all_spellings_of_a_name_are_one_user() {
+    let slapd = directory();
+    let bed = bed_with(&slapd, &format!("{USER_DN}\ntimeout_ms = 30000"));
+    let _clients = ["bob ", "BOB"].map(|name| bed.broker.connect(&login(name, "secret")));
+    let mut users = bed.users("default");
+    users.sort();
+    assert_eq!(users, ["bob", "bob", "local"]);
+    bed.expect_refusal(
+        &login("ｂｏｂ", "secret"),
+        "default",
+        WRONG,
+        "set name_attribute",
+    );
+
+    let own = serde_json::json!({"password": "another", "publish": []});
+    bifrust_e2e::Api::of(&bed.broker)
+        .put("/v1/tenants/default/users/bob", &own)
+        .ok();
+    bed.expect_refusal(
+        &login("BOB", "secret"),
+        "default",
+        WRONG,
+        "hides the directory's",
+    );
+}
+
+#[test]
 fn the_reason_of_the_directory_reaches_the_operator() {
     let slapd = directory();
     let bed = bed_with(&slapd, &SEARCH.replace("ou=%t", "ou=misspelt"));

@@ -159,7 +159,7 @@ fn each_scheme_goes_through_its_own_proxy_and_passwords_are_decoded() {
         Reply::Status(200, ALLOW.into())
     });
     let config = format!(
-        "[auth.http.plain]\nurl = \"HTTP://hook:p%40ss%23@{HOST}:{}/auth\"\ntimeout_ms = 20000\n\
+        "[auth.http.plain]\nurl = \"HTTP://hook:p%40ss%23@{HOST}:{}/auth\"\ntimeout_ms = 20000\nallow_insecure = true\n\
          [auth.http.secure]\nurl = \"https://{HOST}:{port}\"\nca_file = {:?}\ntimeout_ms = 20000\n\
          [tenants.secure]\nauth = [\"secure\"]",
         plain.address().port(),

@@ -28,10 +28,11 @@ fn the_first_label_names_the_tenant_and_the_credentials_have_to_prove_it() {
          [[listeners]]\nkind = \"tls\"\naddress = \"127.0.0.1:0\"\ncert = {cert:?}\nkey = {key:?}\n\
          [[listeners.hosts]]\nname = \"*.mqtt.example\"\ncert = {host_cert:?}\nkey = {host_key:?}\n\
          [[listeners.hosts]]\nname = \"shop.mqtt.example\"\ntenant = \"retail\"\n",
-        jwt::method("shared", "")
+        jwt::method("shared", "shared_by = [\"open\"]")
     );
     let bed = Bed::new(&["shared"], &config);
     let of_acme = issuer.token(json!({"tenant": "acme"}));
+    let of_retail = issuer.token(json!({"tenant": "retail"}));
     let without_tenant = issuer.token(json!({}));
     let mut clients = Vec::new();
     for (label, user, password, code) in [
@@ -43,7 +44,8 @@ fn the_first_label_names_the_tenant_and_the_credentials_have_to_prove_it() {
         ("_acme", "any", &of_acme, NOT_AUTHORIZED),
         ("acme", "any", &without_tenant, NOT_AUTHORIZED),
         ("open", "any", &without_tenant, 0),
-        ("shop", "any", &without_tenant, 0),
+        ("shop", "any", &without_tenant, NOT_AUTHORIZED),
+        ("shop", "any", &of_retail, 0),
     ] {
         let host = format!("{label}.mqtt.example");
         let options = Options {
