@@ -62,7 +62,7 @@ def plan(size: int) -> dict[str, Any]:
     quotas = {f"Total{name}": int(size * factor) for name, factor in FACTORS.items()}
     quotas |= {"TotalApiBytesPerSecond": 200_000 + size * 1000, "TotalKeys": 10}
     quotas |= {"TotalBans": 30 + size, "TotalAuthorities": 1 + size // 200}
-    return {"quotas": quotas, "settings": {"DenyUnnamedDirection": True}}
+    return {"quotas": quotas}
 
 
 class Visitor(Client):

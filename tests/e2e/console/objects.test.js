@@ -123,6 +123,7 @@ describe("objects and plans in the console", () => {
       secret: "(hidden)",
       leeway_seconds: 5,
       publish: ["a"],
+      subscribe: [],
     });
     await withSecret("first");
     await act(admin, "Add authenticator", { Name: "login" }, "The authenticator login exists");

@@ -84,6 +84,15 @@ export const RULES = {
 /** Rules that are not shown if they are missing. @type {FieldType<string[]>} */
 export const FALLBACK_RULES = { show: (filters) => filters && rules(filters), edit: ruleField };
 
+/** Rules that the API requires, so an empty field is sent as an empty list. @type {FieldType<string[]>} */
+export const REQUIRED_RULES = {
+  show: rules,
+  edit(label, filters) {
+    const { element, read } = editor(label, area(filters?.join("\n")), lines);
+    return { element, read: () => read() ?? (filters ? undefined : []) };
+  },
+};
+
 /** @type {FieldType<string>} */
 export const TEXT = {
   show: (value) => value && name(value),

@@ -78,8 +78,8 @@ const JWT = {
   jwks_url: ["URL of a JWKS", types.TEXT],
   public_keys: ["Public keys", types.PEM, "PEM or a JWKS"],
   secret: ["Secret", types.SECRET, "at least 32 bytes"],
-  publish: ["Without rules, may publish to", types.FALLBACK_RULES],
-  subscribe: ["Without rules, may subscribe to", types.FALLBACK_RULES],
+  publish: ["Without rules, may publish to", types.REQUIRED_RULES],
+  subscribe: ["Without rules, may subscribe to", types.REQUIRED_RULES],
   user_claim: ["Claim with the user", types.TEXT, "sub"],
   client_id_claim: ["Claim with the client id", types.TEXT, "clientid"],
   publish_claim: ["Claim with rules to publish", types.TEXT, "publish, if the token has it"],
@@ -207,17 +207,19 @@ export const KINDS = {
     forms: [
       {
         kind: "jwt",
-        help: "Give one of a JWKS, public keys and a secret, or else the issuer of an OpenID provider. Rules are one topic filter per line, and an empty field allows none. A star allows all topics, unless you name a claim for the rules or the token has the claim `acl`.",
+        help: "Give one of a JWKS, public keys and a secret, or else the issuer of an OpenID provider. Rules are one topic filter per line, and an empty field allows none.",
         fields: JWT,
       },
       {
         kind: "http",
-        help: TOKEN_AGAIN,
+        help: `If the service is not asked about topics, replace both stars by one topic filter per line, or by nothing. ${TOKEN_AGAIN}`,
         /** @type {FieldsOf<"HttpFields">} */
         fields: {
           url: ["URL", types.TEXT],
           token: ["Bearer token", types.SECRET],
           check_topics: ["Ask about topics without rules", types.YES_OR_NO],
+          publish: ["Without rules, may publish to", types.FALLBACK_RULES],
+          subscribe: ["Without rules, may subscribe to", types.FALLBACK_RULES],
           ca: CA,
         },
       },

@@ -1,6 +1,6 @@
 //! Recognizes the files in which other brokers keep their users together with their permissions.
 //!
-//! No command imports such a file as it is: users that lost their permissions on the way could use every topic.
+//! No command imports such a file as it is: its users would lose their permissions on the way.
 
 const OF_MOSQUITTO: &str = "this is the file of Mosquitto's dynamic security plugin, which cannot be imported as it is; \
      convert its clients for `bifrust user import` as docs/getting-started/from-mosquitto.md#dynamic-security shows";

@@ -314,7 +314,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) api: Option<String>,
     /// Accept all clients, on loopback addresses only; a user name TENANT/USER chooses the tenant,
-    /// all others are in tenant `dev`
+    /// all others are in tenant `dev`. A client may use all topics, unless its user exists and so has topic rules
     #[arg(long)]
     pub(crate) dev: bool,
     /// Like --dev, on any address: every client that reaches the port may do everything

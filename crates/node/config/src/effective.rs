@@ -218,6 +218,7 @@ auth = [\"1\"]
 url = \"ldap://localhost\"
 user_dn = \"uid=%u,dc=example\"
 publish = []
+subscribe = []
 ";
 
     fn sources(text: &str) -> Sources {

@@ -24,6 +24,7 @@ mod creation;
 mod identity;
 mod matrix;
 mod network;
+mod rules;
 
 /// Starts this number of nodes, and returns them with the API of the first. Three nodes each have all data by then.
 fn start(builder: Builder, count: usize) -> (Broker, Api) {

@@ -88,7 +88,6 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("MaxSharedGroupMembers", "tests/shared.rs"),
     ("MaxGroupFanout", "tests/shared.rs"),
     ("SharedSubscriptionEnabled", "tests/shared.rs"),
-    ("DenyUnnamedDirection", "needs rules: settings/layers.rs"),
     ("DormantSubscriptionSeconds", "tests of the edge"),
     ("LimitGroupInflight", "tests of the edge"),
     ("RefuseControlCharacters", "tests of the edge"),

@@ -191,8 +191,7 @@ fn check_deletions(
         );
         let [users, authorities] = [0, 1].map(|at| counts[at].saturating_sub(released[at]));
         let why = if before.as_ref().is_some_and(is_default_role) {
-            "it is a default role, and without it the users that have no rules could use all topics; first set its field \
-             default to false"
+            "it is a default role, which applies to all users and CAs; first set its field default to false"
                 .to_owned()
         } else if users + authorities > 0 {
             format!(

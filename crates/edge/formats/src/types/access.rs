@@ -199,7 +199,7 @@ pub struct UserChanges {
     #[schema(value_type = Option<Vec<String>>, example = json!(["devices/%u/#"]))]
     pub subscribe: Option<Option<Vec<Rule>>>,
     /// The names of the user's topic roles. An empty list leaves the user only what its own rules allow. Null removes the
-    /// list, so that a user without rules gets the default roles, or else all topics.
+    /// list, so that the user also gets what the default roles allow.
     #[serde(
         default,
         deserialize_with = "given",

@@ -171,7 +171,7 @@ impl Header {
                     cells.push((column, Value::from(content(column, cell)?)));
                 }
                 (None, _) | (Some(Column::IsSuperuser), None) => {}
-                // A file that is cut off here must not give its last user all topics.
+                // A file that is cut off here must not leave its last user without a list or a role that denies.
                 (Some(column), None) => {
                     return Err(format!(
                         "this line ends before the column {}; complete it, and check that its quotes are closed",

@@ -48,8 +48,8 @@ pub(crate) fn export(
         .filter(|it| it.fields.get("default") == Some(&true.into()))
     {
         eprintln!(
-            "warning: the file does not contain the default role {}; in a tenant without that role, users may get all topics \
-             in each direction for which they have no rules",
+            "warning: the file does not contain the default role {}; in a tenant without that role, the users lack its \
+             permissions and its denials",
             printable(&role.name)
         );
     }

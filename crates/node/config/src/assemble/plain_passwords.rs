@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn only_public_listeners_that_take_passwords_without_tls_get_a_warning() {
         let both = ["listen.tcp", "listen.ws"];
-        let token = "[auth.jwt.m]\nsecret = 'a secret that is long enough for HS256'";
+        let token = "[auth.jwt.m]\nsecret = 'a secret that is long enough for HS256'\npublish = []\nsubscribe = []";
         let open = |lines: &str| format!("tcp = '0.0.0.0:1'\nws = '0.0.0.0:2'\n{lines}");
         for (text, expected) in [
             ("", &both[..0]),

@@ -35,7 +35,9 @@ fn a_short_section_gets_the_defaults_and_shows_no_secret() {
 #[test]
 fn each_mistake_is_named_once() {
     let jwt = |audience| {
-        format!("[auth.jwt.devices]\nissuer = 'https://other.test'\naudience = '{audience}'\n")
+        format!(
+            "[auth.jwt.devices]\nissuer = 'https://other.test'\naudience = '{audience}'\npublish = []\nsubscribe = []\n"
+        )
     };
     let valid = |more: &str| format!("{SECTION}{more}\n{RULE}all_tenants = true\n");
     for (text, expected) in [

@@ -120,11 +120,8 @@ fn an_imported_user_keeps_its_acl_until_both_directions_get_rules() {
         .put(path, &json!({"publish": ["other"], "subscribe": []}))
         .ok();
     assert!(may_publish(&mut client, "other"));
-
-    let is_logged = || broker.log().contains("lack their topic rules");
-    assert!(!is_logged());
     admin.put(path, &json!({"publish": null})).ok();
-    until("the node warns", is_logged);
+    assert!(!may_publish(&mut client, "other"));
 }
 
 #[test]
@@ -139,18 +136,7 @@ fn a_document_keeps_the_rules_of_hidden_users_and_warns() {
         &document,
         "whose rules pruning would lift",
     );
-    let strict = format!("{document}[plans.default.settings]\nDenyUnnamedDirection = true\n");
-    let diff = api.cli(&["diff", "-f", "-"], &strict);
-    assert!(
-        diff.code == 0 && !diff.stderr.contains("every topic"),
-        "{diff:?}"
-    );
-    says(
-        &api,
-        "apply -f -",
-        &document,
-        &["it hides", "may publish to every topic"],
-    );
+    says(&api, "apply -f -", &document, &["it hides"]);
     let user = api.get("/v1/tenants/acme/users/u").ok();
     assert_eq!(user["subscribe"], json!(["own"]));
     says(

@@ -102,37 +102,3 @@ fn a_command_takes_none_for_a_duration() {
     let output = Api::of(&broker).cli(&["tenant", "create", "acme", setting], "");
     assert_eq!(output.code, 0, "{output:?}");
 }
-
-#[test]
-fn a_reload_denies_the_unnamed_direction_to_a_connected_client() {
-    const NAME: &str = "DenyUnnamedDirection";
-    let broker = Broker::builder()
-        .nodes(1)
-        .strict()
-        .setting(NAME, false)
-        .start();
-    let api = Api::of(&broker);
-    assert_eq!(api.cli(&["tenant", "create", "acme"], "").code, 0);
-    let user = json!({"password": "pw", "subscribe": ["down"]});
-    api.put("/v1/tenants/acme/users/reader", &user).ok();
-    let mut client = broker.connect(&Connect::v5("c").user("acme/reader").password("pw"));
-    let mut may_publish = || client.publish(&Publish::new("up", "").qos(1)) != 0x87;
-    assert!(may_publish());
-
-    let file = broker.home().join("bifrust.toml");
-    let text = std::fs::read_to_string(&file).expect("the config");
-    let text = text.replace(&format!("{NAME} = false"), &format!("{NAME} = true"));
-    std::fs::write(file, text).expect("written");
-    broker.reload();
-    let deadline = Instant::now() + PATIENCE;
-    while may_publish() {
-        assert!(Instant::now() < deadline, "the setting has no effect");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-
-    // `apply` compares a document with the config, too.
-    let text = format!("[tenants.acme.settings]\n{NAME} = false\n");
-    let output = api.cli(&["apply", "-f", "-"], &text);
-    let printed = format!("{}{}", output.stdout, output.stderr);
-    assert!(printed.contains(&format!("turns {NAME} off")), "{output:?}");
-}

@@ -21,34 +21,6 @@ fn check(folder: &Path, config: &str) -> Output {
 }
 
 #[test]
-fn a_method_that_permits_all_topics_gets_a_warning() {
-    let folder = TempDir::new().unwrap();
-    let jwt = format!("[auth.jwt.m]\nsecret = {SECRET:?}\n");
-    let ldap = "[auth.ldap.m]\nurl = \"ldap://localhost\"\nuser_dn = \"uid=%u\"\n";
-    let http = "[auth.http.m]\nurl = \"http://localhost\"\n";
-    for (method, more, count) in [
-        (&*jwt, "", 2),
-        (&jwt, "publish = [\"#\"]", 1),
-        (&jwt, "publish = []\nsubscribe_claim = \"acl.sub\"", 0),
-        (ldap, "", 2),
-        (ldap, "publish = []\nsubscribe = [\"#\"]", 0),
-        (http, "check_topics = false", 1),
-        (http, "", 0),
-    ] {
-        let told = check(
-            folder.path(),
-            &format!("[listen]\nauth = [\"m\"]\n{method}{more}"),
-        )
-        .stderr;
-        assert_eq!(
-            told.matches("all topics of its tenant").count(),
-            count,
-            "{method}{more}\n{told}"
-        );
-    }
-}
-
-#[test]
 fn white_space_stays_in_a_secret_and_gets_a_warning() {
     let mut issuer = Issuer::start();
     let folder = TempDir::new().unwrap();

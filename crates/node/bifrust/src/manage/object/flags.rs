@@ -231,11 +231,12 @@ pub(crate) struct Method {
     /// jwt: the claim with the rules for subscribing
     #[arg(long, value_name = "CLAIM")]
     subscribe_claim: Option<String>,
-    /// jwt: a topic filter that tokens without rules may publish to; '' for none
+    /// A topic filter that clients without rules from their token or service may publish to; '' for none. Required for
+    /// jwt, and with --check-topics false
     #[arg(long, value_name = "FILTER")]
     #[serde(serialize_with = "list")]
     publish: Option<Vec<String>>,
-    /// jwt: a topic filter that they may subscribe to; both flags may be given more than once
+    /// The same for subscribing; both flags may be given more than once
     #[arg(long, value_name = "FILTER")]
     #[serde(serialize_with = "list")]
     subscribe: Option<Vec<String>>,
@@ -266,7 +267,8 @@ impl Flags for Method {
         "LAST ERROR" => it.last_error,
     );
     const EXAMPLES: &str = "Fields that you leave out are kept. Examples:
-  bifrust authenticator set login --kind jwt --issuer https://id.acme.example --audience mqtt
+  bifrust authenticator set login --kind jwt --issuer https://id.acme.example --audience mqtt \\
+      --publish 'users/%u/#' --subscribe ''
   bifrust authenticator set backend --kind http --url https://acme.example/mqtt --token-file token.txt";
 }
 

@@ -337,3 +337,48 @@ impl Section<'_, '_> {
         *values.get(&key).unwrap_or(&default) == Value::Switch(true)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::Sources;
+
+    #[test]
+    fn an_authenticator_that_checks_no_topics_needs_both_lists() {
+        let jwt = "[auth.jwt.m]\nkey_file = 'keys.pem'";
+        let ldap = "[auth.ldap.m]\nurl = 'ldap://localhost'\nuser_dn = 'uid=%u'";
+        let http = "[auth.http.m]\nurl = 'http://localhost'";
+        let both = ["add publish = []", "add subscribe = []"];
+        for (section, more, expected) in [
+            (jwt, "", &both[..]),
+            (
+                jwt,
+                "publish = ['#']\nsubscribe_claim = 'acl.sub'",
+                &both[1..],
+            ),
+            (jwt, "publish = []\nsubscribe = []", &[]),
+            (ldap, "subscribe = []", &both[..1]),
+            (http, "check_topics = false", &both),
+            (
+                http,
+                "check_topics = false\npublish = []\nsubscribe = ['a']",
+                &[],
+            ),
+            (http, "", &[]),
+            (http, "publish = []", &["has no effect"]),
+        ] {
+            let text = format!("[listen]\nauth = ['m']\n{section}\n{more}");
+            let sources = Sources {
+                file: Some(("b.toml".into(), text.clone())),
+                ..Sources::default()
+            };
+            let problems = sources.load().err().map_or_else(Vec::new, |it| it.0);
+            assert_eq!(problems.len(), expected.len(), "{text}\n{problems:?}");
+            for words in expected {
+                assert!(
+                    problems.iter().any(|it| it.message.contains(words)),
+                    "{problems:?}"
+                );
+            }
+        }
+    }
+}
