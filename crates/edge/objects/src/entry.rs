@@ -27,7 +27,8 @@ static NUMBERS: AtomicU64 = AtomicU64::new(1);
 pub(crate) enum Opened {
     Host(Option<Arc<CertifiedKey>>),
     Authority(Arc<DeviceAuthority>),
-    Method(Method),
+    /// With whether it binds client ids to user names.
+    Method(Method, bool),
     Chain(Vec<String>),
     Sink(Box<Sink>),
 }

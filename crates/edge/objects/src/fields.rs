@@ -103,6 +103,15 @@ pub enum MethodFields {
     Http(HttpFields),
 }
 
+impl MethodFields {
+    pub(crate) fn binds_client_id(&self) -> bool {
+        match self {
+            Self::Jwt(it) => it.bind_client_id == Some(true),
+            Self::Http(it) => it.bind_client_id == Some(true),
+        }
+    }
+}
+
 /// A method that verifies tokens.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -135,6 +144,9 @@ pub struct JwtFields {
     pub(crate) publish: Option<Vec<String>>,
     /// Topic filters that a token without rules for subscribing may subscribe to. Required, and may be empty.
     pub(crate) subscribe: Option<Vec<String>>,
+    /// Whether the id of each of its clients must be the user name, or the user name with a slash and any further text.
+    /// A first `%c` in `publish` or `subscribe` needs this field; false says that a fleet shares the login.
+    pub(crate) bind_client_id: Option<bool>,
 }
 
 /// A method that asks an HTTP service.
@@ -154,6 +166,9 @@ pub struct HttpFields {
     pub(crate) publish: Option<Vec<String>>,
     /// The same for subscribing.
     pub(crate) subscribe: Option<Vec<String>>,
+    /// Whether the id of each of its clients must be the user name, or the user name with a slash and any further text.
+    /// A first `%c` in `publish` or `subscribe` needs this field; false says that a fleet shares the login.
+    pub(crate) bind_client_id: Option<bool>,
 }
 
 /// The order in which a tenant's clients are authenticated.

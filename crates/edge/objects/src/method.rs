@@ -98,7 +98,7 @@ pub struct Asked {
 impl Asked {
     /// `entry` is one of these objects. `device` is the client, if an authority has verified its certificate.
     pub fn new(objects: &Arc<Objects>, entry: &Arc<Entry>, device: Option<&Device>) -> Self {
-        let is_http = matches!(entry.opened, Ok(Opened::Method(Method::Http(_))));
+        let is_http = matches!(entry.opened, Ok(Opened::Method(Method::Http(_), _)));
         let device = device.filter(|it| is_http && it.entry.tenant == entry.tenant);
         Self {
             entry: entry.clone(),
@@ -122,7 +122,7 @@ impl Asked {
 
     fn method(&self) -> Result<&Method, AuthError> {
         match &self.entry.opened {
-            Ok(Opened::Method(method)) => Ok(method),
+            Ok(Opened::Method(method, _)) => Ok(method),
             other => Err(AuthError::Failed(
                 other.as_ref().err().cloned().unwrap_or_default(),
             )),
@@ -197,6 +197,10 @@ impl Permissions for ByMethod {
             _ => Some(&*self.1.rules),
         };
         rules.is_some_and(|it| it.lack_direction(None, action))
+    }
+
+    fn binds_client_id(&self) -> bool {
+        matches!(self.0.entry.opened, Ok(Opened::Method(_, true)))
     }
 
     fn bytes(&self) -> usize {

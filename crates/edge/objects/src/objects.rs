@@ -83,7 +83,7 @@ impl Owned {
 
     fn uses_http(&self) -> bool {
         let is_used = |it: &Arc<Entry>| {
-            matches!(it.opened, Ok(Opened::Method(Method::Http(_)))) && self.uses(&it.name)
+            matches!(it.opened, Ok(Opened::Method(Method::Http(_), _))) && self.uses(&it.name)
         };
         self.all(Kind::Method).iter().any(is_used)
     }

@@ -116,7 +116,11 @@ impl Opener {
         Ok(match target.kind {
             Kind::Host => Opened::Host(hosts::open(&target.name, &parse(fields)?)?),
             Kind::Authority => Opened::Authority(Arc::new(DeviceAuthority::open(&parse(fields)?)?)),
-            Kind::Method => Opened::Method(Method::open(parse(fields)?, target, self)?),
+            Kind::Method => {
+                let fields: crate::fields::MethodFields = parse(fields)?;
+                let binds_client_id = fields.binds_client_id();
+                Opened::Method(Method::open(fields, target, self)?, binds_client_id)
+            }
             Kind::Chain => Opened::Chain(open_chain(parse(fields)?)?),
             Kind::Sink => Opened::Sink(Box::new(Sink::open(parse(fields)?, target, self)?)),
             other => return Err(format!("a {} cannot be opened", other.name())),

@@ -165,7 +165,7 @@ fn open_methods(
     };
     let mut methods = BTreeMap::new();
     for (name, method) in &config.chains.methods {
-        let opened = Method::open(method, around(name));
+        let opened = Method::open(method, config.chains.binding.contains(name), around(name));
         let opened = opened.map_err(|why| mistake(format!("auth.{}.{name}: {why}", method.kind())));
         methods.insert(name.clone(), Arc::new(opened?));
     }

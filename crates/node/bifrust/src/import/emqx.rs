@@ -184,7 +184,7 @@ fn document(tenant: &TenantName, superusers: &[String], converted: &Converted) -
     let mut text = format!(
         "# Converted from EMQX's acl.conf by `bifrust import emqx`. The first rule that matches decides.\n\
          # What no rule allows is denied.\n\
-         [tenants.\"{tenant}\".roles.emqx]\ndefault = true\npublish = []\nsubscribe = []\nrules = [\n"
+         [tenants.\"{tenant}\".roles.emqx]\ndefault = true\nbind_client_id = false\npublish = []\nsubscribe = []\nrules = [\n"
     );
     for name in superusers {
         // A wildcard at the start allows no topic that begins with `$`.

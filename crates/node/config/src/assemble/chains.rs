@@ -23,6 +23,8 @@ pub struct Chains {
     pub methods: BTreeMap<String, MethodConfig>,
     /// The chains of the tenants that have their own.
     pub tenants: HashMap<TenantName, ChainNames>,
+    /// The names of the methods that bind client ids to user names.
+    pub binding: BTreeSet<String>,
     /// The tenants that share a named method, by its name.
     pub(crate) shared_by: BTreeMap<String, BTreeSet<TenantName>>,
     /// The chain of `[listen]`. Its names are checked even if all listeners override it.
@@ -107,6 +109,7 @@ impl Assembly<'_> {
         let mut chains = Chains {
             methods: BTreeMap::new(),
             tenants: of_tenants.collect(),
+            binding: BTreeSet::new(),
             shared_by: BTreeMap::new(),
             fingerprint: 0,
             default: self.chain(&listener::for_all(listener::AUTH)),
@@ -154,6 +157,7 @@ impl Assembly<'_> {
                 (own.egress.webhook_origin.iter()).map(|it| format!("webhook_origin {it}")),
             );
         }
+        lines.extend((chains.binding.iter()).map(|it| format!("bind_client_id {it}")));
         lines.extend((chains.shared_by.iter()).map(|it| format!("shared_by {it:?}")));
         for (name, config) in &chains.methods {
             let path = format!("auth.{}.{name}", config.kind());
@@ -211,6 +215,9 @@ impl Assembly<'_> {
             "jwt" => section.jwt(threads).map(MethodConfig::Jwt),
             _ => section.ldap().map(MethodConfig::Ldap),
         };
+        if section.binds_client_id() {
+            chains.binding.insert(name.clone());
+        }
         chains.methods.extend(method.map(|method| (name, method)));
     }
 }

@@ -24,6 +24,9 @@ keys! {
         "whether a server on another machine may be reached without TLS",
         default("false");
     SHARED_BY = "shared_by", Tenants, "tenants that all its users may enter, although their credentials name no tenant";
+    BIND_CLIENT_ID = "bind_client_id", Switch,
+        "whether each client id must be USER or USER/ANYTHING; needed if publish or subscribe has %c, where false says that a fleet shares the login",
+        restricting();
     TIMEOUT_MS = "timeout_ms", Number(10..=60_000), "time limit of one request in milliseconds", default("2000");
     QUEUE = "queue", Number(2..=1_000_000),
         "maximum number of waiting checks; one tenant may use half of the free places",

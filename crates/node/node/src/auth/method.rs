@@ -19,6 +19,7 @@ pub(super) struct Method {
     pub(super) counts: Counts,
     /// What is unusual in its secrets and keys.
     pub(super) warnings: Vec<String>,
+    binds_client_id: bool,
     kind: Kind,
 }
 
@@ -39,7 +40,11 @@ pub(super) struct Counts {
 }
 
 impl Method {
-    pub(super) fn open(config: &MethodConfig, around: Surroundings<'_>) -> Result<Self, String> {
+    pub(super) fn open(
+        config: &MethodConfig,
+        binds_client_id: bool,
+        around: Surroundings<'_>,
+    ) -> Result<Self, String> {
         let kind = match config {
             MethodConfig::Http(config) => Kind::Http(HttpAuth::open(config, around)?.into()),
             MethodConfig::Jwt(config) => Kind::Jwt(JwtAuth::open(config, around)?),
@@ -54,6 +59,7 @@ impl Method {
         let in_section = |warning| format!("auth.{}.{}: {warning}", config.kind(), around.name);
         Ok(Self {
             warnings: warnings.iter().map(in_section).collect(),
+            binds_client_id,
             ..Self::new(kind, around)
         })
     }
@@ -74,6 +80,7 @@ impl Method {
         Self {
             name: around.name.into(),
             warnings: Vec::new(),
+            binds_client_id: false,
             counts: Counts {
                 accepted: counter("accepted"),
                 refused: counter("refused"),
@@ -128,8 +135,12 @@ impl Method {
 
     fn accept(&self, identity: &Arc<Identity>) -> Reply {
         let permissions: Box<dyn Permissions> = match &self.kind {
-            Kind::Http(http) => Box::new(ByService(http.clone(), identity.clone())),
-            _ => Box::new(ByRules(identity.rules.clone())),
+            Kind::Http(http) => Box::new(ByService(
+                http.clone(),
+                identity.clone(),
+                self.binds_client_id,
+            )),
+            _ => Box::new(ByRules(identity.rules.clone(), self.binds_client_id)),
         };
         Reply::Accept {
             tenant: identity.tenant.clone(),
@@ -164,9 +175,14 @@ impl Method {
     }
 }
 
-struct ByRules(Arc<Rules>);
+/// With whether the method binds client ids.
+struct ByRules(Arc<Rules>, bool);
 
 impl Permissions for ByRules {
+    fn binds_client_id(&self) -> bool {
+        self.1
+    }
+
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
         Answer::Now(Ok(self.0.allow(client, action)))
     }
@@ -180,9 +196,14 @@ impl Permissions for ByRules {
     }
 }
 
-struct ByService(Arc<HttpAuth>, Arc<Identity>);
+/// With whether the method binds client ids.
+struct ByService(Arc<HttpAuth>, Arc<Identity>, bool);
 
 impl Permissions for ByService {
+    fn binds_client_id(&self) -> bool {
+        self.2
+    }
+
     fn access(&self, client: &Arc<ClientInfo>, action: Action<'_>) -> Answer<Access> {
         self.0.access(&self.1, client, action)
     }

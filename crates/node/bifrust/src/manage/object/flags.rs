@@ -64,7 +64,7 @@ pub(crate) struct Authority {
     /// The name in a device's certificate that is its user [default: common-name]
     #[arg(long, value_name = "NAME", value_parser = ["common-name", "san-dns", "san-email", "san-uri"])]
     identity: Option<String>,
-    /// Whether a device must use its user as its client id [default: false]
+    /// Whether a device must use its user as its client id [default for a new CA: true]
     #[arg(long, value_name = "BOOL")]
     bind_client_id: Option<bool>,
     /// Whether a missing key usage, or any common name outside a name constraint, refuses a device [default for a new
@@ -134,7 +134,8 @@ pub(crate) struct TopicRole {
     /// Whether the role applies to all users and CAs, in addition to their own rules [default: false]
     #[arg(long, value_name = "BOOL")]
     default: Option<bool>,
-    /// Whether the id of each of its clients must be USER or USER/ANYTHING [default: false]
+    /// Whether the id of each of its clients must be USER or USER/ANYTHING. A rule with %c needs this; false: a fleet
+    /// shares the login
     #[arg(long, value_name = "BOOL")]
     bind_client_id: Option<bool>,
     /// Add the given entries at the end of their lists, instead of replacing the lists
@@ -240,6 +241,9 @@ pub(crate) struct Method {
     #[arg(long, value_name = "FILTER")]
     #[serde(serialize_with = "list")]
     subscribe: Option<Vec<String>>,
+    /// Whether each client id must be USER or USER/ANYTHING. A filter with %c needs this; false: a fleet shares the login
+    #[arg(long, value_name = "BOOL")]
+    bind_client_id: Option<bool>,
     /// http: the URL that gets all checks
     #[arg(long, value_name = "URL")]
     url: Option<String>,

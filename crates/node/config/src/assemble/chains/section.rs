@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_providers::binding;
 use bifrust_providers::{
     ClaimNames, DefaultRules, HttpConfig, JwtConfig, KeySource, KeyUrl, LdapConfig, LdapEntry,
     Location, Rules, Secret, ServerLimits, TokenRules,
@@ -121,6 +122,21 @@ impl Section<'_, '_> {
             }
             items(&text.unwrap_or_default())
         })
+    }
+
+    /// Whether the method binds client ids to user names. With `%c` in its rules, the config has to say.
+    pub(super) fn binds_client_id(&mut self) -> bool {
+        let key = self.key(method::BIND_CLIENT_ID);
+        let answer = (self.assembly.values.get(&key)).map(|it| *it == Value::Switch(true));
+        let [publish, subscribe] =
+            [method::PUBLISH, method::SUBSCRIBE].map(|name| self.text(name).map(|it| items(&it)));
+        if binding::is_unanswered(&[&publish, &subscribe], answer)
+            && !self.assembly.has_problem(&key)
+        {
+            self.assembly
+                .tell(&self.path, binding::UNANSWERED.to_owned());
+        }
+        answer == Some(true)
     }
 
     fn compiled_rules(&mut self, who: &str) -> Option<Arc<Rules>> {
