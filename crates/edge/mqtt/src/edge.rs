@@ -54,6 +54,11 @@ pub(crate) enum Host {
 }
 
 impl Edge {
+    /// The TLS settings of the listener with this index.
+    pub(crate) fn tls(&self, listener: u16) -> Option<&crate::Tls> {
+        self.listeners.get(usize::from(listener))?.tls.as_ref()
+    }
+
     /// The habits of the listener with this index.
     pub(crate) fn habits(&self, listener: u16) -> Habits {
         let listener = self.listeners.get(usize::from(listener));

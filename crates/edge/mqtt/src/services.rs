@@ -78,7 +78,7 @@ pub trait Bans: Send + Sync {
     /// Whether any ban covers the client.
     fn covers(&self, client: &ClientInfo, now: SystemTime) -> bool;
 
-    /// Whether the tenant has revoked one of these [certificates](crate::Permissions::certificates), other than for its renewal.
+    /// Whether the tenant or a listener has revoked one of these [certificates](crate::Permissions::certificates), other than for its renewal.
     fn has_withdrawn(&self, tenant: &bifrust_model::TenantName, certificates: &[u128]) -> bool;
 }
 

@@ -24,6 +24,9 @@ use crate::services::Services;
 /// Maximum number of outstanding permission answers; above it, wills are sent later.
 const WAITING_MAX: usize = 1024;
 
+pub(crate) const REVOKED: &str =
+    "the will is not published, because the client's certificate is revoked";
+
 /// Publishes wills for the inbox service. A permission check that takes longer than `auth_timeout` has failed.
 pub fn will_sender(services: Services, auth_timeout: Duration) -> Arc<dyn WillSender> {
     Arc::new(Sender::new(services, auth_timeout))
@@ -131,7 +134,7 @@ pub(crate) fn why_barred(
         return Some("the will is not published, because the client is banned");
     }
     (!certificates.is_empty() && bans.has_withdrawn(&client.tenant, certificates))
-        .then_some("the will is not published, because the client's certificate is revoked")
+        .then_some(REVOKED)
 }
 
 /// Reports and counts a will that is not published.

@@ -8,8 +8,11 @@ pub(crate) mod session;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use arc_swap::ArcSwap;
+use bifrust_tls_files::{Revoked, Serial};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -29,6 +32,8 @@ pub struct TlsMaterial {
     pub hosts: Vec<(String, Arc<CertifiedKey>)>,
     /// Verifies client certificates; `None` does not request any.
     pub clients: Option<Arc<dyn ClientCertVerifier>>,
+    /// The certificates that `clients` refuses as revoked; `None` if it has no revocation list.
+    pub revoked: Option<Arc<Revoked>>,
     /// Whether TLS 1.2 is refused.
     pub is_tls13_only: bool,
 }
@@ -51,6 +56,7 @@ pub struct Tls {
 struct Inner {
     alpn: Vec<Vec<u8>>,
     config: ArcSwap<Configs>,
+    revocations_version: AtomicU32,
 }
 
 struct Configs {
@@ -58,6 +64,8 @@ struct Configs {
     /// Asks for a certificate of any authority; `None` if the listener has authorities of its own.
     asking: Option<Arc<ServerConfig>>,
     certificates: Certificates,
+    /// Set if the listener has revocation lists.
+    revoking: Option<(Arc<Revoked>, Arc<dyn ClientCertVerifier>)>,
 }
 
 impl Configs {
@@ -78,6 +86,7 @@ impl Configs {
             usual: Arc::new(build(material, alpn)?),
             asking: asking.transpose()?,
             certificates: Certificates::of(material),
+            revoking: material.revoked.clone().zip(material.clients.clone()),
         })
     }
 }
@@ -100,7 +109,11 @@ impl Tls {
         let alpn: Vec<_> = protocols.iter().map(|name| name.to_vec()).collect();
         let config = ArcSwap::from_pointee(Configs::of(material, &alpn)?);
         Ok(Self {
-            inner: Arc::new(Inner { alpn, config }),
+            inner: Arc::new(Inner {
+                alpn,
+                config,
+                revocations_version: AtomicU32::new(0),
+            }),
             chooser: None,
         })
     }
@@ -108,8 +121,35 @@ impl Tls {
     /// Uses new settings for later handshakes. If they are invalid, the old ones stay.
     pub fn replace(&self, material: &TlsMaterial) -> Result<(), TlsError> {
         let config = Configs::of(material, &self.inner.alpn)?;
-        self.inner.config.store(Arc::new(config));
+        let before = self.inner.config.swap(Arc::new(config));
+        if before.revoking.as_ref().map(|it| &it.0) != material.revoked.as_ref() {
+            self.inner
+                .revocations_version
+                .fetch_add(1, Ordering::Release);
+        }
         Ok(())
+    }
+
+    /// Changes when the listener's revocations do.
+    pub fn revocations_version(&self) -> u32 {
+        self.inner.revocations_version.load(Ordering::Acquire)
+    }
+
+    fn has_revocation_lists(&self) -> bool {
+        self.inner.config.load().revoking.is_some()
+    }
+
+    /// Whether a revocation would now fail the handshake of a client with this chain.
+    fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let configs = self.inner.config.load();
+        let (Some((revoked, verifier)), [own, others @ ..]) = (&configs.revoking, chain) else {
+            return false;
+        };
+        // The hashes spare most clients the signatures. The verifier decides, because a client may send more than its path.
+        (Serial::of_chain(chain, chain.len()).iter()).any(|it| revoked.contains(it))
+            && verifier
+                .verify_client_cert(own, others, UnixTime::now())
+                .is_err()
     }
 
     /// The settings for one handshake.

@@ -287,6 +287,22 @@ impl Transport {
             .unwrap_or_default()
     }
 
+    /// Whether the listener, whose settings `tls` are, has revoked the client's certificate since the handshake or the last call.
+    pub fn is_newly_revoked(&mut self, tls: &crate::Tls) -> bool {
+        let Kind::Layered(layers) = &mut self.kind else {
+            return false;
+        };
+        (layers.wire.tls.as_mut()).is_some_and(|it| it.is_newly_revoked(tls))
+    }
+
+    /// The hashes by which the lists of the listener can revoke the client's own certificate.
+    pub fn revocable_certificate(&self, tls: &crate::Tls) -> Vec<u128> {
+        let Kind::Layered(layers) = &self.kind else {
+            return Vec::new();
+        };
+        (layers.wire.tls.as_ref()).map_or_else(Vec::new, |it| it.revocable(tls))
+    }
+
     /// Prepares the closing messages of TLS and WebSocket; [`write`](Self::write) sends them.
     pub fn close_layers(&mut self, code: u16) {
         if let Kind::Layered(layers) = &mut self.kind {

@@ -1,6 +1,7 @@
 //! Certificate files of TLS listeners, read at start and again whenever one of them changes. If a
 //! changed file cannot be used, the last valid content stays in force.
 
+mod bans;
 mod purposes;
 mod revocations;
 mod warnings;
@@ -278,6 +279,7 @@ fn read(
         default: identity(&files.default)?,
         hosts,
         clients,
+        revoked: revoked.clone().filter(|_| !lists.is_empty()),
         is_tls13_only: files.is_tls13_only,
     };
     if let Some((kept, revoked)) = kept.zip(revoked) {

@@ -69,6 +69,13 @@ impl Serial {
         others.chain([Self::of(name.as_raw(), number)]).collect()
     }
 
+    /// The hashes of the first `count` certificates of a chain that a client has sent.
+    pub fn of_chain(chain: &[CertificateDer<'_>], count: usize) -> Vec<Self> {
+        let chain = parse_all(chain);
+        let first = chain.iter().take(count);
+        first.flat_map(|own| Self::all_of(own, &chain)).collect()
+    }
+
     /// Marks the second hash of an entry in a list. An alias revokes like the hash itself, but is not counted.
     pub(crate) fn alias(mut self) -> Self {
         self.0[12..].copy_from_slice(&ALIAS_MARK);

@@ -191,8 +191,19 @@ impl Sweeper<'_> {
         let bans = self.services().bans.as_ref().map_or(0, |it| it.version());
         let settings = self.services().registry.settings_version();
         let join_version = self.services().join_rules.version();
+        let of_listeners = self
+            .fanout
+            .cx
+            .edge
+            .listeners
+            .iter()
+            .filter_map(|it| it.tls.as_ref());
+        let revocations: u64 = of_listeners
+            .map(|it| u64::from(it.revocations_version()))
+            .sum();
         let version = version
             .wrapping_add(bans)
+            .wrapping_add(revocations)
             .wrapping_add(settings)
             .wrapping_add(join_version);
         (self.sweeps.rules).follow(version, self.fanout.connections.slots());

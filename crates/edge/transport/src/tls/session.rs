@@ -26,6 +26,8 @@ pub(crate) struct TlsSession {
     /// Until the ClientHello is complete.
     start: Option<Box<Start>>,
     accepts_any_issuer: bool,
+    /// The version of the listener's revocations that the client's certificate has passed.
+    revocations_version: u32,
 }
 
 /// Reads the ClientHello, on which the settings of the connection depend.
@@ -82,6 +84,7 @@ impl TlsSession {
             connection: connection(tls.config())?,
             start: Some(Box::new(start)),
             accepts_any_issuer: false,
+            revocations_version: tls.revocations_version(),
         })
     }
 
@@ -117,6 +120,23 @@ impl TlsSession {
             .peer_certificates()
             .filter(|_| self.accepts_any_issuer);
         chain.unwrap_or_default().to_vec()
+    }
+
+    /// Whether the listener has revoked the client's certificate since the handshake or the last call.
+    pub(crate) fn is_newly_revoked(&mut self, tls: &Tls) -> bool {
+        let version = tls.revocations_version();
+        std::mem::replace(&mut self.revocations_version, version) != version
+            && (self.connection.peer_certificates()).is_some_and(|chain| tls.revokes(chain))
+    }
+
+    /// The hashes by which the lists of the listener can revoke the client's own certificate.
+    pub(crate) fn revocable(&self, tls: &Tls) -> Vec<u128> {
+        let chain = self
+            .connection
+            .peer_certificates()
+            .filter(|_| tls.has_revocation_lists());
+        let serials = bifrust_tls_files::Serial::of_chain(chain.unwrap_or_default(), 1);
+        serials.iter().map(|it| u128::from_be_bytes(it.0)).collect()
     }
 
     /// Whether the peer has sent a part of the handshake, but not all of it.

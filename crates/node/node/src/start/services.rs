@@ -102,7 +102,7 @@ pub(super) fn open(
     Ok(Services {
         auth: front.auth.clone(),
         acls: node.passwords().map(crate::acls::of_users),
-        bans: Some(front.objects.bans()),
+        bans: Some(front.revocations.beside(front.objects.bans())),
         join_rules: front.objects.join_rules(),
         user_connections: Default::default(),
         balancer: providers.balancer,

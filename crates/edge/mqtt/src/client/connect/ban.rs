@@ -1,5 +1,6 @@
-//! Refuses and disconnects banned clients.
+//! Refuses and disconnects banned clients, and disconnects those whose certificate their listener has revoked.
 
+use bifrust_inbox::Cause;
 use bifrust_model::{ClientInfo, EventKind};
 use bifrust_mqtt_codec::ReasonCode;
 
@@ -8,6 +9,7 @@ use crate::client::{Client, Connected};
 use crate::connection::Phase;
 use crate::connection::ending::Ending;
 use crate::edge::Edge;
+use crate::will;
 
 const WHY: &str = "the client is banned";
 
@@ -32,9 +34,32 @@ impl Client<'_, Phase> {
 }
 
 impl Client<'_, Connected> {
-    /// Disconnects a client that is banned. DISCONNECT has no reason code for that (MQTT-3.14.2-1).
+    /// Disconnects a client that is banned or revoked. DISCONNECT has no reason code for that (MQTT-3.14.2-1).
     pub(crate) fn check_bans(&mut self) -> Result<(), Ending> {
+        self.check_certificate()?;
         judge(&self.cx.edge, &self.state.client)
             .map_err(|refused| Ending::of(refused.event, ReasonCode::NOT_AUTHORIZED, WHY))
+    }
+
+    fn check_certificate(&mut self) -> Result<(), Ending> {
+        let edge = &self.cx.edge;
+        let tls = edge.tls(self.connection.listener);
+        let both = tls.zip(self.connection.transport.as_mut());
+        if !both.is_some_and(|(tls, transport)| transport.is_newly_revoked(tls)) {
+            return Ok(());
+        }
+        // The node that would send the will may not have the new list yet.
+        if self.state.has_will {
+            will::refuse(&edge.services, &self.state.client, None, will::REVOKED);
+        }
+        let why = "the client's certificate is revoked";
+        Err(Ending {
+            cause: Cause::Normal,
+            ..Ending::of(
+                EventKind::NotAuthorizedClient,
+                ReasonCode::NOT_AUTHORIZED,
+                why,
+            )
+        })
     }
 }

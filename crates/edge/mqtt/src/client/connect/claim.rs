@@ -92,7 +92,6 @@ impl Client<'_, Connecting> {
         let kept = kept.filter(|will| judge::is_will_kept(will) && !planted(Fault::WillLost));
         let grant = accepted.grant.as_ref();
         let certificates = grant.map_or_else(Vec::new, |it| it.permissions.certificates());
-        let version = self.cx.edge.services.registry.cluster_version();
         let will = kept.and_then(|will| {
             let message = Message {
                 topic: Topic::new(will.topic.clone()).ok()?,
@@ -109,11 +108,7 @@ impl Client<'_, Connecting> {
                 delay_seconds: will.delay,
                 client: accepted.client.clone(),
                 is_permitted: grant.is_some(),
-                certificates: if version >= bifrust_versions::WILL_CERTIFICATES {
-                    certificates.clone()
-                } else {
-                    Vec::new()
-                },
+                certificates: self.certificates_of_will(&certificates),
             })
         });
         let request = Open {
@@ -138,6 +133,22 @@ impl Client<'_, Connecting> {
             inbox.attach(request, done);
         }
         Ok(())
+    }
+
+    /// What a tenant or the listener can revoke to cancel the will. `of_grant` are the certificates that a tenant's CA has signed.
+    fn certificates_of_will(&self, of_grant: &[u128]) -> Vec<u128> {
+        let (edge, connection) = (&self.cx.edge, &self.connection);
+        if edge.services.registry.cluster_version() < bifrust_versions::WILL_CERTIFICATES {
+            return Vec::new();
+        }
+        let both = edge
+            .tls(connection.listener)
+            .zip(connection.transport.as_ref());
+        let mut all = both.map_or_else(Vec::new, |(tls, transport)| {
+            transport.revocable_certificate(tls)
+        });
+        all.extend(of_grant);
+        all
     }
 
     /// The inbox service has not opened the session.
