@@ -43,17 +43,16 @@ fn make(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
     let to =
         Location::parse(arguments.to.as_deref().context("--to is missing")?).context("--to")?;
     let mut recipients = Recipients::parse(&arguments.recipient, &arguments.recipients_file)?;
-    let upload = target::open(&to, arguments)?;
-    if recipients.is_empty() && matches!(to, Location::Bucket { .. }) {
+    if recipients.is_empty() && !arguments.unencrypted && matches!(to, Location::Bucket { .. }) {
         recipients = arguments.sources()?.load()?.config.backup.recipients;
-        if recipients.is_empty() {
-            eprintln!(
-                "warning: without --recipient, everyone who can read the bucket can read all messages in this backup"
-            );
-        } else {
-            eprintln!("the backup is encrypted to backup.recipients of the config");
-        }
+        anyhow::ensure!(
+            !recipients.is_empty(),
+            "everyone who can read the bucket could read all messages in this backup; encrypt it with --recipient, or \
+             add --unencrypted"
+        );
+        eprintln!("the backup is encrypted to backup.recipients of the config");
     }
+    let upload = target::open(&to, arguments)?;
     let name = match to.to_string() {
         name if name == "-" => "stdout".to_owned(),
         name => name,

@@ -29,6 +29,9 @@ pub(crate) struct BackupArguments {
     /// Encrypt the backup to the public keys in this file; can be repeated
     #[arg(short = 'R', long, value_name = "FILE")]
     pub(crate) recipients_file: Vec<PathBuf>,
+    /// Upload to S3 without encryption, so that everyone who can read the bucket can read all messages
+    #[arg(long, conflicts_with_all = ["recipient", "recipients_file"])]
+    pub(crate) unencrypted: bool,
     /// Write only this tenant, with its users, keys, quotas and objects, for `restore --tenant`
     #[arg(long, value_name = "NAME", value_parser = TenantName::new)]
     pub(crate) tenant: Option<TenantName>,

@@ -19,8 +19,7 @@ const RSA_BYTES_MIN: usize = 256;
 /// Size of the shortest secret that RFC 7518 allows for HS256.
 const SECRET_BYTES_MIN: usize = 32;
 const SUPPORTED: &str = "RSA with 2048 to 8192 bits, P-256, P-384 or Ed25519";
-const EMPTY_FILE: &str = "it is empty, like a file that is being written; add a key, or withdraw all keys of a \
-                          running node with a file that has only a comment, such as \"# no keys\"";
+pub(super) const EMPTY_FILE: &str = "it is empty; add a key";
 
 /// The usable keys of a source.
 #[derive(Default)]
@@ -309,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_key_file_is_an_error_that_says_how_to_withdraw_all_keys() {
+    fn an_empty_key_file_is_an_error() {
         for text in ["", " \n", "\u{feff}"] {
             assert_eq!(count(text), Err(EMPTY_FILE.to_owned()), "{text:?}");
         }

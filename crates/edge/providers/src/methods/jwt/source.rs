@@ -18,6 +18,8 @@ use crate::methods::{Secret, read_bytes};
 
 /// Time between two reads of a file.
 const FILE_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of reads in a row after which an empty file is not one that is being written, and withdraws all keys.
+const EMPTY_READS: u32 = 3;
 /// Minimum time between two reads, however many tokens have unknown keys.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum time until a failed read is repeated.
@@ -203,9 +205,23 @@ fn read_of(source: KeySource) -> Result<(Read, Duration), String> {
             (Box::new(read), FILE_INTERVAL)
         }
         KeySource::File(path) => {
+            let mut empty_reads = 0_u32;
             let read = move || {
                 let in_file = |text: &String| format!("{}: {text}", path.display());
-                let found = keys::of_file(read_bytes(&path)?).map_err(|error| in_file(&error))?;
+                let found = keys::of_file(read_bytes(&path)?);
+                let is_empty = found.as_ref().is_err_and(|it| it == keys::EMPTY_FILE);
+                empty_reads = if is_empty {
+                    empty_reads.saturating_add(1)
+                } else {
+                    0
+                };
+                let found = match found {
+                    Err(_) if empty_reads >= EMPTY_READS => Found {
+                        keys: Vec::new(),
+                        warnings: vec!["it is empty, so every token is refused".to_owned()],
+                    },
+                    found => found.map_err(|error| in_file(&error))?,
+                };
                 let warnings = found.warnings.iter().map(in_file).collect();
                 Ok(Found { warnings, ..found })
             };
@@ -221,4 +237,17 @@ fn read_of(source: KeySource) -> Result<(Read, Duration), String> {
             (Box::new(fetch), interval)
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_stays_empty_withdraws_all_keys() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (mut read, _) = read_of(KeySource::File(file.path().to_owned())).unwrap();
+        let counts = [(); 4].map(|()| read().ok().map(|it| it.keys.len()));
+        assert_eq!(counts, [None, None, Some(0), Some(0)]);
+    }
 }
