@@ -56,6 +56,19 @@ impl FromRequestParts<ApiState> for OfTenant {
     }
 }
 
+/// Like [`OfTenant`], for an operation that would create the tenant: 404 if its name may be mistyped.
+pub(crate) struct OfKnownTenant(pub(crate) TenantName);
+
+impl FromRequestParts<ApiState> for OfKnownTenant {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &ApiState) -> Result<Self, Problem> {
+        let OfTenant(tenant) = OfTenant::from_request_parts(parts, api).await?;
+        api.refuse_unknown(&tenant)?;
+        Ok(Self(tenant))
+    }
+}
+
 impl FromRequestParts<ApiState> for Caller {
     type Rejection = Problem;
 

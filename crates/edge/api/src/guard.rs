@@ -175,6 +175,10 @@ impl Guard {
         }
         parts.extensions.insert(caller.clone());
         if let Some(tenant) = tenant {
+            // The console takes the tenant from its address, where a typo must not create one.
+            if !parts.method.is_safe() && crate::cookie::is_from_console(&parts.headers) {
+                self.api.refuse_unknown(&tenant)?;
+            }
             parts.extensions.insert(OfTenant(tenant));
         }
         Ok(())
@@ -198,18 +202,6 @@ impl Guard {
     fn number_of(&self, tenant: &TenantName) -> Option<TenantNumber> {
         let broker = self.api.broker.get()?;
         Some(broker.services.registry.known(tenant)?.number)
-    }
-
-    fn is_unknown(&self, tenant: &TenantName) -> bool {
-        self.number_of(tenant).is_none() && self.may_be_mistyped(tenant)
-    }
-
-    /// Whether the name may be mistyped. The default tenant and the tenants of the users file enter the registry only with
-    /// their first client, but their names are known to be right.
-    fn may_be_mistyped(&self, tenant: &TenantName) -> bool {
-        let is_default = tenant.as_str() == bifrust_model::DEFAULT_TENANT
-            || (self.api.access.is_dev && tenant.as_str() == bifrust_providers::DEV_TENANT);
-        !is_default && (self.api.broker.get()).is_some_and(|it| it.file_user_count(tenant) == 0)
     }
 
     /// The tenant whose audit log gets a request of the operator.
@@ -256,7 +248,7 @@ impl Guard {
         }
         parts.extensions.insert(sizes);
         parts.extensions.insert(charge.clone());
-        let unknown = tenant_to_check(&parts, path).filter(|name| self.is_unknown(name));
+        let unknown = tenant_to_check(&parts, path).filter(|name| self.api.is_unknown(name));
         let operation = next.run(Request::from_parts(parts, body));
         // A recovery gives up the nodes that do not answer, so they get their full time.
         let mut response = if path == "/v1/cluster/recovery" {
@@ -265,7 +257,7 @@ impl Guard {
             outage::watch(self.api.cluster.clone(), is_operator, operation).await
         };
         if let Some(name) = unknown {
-            if self.is_unknown(&name) {
+            if self.api.is_unknown(&name) {
                 name_tenant(&mut response, UNKNOWN_TENANT_HEADER, &name);
             } else if matches!(method, Method::PUT | Method::POST) {
                 name_tenant(&mut response, CREATED_TENANT_HEADER, &name);

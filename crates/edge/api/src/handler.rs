@@ -7,10 +7,14 @@ use bifrust_management::backup::BackupSlot;
 use bifrust_management::backup::intake::IntakeSlot;
 use bifrust_management::cluster::slot::ClusterSlot;
 use bifrust_management::erased::Erased;
+use bifrust_management::registry::missing;
+use bifrust_model::TenantName;
+use bifrust_registry::Target;
 use futures_util::future::BoxFuture;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::config::Config;
+use crate::problem::Problem;
 
 /// Handlers with their part of the OpenAPI document.
 pub(crate) type Routes = OpenApiRouter<ApiState>;
@@ -46,6 +50,29 @@ pub(crate) use routes;
 /// The state of all handlers.
 #[derive(Clone)]
 pub(crate) struct ApiState(pub(crate) Erased<Config>);
+
+impl ApiState {
+    /// Whether the tenant does not exist, and its name may be mistyped. The default tenant and the tenants of the users file
+    /// enter the registry only with their first client, but their names are known to be right.
+    pub(crate) fn is_unknown(&self, tenant: &TenantName) -> bool {
+        let is_default = tenant.as_str() == bifrust_model::DEFAULT_TENANT
+            || (self.access.is_dev && tenant.as_str() == bifrust_providers::DEV_TENANT);
+        self.broker.get().is_some_and(|broker| {
+            let registry = &broker.services.registry;
+            registry.known(tenant).is_none()
+                && (registry.was_deleted(tenant)
+                    || (!is_default && broker.file_user_count(tenant) == 0))
+        })
+    }
+
+    /// Fails for an [unknown](Self::is_unknown) tenant.
+    pub(crate) fn refuse_unknown(&self, tenant: &TenantName) -> Result<(), Problem> {
+        if self.is_unknown(tenant) {
+            return Err(missing(&Target::tenant(tenant)).into());
+        }
+        Ok(())
+    }
+}
 
 impl std::ops::Deref for ApiState {
     type Target = Config;

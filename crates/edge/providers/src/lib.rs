@@ -38,7 +38,7 @@ pub use methods::{
     Surroundings, TenantJwt, TenantKeys, TenantShare, TokenRules,
 };
 pub use password::{
-    GeneratedSecret, ListedUser, PasswordAuth, PasswordConfig, PasswordUse, RegistryUser,
+    GeneratedSecret, ListedUser, PasswordAuth, PasswordConfig, PasswordUse, RegistryUser, Replaced,
     SharedProof, TrialUser, UserChange, WeakPassword, WeakPasswords, check_acl, check_file_hash,
     check_imported_hash, check_password_hash, hash_password, is_password,
 };

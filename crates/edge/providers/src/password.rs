@@ -58,7 +58,7 @@ use self::proof::NewProofs;
 pub use self::proof::SharedProof;
 pub use self::secret::GeneratedSecret;
 pub use self::trial::TrialUser;
-pub use self::weak::{WeakPassword, WeakPasswords};
+pub use self::weak::{Replaced, WeakPassword, WeakPasswords};
 use crate::roles::RoleChange;
 use crate::tenant_of;
 use crate::user_file::{ANONYMOUS, UserFile, UserFileError};
@@ -166,14 +166,38 @@ impl PasswordAuth {
         self.inner.accounts.with(tenant, user, |_| ()).is_some()
     }
 
-    /// The user of this name in the users file, also if the registry hides it.
+    /// The user of this name in the users file, also if a user of the registry hides it, but not if it was removed.
     pub fn file_user(&self, tenant: &str, user: &str) -> Option<ListedUser> {
-        self.inner.accounts.file.load().listing.get(tenant, user)
+        let accounts = &self.inner.accounts;
+        let found = accounts.file.load().listing.get(tenant, user);
+        found.filter(|_| !accounts.is_removed(tenant, user))
     }
 
-    /// The user of the users file that follows this tenant and name in their order.
+    /// The [user of the users file](Self::file_user) that follows this tenant and name in their order.
     pub fn next_file_user(&self, tenant: &str, user: &str) -> Option<ListedUser> {
-        self.inner.accounts.file.load().listing.next(tenant, user)
+        let accounts = &self.inner.accounts;
+        let file = accounts.file.load();
+        let next = |it: &ListedUser| file.listing.next(&it.tenant, &it.name);
+        std::iter::successors(file.listing.next(tenant, user), next)
+            .find(|it| !accounts.is_removed(&it.tenant, &it.name))
+    }
+
+    /// Whether the users file has this name, also if its user has no effect.
+    pub fn file_has_name(&self, tenant: &bifrust_model::TenantName, user: &str) -> bool {
+        self.inner.accounts.file.load().get(tenant, user).is_some()
+    }
+
+    /// The names of a tenant in the users file that the registry hides.
+    pub fn hidden_file_names(&self, tenant: &bifrust_model::TenantName) -> Vec<String> {
+        let accounts = &self.inner.accounts;
+        let file = accounts.file.load();
+        let hidden = file.names(tenant).filter(|it| accounts.hides(tenant, it));
+        hidden.map(str::to_owned).collect()
+    }
+
+    /// Sets whether the user of this name in the users file counts as removed. A user of the registry is not affected.
+    pub fn set_removed(&self, tenant: bifrust_model::TenantName, user: &str, is_removed: bool) {
+        self.inner.accounts.set_removed(tenant, user, is_removed);
     }
 
     /// Applies changes of the registry's users. Each hides the user of the same name in the file.

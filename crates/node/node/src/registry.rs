@@ -2,6 +2,7 @@
 //! of deleted tenants and users, replaces weak password hashes, and reconciles the services after a rollback.
 
 mod deletions;
+mod kept_sessions;
 mod old_passwords;
 mod removed_users;
 mod rollbacks;
@@ -13,11 +14,12 @@ use std::time::Duration;
 use bifrust_config::internal::placement_of;
 use bifrust_model::NodeId;
 use bifrust_providers::{PasswordAuth, RegistryUser, UserChange};
-use bifrust_registry::{Changed, Item, Kind, Registry, Target};
+use bifrust_registry::{Changed, Item, Kind, Mark, Registry, Target};
 
 use crate::{StartError, waiting};
 
 pub(crate) use deletions::{Deletions, Failure, ask};
+pub(crate) use kept_sessions::forget_ended_sessions;
 pub(crate) use old_passwords::delete_ended_passwords;
 pub(crate) use removed_users::RemovedUsers;
 pub(crate) use rollbacks::Rollbacks;
@@ -49,6 +51,7 @@ pub(crate) fn watch(
             });
         }
         if let Some(passwords) = &passwords {
+            follow_marks(passwords, &changed, &removed);
             passwords.change_roles(&roles.first);
             for piece in users {
                 change_users(passwords, piece, &removed);
@@ -59,6 +62,23 @@ pub(crate) fn watch(
     removed_users
 }
 
+/// Comes before the users, so that the user of the file never applies in between.
+fn follow_marks(passwords: &PasswordAuth, changed: &Changed, removed: &RemovedUsers) {
+    for (target, item) in changed {
+        match Mark::of(target) {
+            Some(Mark::RemovedUser(tenant, user)) => {
+                passwords.set_removed(tenant, &user, item.is_some())
+            }
+            Some(Mark::KeptSessions(tenant, user))
+                if item.is_none() && !passwords.has_account(&tenant, &user) =>
+            {
+                removed.add(tenant, user);
+            }
+            _ => {}
+        }
+    }
+}
+
 fn change_users(passwords: &PasswordAuth, changed: Changed, removed: &RemovedUsers) {
     let changes: Vec<_> = changed.into_iter().filter_map(user_change).collect();
     let gone = changes.iter().filter(|(.., user)| user.is_none());
@@ -66,7 +86,7 @@ fn change_users(passwords: &PasswordAuth, changed: Changed, removed: &RemovedUse
         .map(|(tenant, name, _)| (tenant.clone(), name.clone()))
         .collect();
     passwords.change_users(changes);
-    // A user of the same name in the users file takes the sessions over.
+    // The users file's account for all other names takes the sessions over.
     for (tenant, user) in gone {
         if !passwords.has_account(&tenant, &user) {
             removed.add(tenant, user);

@@ -67,6 +67,11 @@ impl Mark {
 }
 
 impl Registry {
+    /// Whether all nodes can read marks, and [`TenantState::is_suspended_by_apply`](crate::TenantState::is_suspended_by_apply).
+    pub fn stores_marks(&self) -> bool {
+        self.cluster_version() >= bifrust_versions::REMOVALS
+    }
+
     /// Whether the registry has the mark.
     pub fn has_mark(&self, mark: &Mark) -> bool {
         self.get(&mark.target()).is_some()

@@ -67,13 +67,11 @@ export function render(view) {
   const tenant = view.tenant;
   const query = { search: view.get("search") || undefined, after: view.get("after") || undefined };
   const load = () => unlessMissing(call("get", "/v1/tenants/{tenant}/users", { path: { tenant }, query }));
-  const remove = async (/** @type {Schemas["User"]} */ { name: user, hides_file_user }) =>
+  const remove = async (/** @type {Schemas["User"]} */ { name: user }) =>
     ask(
       {
         title: `Remove ${user}?`,
-        text: hides_file_user
-          ? "Its clients are disconnected. The user of the same name in the users file applies again, with its old password and rules."
-          : "Its clients are disconnected, and cannot log in again.",
+        text: "Its clients are disconnected, and cannot log in again.",
         fields: await removalEffect({ tenant, user }),
         label: "Remove",
         kind: "danger",

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use utoipa::IntoParams;
 
 use super::headers::{optional, required};
-use crate::extract::{Body, OfTenant, Running};
+use crate::extract::{Body, OfKnownTenant, OfTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 
@@ -94,7 +94,7 @@ fn refusal(error: Unpublished, bad_topic: StatusCode) -> Problem {
         (status = 413, description = "The message is larger than the tenant allows")))]
 async fn bifromq_publish(
     Running(broker): Running,
-    OfTenant(name): OfTenant,
+    OfKnownTenant(name): OfKnownTenant,
     headers: HeaderMap,
     Body(payload): Body,
 ) -> Result<&'static str, Problem> {
@@ -120,7 +120,7 @@ async fn bifromq_publish(
         (status = 413, description = "The message is larger than the tenant allows")))]
 async fn bifromq_retain(
     Running(broker): Running,
-    OfTenant(name): OfTenant,
+    OfKnownTenant(name): OfKnownTenant,
     headers: HeaderMap,
     Body(payload): Body,
 ) -> Result<&'static str, Problem> {

@@ -1,6 +1,7 @@
 //! API keys. The registry has only the SHA-256 hash of a secret. A slow hash would add nothing, because a secret is 256
 //! random bits.
 
+use axum::extract::State;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use bifrust_formats::fields::{KeyName, Tenant, Time};
@@ -16,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use utoipa::IntoParams;
 
 use crate::extract::{Json, Path, Query, Running};
-use crate::handler::{Routes, routes};
+use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
 use crate::types::{CreatedKey, Key, NewKey, Page};
 
@@ -93,12 +94,13 @@ async fn list_keys(
 
 /// Create an API key
 ///
-/// The key works on this node at once, and on all nodes within a second. A missing tenant is created, unless
-/// `tenants.must_exist` is set.
+/// The key works on this node at once, and on all nodes within a second. Its tenant must exist, unless it is the default
+/// tenant or the users file names it.
 #[utoipa::path(post, path = "/v1/keys", tag = "keys", security(("key" = ["admin", "filtered"])), request_body = NewKey,
     responses((status = 201, description = "The key with its secret", body = CreatedKey),
         (status = 409, description = "A key of this name exists")))]
 async fn create_key(
+    State(api): State<ApiState>,
     Running(broker): Running,
     caller: Caller,
     Json(new): Json<NewKey>,
@@ -134,6 +136,7 @@ async fn create_key(
             after: Some(Item::Key(key.clone())),
         };
         caller.check_grant(&change, Time::now())?;
+        (target.tenant.iter()).try_for_each(|it| api.refuse_unknown(it))?;
         Ok(registry::with_tenant(registry, change)?)
     };
     update_as(caller.author(), registry, plan).await?;

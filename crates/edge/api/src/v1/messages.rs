@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::extract::{Json, OfTenant, Running};
+use crate::extract::{Json, OfKnownTenant, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{MessageProperties, NewMessage, PayloadEncoding, UserProperty};
@@ -107,8 +107,8 @@ struct Published {
 /// Publish a message
 ///
 /// Success means what PUBACK means: persistent sessions have the message on disk, and connected clients have it in their
-/// queues. The tenant's settings and limits apply as for a client; the topic rules of its users do not. A tenant that
-/// does not exist is created, unless `tenants.must_exist` is set.
+/// queues. The tenant's settings and limits apply as for a client; the topic rules of its users do not. The tenant must
+/// exist, unless it is the default tenant or the users file names it.
 #[utoipa::path(post, path = "/v1/tenants/{tenant}/messages", tag = "messages", security(("key" = ["operator"])),
     request_body = NewMessage,
     responses(
@@ -119,7 +119,7 @@ struct Published {
         (status = 503, description = "A store refused the message or did not confirm it; the detail says which")))]
 async fn publish_message(
     Running(broker): Running,
-    OfTenant(name): OfTenant,
+    OfKnownTenant(name): OfKnownTenant,
     Json(message): Json<NewMessage>,
 ) -> Result<Json<Published>, Problem> {
     let draft = draft_of(message)?;

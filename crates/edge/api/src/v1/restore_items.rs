@@ -52,6 +52,7 @@ async fn restore_items(
                 ));
             }
             state.is_suspended = is_suspended;
+            state.is_suspended_by_apply = registry.state(known.number).is_suspended_by_apply;
         }
         let change = Change {
             before: registry.get(&target),

@@ -20,7 +20,7 @@ use super::entry::time;
 use super::messages::decode_properties;
 use super::messages::draft_of;
 use super::search;
-use crate::extract::{Json, OfTenant, Query, Running, with_json};
+use crate::extract::{Json, OfKnownTenant, OfTenant, Query, Running, with_json};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
 use crate::types::{
@@ -246,7 +246,7 @@ async fn get_retained_message(
         (status = 429, description = "A quota of the tenant is used up")))]
 async fn set_retained_message(
     Running(broker): Running,
-    OfTenant(name): OfTenant,
+    OfKnownTenant(name): OfKnownTenant,
     Json(message): Json<NewMessage>,
 ) -> Result<StatusCode, Problem> {
     let draft = draft_of(message)?;

@@ -2,6 +2,7 @@
 
 mod comparison;
 mod groups;
+mod pruning;
 mod rights;
 
 use axum::extract::{FromRequest as _, Request, State};
@@ -23,9 +24,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
 
 use self::groups::GroupChange;
+use self::pruning::{Lacking, Pruning};
 use self::rights::Namesakes;
 use super::missing_rules;
 use super::preview::unless_empty;
+use super::removals::{self, Sessions};
 use crate::extract::{Body, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
@@ -53,9 +56,32 @@ pub(super) fn routes() -> Routes {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Options {
-    /// Also remove what the document does not name. That includes tenants and groups, with their messages.
+    /// Also remove what the document does not name, as far as a document can bring it back. A tenant is suspended instead.
+    /// Bans, revocations, groups with messages and the sessions of removed users stay.
     #[serde(default)]
     prune: bool,
+    /// With `prune`, delete these too, and tenants with all their data.
+    #[serde(default)]
+    delete_data: bool,
+}
+
+impl Options {
+    fn pruning(&self) -> Result<Pruning, Problem> {
+        match (self.prune, self.delete_data) {
+            (false, false) => Ok(Pruning::Off),
+            (true, false) => Ok(Pruning::KeepsData),
+            (true, true) => Ok(Pruning::DeletesData),
+            (false, true) => Err(Problem::invalid("delete_data needs prune=true")),
+        }
+    }
+}
+
+/// What a document does.
+struct Planned {
+    changes: Vec<Change>,
+    groups: Vec<GroupChange>,
+    namesakes: Namesakes,
+    lacking: Lacking,
 }
 
 /// Export the registry as a document
@@ -88,12 +114,29 @@ async fn diff_state(
 ) -> Result<impl IntoResponse, Problem> {
     let _permit = permit().await?;
     let Body(body) = Body::from_request(request, &api).await?;
-    let (changes, namesakes, groups) = changes(&broker, body, options).await?;
-    let users = Users::of(&broker);
-    let compared = aside(move || (namesakes.preview(&changes, &users), changes, namesakes));
-    let (preview, changes, namesakes) = compared.await?;
-    let effect = unless_empty(preview.with_clients(&broker).await);
-    differences(&broker, (changes, groups), namesakes, effect).await
+    let pruning = options.pruning()?;
+    let planned = plan(&broker, body, pruning).await?;
+    let (planned, effect) = with_effect(&broker, planned, pruning).await?;
+    differences(&broker, planned, effect).await
+}
+
+/// The same plan, and what it does to existing users.
+async fn with_effect(
+    broker: &Broker,
+    planned: Planned,
+    pruning: Pruning,
+) -> Result<(Planned, Option<RightsEffect>), Problem> {
+    let (users, registry) = (Users::of(broker), broker.services.registry.clone());
+    let compared = aside(move || {
+        let changes = planned.lacking.with_earlier_removals(&planned.changes);
+        (
+            planned.namesakes.preview(&changes, &registry, &users),
+            planned,
+        )
+    });
+    let (preview, planned) = compared.await?;
+    let preview = preview.keeping_sessions(pruning != Pruning::DeletesData);
+    Ok((planned, unless_empty(preview.with_clients(broker).await)))
 }
 
 /// Apply a document to the registry
@@ -111,9 +154,14 @@ async fn apply_state(
 ) -> Result<impl IntoResponse, Problem> {
     let (_permit, registry) = (permit().await?, &broker.services.registry);
     let Body(body) = Body::from_request(request, &api).await?;
-    let (mut changes, namesakes, groups) = changes(&broker, body, options).await?;
-    creator::note_in(&mut changes, &caller, registry);
-    super::objects::key_files::check(&broker, &changes).await?;
+    let pruning = options.pruning()?;
+    let (mut planned, mut effect) = (plan(&broker, body, pruning).await?, None);
+    if pruning == Pruning::DeletesData {
+        (planned, effect) = with_effect(&broker, planned, pruning).await?;
+    }
+    creator::note_in(&mut planned.changes, &caller, registry);
+    let changes = &planned.changes;
+    super::objects::key_files::check(&broker, changes).await?;
     let now = Time::now();
     caller.confirm(registry, now)?;
     (changes.iter()).try_for_each(|change| caller.check_grant(change, now))?;
@@ -127,57 +175,75 @@ async fn apply_state(
             caller.name
         )));
     }
-    let (mut made, all) = (0, changes.len() + groups.len());
+    make(&broker, &planned, pruning).await?;
+    differences(&broker, planned, effect).await
+}
+
+async fn make(broker: &Broker, planned: &Planned, pruning: Pruning) -> Result<(), Problem> {
+    let sessions = match pruning {
+        Pruning::DeletesData => Sessions::End,
+        Pruning::Off | Pruning::KeepsData => Sessions::Stay,
+    };
+    let mut changes = removals::marked(broker, &planned.changes, sessions).await?;
+    changes.extend_from_slice(&planned.lacking.remains);
+    let count = |some: &[Change]| {
+        some.iter()
+            .filter(|it| it.target.kind != Kind::Mark)
+            .count()
+    };
+    let (mut made, all) = (0, count(&changes) + planned.groups.len());
     let stopped = |Problem { status, detail }, made| {
         Problem::new(
             status,
             format!("{detail} ({made} of {all} changes were made before)"),
         )
     };
-    for some in steps(&changes) {
-        let committed =
-            registry::commit(bifrust_registry::Author::Operator, registry, some.to_vec());
-        committed
-            .await
-            .map_err(|error| stopped(error.into(), made))?;
-        made += some.len();
-    }
-    for group in &groups {
-        group
-            .make(&broker)
-            .await
-            .map_err(|problem| stopped(problem, made))?;
+    // Empty groups go before their join rules, which have to stay if such a group has got a message meanwhile.
+    let (first, last): (Vec<&GroupChange>, Vec<&GroupChange>) =
+        (planned.groups.iter()).partition(|it| it.must_be_empty(pruning));
+    for group in first {
+        (group.make(broker, pruning).await).map_err(|problem| stopped(problem, made))?;
         made += 1;
     }
-    differences(&broker, (changes, groups), namesakes, None).await
+    for some in steps(&changes) {
+        let registry = &broker.services.registry;
+        let committed =
+            registry::commit(bifrust_registry::Author::Operator, registry, some.to_vec());
+        (committed.await).map_err(|error| stopped(error.into(), made))?;
+        made += count(some);
+    }
+    for group in last {
+        (group.make(broker, pruning).await).map_err(|problem| stopped(problem, made))?;
+        made += 1;
+    }
+    Ok(())
 }
 
 /// The changes that make the registry and the groups as the document says.
-async fn changes(
-    broker: &Broker,
-    body: Bytes,
-    options: Options,
-) -> Result<(Vec<Change>, Namesakes, Vec<GroupChange>), Problem> {
+async fn plan(broker: &Broker, body: Bytes, pruning: Pruning) -> Result<Planned, Problem> {
     let (registry, objects) = (broker.services.registry.clone(), broker.objects.clone());
     registry::catch_up(&registry).await?;
-    let prunes = options.prune;
+    let prunes = pruning != Pruning::Off;
     let planned = aside(move || {
         let source = Source::decode(body.into())?;
         let state = source.parse()?;
-        let changes = comparison::changes(&state, &registry, &objects, prunes);
+        let changes = comparison::changes(&state, &registry, &objects, pruning);
         changes
             .map_err(|mistake| source.locate(&mistake))
             .map(|it| (it, state, source))
     });
-    let ((mut changes, urls), state, source) = planned.await?.map_err(Problem::invalid)?;
+    let ((mut changes, urls, mut lacking), state, source) =
+        planned.await?.map_err(Problem::invalid)?;
     let without_rules = state.without_rules();
     let declared = match groups::are_concerned(&state, prunes) {
         true => groups::read(broker).await?,
         false => groups::Declarations::new(),
     };
     let groups = aside(move || groups::changes(&state, declared, prunes)).await?;
-    let mut groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
-    groups::add_warnings(broker, &mut groups).await?;
+    let groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
+    let (groups, kept) = groups::weigh(broker, groups, pruning).await?;
+    lacking.keep_groups(&kept, &mut changes);
+    lacking.count_data(broker, &changes).await;
     let namesakes = Namesakes::of(&broker.nodes, &changes).await?;
     (namesakes.pass_on_rules(&mut changes, &without_rules, prunes))
         .map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
@@ -212,24 +278,40 @@ async fn changes(
         .next()
     {
         Some(mistake) => Err(Problem::invalid(source.locate(&mistake))),
-        None => Ok((changes, namesakes, groups)),
+        None => Ok(Planned {
+            changes,
+            groups,
+            namesakes,
+            lacking,
+        }),
     }
 }
 
 async fn differences(
     broker: &Broker,
-    (changes, groups): (Vec<Change>, Vec<GroupChange>),
-    namesakes: Namesakes,
+    Planned {
+        changes,
+        groups,
+        namesakes,
+        lacking,
+    }: Planned,
     effect: Option<RightsEffect>,
 ) -> Result<impl IntoResponse + use<>, Problem> {
     let registry = broker.services.registry.clone();
     json(move || {
         let all = changes.iter().zip(namesakes.warnings(&changes, &registry));
-        let items = all.map(|(change, warnings)| difference_of(change, warnings));
+        let items = all.filter(|(change, _)| change.target.kind != Kind::Mark);
+        let items = items.map(|(change, mut warnings)| {
+            warnings.extend(lacking.warnings.get(&change.target).cloned());
+            difference_of(change, warnings)
+        });
+        let items = items
+            .chain(lacking.differences_of_remains())
+            .chain(groups.iter().map(GroupChange::difference))
+            .collect();
         DifferenceList {
-            items: items
-                .chain(groups.iter().map(GroupChange::difference))
-                .collect(),
+            items,
+            kept: lacking.kept,
             effect,
         }
     })

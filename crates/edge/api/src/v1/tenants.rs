@@ -11,7 +11,7 @@ use bifrust_registry::{Change, DEFAULT_PLAN, Item, Quota, Registry, Target, Tena
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::search;
+use super::{removals, search};
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;
@@ -58,6 +58,7 @@ fn changed(
     name: &TenantName,
 ) -> Result<TenantState, Problem> {
     state.is_suspended = changes.suspended.unwrap_or(state.is_suspended);
+    state.is_suspended_by_apply &= changes.suspended.is_none();
     state.weight = changes.weight.map_or(state.weight, |weight| weight.0);
     if let Some(plan) = &changes.plan {
         state.plan = plan.stored();
@@ -252,8 +253,8 @@ async fn resume_tenant(
 
 /// Delete a tenant with everything that it owns
 ///
-/// Its clients are disconnected, and its users, keys, objects, sessions and retained messages are removed. The name is free at
-/// once; a later tenant of that name sees nothing of this one.
+/// Its clients are disconnected, and its users, keys, objects, sessions and retained messages are removed. No login and no new
+/// user creates it again. A tenant that is created under the name sees nothing of this one.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}", tag = "tenants", security(("key" = ["admin", "unscoped"])),
     responses((status = 204, description = "The tenant was deleted")))]
 async fn delete_tenant(
@@ -261,7 +262,7 @@ async fn delete_tenant(
     caller: Caller,
     OfTenant(name): OfTenant,
 ) -> Result<StatusCode, Problem> {
-    registry::remove(&broker.services.registry, &caller, Target::tenant(&name)).await?;
+    removals::remove(&broker, &caller, Target::tenant(&name)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

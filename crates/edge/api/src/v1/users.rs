@@ -7,7 +7,7 @@ mod passwords;
 mod rights;
 mod showing;
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::StatusCode;
 
 use bifrust_formats::binding;
 use bifrust_formats::fields::{Rule, Time, UserName, texts};
@@ -15,7 +15,7 @@ use bifrust_formats::paging::Paging;
 use bifrust_management::access::caller::Caller;
 
 use bifrust_management::broker::Broker;
-use bifrust_management::error::ErrorKind;
+
 use bifrust_management::registry::{self, update_as};
 
 use bifrust_registry::{Change, ChangeError, ITEM_BYTES_MAX, Item, Registry, Target};
@@ -25,6 +25,7 @@ use utoipa::IntoParams;
 use self::files::FileUser;
 use self::passwords::{HASHING, Hashes};
 use super::missing_rules;
+use super::removals;
 use super::roles;
 use super::search;
 
@@ -231,7 +232,7 @@ async fn get_user(
 /// A new user needs `publish`, `subscribe` or `roles`, which may be empty, unless its tenant has a default role.
 /// The user hides the one of the same name in the users file, and keeps the rules of that one unless the request gives
 /// others. Within a second, clients with an earlier password are disconnected unless the request keeps it, and subscriptions that the rules no
-/// longer allow end. A missing tenant is created, unless `tenants.must_exist` is set.
+/// longer allow end. A missing tenant is created, unless it was deleted or `tenants.must_exist` is set.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/users/{user}", tag = "users", security(("key" = ["admin"])),
     params(Named), request_body = UserChanges,
     responses((status = 200, description = "The changed user", body = User),
@@ -289,9 +290,9 @@ async fn put_user(
 
 /// Remove a user from the registry
 ///
-/// Its clients are disconnected within a second. If it has `hides_file_user`, the user in the users file applies again,
-/// with the password and the rules that it has there. The header `Bifrust-File-User-Applies` of the answer says whether
-/// that has happened: `true`, `false`, or `unknown` if the users files could not be read.
+/// Its clients are disconnected within a second, and its persistent sessions end. A user of the same name in the users file
+/// stays without effect. For a user that is removed already, this ends the sessions that pruning has kept, and frees the name
+/// for the users file if no node's file has the name any more.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}/users/{user}", tag = "users", security(("key" = ["admin"])),
     params(Named), responses((status = 204, description = "The user was removed")))]
 async fn delete_user(
@@ -299,29 +300,18 @@ async fn delete_user(
     caller: Caller,
     OfTenant(tenant): OfTenant,
     Path(named): Path<Named>,
-) -> Result<(StatusCode, HeaderMap), Problem> {
-    let target = Target::user(&tenant, &named.user.0);
-    let removed = registry::remove(&broker.services.registry, &caller, target.clone()).await;
-    if removed
-        .as_ref()
-        .is_err_and(|it| it.kind == ErrorKind::NotFound)
-        && in_files(&broker, &target).await?.is_some()
-    {
+) -> Result<StatusCode, Problem> {
+    let (registry, name) = (&broker.services.registry, &named.user.0);
+    let target = Target::user(&tenant, name);
+    registry::catch_up(registry).await?;
+    if registry.get(&target).is_some() {
+        removals::remove(&broker, &caller, target).await?;
+    } else if in_files(&broker, &target).await?.is_some() {
         return Err(Problem::not_found(format!(
             "the {target} is not in the registry, but in the users file; remove it there with `bifrust user remove --file`"
         )));
+    } else if !removals::remove_remains(&broker, &caller, &tenant, name).await? {
+        return Err(registry::missing(&target).into());
     }
-    removed?;
-    // The user is removed, so the request must not fail.
-    let applies = match in_files(&broker, &target).await {
-        Ok(Some(_)) => "true",
-        Ok(None) => "false",
-        Err(_) => "unknown",
-    };
-    let mut headers = HeaderMap::new();
-    headers.insert(
-        "bifrust-file-user-applies",
-        HeaderValue::from_static(applies),
-    );
-    Ok((StatusCode::NO_CONTENT, headers))
+    Ok(StatusCode::NO_CONTENT)
 }

@@ -133,7 +133,7 @@ pub struct User {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     pub source: UserSource,
-    /// Whether a users file has a user of this name, which applies again when this one is removed.
+    /// Whether a users file has a user of this name, which has no effect, also after this one is removed.
     pub hides_file_user: bool,
     /// Whether the users files of some nodes lack this user, or have other rules for it. Each node follows its own file.
     pub differs_between_nodes: bool,

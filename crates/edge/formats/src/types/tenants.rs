@@ -217,7 +217,10 @@ pub struct UsageRecord {
 pub struct DifferenceList {
     /// In the order in which they are applied.
     pub items: Vec<Difference>,
-    /// What the changes would do to existing users. Only a diff has it, and only if rights change.
+    /// What pruning leaves as it is, each with the action `keep` and its reason as a warning. These are no differences.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<Difference>,
+    /// What the changes do to existing users, if rights change. Only a diff has it, and a request with `delete_data`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<RightsEffect>,
 }
@@ -225,9 +228,10 @@ pub struct DifferenceList {
 /// An item that differs between the registry and a document, or that a request has changed.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct Difference {
-    /// `create`, `change` or `delete`.
+    /// `create`, `change`, `delete` or `keep`.
     pub action: String,
-    /// `tenant`, `user`, `key`, `placement`, `plan`, `host`, `authority`, `method`, `chain`, `sink`, `ban`, `role` or `group`.
+    /// `tenant`, `user`, `key`, `placement`, `plan`, `host`, `authority`, `method`, `chain`, `sink`, `ban`, `role` or `group`;
+    /// or `sessions` and `revocations` for what earlier pruning has kept of a user and of an authority.
     pub kind: String,
     /// The tenant that owns the item; null for the cluster.
     pub tenant: Option<String>,

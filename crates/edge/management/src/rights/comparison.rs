@@ -126,7 +126,8 @@ impl Comparison {
         let after = self.changed.get(name).unwrap_or(&before).clone();
         [
             self.before.subject(name, user(before)),
-            self.after.subject(name, user(after)),
+            self.after
+                .subject(name, user(after).filter(|_| !self.removes(name))),
         ]
     }
 

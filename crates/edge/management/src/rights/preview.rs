@@ -57,9 +57,17 @@ pub struct Preview {
     losing: Vec<Comparison>,
     /// The number of hit subscriptions that cannot become dormant.
     ending: u64,
+    keeps_sessions: bool,
 }
 
 impl Preview {
+    /// Sets whether the sessions of removed users stay.
+    #[must_use]
+    pub fn keeping_sessions(mut self, keeps: bool) -> Self {
+        self.keeps_sessions = keeps;
+        self
+    }
+
     /// Compares the rights of each user. This can take seconds, so it must not run in an async task.
     pub fn new(users: &Users, changes: impl IntoIterator<Item = Change>) -> Self {
         let mut changes = changes.into_iter().filter(may_change_rights);
@@ -187,6 +195,10 @@ impl Preview {
 
     fn finish(self) -> RightsEffect {
         let mut effect = self.effect;
+        if self.keeps_sessions {
+            effect.ended_sessions = 0;
+            effect.queued_messages += std::mem::take(&mut effect.deleted_messages);
+        }
         let topics = self.topics.into_iter();
         effect.topics = topics
             .map(|(topic, users)| TopicEffect { users, ..topic })

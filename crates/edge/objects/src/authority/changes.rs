@@ -1,12 +1,13 @@
 //! Completes the changes of a tenant's authorities, so that no change drops a revocation by accident.
 //!
 //! A revocation that leaves the lists of an authority moves to its field `kept_revocations`. The revocations of a deleted
-//! authority move to one that remains, because every authority's revocations apply to the whole tenant.
+//! authority move to one that remains, because every authority's revocations apply to the whole tenant. If pruning leaves
+//! none, they wait in a mark for the next one.
 
 use std::collections::BTreeMap;
 
 use bifrust_model::TenantName;
-use bifrust_registry::{Change, Item, Kind, Object, Target};
+use bifrust_registry::{Change, Item, Kind, Mark, Object, Target};
 use bifrust_tls_files::{Authority, Lists, Revoked};
 use serde_json::Value;
 
@@ -46,6 +47,10 @@ pub fn revocation_gap(before: Option<&Object>, after: &Object) -> Option<String>
 pub struct StoredAuthorities {
     tenant: TenantName,
     objects: BTreeMap<String, Object>,
+    /// The tenant's [`Mark::KeptRevocations`].
+    waiting: Option<Item>,
+    /// Whether the revocations of the last authority outlive it.
+    outlives: bool,
 }
 
 impl StoredAuthorities {
@@ -56,7 +61,23 @@ impl StoredAuthorities {
         Self {
             tenant: tenant.clone(),
             objects: objects.collect(),
+            waiting: None,
+            outlives: false,
         }
+    }
+
+    /// With the tenant's [`Mark::KeptRevocations`], if it has one.
+    #[must_use]
+    pub fn with_waiting(mut self, waiting: Option<Item>) -> Self {
+        self.waiting = waiting;
+        self
+    }
+
+    /// Sets whether the revocations of the last authority wait for the next one, instead of ending with it.
+    #[must_use]
+    pub fn outliving(mut self, outlives: bool) -> Self {
+        self.outlives = outlives;
+        self
     }
 
     /// Checks and completes all changes that one request makes to these authorities. `drops` says for a name whether the
@@ -169,7 +190,10 @@ impl StoredAuthorities {
     fn hand_over(&self, changes: &mut Vec<Change>) -> Result<(), (Target, String)> {
         let deleted = changes.iter().filter(|it| it.after.is_none());
         let deleted = deleted.filter_map(|it| it.before.as_ref()?.object());
-        let deleted: Vec<_> = deleted.map(|it| revoked(&stored_fields(it))).collect();
+        let mut deleted: Vec<_> = deleted.map(|it| revoked(&stored_fields(it))).collect();
+        if let Some(Item::Mark { text, .. }) = &self.waiting {
+            deleted.extend(text.parse::<Revoked>().ok());
+        }
         let orphans = Revoked::of(&Lists::default(), &Vec::from_iter(&deleted));
         if orphans.is_empty() {
             return Ok(());
@@ -180,6 +204,17 @@ impl StoredAuthorities {
                 Some(object) => remaining.insert(target.name.clone(), object.clone()),
                 None => remaining.remove(&target.name),
             };
+        }
+        let mark = |after| Change {
+            target: Mark::KeptRevocations(self.tenant.clone()).target(),
+            before: self.waiting.clone(),
+            after,
+        };
+        if !remaining.is_empty() {
+            changes.extend(self.waiting.is_some().then(|| mark(None)));
+        } else if self.outlives {
+            let text = orphans.to_string();
+            changes.insert(0, mark(Some(Item::Mark { since: 0, text })));
         }
         let ranked = remaining.iter().map(|(name, object)| {
             let needs_more = !orphans.without(&revoked(&stored_fields(object))).is_empty();
@@ -194,7 +229,9 @@ impl StoredAuthorities {
         let heir = heir.map_err(|why| (target.clone(), why))?;
         changes.retain(|it| it.target != target);
         // Before the deletions, in case the request fails between two steps. A new authority may need the room that they make.
-        let at = changes.iter().take_while(|it| is_new && it.after.is_none());
+        let at = changes
+            .iter()
+            .take_while(|it| is_new && it.after.is_none() && it.target.kind == Kind::Authority);
         changes.insert(
             at.count(),
             Change {

@@ -51,6 +51,8 @@ fn ending_of(account: &Account) -> Option<Ending> {
 pub(super) struct Accounts {
     pub(super) file: ArcSwap<Table>,
     registry: papaya::HashMap<(TenantName, Box<str>), Entry, RandomState>,
+    /// The names whose users in the file have no effect, because a user of the registry that hid them was removed.
+    removed: papaya::HashSet<(TenantName, Box<str>), RandomState>,
     pub(super) roles: Roles,
     /// Those of `registry`.
     decoys: Mutex<Decoys>,
@@ -69,6 +71,8 @@ enum Entry {
     /// The user was removed in this version, and the file has one of the same name. Clients that knew only the removed
     /// user's password must not stay as that one.
     Removed(u64),
+    /// The name is in [`Accounts::removed`], and has no user in the registry.
+    Barred,
 }
 
 /// A borrowed key of `registry`.
@@ -91,6 +95,7 @@ impl Accounts {
         Self {
             file: ArcSwap::from_pointee(Table::new(file, None, FIRST_VERSION)),
             registry: papaya::HashMap::default(),
+            removed: papaya::HashSet::default(),
             roles: Roles::default(),
             decoys: Mutex::default(),
             has_registry: AtomicBool::new(false),
@@ -117,10 +122,12 @@ impl Accounts {
         user: &str,
         look: impl FnOnce(&Arc<Account>) -> T,
     ) -> Option<T> {
-        if self.has_registry.load(Ordering::Acquire)
-            && let Some(Entry::User(account)) = self.registry.pin().get(&Name(tenant, user))
-        {
-            return Some(look(account));
+        if self.has_registry.load(Ordering::Acquire) {
+            match self.registry.pin().get(&Name(tenant, user)) {
+                Some(Entry::User(account)) => return Some(look(account)),
+                Some(Entry::Barred) => return None,
+                Some(Entry::Removed(_)) | None => {}
+            }
         }
         self.file.load().find(tenant, user).map(look)
     }
@@ -147,10 +154,46 @@ impl Accounts {
     }
 
     pub(super) fn file_user_count(&self, tenant: &TenantName) -> usize {
-        let (file, registry) = (self.file.load(), self.registry.pin());
-        let is_hidden =
-            |user: &str| matches!(registry.get(&Name(tenant, user)), Some(Entry::User(_)));
-        file.names(tenant).filter(|user| !is_hidden(user)).count()
+        let file = self.file.load();
+        (file.names(tenant).filter(|user| !self.hides(tenant, user))).count()
+    }
+
+    /// Whether the registry has a user of this name, or its removal.
+    pub(super) fn hides(&self, tenant: &TenantName, user: &str) -> bool {
+        let registry = self.registry.pin();
+        matches!(
+            registry.get(&Name(tenant, user)),
+            Some(Entry::User(_) | Entry::Barred)
+        )
+    }
+
+    pub(super) fn is_removed(&self, tenant: &str, user: &str) -> bool {
+        !self.removed.is_empty()
+            && TenantName::new(tenant).is_ok_and(|it| self.removed.pin().contains(&Name(&it, user)))
+    }
+
+    pub(super) fn set_removed(&self, tenant: TenantName, user: &str, is_removed: bool) {
+        let _changing = self.changing.lock();
+        let (key, registry) = ((tenant, Box::<str>::from(user)), self.registry.pin());
+        if is_removed {
+            self.removed.pin().insert(key.clone());
+        } else {
+            self.removed.pin().remove(&key);
+        }
+        if matches!(registry.get(&key), Some(Entry::User(_))) {
+            return;
+        }
+        let version = self.version() + 1;
+        self.has_registry.store(true, Ordering::Release);
+        registry.insert(
+            key,
+            if is_removed {
+                Entry::Barred
+            } else {
+                Entry::Removed(version)
+            },
+        );
+        self.version.store(version, Ordering::Release);
     }
 
     /// The hashes that each refusal of the tenant computes; none if it has no passwords.
@@ -197,20 +240,15 @@ impl Accounts {
 
     /// `bifrust user --file` asks no node, so only the node can say that a user of the file has no effect.
     fn warn_of_hidden(&self, users: &[User]) {
-        let registry = self.registry.pin();
         let mut hidden = users.iter().filter(|user| {
-            TenantName::new(&user.tenant).is_ok_and(|tenant| {
-                matches!(
-                    registry.get(&Name(&tenant, &user.name)),
-                    Some(Entry::User(_))
-                )
-            })
+            TenantName::new(&user.tenant).is_ok_and(|tenant| self.hides(&tenant, &user.name))
         });
         if let Some(first) = hidden.next() {
             tracing::warn!(
                 count = hidden.count() + 1,
                 first = ?format!("{}/{}", first.tenant, first.name),
-                "users of the users file have no effect, because users in the registry hide them"
+                "users of the users file have no effect, because the registry has users of these names or their removal; \
+                 `bifrust user add` without --file sets their passwords and rules"
             );
         }
     }
@@ -273,6 +311,7 @@ impl Accounts {
                     self.decoys().add(&account);
                     registry.insert(key, Entry::User(Arc::new(account)))
                 }
+                None if self.removed.pin().contains(&key) => registry.insert(key, Entry::Barred),
                 None if file.find(&key.0, &key.1).is_some() => {
                     registry.insert(key, Entry::Removed(version))
                 }

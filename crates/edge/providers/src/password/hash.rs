@@ -67,6 +67,13 @@ enum Function {
 }
 
 impl Hash {
+    /// Whether the hash has so long a salt that the hash of another password has another one.
+    pub(super) fn has_own_salt(&self) -> bool {
+        /// EMQX 4 draws the shortest salts.
+        const BYTES_MIN: usize = 4;
+        !matches!(self, Self::Salted(it) if it.salt.len() < BYTES_MIN)
+    }
+
     /// Parses a hash of any supported format.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let fields: Vec<&str> = text.splitn(7, '$').collect();

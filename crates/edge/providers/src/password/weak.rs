@@ -147,13 +147,47 @@ impl WeakPassword {
     }
 }
 
+/// Whether a stored hash is the replacement of a hash that a file gives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replaced {
+    /// The stored hash has another origin.
+    No,
+    /// Both have the same password.
+    Yes,
+    /// The given hash has no salt, so the stored one may have replaced that of another password.
+    Perhaps,
+}
+
+impl Replaced {
+    /// Compares two hashes without computing one.
+    pub fn of(stored: &str, given: &str) -> Self {
+        if stored == given {
+            return Self::No;
+        }
+        match (Hash::parse(stored), Hash::parse(given)) {
+            (Ok(new), Ok(old)) if has_mark_of(&new, old.cost(), given) => {
+                if old.has_own_salt() {
+                    Self::Yes
+                } else {
+                    Self::Perhaps
+                }
+            }
+            _ => Self::No,
+        }
+    }
+}
+
 /// Whether `new` is the [replacement](WeakPassword::replacement) of the old hash, and so has the same password.
 pub(super) fn is_replacement(new: &Hash, old: &Credential) -> bool {
-    let (Hash::Argon2id(new), Some(replaced)) = (new, old.cost) else {
+    (old.cost).is_some_and(|cost| has_mark_of(new, cost, &old.text))
+}
+
+fn has_mark_of(new: &Hash, old_cost: Cost, old: &str) -> bool {
+    let Hash::Argon2id(new) = new else {
         return false;
     };
     let own_mark = (new.salt.as_deref()).and_then(|salt| salt.get(RANDOM_BYTES..));
-    replaced.is_weak() && own_mark == Some(&mark(&old.text)[..])
+    old_cost.is_weak() && own_mark == Some(&mark(old)[..])
 }
 
 /// Names a weak hash by its kind and its salt. The output is left out: it depends on the password, so the mark would be as

@@ -32,7 +32,7 @@ one. Rules for both directions replace them all, also an acl.")]
     /// Remove a user
     ///
     /// Without --file, its persistent sessions end with their queued messages, and a user of the same name in the users
-    /// file applies again.
+    /// file stays without effect.
     Remove(UserRemove),
     /// Show which topics a user may use, and the rule or role that decides each
     Rights(UserName),

@@ -15,8 +15,21 @@ use super::confirm::Confirm;
 use super::{Client, Common, Output, Refusal, Remote, preview};
 use crate::escape::{self, printable};
 
+/// The kinds of differences whose deletion no file can undo.
+const DATA_KINDS: [&str; 6] = [
+    "tenant",
+    "group",
+    "ban",
+    "authority",
+    "sessions",
+    "revocations",
+];
+
 /// Maximum size of a file, as in the API.
 const FILE_BYTES_MAX: u64 = 32 << 20;
+
+/// Maximum number of lines about what pruning keeps.
+const KEPT_SHOWN_MAX: usize = 20;
 
 #[derive(Args, Debug)]
 pub(crate) struct Get {
@@ -33,9 +46,13 @@ struct Wanted {
     /// TOML or JSON, as `bifrust get` prints it; - for stdin
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Also remove what the file does not name. That includes tenants and groups, with their messages
+    /// Also remove what the file does not name, as far as a file can bring it back. A tenant is suspended instead. Bans,
+    /// revocations, groups with messages and the sessions of removed users stay
     #[arg(long)]
     prune: bool,
+    /// With --prune, delete these too, and tenants with all their data. Prints what goes, with counts
+    #[arg(long, requires = "prune")]
+    delete_data: bool,
 }
 
 #[derive(Args, Debug)]
@@ -84,21 +101,11 @@ pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
     let text = wanted.read()?;
     if arguments.confirm.is_needed() {
         let all = wanted.send(&client, "diff", &text)?;
-        let deleted = (all.items.iter()).filter(|it| it.kind == "tenant" && it.action == "delete");
-        let deleted: Vec<_> = deleted.map(|it| printable(&it.name)).collect();
-        if !deleted.is_empty() {
-            let names = deleted.join(", ");
-            let question = format!(
-                "Delete these tenants with all their users, sessions and messages: {names}?"
-            );
-            arguments.confirm.ask(&question)?;
-        }
-        let groups = (all.items.iter()).filter(|it| it.kind == "group" && it.action == "delete");
-        let groups = Vec::from_iter(groups.map(title)).join(", ");
-        if !groups.is_empty() {
-            arguments
-                .confirm
-                .ask(&format!("Delete {groups}, with all queued messages?"))?;
+        let is_data = |it: &&Difference| it.action == "delete" && DATA_KINDS.contains(&&*it.kind);
+        let deleted = Vec::from_iter(all.items.iter().filter(is_data).map(title));
+        if wanted.delete_data && !deleted.is_empty() {
+            warn(&all.items);
+            (arguments.confirm).ask(&format!("Delete for good: {}?", deleted.join(", ")))?;
         }
         if let Some(effect) = all.effect.as_ref().filter(|it| it.needs_confirmation) {
             warn(&all.items);
@@ -107,6 +114,17 @@ pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
     }
     let changes = wanted.send(&client, "apply", &text)?;
     print(&arguments.common.output, &changes, "nothing to change")?;
+    if let Some(effect) = &changes.effect {
+        for warning in &effect.warnings {
+            eprintln!("warning: {}", printable(warning));
+        }
+        if effect.ended_sessions > 0 {
+            eprintln!(
+                "note: persistent sessions that end with removed users: {}; their queued messages: {}",
+                effect.ended_sessions, effect.deleted_messages
+            );
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -147,7 +165,12 @@ impl Wanted {
         operation: &str,
         text: &[u8],
     ) -> anyhow::Result<DifferenceList> {
-        let path = format!("state/{operation}?prune={}", self.prune);
+        // Also if it is false: a node that does not know `delete_data` refuses it, instead of deleting tenants.
+        let query = match self.prune {
+            true => format!("?prune=true&delete_data={}", self.delete_data),
+            false => String::new(),
+        };
+        let path = format!("state/{operation}{query}");
         let answer = client.bytes(Method::POST, &path, text);
         client.json(&answer.map_err(|error| self.in_file(error))?)
     }
@@ -182,6 +205,16 @@ fn title(item: &Difference) -> String {
 fn print(output: &Output, list: &DifferenceList, none: &str) -> anyhow::Result<()> {
     let differences = &list.items;
     warn(differences);
+    for item in list.kept.iter().take(KEPT_SHOWN_MAX) {
+        eprintln!(
+            "note: {}: {}",
+            title(item),
+            printable(&item.warnings.join("; "))
+        );
+    }
+    if list.kept.len() > KEPT_SHOWN_MAX {
+        eprintln!("note: {} more stay", list.kept.len() - KEPT_SHOWN_MAX);
+    }
     if output.is_json() || differences.is_empty() {
         return output.table::<Difference>(differences, &[], none);
     }

@@ -254,7 +254,6 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             ))?;
             let deleted = client.delete(&tenant.path(""), &[])?;
             done(deleted, "deleted", tenant)
-                .inspect(|()| super::user::warn_of_remaining(&client, name.as_str()))
         }
     }?;
     Ok(ExitCode::SUCCESS)

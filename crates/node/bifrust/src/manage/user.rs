@@ -78,8 +78,7 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
             ""
         };
         eprintln!(
-            "note: {} hides the user of the same name in the users file{kept}. Remove that one with --file, or its \
-             password works again after `bifrust user remove`",
+            "note: {} hides the user of the same name in the users file{kept}",
             printable(&name)
         );
     }
@@ -263,6 +262,7 @@ fn note_removed(name: &str, before: &User, after: &User) {
 
 pub(crate) fn remove(client: &Client, output: &Output, remove: &UserRemove) -> anyhow::Result<()> {
     let (name, path) = locate(client, &remove.name)?;
+    let hides_file_user = (client.find::<User>(&path)?).is_some_and(|it| it.hides_file_user);
     // A script is not asked, but its log should say what the removal has deleted.
     let effect = client.get::<Answer<RightsEffect>>(&format!("{path}/removal-preview"), &[]);
     let lost = (effect.as_ref().ok()).map(|it| (it.ended_sessions, it.deleted_messages));
@@ -290,30 +290,17 @@ pub(crate) fn remove(client: &Client, output: &Output, remove: &UserRemove) -> a
             None
         }
     };
-    if let Some(user) = in_file(&path) {
+    if hides_file_user {
         eprintln!(
-            "warning: the user {} of the users file applies again, with its old password and rules; remove it too \
-             with `bifrust user remove --file`",
+            "note: the user {} of the users file stays without effect",
             printable(&name)
         );
-        print_rights(&user);
     } else if let Some((users, _)) = path.rsplit_once('/')
         && let Some(others) = in_file(&format!("{users}/{}", segment(OTHER_USERS)))
     {
         print_fallback(&others);
     }
     Ok(())
-}
-
-/// Warns if a deleted tenant has users in the users file, whose clients can create it again.
-pub(super) fn warn_of_remaining(client: &Client, tenant: &str) {
-    let users = client.list::<User>(&format!("tenants/{tenant}/users"), &[], Some(1));
-    if users.is_ok_and(|users| !users.is_empty()) {
-        eprintln!(
-            "warning: the users file has users of {tenant}, which apply with the passwords and rules that they have \
-             there; `bifrust user list --tenant {tenant}` shows them"
-        );
-    }
 }
 
 fn source(user: &User) -> &'static str {

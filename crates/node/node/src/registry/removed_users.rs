@@ -1,6 +1,6 @@
 //! Ends the stored sessions of users that were removed from the registry. The node that leads the registry's range does
 //! this. Nothing about it is stored: a session that it misses expires as usual, and a later user of the name gets only
-//! those of its messages that the new rules allow.
+//! those of its messages that the new rules allow. The sessions of a pruned user stay as long as its mark does.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use bifrust_inbox::{Inbox, Sessions, StoredSession};
 use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Tenant, TenantName};
 use bifrust_providers::PasswordAuth;
-use bifrust_registry::Registry;
+use bifrust_registry::{Mark, Registry};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::deletions::ask;
@@ -69,8 +69,12 @@ impl RemovedUsers {
                 let Some(tenant) = registry.known(&name) else {
                     continue;
                 };
+                removals.retain(|user, _| {
+                    !registry.has_mark(&Mark::KeptSessions(name.clone(), user.clone()))
+                });
                 let begun = Instant::now();
-                if registry.is_leader()
+                if !removals.is_empty()
+                    && registry.is_leader()
                     && end_sessions(&inbox, &passwords, tenant, removals.clone()).await
                 {
                     removals.retain(|_, removal| begun < removal.since + SETTLED_AFTER);

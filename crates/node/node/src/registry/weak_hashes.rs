@@ -1,4 +1,4 @@
-//! Replaces weak password hashes in the registry after logins, for tenants with the setting `ReplaceWeakHashes`.
+//! Replaces weak password hashes in the registry after logins, unless the tenant has `ReplaceWeakHashes` off.
 //!
 //! Nothing about this work is stored, and nothing is repeated after a failure: the user's next login starts it again.
 

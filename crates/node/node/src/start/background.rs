@@ -66,6 +66,10 @@ pub(super) fn start(
     };
     background.spawn("deletions", deletions.run());
     background.spawn(
+        "kept-sessions",
+        registry::forget_ended_sessions(services.registry.clone(), services.inbox.clone()),
+    );
+    background.spawn(
         "old-passwords",
         registry::delete_ended_passwords(services.registry.clone()),
     );

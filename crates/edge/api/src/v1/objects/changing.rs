@@ -73,10 +73,10 @@ pub(super) async fn put(
         missing_rules::check_one(registry, &change)?;
         let doubts = roles::doubts(&change);
         changes.extend(revoking::complete(registry, change, drops_revocations(&fields)).await?);
-        let own = changes.last().filter(|it| it.target == target);
+        let own = changes.iter().rfind(|it| it.target == target);
         let warnings =
             own.map_or_else(Vec::new, |it| lifted_limits(it, drops_revocations(&fields)));
-        let stored = changes.last().map_or(before, |it| it.after.clone());
+        let stored = own.map_or(before, |it| it.after.clone());
         key_files::check(broker, &changes).await?;
         caller.confirm(registry, Time::now())?;
         match registry::commit(caller.author(), registry, changes).await {

@@ -11,7 +11,7 @@ use bifrust_management::broker::Broker;
 use bifrust_management::clients::end_refused_sessions;
 use bifrust_management::registry::{self, TRIES};
 use bifrust_objects::{Fields, StoredAuthorities, revocation_count};
-use bifrust_registry::{Change, ChangeError, Item, Kind, Registry, Target};
+use bifrust_registry::{Change, ChangeError, Item, Kind, Mark, Registry, Target};
 use serde_json::Value;
 
 use super::CHECKING;
@@ -23,7 +23,8 @@ pub(crate) fn stored_authorities(
 ) -> StoredAuthorities {
     let all = Target::new(Some(tenant), Kind::Authority, "");
     let items = registry.list(&all, usize::MAX);
-    StoredAuthorities::new(tenant, items)
+    let waiting = registry.get(&Mark::KeptRevocations(tenant.clone()).target());
+    StoredAuthorities::new(tenant, items).with_waiting(waiting)
 }
 
 /// The changes that make this one without dropping a revocation, unless the request `drops` them.
@@ -67,6 +68,10 @@ pub(crate) fn last_deletions<'a>(
             deleted.insert(&change.target);
         }
     }
+    let waiting = changes
+        .iter()
+        .filter(|it| it.target.kind == Kind::Mark && it.after.is_some());
+    tenants_with_heir.extend(waiting.map(|it| &it.target.tenant));
     let tenants: BTreeSet<_> = deleted.iter().copied().map(|it| &it.tenant).collect();
     for tenant in tenants {
         let target = |name: &str| Target::new(tenant.as_ref(), Kind::Authority, name);

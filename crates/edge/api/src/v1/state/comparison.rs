@@ -1,5 +1,6 @@
 //! Compares a document with the registry.
 
+mod lacking;
 mod objects;
 
 use std::collections::{HashMap, HashSet};
@@ -8,33 +9,39 @@ use bifrust_formats::binding;
 use bifrust_formats::declared_state::{
     DeclaredKey, DeclaredState, DeclaredTenant, DeclaredUser, Mistake,
 };
-use bifrust_formats::fields::{KeyName, NodeName, PlanName, Table, Tenant, UserName, texts};
+use bifrust_formats::fields::{KeyName, NodeName, PlanName, Table, UserName, texts};
 use bifrust_formats::plans::{self, changed_plan, check_settings};
 use bifrust_model::TenantName;
 use bifrust_objects::Objects;
+use bifrust_providers::Replaced;
 use bifrust_registry::{
     ApiKey, Change, DEFAULT_PLAN, Item, Kind, Plan, Quota, Registry, Target, TenantState, User,
 };
 
+use super::pruning::{Lacking, Pruning};
 use crate::v1::{placement, roles};
 
 const LISTS_AND_NONE: &str =
     "has both topic rules or roles and default_roles_only = true; remove one of the two";
 
+const UNSALTED: &str = "a login has replaced this user's weak hash, and a password_hash without a salt does not show whether \
+     it is that one; remove password_hash to keep the password, or give a hash with a salt";
+
 /// The URLs of changed objects. Their addresses have yet to be checked.
 pub(super) type Urls = Vec<(Target, String)>;
 
-/// The changes that make the registry as the document says. Tenants are deleted last, so that a failure on the way
+/// The changes that make the registry as the document says. Tenants are suspended or deleted last, so that a failure on the way
 /// loses no messages.
 pub(super) fn changes(
     state: &DeclaredState,
     registry: &Registry,
     objects: &Objects,
-    prunes: bool,
-) -> Result<(Vec<Change>, Urls), Mistake> {
+    pruning: Pruning,
+) -> Result<(Vec<Change>, Urls, Lacking), Mistake> {
+    let prunes = pruning != Pruning::Off;
     if prunes && state.tenants.is_empty() && registry.tenant_count() > 0 {
         // That is what a command leaves behind that failed to write the file.
-        let message = "the document names no tenant, so pruning would delete all of them; \
+        let message = "the document names no tenant, so pruning would suspend or delete all of them; \
                        use `bifrust tenant delete` if that is what you want";
         return Err(Mistake {
             path: Vec::new(),
@@ -44,6 +51,8 @@ pub(super) fn changes(
     let mut comparison = Comparison {
         registry,
         prunes,
+        keeps_data: pruning != Pruning::DeletesData,
+        lacking: Lacking::default(),
         changes: Vec::new(),
         secrets: HashSet::new(),
         objects,
@@ -61,27 +70,23 @@ pub(super) fn changes(
     }
     let is_named = |node: &str| state.placement.0.contains_key(&NodeName(node.to_owned()));
     comparison.prune(&placement::target(""), is_named);
+    let plans_in_use = comparison.plans_of_lacking(state);
     comparison.prune(&Target::plan(""), |name| {
-        state.plans.0.contains_key(&PlanName(name.to_owned()))
+        state.plans.0.contains_key(&PlanName(name.to_owned())) || plans_in_use.contains(name)
     });
-    for tenant in registry.tenants(None, if prunes { usize::MAX } else { 0 }) {
-        if !state.tenants.0.contains_key(&Tenant(tenant.name.clone())) {
-            comparison.changes.push(Change {
-                target: Target::tenant(&tenant.name),
-                before: Some(Item::Tenant(registry.state(tenant.number))),
-                after: None,
-            });
-        }
-    }
+    comparison.lacking_tenants(state);
     roles::check(registry, &comparison.changes).map_err(|(target, why)| mistake(&target, why))?;
     // A host name is given up before another tenant gets it.
     (comparison.changes).sort_by_key(|it| it.target.kind != Kind::Host || it.after.is_some());
-    Ok((comparison.changes, comparison.urls))
+    Ok((comparison.changes, comparison.urls, comparison.lacking))
 }
 
 struct Comparison<'a> {
     registry: &'a Registry,
     prunes: bool,
+    /// Whether pruning leaves what no document can bring back.
+    keeps_data: bool,
+    lacking: Lacking,
     changes: Vec<Change>,
     /// The hashes that the document has given to keys so far.
     secrets: HashSet<[u8; 32]>,
@@ -123,7 +128,8 @@ impl Comparison<'_> {
             Some(Item::Tenant(state)) if !self.prunes => state.clone(),
             _ => TenantState::default(),
         };
-        state.is_suspended = tenant.suspended.unwrap_or(state.is_suspended);
+        (state.is_suspended, state.is_suspended_by_apply) =
+            self.suspension(tenant.suspended, before);
         state.weight = tenant.weight.map_or(state.weight, |weight| weight.0);
         if let Some(plan) = &tenant.plan {
             state.plan = plan.stored();
@@ -147,7 +153,15 @@ impl Comparison<'_> {
     fn tenant(&mut self, name: &TenantName, tenant: &DeclaredTenant) -> Result<(), Mistake> {
         let (before, prunes) = (self.registry.get(&Target::tenant(name)), self.prunes);
         let after = self.state(name, tenant, before.as_ref());
+        if prunes
+            && tenant.suspended.is_none()
+            && matches!(&after, Ok(Item::Tenant(it)) if it.is_suspended)
+        {
+            let why = "it stays suspended, because no document has suspended it; `bifrust tenant resume` resumes it";
+            self.lacking.keep(Target::tenant(name), why);
+        }
         self.replace(Target::tenant(name), before, after)?;
+        self.remains_of(name, tenant);
         let last_of_roles = self.roles(name, tenant)?;
         // Before the users, so that a new user is never in a group that the document closes to it.
         self.objects(Some(name), Kind::JoinRule, &tenant.join_rules)?;
@@ -227,6 +241,14 @@ impl Comparison<'_> {
         }
         let items = self.registry.list(all, usize::MAX).into_iter();
         let unnamed = items.filter(|(name, _)| !is_named(name));
+        if all.kind == Kind::Ban && self.keeps_data {
+            for (name, _) in unnamed {
+                let why =
+                    "it stays, although the document does not name it; --delete-data lifts it";
+                (self.lacking).keep(Target::new(all.tenant.as_ref(), all.kind, &name), why);
+            }
+            return;
+        }
         self.changes.extend(unnamed.map(|(name, item)| Change {
             target: Target::new(all.tenant.as_ref(), all.kind, &name),
             before: Some(item),
@@ -240,7 +262,15 @@ fn user_of(declared: &DeclaredUser, before: Option<&Item>, prunes: bool) -> Resu
         Some(Item::User(old)) => Some(old),
         _ => None,
     };
-    let given = declared.password_hash.as_ref().map(|hash| &hash.0);
+    let mut given = declared.password_hash.as_ref().map(|hash| &hash.0);
+    // Putting a weak hash back would disconnect the user's clients at each run.
+    if let Some((old, hash)) = old.zip(given) {
+        match Replaced::of(&old.password_hash, hash) {
+            Replaced::No => {}
+            Replaced::Yes => given = Some(&old.password_hash),
+            Replaced::Perhaps => return Err(UNSALTED.to_owned()),
+        }
+    }
     let password_hash = given
         .or_else(|| Some(&old?.password_hash))
         .ok_or("a new user needs a password_hash; or create it with `bifrust user add` first")?;

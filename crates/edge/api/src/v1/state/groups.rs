@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bifrust_formats::declared_state::{DeclaredState, Mistake};
 use bifrust_inbox::Declaration;
 use bifrust_management::broker::Broker;
+use bifrust_management::error::ErrorKind;
 use bifrust_management::groups::{
     self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
 };
-use bifrust_model::{TenantName, TopicFilter};
+use bifrust_model::{TenantName, TenantNumber, TopicFilter};
+use bifrust_registry::{Kind, Target};
 use serde_json::{Value, json};
 
+use super::pruning::Pruning;
 use crate::problem::Problem;
 use crate::types::{Difference, FieldDifference, GroupFields};
 
@@ -23,6 +26,8 @@ pub(super) struct GroupChange {
     filter: TopicFilter,
     before: Option<Declaration>,
     after: Option<Declaration>,
+    /// What `after` would be without pruning.
+    unpruned: Option<Declaration>,
     warnings: Vec<String>,
 }
 
@@ -58,7 +63,7 @@ pub(super) fn are_concerned(state: &DeclaredState, prunes: bool) -> bool {
             .any(|tenant| !tenant.groups.is_empty())
 }
 
-/// The groups of a pruned tenant are not listed, because they are deleted with the tenant.
+/// The groups of a tenant that the document lacks are not listed, because they stay or go with the tenant.
 pub(super) fn changes(
     state: &DeclaredState,
     mut all: Declarations,
@@ -85,9 +90,10 @@ pub(super) fn changes(
             if before != Some(after) {
                 changes.push(GroupChange {
                     tenant: name.0.clone(),
-                    filter,
                     before: before.filter(|it| !it.is_automatic),
                     after: Some(after),
+                    unpruned: changed(&filter, fields, before.as_ref(), false).ok(),
+                    filter,
                     warnings: Vec::new(),
                 });
             }
@@ -103,33 +109,62 @@ pub(super) fn changes(
                     filter,
                     before: Some(before),
                     after: None,
-                    warnings: vec![
-                        "all messages in the group's queue are deleted with it".to_owned(),
-                    ],
+                    unpruned: None,
+                    warnings: Vec::new(),
                 }),
         );
     }
     Ok(changes)
 }
 
-/// Adds the warnings for declarations that shrink a queue.
-pub(super) async fn add_warnings(
+/// Adds warnings about the messages that the changes cost. Returns the changes to make, and the deletions to leave out.
+pub(super) async fn weigh(
     broker: &Broker,
-    changes: &mut [GroupChange],
-) -> Result<(), Problem> {
-    for change in changes {
+    changes: Vec<GroupChange>,
+    pruning: Pruning,
+) -> Result<(Vec<GroupChange>, Vec<GroupChange>), Problem> {
+    let (mut made, mut kept, keeps) = (Vec::new(), Vec::new(), pruning == Pruning::KeepsData);
+    for mut change in changes {
         // The document may also create the tenant.
-        let tenant = broker
+        let Some(tenant) = broker
             .services
             .registry
             .known(&change.tenant)
-            .map(|it| it.number);
-        if let Some((tenant, after)) = tenant.zip(change.after) {
+            .map(|it| it.number)
+        else {
+            made.push(change);
+            continue;
+        };
+        if let Some(after) = change.after {
             change.warnings =
                 groups::shrink_warnings(broker, tenant, &change.filter, &after).await?;
+            // A field that the document leaves out keeps its value if its default would cost messages.
+            if let Some(unpruned) = change
+                .unpruned
+                .filter(|_| keeps && !change.warnings.is_empty())
+            {
+                change.warnings =
+                    groups::shrink_warnings(broker, tenant, &change.filter, &unpruned).await?;
+                change.after = Some(unpruned);
+            }
+            made.extend((change.before != change.after).then_some(change));
+            continue;
+        }
+        match change.messages(broker, tenant).await? {
+            0 => made.push(change),
+            count if keeps => {
+                change.warnings = vec![format!(
+                    "it stays, because it has messages: {count}; --delete-data deletes it"
+                )];
+                kept.push(change);
+            }
+            count => {
+                change.warnings = vec![format!("its messages are deleted with it: {count}")];
+                made.push(change);
+            }
         }
     }
-    Ok(())
+    Ok((made, kept))
 }
 
 /// Pruning returns the fields that the document leaves out to their defaults.
@@ -153,12 +188,41 @@ fn changed(
 }
 
 impl GroupChange {
-    pub(super) async fn make(&self, broker: &Broker) -> Result<(), Problem> {
+    /// Whether this deletes a group only because it has no messages.
+    pub(super) fn must_be_empty(&self, pruning: Pruning) -> bool {
+        self.after.is_none() && pruning != Pruning::DeletesData
+    }
+
+    pub(super) fn join_rule(&self) -> Target {
+        Target::new(Some(&self.tenant), Kind::JoinRule, self.filter.as_str())
+    }
+
+    /// The number of messages in the group's queue and history.
+    async fn messages(&self, broker: &Broker, tenant: TenantNumber) -> Result<u64, Problem> {
+        let inbox = &broker.services.inbox;
+        match call(&self.filter, |done| {
+            inbox.group(tenant, self.filter.clone(), done)
+        })
+        .await
+        {
+            Ok(state) => Ok(state.size.messages() + state.history.map_or(0, |it| it.messages)),
+            Err(error) if error.kind == ErrorKind::NotFound => Ok(0),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) async fn make(&self, broker: &Broker, pruning: Pruning) -> Result<(), Problem> {
         let (tenant, inbox, filter) = (
             broker.existing_tenant(&self.tenant).await?.number,
             &broker.services.inbox,
             self.filter.clone(),
         );
+        if self.must_be_empty(pruning) && self.messages(broker, tenant).await? > 0 {
+            return Err(Problem::conflict(format!(
+                "the group {:?} has got messages meanwhile; try again",
+                filter.as_str()
+            )));
+        }
         let made = call(&self.filter, |done| match self.after {
             Some(declaration) => inbox.declare_group(tenant, filter, declaration, done),
             None => inbox.delete_group(tenant, filter, done),

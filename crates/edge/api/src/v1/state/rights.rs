@@ -15,7 +15,7 @@ use crate::v1::objects::revoking::{dropped_count, last_deletions};
 use crate::v1::roles::{doubts, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
 
-/// The users of the users files that changes hide or reveal.
+/// The users of the users files that changes hide or remove.
 pub(super) struct Namesakes(BTreeMap<Key, FileUser>);
 
 impl Namesakes {
@@ -67,7 +67,7 @@ impl Namesakes {
         let of_change = |change: &Change| {
             let namesake = self.get(&change.target).map(|_| match change.after {
                 Some(_) => "it hides the user of the same name in the users file",
-                None => "the user of the same name in the users file applies again, with its old password and rules",
+                None => "the user of the same name in the users file stays without effect",
             });
             let count = dropped_count(change, &last);
             let dropped = (count > 0).then(|| {

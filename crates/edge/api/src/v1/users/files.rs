@@ -1,11 +1,12 @@
 //! The users in the users files of all nodes. The files should be equal, but nothing enforces that, so each node is asked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bifrust_management::broker::Broker;
 use bifrust_management::nodes::{NoAnswer, NodeRequest, Nodes};
-use bifrust_model::NodeId;
+use bifrust_model::{NodeId, TenantName};
 use bifrust_providers::{ListedUser, PasswordAuth};
 use bifrust_registry::Target;
 use bifrust_text::search::Search;
@@ -60,7 +61,71 @@ impl NodeRequest for ReadFile {
     type Answer = Part;
 }
 
+/// Asks a node for names in its file, also for those whose users were removed.
+#[derive(Serialize, Deserialize)]
+pub(in crate::v1) enum FindNames {
+    /// Those of these names that the file has.
+    Among(Vec<Key>),
+    /// The names that the registry hides in the tenants of these keys.
+    HiddenInTenantsOf(Vec<Key>),
+}
+
+impl NodeRequest for FindNames {
+    const NAME: &'static str = "users.find_names";
+    const TIMEOUT: Duration = ReadFile::TIMEOUT;
+    type Answer = Vec<Key>;
+}
+
+/// The names that any node has found.
+pub(in crate::v1) struct FoundNames {
+    pub(in crate::v1) names: BTreeSet<Key>,
+    /// Whether all nodes have answered.
+    pub(in crate::v1) is_complete: bool,
+}
+
+impl FindNames {
+    /// Asks all nodes about any number of keys.
+    pub(in crate::v1) async fn ask(
+        broker: &Broker,
+        request: fn(Vec<Key>) -> Self,
+        keys: &[Key],
+    ) -> FoundNames {
+        let (mut names, mut is_complete) = (BTreeSet::new(), true);
+        for some in keys.chunks(NAMES_MAX) {
+            let request = request(some.to_vec());
+            let answers = broker.nodes.ask_all(&request).await;
+            names.extend(answers.answered.into_iter().flat_map(|(_, found)| found));
+            if !answers.missing.is_empty() {
+                // An answer may have been too large for a message.
+                names.extend(request.answer(broker.passwords.as_deref()));
+                is_complete = false;
+            }
+        }
+        FoundNames { names, is_complete }
+    }
+
+    fn answer(&self, passwords: Option<&PasswordAuth>) -> Vec<Key> {
+        let (Self::Among(keys) | Self::HiddenInTenantsOf(keys)) = self;
+        let mut found = Vec::new();
+        for (text, name) in keys {
+            let Some((passwords, tenant)) = passwords.zip(TenantName::new(text).ok()) else {
+                continue;
+            };
+            let names = match self {
+                Self::Among(_) => {
+                    Vec::from_iter(passwords.file_has_name(&tenant, name).then(|| name.clone()))
+                }
+                Self::HiddenInTenantsOf(_) => passwords.hidden_file_names(&tenant),
+            };
+            found.extend(names.into_iter().map(|name| (text.clone(), name)));
+        }
+        found
+    }
+}
+
 pub(in crate::v1) fn serve(nodes: &Nodes, passwords: Option<Arc<PasswordAuth>>) {
+    let own = passwords.clone();
+    nodes.serve(move |request: FindNames| std::future::ready(request.answer(own.as_deref())));
     nodes.serve(move |request: ReadFile| {
         let passwords = passwords.clone();
         async move {

@@ -72,7 +72,7 @@ struct Options {
 /// The body is CSV or JSON of up to 32 MiB, whatever its `Content-Type` says. The whole file is checked first. A file with
 /// a mistake changes nothing and gets the status 400; a dry run lists all its mistakes. Then the import runs in the
 /// background, and stores the users in steps. After an interruption, repeat the request. A missing tenant is created,
-/// unless `tenants.must_exist` is set.
+/// unless it was deleted or `tenants.must_exist` is set.
 #[utoipa::path(post, path = "/v1/tenants/{tenant}/user-import", tag = "users", security(("key" = ["admin"])),
     params(Options, HashOptions), request_body(content(("application/octet-stream"))),
     responses((status = 200, description = "The result of a dry run", body = UserImport),

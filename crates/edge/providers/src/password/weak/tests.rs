@@ -40,3 +40,23 @@ fn strong_hashes_and_passwords_with_several_spellings_stay() {
         assert_eq!(candidate.is_some(), is_replaced, "{tenant} {hash}");
     }
 }
+
+#[test]
+fn a_replacement_is_recognised_only_by_a_salt() {
+    let weak = WeakPasswords::new(|_| true);
+    let sha256 = |salt: &str| format!("$sha256$prefix${salt}${}", "A".repeat(43));
+    let replacement = |hash: &str| {
+        let candidate = weak.candidate(&account("acme", hash), "any", b"s3cret");
+        candidate.unwrap().replacement().unwrap()
+    };
+    let [salted, other, unsalted] = ["c2FsdHNhbHQ", "b3RoZXJzYWx0", ""].map(sha256);
+    let stored = replacement(&salted);
+    assert_eq!(Replaced::of(&stored, &salted), Replaced::Yes);
+    for given in [&other, &unsalted, &stored] {
+        assert_eq!(Replaced::of(&stored, given), Replaced::No, "{given}");
+    }
+    assert_eq!(
+        Replaced::of(&replacement(&unsalted), &unsalted),
+        Replaced::Perhaps
+    );
+}

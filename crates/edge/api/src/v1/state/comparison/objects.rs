@@ -69,6 +69,7 @@ impl Comparison<'_> {
         if self.changes.len() > first {
             let drops = |name: &str| objects.0.get(name).is_some_and(drops_revocations);
             let stored = stored_authorities(self.registry, tenant);
+            let stored = stored.outliving(self.keeps_data);
             let completed = stored.complete(self.changes.split_off(first), drops);
             (self.changes).extend(completed.map_err(|(target, why)| mistake(&target, why))?);
         }

@@ -6,7 +6,7 @@ use bifrust_formats::fields::Time;
 use bifrust_formats::user_table::{Password, Remarks, Row, Table};
 use bifrust_management::rights::{CHANGES_MAX, may_change_rights, user_warnings};
 use bifrust_model::{DEFAULT_TENANT, TenantName};
-use bifrust_providers::{GeneratedSecret, all_topics};
+use bifrust_providers::{GeneratedSecret, Replaced, all_topics};
 use bifrust_registry::{Author, Change, Item, Kind, Quota, Registry, Target, TenantState, User};
 
 use super::surroundings::Surroundings;
@@ -396,6 +396,8 @@ fn user_after(
         return Err(passwords::NOT_IN_REGISTRY.to_owned());
     }
     let (password_hash, scram) = match (&row.password, hashes, old) {
+        (Some(Password::Hash(hash)), _, Some(old))
+            if Replaced::of(&old.password_hash, hash) == Replaced::Yes => (&old.password_hash, None),
         (Some(Password::Hash(hash)), ..) => (hash, None),
         (Some(Password::Plain(_)), Some(hashes), _) => (&hashes.password, hashes.scram.clone()),
         (Some(Password::Plain(_)), None, _) => {

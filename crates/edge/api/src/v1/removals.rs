@@ -1,0 +1,132 @@
+//! Removes users and tenants so that they stay removed. A removal follows its [marks](Mark), so a failure in between admits
+//! nobody.
+
+use bifrust_formats::fields::Time;
+use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
+use bifrust_management::registry::{self, TRIES};
+use bifrust_model::TenantName;
+use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Mark, Target, steps};
+
+use super::users::files::{FindNames, key_of};
+use crate::problem::Problem;
+
+const OLDER_NODE: &str = "a node of the cluster runs an older program, which cannot store this removal; finish the upgrade \
+     first. Until then, `bifrust tenant suspend` and `bifrust ban` keep clients out";
+
+/// What becomes of the persistent sessions of a removed user.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sessions {
+    End,
+    Stay,
+}
+
+/// The changes with the marks that their removals need. Fails if an older node could not read the result.
+pub(super) async fn marked(
+    broker: &Broker,
+    changes: &[Change],
+    sessions: Sessions,
+) -> Result<Vec<Change>, Problem> {
+    let (registry, Time(now)) = (&broker.services.registry, Time::now());
+    let removed = |kind: Kind| {
+        let all = changes
+            .iter()
+            .filter(|it| it.after.is_none() && it.target.kind == kind);
+        Vec::from_iter(all.map(|it| key_of(&it.target)))
+    };
+    let (users, tenants) = (removed(Kind::User), removed(Kind::Tenant));
+    let mut all = match tenants.len() {
+        0 => Vec::new(),
+        more => registry.forget_deletions(more),
+    };
+    let mut namesakes = FindNames::ask(broker, FindNames::Among, &users).await.names;
+    namesakes.extend(
+        FindNames::ask(broker, FindNames::HiddenInTenantsOf, &tenants)
+            .await
+            .names,
+    );
+    all.extend(namesakes.into_iter().filter_map(|(tenant, user)| {
+        registry.set_mark(
+            &Mark::RemovedUser(TenantName::new(&tenant).ok()?, user),
+            now,
+        )
+    }));
+    for change in changes {
+        let target = &change.target;
+        let owner = target.tenant.clone().filter(|_| change.after.is_none());
+        all.extend(owner.and_then(|tenant| match target.kind {
+            Kind::Tenant => registry.set_mark(&Mark::DeletedTenant(tenant), now),
+            Kind::User => {
+                let mark = Mark::KeptSessions(tenant, target.name.clone());
+                match sessions {
+                    Sessions::Stay => registry.set_mark(&mark, now),
+                    Sessions::End => registry.clear_mark(&mark),
+                }
+            }
+            _ => None,
+        }));
+        all.push(change.clone());
+    }
+    let mut stored = all.iter().flat_map(|it| &it.after);
+    if !registry.stores_marks() && stored.any(is_of_removal) {
+        return Err(Problem::conflict(OLDER_NODE));
+    }
+    Ok(all)
+}
+
+fn is_of_removal(item: &Item) -> bool {
+    match item {
+        Item::Tenant(state) => state.is_suspended_by_apply,
+        item => item.kind() == Kind::Mark,
+    }
+}
+
+/// Removes a user or a tenant. Fails if it does not exist.
+pub(super) async fn remove(
+    broker: &Broker,
+    caller: &Caller,
+    target: Target,
+) -> Result<(), Problem> {
+    let registry = &broker.services.registry;
+    'tries: for _ in 0..TRIES {
+        registry::catch_up(registry).await?;
+        let removal = [Change {
+            before: Some(registry::existing(registry, &target)?),
+            target: target.clone(),
+            after: None,
+        }];
+        let changes = marked(broker, &removal, Sessions::End).await?;
+        caller.confirm(registry, Time::now())?;
+        for step in steps(&changes) {
+            match registry::commit(Author::Operator, registry, step.to_vec()).await {
+                Ok(()) => {}
+                Err(ChangeError::Conflict(_)) => continue 'tries,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        return Ok(());
+    }
+    Err(ChangeError::Conflict(target).into())
+}
+
+/// Removes what is left of a removed user: the sessions that pruning has kept, and the record of its removal once no users
+/// file has its name. Returns whether there was anything to remove.
+pub(super) async fn remove_remains(
+    broker: &Broker,
+    caller: &Caller,
+    tenant: &TenantName,
+    user: &str,
+) -> Result<bool, Problem> {
+    let registry = &broker.services.registry;
+    let sessions = registry.clear_mark(&Mark::KeptSessions(tenant.clone(), user.to_owned()));
+    let mut changes = Vec::from_iter(sessions);
+    if let Some(change) = registry.clear_mark(&Mark::RemovedUser(tenant.clone(), user.to_owned())) {
+        let keys = [(tenant.to_string(), user.to_owned())];
+        let found = FindNames::ask(broker, FindNames::Among, &keys).await;
+        changes.extend((found.is_complete && found.names.is_empty()).then_some(change));
+    }
+    let has_remains = !changes.is_empty();
+    caller.confirm(registry, Time::now())?;
+    registry::commit(Author::Operator, registry, changes).await?;
+    Ok(has_remains)
+}
