@@ -179,6 +179,11 @@ impl Api {
     /// Creates a key for one tenant or for all, and returns its secret.
     #[track_caller]
     pub fn create_key(&self, role: &str, tenant: Option<&str>) -> String {
+        if let Some(tenant) = tenant
+            && self.get(&format!("/v1/tenants/{tenant}")).status == 404
+        {
+            self.post("/v1/tenants", &serde_json::json!({"name": tenant}));
+        }
         let name = format!("{role}-{:x}", fastrand::u64(..));
         let wanted = serde_json::json!({"name": name, "role": role, "tenant": tenant});
         let key = self.post("/v1/keys", &wanted).ok();

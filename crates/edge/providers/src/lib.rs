@@ -49,7 +49,7 @@ pub use roles::{
 };
 pub use rules::{ALL_TOPICS, AccessRule, AccessRuleError, all_topics, placeholder_warning};
 pub use scram::{ScramVerifier, VerifierError};
-pub use settings::{ConfigSettings, SettingLayers};
+pub use settings::{ConfigSettings, SettingLayers, unused_section};
 pub use user_file::{
     ANONYMOUS, ANY_PASSWORD, NO_PASSWORD, OTHER_USERS, User, UserFile, UserFileContent,
     UserFileError,

@@ -61,6 +61,15 @@ impl SettingLayers {
     }
 }
 
+/// The warning for a section `[tenants.NAME]` whose tenant is not among `tenants`.
+pub fn unused_section<'a>(name: &TenantName, tenants: impl IntoIterator<Item = &'a str>) -> String {
+    let advice = match bifrust_text::suggest::nearest(name.as_str(), tenants) {
+        Some(nearest) => format!("did you mean {nearest}?"),
+        None => format!("correct the name, or run `bifrust tenant create {name}`"),
+    };
+    format!("the config has [tenants.{name}], but there is no such tenant; {advice}")
+}
+
 /// The settings of the config. Replaced settings take effect when callers notice that [`SettingsSource::version`] has
 /// changed.
 #[derive(Debug, Default)]
@@ -77,6 +86,11 @@ impl ConfigSettings {
     /// different settings can be compared.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint.load(Ordering::Relaxed)
+    }
+
+    /// The tenants that have settings of their own in the config.
+    pub fn configured_tenants(&self) -> Vec<TenantName> {
+        self.configured.lock().named.keys().cloned().collect()
     }
 
     /// Replaces all settings by those of a config.

@@ -67,7 +67,7 @@ pub struct RunningNode {
     pub(crate) when_ended: Arc<WhenEnded>,
     /// The weights of tenants. All queues share them; the registry sets them.
     pub(crate) weights: Weights,
-    settings: Arc<ConfigSettings>,
+    pub(crate) settings: Arc<ConfigSettings>,
     parts: Arc<Parts>,
     stop_within: Duration,
     pub(crate) supervisor: Supervisor,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_formats::fields::Time;
 use bifrust_formats::types::{HealthState, Range};
-use bifrust_model::NodeId;
+use bifrust_model::{NodeId, TenantName};
 use bifrust_mqtt::Services;
 use bifrust_objects::Objects;
 use bifrust_plugin_api::{Gauge, Meter, Meters as _};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::health::findings::Findings;
 use crate::cluster::health::{OwnNode, RangeSurvey, Starts, needs_survey};
 use crate::cluster::membership::{current_health, membership};
-use crate::cluster::notices::{self, AllNotices, Notices, RecentCount};
+use crate::cluster::notices::{self, AllNotices, Notices, RecentCount, UnusedSections};
 use crate::cluster::readiness::Health;
 use crate::cluster::replicas::{Replicas, SERVICES};
 use crate::cluster::slot::ClusterSlot;
@@ -72,6 +72,8 @@ pub struct HealthWatch {
     pub backup_overdue_seconds: Option<u64>,
     /// The sections of the config that must be the same on all nodes, each with its values as a text.
     pub sections: Vec<(&'static str, String)>,
+    /// Lists the tenants that have a section in the config.
+    pub configured_tenants: Box<dyn Fn() -> Vec<TenantName> + Send + Sync>,
 }
 
 impl HealthWatch {
@@ -142,6 +144,7 @@ struct Noticer {
     busy: RecentCount,
     slow: RecentCount,
     missed_routes: RecentCount,
+    unused_sections: UnusedSections,
     expired_of_tenants: usize,
     next_count_at: Option<Instant>,
 }
@@ -176,6 +179,8 @@ impl Noticer {
             last_backup: finished.map(|since| since.as_secs()),
             backup_overdue_seconds: watch.backup_overdue_seconds,
             sections: notices::hashes(&watch.sections),
+            unused_sections: (self.unused_sections)
+                .update((watch.configured_tenants)(), &watch.services.registry),
             schedule: watch.slot.schedule_status(),
         };
         AllNotices {

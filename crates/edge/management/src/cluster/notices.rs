@@ -1,6 +1,6 @@
 //! What only one node can notice, although devices or operators suffer from it: expired or unusable certificates, logins that wait or
 //! are refused, full queues, stalled members of groups, routes that do not fit into memory,
-//! and the state of backups.
+//! sections of the config without their tenant, and the state of backups.
 //!
 //! Each node publishes its notices in the landscape, so the health asks no node.
 
@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, RowKey, RowKind, RowName, Snapshot};
 use bifrust_inbox::FullQueue;
+use bifrust_model::{DEFAULT_TENANT, TenantName};
 use bifrust_mqtt::Services;
-use bifrust_registry::Occupancy;
+use bifrust_registry::{Occupancy, Registry};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -67,6 +68,8 @@ pub(crate) struct Notices {
     pub(crate) backup_overdue_seconds: Option<u64>,
     /// The hashes of the sections of its config that must be the same on all nodes, by their names.
     pub(crate) sections: BTreeMap<String, String>,
+    /// Some sections `[tenants.NAME]` of its config whose tenants do not exist, in words.
+    pub(crate) unused_sections: Vec<String>,
     /// `None` if the node schedules no backups.
     pub(crate) schedule: Option<ScheduleStatus>,
 }
@@ -116,6 +119,44 @@ pub(crate) fn expired(files: &[FileCertificate], of_listeners: bool, now: u64) -
         |it: &&FileCertificate| it.is_of_listener == of_listeners && it.expires_at < now;
     let wanted = files.iter().filter(is_wanted).take(FILES_MAX);
     wanted.map(|it| it.path.clone()).collect()
+}
+
+/// Finds the [`Notices::unused_sections`] of this node.
+#[derive(Default)]
+pub(crate) struct UnusedSections {
+    /// The missing tenants and the number of all tenants, for which `warnings` were made.
+    basis: (Vec<TenantName>, usize),
+    warnings: Vec<String>,
+}
+
+impl UnusedSections {
+    /// Number of tenants among which a similar name is looked for. The search runs whenever a tenant is added.
+    const CANDIDATES_MAX: usize = 10_000;
+
+    /// `named` are the tenants that the config has sections for.
+    pub(crate) fn update(
+        &mut self,
+        mut named: Vec<TenantName>,
+        registry: &Registry,
+    ) -> Vec<String> {
+        // The default tenant comes with its first client.
+        named.retain(|it| it.as_str() != DEFAULT_TENANT && registry.known(it).is_none());
+        named.sort_unstable();
+        named.dedup();
+        named.truncate(FILES_MAX);
+        let basis = (named, registry.tenant_count());
+        if basis.0.is_empty() {
+            self.warnings.clear();
+        } else if basis != self.basis {
+            let all = registry.tenants(None, Self::CANDIDATES_MAX);
+            let warning = |name| {
+                bifrust_providers::unused_section(name, all.iter().map(|it| it.name.as_str()))
+            };
+            self.warnings = basis.0.iter().map(warning).collect();
+        }
+        self.basis = basis;
+        self.warnings.clone()
+    }
 }
 
 /// The [`Notices::full_queues`] of this node.

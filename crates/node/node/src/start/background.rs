@@ -124,7 +124,14 @@ fn start_watches(
     };
     // Before the health, whose first look needs the record of the last backup.
     background.spawn("figures", figures.serve(nodes));
+    let (settings, with_chain) = (
+        node.settings.clone(),
+        Vec::from_iter(config.chains.tenants.keys().cloned()),
+    );
     let health_watch = HealthWatch {
+        configured_tenants: Box::new(move || {
+            [settings.configured_tenants(), with_chain.clone()].concat()
+        }),
         slot: node.cluster_slot.clone(),
         health: node.health.clone(),
         nodes: nodes.clone(),

@@ -33,6 +33,7 @@ pub(super) enum Kind {
     BackupOverdue,
     BackupFailed,
     ConfigDiffers,
+    UnusedSection,
     FullRegistry,
 }
 
@@ -75,6 +76,7 @@ impl Kind {
             Self::PartialRoutes => ("partial_routes", "sizing.md#routes-in-memory"),
             Self::FullRegistry => ("full_registry", "sizing.md#tenants-and-users"),
             Self::ConfigDiffers => ("config_differs", "health.md#warnings"),
+            Self::UnusedSection => ("unused_tenant_section", "health.md#warnings"),
             Self::BackupOverdue => ("backup_overdue", "health.md#warnings"),
             Self::BackupFailed => ("backup_failed", "scheduled-backups.md#watch-the-backups"),
         };

@@ -76,6 +76,9 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
     causes.extend(partial_routes(all, name).map(|message| Kind::PartialRoutes.warning(message)));
     causes
         .extend(differing_sections(all, name).map(|message| Kind::ConfigDiffers.warning(message)));
+    for (warning, nodes) in files(all, |it| &it.unused_sections) {
+        causes.push(Kind::UnusedSection.warning(format!("on {}, {warning}", name(&nodes))));
+    }
     causes.extend(failed_backup(all, name).map(|message| Kind::BackupFailed.warning(message)));
     causes.extend(overdue_backup(all).map(|message| Kind::BackupOverdue.warning(message)));
     causes.extend(full_registry(&all.registry).map(|message| Kind::FullRegistry.warning(message)));
@@ -108,7 +111,7 @@ fn names(all: &AllNotices, list: fn(&Notices) -> &Vec<String>) -> Option<String>
     (!names.is_empty()).then(|| first + rest)
 }
 
-/// The first few paths in one list of the notices, each with the ids of its nodes.
+/// The first few entries in one list of the notices, each with the ids of its nodes.
 fn files(all: &AllNotices, list: fn(&Notices) -> &Vec<String>) -> Vec<(&str, Vec<&str>)> {
     let mut files = BTreeMap::<&str, Vec<&str>>::new();
     for (node, notices) in &all.by_node {
