@@ -1,8 +1,9 @@
-//! `bifrust doctor`: checks whether a node can run well on this machine, or estimates what a fleet needs.
+//! `bifrust doctor`: checks whether a node can run well on this machine and what its upgrade changes, or estimates what a fleet needs.
 
 mod backups;
 mod network;
 mod sizing;
+mod upgrade;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -54,14 +55,26 @@ enum Found {
 }
 
 pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
-    let loaded = arguments.node.sources()?.load()?;
+    let sources = arguments.node.sources()?;
+    let of_upgrade = |config: Option<&Config>| {
+        let found = upgrade::check(&sources, config).into_iter();
+        Vec::from_iter(found.map(|found| ("upgrade", found)))
+    };
+    // The config of an earlier release may be the first thing that its upgrade has to change.
+    let loaded = match sources.load() {
+        Ok(loaded) => loaded,
+        Err(problems) => return print(of_upgrade(None)).and(Err(problems.into())),
+    };
     let config = &loaded.config;
     if let Some(estimate) = arguments.fleet.estimate(config) {
         writeln!(io::stdout().lock(), "{estimate}")?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut all: Vec<(&str, Found)> = Vec::new();
-    let warnings = config::warnings(&loaded)?;
+    let warnings = match config::warnings(&loaded) {
+        Ok(warnings) => warnings,
+        Err(error) => return print(of_upgrade(Some(config))).and(Err(error)),
+    };
     if warnings.is_empty() {
         all.push(("config", Found::Ok("valid".to_owned())));
     }
@@ -91,6 +104,12 @@ pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     all.extend(plan.map(|plan| ("backup", backups::check(plan))));
     let issuer = config.oidc.as_ref().map(|oidc| &oidc.client.issuer);
     all.extend(issuer.map(|issuer| ("single sign-on", discover(issuer))));
+    all.extend(of_upgrade(Some(config)));
+    print(all)
+}
+
+/// The exit code is 1 if there is an error.
+fn print(all: Vec<(&str, Found)>) -> anyhow::Result<ExitCode> {
     let mut out = io::stdout().lock();
     let mut has_error = false;
     for (what, found) in all {

@@ -47,7 +47,7 @@ mod test_variables;
 mod timing;
 mod waiting;
 
-pub use addresses::check_addresses;
+pub use addresses::{check_addresses, has_old_data};
 pub use auth::{anonymous_warnings, auth_warnings};
 pub use backup::{FolderBackup, FolderBackupError, back_up_folder};
 #[doc(inline)]

@@ -59,6 +59,11 @@ fn configured(file: &Option<PathBuf>) -> anyhow::Result<SocketAddr> {
     let address = (sources.and_then(|sources| sources.api_address())).map_err(|problems| {
         anyhow!("the config is not usable, so name the node with --api ADDR:PORT: {problems}")
     })?;
+    local_address(address)
+}
+
+/// The address at which this machine reaches an HTTP port.
+pub(super) fn local_address(address: Option<SocketAddr>) -> anyhow::Result<SocketAddr> {
     let mut address = address.context(
         "api.address is \"off\", so the node cannot be asked; set it to \"127.0.0.1:8091\"",
     )?;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use bifrust_node::config::Sources;
 use clap::Args;
 
 use super::client::Client;
@@ -65,6 +66,14 @@ pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
 }
 
 impl Remote {
+    /// The node that runs with this config on this machine.
+    pub(crate) fn of_config(sources: &Sources) -> anyhow::Result<Self> {
+        Ok(Self {
+            api: Some(super::health::local_address(sources.api_address()?)?.to_string()),
+            ..Self::default()
+        })
+    }
+
     /// Whether one of the flags was given.
     pub(crate) fn is_given(&self) -> bool {
         self.api.is_some()
