@@ -159,3 +159,22 @@ fn create_durably(folder: &Path) -> Result<(), OpenError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_folder_is_closed_to_other_users() {
+        for (has_other_file, expected) in [(false, 0o700), (true, 0o755)] {
+            let folder = tempfile::tempdir().unwrap();
+            fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
+            if has_other_file {
+                fs::write(folder.path().join("notes"), "").unwrap();
+            }
+            drop(lock(folder.path()).unwrap());
+            let mode = fs::metadata(folder.path()).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, expected);
+        }
+    }
+}

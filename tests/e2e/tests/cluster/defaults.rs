@@ -22,6 +22,7 @@ macro_rules! on_one_node_and_three {
 
 mod creation;
 mod identity;
+mod ids;
 mod matrix;
 mod network;
 mod rules;

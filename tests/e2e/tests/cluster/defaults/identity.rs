@@ -8,7 +8,7 @@ use std::time::Instant;
 use bifrust_e2e::authority::{Authority, Issued, KeyUsagePurpose, Subject};
 use bifrust_e2e::client::{PATIENCE, Transport as _};
 use bifrust_e2e::secure::{Options, Secure};
-use bifrust_e2e::{Api, Broker, Carrier, Connect};
+use bifrust_e2e::{Api, Broker, Carrier, Client, Connect, Version, Will};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -22,6 +22,7 @@ on_one_node_and_three!(
     a_ca_admits_its_devices_to_one_tenant,
     a_listener_refuses_a_flawed_certificate,
     a_revocation_outlasts_its_list_and_a_restart,
+    a_revocation_ends_the_connection_and_the_wills_of_its_device,
 );
 
 const ACME: &str = "acme.mqtt.test";
@@ -212,4 +213,44 @@ fn a_revocation_outlasts_its_list_and_a_restart(nodes: usize) {
         !site.admits(&stolen),
         "a revoked certificate after the restart"
     );
+}
+
+fn a_revocation_ends_the_connection_and_the_wills_of_its_device(nodes: usize) {
+    let site = Site::with_pumps(nodes);
+    let connect = |id: &str, serial, delay_seconds| {
+        let options = Options {
+            identity: Some(&issue(&site.devices, "acme/pump-7", serial)),
+            host: Some("localhost"),
+            ..Options::default()
+        };
+        let address = site.broker.node(site.last).addresses().tls;
+        let stream = TcpStream::connect(address.expect("it has TLS")).expect("the node listens");
+        let secure = Secure::try_open(stream, &options).expect("a handshake");
+        let mut client = Client::over(Box::new(secure), Version::V5);
+        let will = Will::new("wills", id).delay(delay_seconds);
+        assert_eq!(
+            client.greet(&Connect::v5(id).expiry(delay_seconds).will(will)),
+            0
+        );
+        client
+    };
+    let (mut online, mut watcher) = (connect("online", 1, 0), connect("watcher", 2, 0));
+    watcher.subscribe("wills", 0);
+    connect("absent", 1, 3600).cut();
+    replace(
+        &site.folder.path().join("list.pem"),
+        &site.devices.revoke(&[1]),
+    );
+    (site.broker).wait_metric_of_each("bifrust_tls_reloads_total{outcome=\"taken\"}", 1.0);
+    online.expect_disconnect(NOT_AUTHORIZED);
+    run(
+        &site.api,
+        "client kick absent --tenant acme --end-session",
+        "",
+    );
+    (site.broker).wait_metric(
+        "bifrust_messages_dropped_total{reason=\"will_refused\"}",
+        2.0,
+    );
+    watcher.expect_silence();
 }

@@ -228,23 +228,24 @@ fn the_connections_of_a_user_are_counted_on_all_nodes() {
 }
 
 #[test]
-fn a_role_binds_client_ids_and_a_rule_with_the_id_gets_a_warning_without_a_binding() {
+fn a_role_with_the_client_id_in_a_rule_says_whether_it_binds_ids() {
     let broker = Broker::builder().nodes(1).strict().start();
     let api = Api::of(&broker);
-    let warns = |command: &str| {
-        let output = api.cli(&Vec::from_iter(command.split(' ')), "");
-        assert_eq!(output.code, 0, "{command}: {output:?}");
-        output.stderr.contains("a rule has %c")
-    };
     run(&api, "tenant create acme", "");
-    assert!(!warns("role set pumps --tenant acme --publish up/%u"));
-    assert!(warns("role set pumps --tenant acme --publish up/%c"));
+    run(&api, "role set pumps --tenant acme --publish up/%u", "");
+    let with_id = "role set pumps --tenant acme --publish up/%c";
+    crate::registry::fails(&api, with_id, "", "a rule has %c");
+    run(&api, &format!("{with_id} --bind-client-id false"), "");
     let add = "user add --user acme/pump-7 --generate-secret --role pumps";
     let secret = run(&api, add, "");
     let pump = |id: &str| login(id, "acme/pump-7", secret.trim_end());
     let [mut own, mut posing] = ["pump-7", "pump-8"].map(|id| broker.connect(&pump(id)));
 
-    assert!(!warns("role set pumps --tenant acme --bind-client-id true"));
+    run(
+        &api,
+        "role set pumps --tenant acme --bind-client-id true",
+        "",
+    );
     posing.expect_disconnect(NOT_AUTHORIZED);
     assert_eq!(broker.refuse(&pump("pump-8")), ID_NOT_VALID);
     broker.connect(&pump("pump-7/second")).ping();
@@ -263,11 +264,4 @@ fn a_role_binds_client_ids_and_a_rule_with_the_id_gets_a_warning_without_a_bindi
             "{tested:?}"
         );
     }
-
-    let add = "user add --user acme/valve --generate-secret --subscribe down/%c";
-    assert!(warns(add));
-    assert!(!warns(&format!("{add} --role pumps")));
-    let add = add.replace("valve", "meter");
-    run(&api, "tenant set acme --setting BindClientIds=true", "");
-    assert!(!warns(&add));
 }

@@ -198,12 +198,8 @@ fn a_change_of_a_user_keeps_what_it_does_not_name() {
     client.expect_disconnect(NOT_AUTHORIZED);
     assert_ne!(verifier(), first);
     let user = json!({"tenant": "default", "name": "u", "scram": true, "publish": ["own/#"], "subscribe": ["own/%c/#"],
-        "source": "registry", "hides_file_user": false, "differs_between_nodes": false});
-    let mut listed = api.cli_json(&["user", "list"]);
-    let fields = listed[0].as_object_mut().expect("a user");
-    let warning = fields.remove("warning").expect("a warning");
-    assert!(warning.to_string().contains("a rule has %c"), "{warning}");
-    assert_eq!(listed, json!([user]));
+        "bind_client_id": false, "source": "registry", "hides_file_user": false, "differs_between_nodes": false});
+    assert_eq!(api.cli_json(&["user", "list"]), json!([user]));
 
     let path = "/v1/tenants/default/users/u";
     api.put(path, &json!({"publish": null, "scram": false}))
