@@ -99,6 +99,7 @@ describe("the console", () => {
     await tab.getByLabel(/^Password/).selectOption("chosen");
     await tab.getByLabel("Chosen password").fill(`"it's" \\ $(true)`);
     await tab.getByLabel("May publish to").fill("lab/%c/#");
+    await tab.getByLabel(/^Bind client ids/).selectOption("true");
     await assertAccessible(tab, "the dialog");
     await tab.click("Save", "dialog");
     const programs = {

@@ -91,7 +91,7 @@ export async function sample(cluster) {
   const [first, second, third] = cluster.nodes;
   const quotas = { TotalConnections: 20_000, TotalRetainTopics: 30, TotalPersistentSessions: 50 };
   await cluster.api("POST", "/v1/tenants", { name: "acme", quotas });
-  const rules = { publish: ["plant/%c/#"], subscribe: ["commands/%c"] };
+  const rules = { publish: ["plant/%c/#"], subscribe: ["commands/%c"], bind_client_id: false };
   await cluster.api("PUT", "/v1/tenants/acme/users/pumps", { password: "pump password", ...rules });
   await cluster.api("POST", "/v1/keys", { name: "dashboard", role: "viewer", tenant: "acme" });
   const gateway = await device(first, "acme", "gateway-1");

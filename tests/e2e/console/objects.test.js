@@ -285,7 +285,8 @@ describe("objects and plans in the console", () => {
   });
 
   it("lists a user of the users file and keeps its rules with a new password", async () => {
-    const user = '[[user]]\ntenant = "filed"\nname = "meter"\npassword = "none"\nsubscribe = ["down/%c"]\n';
+    const user =
+      '[[user]]\ntenant = "filed"\nname = "meter"\npassword = "none"\nsubscribe = ["down/%c"]\nbind_client_id = true\n';
     writeFileSync(`${cluster.nodes[0].folder}.users`, user);
     await until("the file is read", () => cluster.api("GET", "/v1/tenants/filed/users/meter").catch(() => null));
     await operator.visit("t/filed/users", "down/%c");

@@ -128,6 +128,9 @@ export const choice = (labels) => ({
   edit: (label, value) => editor(label, select(labels, String(value)), (text) => (text ? scalar(text) : null)),
 });
 
+/** The answer that a rule with `%c` needs. */
+export const BINDING = choice({ "": "no rule has %c", true: "yes", false: "no, a fleet shares the login" });
+
 /** A field that the broker writes. It can only be removed, by a box with the hint as its text. @type {FieldType<string>} */
 export const REMOVABLE = {
   show: (words) => words && words.split(" ").length,

@@ -80,6 +80,7 @@ const JWT = {
   secret: ["Secret", types.SECRET, "at least 32 bytes"],
   publish: ["Without rules, may publish to", types.REQUIRED_RULES],
   subscribe: ["Without rules, may subscribe to", types.REQUIRED_RULES],
+  bind_client_id: ["Bind client ids to user names", types.BINDING],
   user_claim: ["Claim with the user", types.TEXT, "sub"],
   client_id_claim: ["Claim with the client id", types.TEXT, "clientid"],
   publish_claim: ["Claim with rules to publish", types.TEXT, "publish, if the token has it"],
@@ -95,6 +96,8 @@ const IDENTITY = types.choice({
   "san-email": "the first mail address",
   "san-uri": "the first URI",
 });
+
+const CA_BINDING = types.choice({ "": "the default: yes", true: "yes", false: "no" });
 
 const STRICTNESS = types.choice({ "": "the default", true: "is refused", false: "is a warning" });
 
@@ -166,7 +169,7 @@ export const KINDS = {
           subscribe: ["May subscribe to", types.RULES],
           roles: ["Topic roles", ROLE_NAMES, "one name per line"],
           identity: ["User", IDENTITY],
-          bind_client_id: ["Client id must be the user", types.NO_OR_YES],
+          bind_client_id: ["Client id must be the user", CA_BINDING],
           strict_certificates: ["Wrong key usage or common name", STRICTNESS],
           revocation_list: ["Revocation list", types.PEM],
           kept_revocations: ["Kept from earlier lists", types.REMOVABLE, "Drop all revocations that this list lacks"],
@@ -183,14 +186,14 @@ export const KINDS = {
     hasState: true,
     forms: [
       {
-        help: "One topic filter per line, with %u for the user and %c for the client id. Ordered rules are checked first, and the first that matches decides. A default role applies to all users and CAs, in addition to their own rules. Clients can choose any id, so `%c` is safe only with bound ids: an id must then be `USER` or begin with `USER/`, and other clients are disconnected.",
+        help: "One topic filter per line, with %u for the user and %c for the client id. Ordered rules are checked first, and the first that matches decides. A default role applies to all users and CAs, in addition to their own rules. Clients choose their ids, so a role with `%c` has to say whether it binds them: an id must then be `USER` or begin with `USER/`, and other clients are disconnected.",
         /** @type {FieldsOf<"TopicRoleFields">} */
         fields: {
           rules: ["Ordered rules", OF_ROLE, "such as: deny publish firmware/#"],
           publish: ["May publish to", OF_ROLE],
           subscribe: ["May subscribe to", OF_ROLE],
           default: ["Default role", types.NO_OR_YES],
-          bind_client_id: ["Bind client ids to user names", types.NO_OR_YES],
+          bind_client_id: ["Bind client ids to user names", types.BINDING],
         },
       },
     ],
@@ -220,6 +223,7 @@ export const KINDS = {
           check_topics: ["Ask about topics without rules", types.YES_OR_NO],
           publish: ["Without rules, may publish to", types.FALLBACK_RULES],
           subscribe: ["Without rules, may subscribe to", types.FALLBACK_RULES],
+          bind_client_id: ["Bind client ids to user names", types.BINDING],
           ca: CA,
         },
       },

@@ -67,6 +67,9 @@ export default function (shared) {
     assert.equal(await mayPublish(pump, "up/pump-7"), false);
     await tab.visit("t/fleet/roles", "users: 1, CAs: 0");
     await submit(tab, "Edit the role sensors", { "May publish to": "up/%c" });
+    await tab.sees("a rule has %c", "dialog [role=alert]");
+    await tab.getByLabel(/^Bind client ids/).selectOption("false");
+    await tab.click("Save", "dialog");
     await tab.sees("1 user of fleet would gain the right to publish to up/%c", "dialog li");
     await inspect(tab, "roles-effect");
     assert.equal(await mayPublish(pump, "up/pump-7"), false);
@@ -86,14 +89,14 @@ export default function (shared) {
 
   it("binds the client ids of a role's users to their names", async () => {
     const { cluster, tab } = shared;
-    await cluster.api("PUT", "/v1/tenants/fleet/roles/valves", { publish: ["up/%c"] });
+    await cluster.api("PUT", "/v1/tenants/fleet/roles/valves", { publish: ["up/%c"], bind_client_id: false });
     const { secret } = await cluster.api("PUT", "/v1/tenants/fleet/users/valve", {
       generate_secret: true,
       roles: ["valves"],
     });
     const connect = (id) => device(cluster.nodes[0], "fleet", id, { user: "valve", password: secret });
     const posing = await until("the node has the user", () => connect("other").catch(() => null));
-    await tab.visit("t/fleet/roles", "a client can choose the id of another device");
+    await tab.visit("t/fleet/roles", "a fleet shares the login");
     await tab.click("Edit the role valves");
     await tab.getByLabel(/^Bind client ids/).selectOption("yes");
     await tab.click("Save", "dialog");

@@ -3,12 +3,12 @@
 import { call } from "../api.js";
 import { field, select, variants } from "../controls.js";
 import { fill } from "../dom.js";
-import { ALL_TOPICS, area, lines, ruleField } from "../fields.js";
+import { ALL_TOPICS, BINDING, area, lines, ruleField } from "../fields.js";
 import { hint, muted, name } from "../parts.js";
 
 /** @import { Child, Schemas } from "../types.js" */
 
-/** @typedef {Pick<Schemas["UserChanges"], "publish" | "subscribe" | "roles">} Rights */
+/** @typedef {Pick<Schemas["UserChanges"], "publish" | "subscribe" | "roles" | "bind_client_id">} Rights */
 /** @typedef {{element: Child, read(): Rights}} Answer */
 
 const ROLES_SHOWN = 20;
@@ -106,5 +106,13 @@ export function topicFields(tenant, user) {
     own: [replaces, answers.own.element],
     all: [replaces, answers.all.element],
   });
-  return { element: [field("Topics", kind), details], read: () => answers[kind.value]?.read() ?? {} };
+  const binding = BINDING.edit("Bind client ids to the name", user?.bind_client_id ?? undefined);
+  /** @returns {Rights} */
+  function read() {
+    const isBound = binding.read();
+    // Null would leave a binding as it is.
+    const bind_client_id = isBound === undefined ? undefined : isBound === true;
+    return { ...answers[kind.value]?.read(), bind_client_id };
+  }
+  return { element: [field("Topics", kind), details, binding.element], read };
 }
