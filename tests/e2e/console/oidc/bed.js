@@ -35,6 +35,8 @@ ${PROGRAMS.map(({ id, role, tenant }) => rule("client_id", id, role, tenant)).jo
 [auth.jwt.fleet]
 issuer = "${issuer}"
 audience = "mqtt"
+publish = []
+subscribe = []
 [tenants.fleet]
 auth = ["fleet"]
 `;

@@ -82,25 +82,22 @@ fn start_with_consumer() -> (Broker, Api) {
 }
 
 #[test]
-fn a_default_role_that_only_denies_names_its_effect_and_the_cure() {
+fn a_default_role_that_only_denies_takes_only_the_topics_that_it_names() {
     let (_broker, api) = start_with_consumer();
-    let set = "role set base --default true --rule deny~all~firmware/#";
-    let cure = "end the role with the rule 'allow all #'";
+    let set = |filter: &str| format!("role set base --default true --rule deny~all~{filter}");
     assert_has(
-        &run(&api, &format!("{set} --dry-run"), ""),
+        &run(&api, &format!("{} --dry-run", set("up/#")), ""),
         &[
-            "1 user of default would lose the right to subscribe to all topics",
-            "2 subscriptions would stop",
+            "1 user of default would lose the right to subscribe to up/#",
+            "1 subscription would stop",
             "have 3 queued messages",
-            cure,
         ],
     );
     api.get(&format!("{TENANT}/roles/base")).problem(404);
 
-    run(&api, "user add --user pump --keep-password --no-roles", "");
-    let cured = json!({"default": true, "rules": ["deny all firmware/#", "allow all #"]});
+    let role = json!({"default": true, "rules": ["deny all firmware/#"]});
     let effect = api
-        .post(&format!("{TENANT}/roles/base/preview"), &cured)
+        .post(&format!("{TENANT}/roles/base/preview"), &role)
         .ok();
     let numbers =
         ["losing_users", "gaining_users", "subscriptions", "warnings"].map(|it| &effect[it]);
@@ -110,10 +107,13 @@ fn a_default_role_that_only_denies_names_its_effect_and_the_cure() {
         &["publish to firmware/#", "subscribe to a part of #"],
     );
 
-    assert_has(&run(&api, set, ""), &[cure]);
+    run(&api, &set("firmware/#"), "");
     assert_has(
         &run(&api, "user rights --user backend", ""),
-        &["publish # denied with a default role"],
+        &[
+            "publish firmware/# denied default role base",
+            "publish # allowed the user's own list",
+        ],
     );
 }
 
@@ -246,9 +246,16 @@ fn a_terminal_is_asked_before_users_lose_topics_or_gain_all() {
     );
     let before = api.get("/v1/state").ok();
     for (command, effect) in [
+        (
+            "user add --user pmup --no-password --publish #",
+            "gain the right to publish to all topics",
+        ),
         (import.as_str(), "lose the right to publish to up/%u"),
         (apply.as_str(), "lose the right to publish to up/%u"),
-        ("role set base --default true", "2 subscriptions"),
+        (
+            "role set base --default true --rule deny~all~#",
+            "2 subscriptions",
+        ),
         ("user remove --user backend", "3 queued messages"),
     ] {
         let (has_succeeded, text) = answer(&broker, command, "n");

@@ -1,6 +1,6 @@
 //! Subscriptions that operators list, add and remove.
 
-use std::{fs, thread};
+use std::thread;
 
 use bifrust_e2e::api::{Answer, encoded};
 use bifrust_e2e::broker::run_cli;

@@ -41,7 +41,7 @@ fn put_delete_and_apply_keep_revocations() {
         let refused = service.connect(0, HOST, Some(&device), &Connect::v5("other"));
         assert_eq!(refused.err(), Some(0x85));
     }
-    let opened = json!({"bind_client_id": false, "publish": null});
+    let opened = json!({"bind_client_id": false, "publish": null, "subscribe": null});
     let warning = acme.put("authorities/root", opened)["warning"].to_string();
     assert!(warning.contains("no topic rules any more"), "{warning}");
     acme.delete("authorities/devices");
