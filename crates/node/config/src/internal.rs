@@ -45,7 +45,13 @@ pub fn settings(config: &Config) -> SettingLayers {
 
 /// Equal on nodes with the same chains and methods; 0 on a node without listeners.
 pub fn chains_fingerprint(config: &Config) -> u64 {
-    config.chains.fingerprint
+    config.chains.fingerprints[usize::from(config.auth.had_deny_without_rules)]
+}
+
+/// The [`chains_fingerprint`] of the same config with `auth.deny_without_rules`, if this one has listeners and lacks that key.
+pub fn fingerprint_with_denial(config: &Config) -> Option<u64> {
+    let [_, with_key] = config.chains.fingerprints;
+    (with_key != 0 && !config.auth.had_deny_without_rules).then_some(with_key)
 }
 
 /// The threads that run the queries of one service.

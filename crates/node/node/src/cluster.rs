@@ -39,7 +39,7 @@ use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
 use self::files::Files;
-pub(crate) use self::files::Fingerprints;
+pub(crate) use self::files::{Fingerprints, other_with_chains};
 use self::greeting::Greeting;
 use self::known::Known;
 pub(crate) use self::known::{forget_others, knows_others};

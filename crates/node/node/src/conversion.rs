@@ -23,10 +23,11 @@ use bifrust_api::ClusterSlot;
 use bifrust_cluster::Cluster;
 use bifrust_model::NodeId;
 use bifrust_storage::{Id, Store};
-use bifrust_versions::OLDEST;
+use bifrust_versions::{NO_RULE_NO_RIGHT, OLDEST};
 
 use crate::StartError;
-use crate::cluster::{forget_others, knows_others};
+use crate::cluster::{forget_others, knows_others, other_with_chains};
+use crate::config::Config;
 use crate::sharing::{Data, SERVICES, wait_for_cluster};
 use crate::start::service_keyspaces;
 
@@ -83,4 +84,22 @@ pub(crate) fn before_opening_ranges(
     oldest::wait_for_oldest(cluster, store, operators)?;
     wait_for_cluster(cluster)?;
     bifrust_kv::adopt(store, &SERVICES).map_err(StartError::service("kv"))
+}
+
+/// Refuses to convert without `auth.deny_without_rules` beside a node that has that key, because the users that it has closed
+/// would get all topics. Other nodes show the key only in a fingerprint, so this needs chains that are otherwise the same.
+pub(crate) fn check_denial(
+    config: &Config,
+    cluster: &Cluster,
+    this: NodeId,
+) -> Result<(), StartError> {
+    let with_key = bifrust_config::internal::fingerprint_with_denial(config);
+    let Some(other) = with_key.and_then(|it| other_with_chains(cluster, this, it)) else {
+        return Ok(());
+    };
+    Err(StartError::service("the upgrade")(format!(
+        "node {other} has auth.deny_without_rules = true, and this node would give all topics to the users without rules. \
+         Add that key to the config of this node, and keep it until the cluster version is {NO_RULE_NO_RIGHT} \
+         (docs/operating/upgrades.md)"
+    )))
 }

@@ -29,8 +29,9 @@ pub struct Chains {
     pub(crate) shared_by: BTreeMap<String, BTreeSet<TenantName>>,
     /// The chain of `[listen]`. Its names are checked even if all listeners override it.
     default: Option<ChainNames>,
-    /// Equal on nodes whose listeners and tenants have the same chains, of the same methods.
-    pub(crate) fingerprint: u64,
+    /// Equal on nodes whose listeners and tenants have the same chains, of the same methods. The second is that of a
+    /// config with `auth.deny_without_rules`, which the nodes of an upgrade have to agree on.
+    pub(crate) fingerprints: [u64; 2],
 }
 
 impl Chains {
@@ -111,7 +112,7 @@ impl Assembly<'_> {
             tenants: of_tenants.collect(),
             binding: BTreeSet::new(),
             shared_by: BTreeMap::new(),
-            fingerprint: 0,
+            fingerprints: [0; 2],
             default: self.chain(&listener::for_all(listener::AUTH)),
         };
         for (kind, _) in method::KINDS {
@@ -123,20 +124,20 @@ impl Assembly<'_> {
             }
         }
         self.check_tenant_proofs(&chains, listeners);
-        chains.fingerprint = self.fingerprint(&chains, listeners, self_service);
+        chains.fingerprints = self.fingerprints(&chains, listeners, self_service);
         chains
     }
 
     /// Leaves out what differs between the nodes of a healthy cluster, or must not leave the node: addresses of
     /// listeners and servers, paths, limits and secrets. 0 for a node without listeners.
-    fn fingerprint(
+    fn fingerprints(
         &self,
         chains: &Chains,
         listeners: &[(String, Listener)],
         self_service: Option<&bifrust_objects::Config>,
-    ) -> u64 {
+    ) -> [u64; 2] {
         if listeners.is_empty() {
-            return 0;
+            return [0; 2];
         }
         let mut lines = BTreeSet::new();
         for (key, listener) in listeners {
@@ -164,7 +165,9 @@ impl Assembly<'_> {
             let value = |key| self.values.text(&format!("{path}.{key}"));
             lines.insert(format!("{path} {:?}", method::COMPARED.map(value)));
         }
-        bifrust_providers::fingerprint(&format!("{lines:?}"))
+        let without_key = format!("{lines:?}");
+        lines.insert("deny_without_rules".to_owned());
+        [without_key, format!("{lines:?}")].map(|text| bifrust_providers::fingerprint(&text))
     }
 
     pub(super) fn chain(&self, key: &str) -> Option<ChainNames> {

@@ -26,6 +26,17 @@ const LASTS: Duration = Duration::from_secs(15);
 /// Returns the fingerprints of the users file, the settings and the chains. The last is 0 on a node without listeners.
 pub(crate) type Fingerprints = Arc<dyn Fn() -> [u64; 3] + Send + Sync>;
 
+/// Another node whose chains have this fingerprint.
+pub(crate) fn other_with_chains(
+    cluster: &Cluster,
+    this: NodeId,
+    fingerprint: u64,
+) -> Option<NodeId> {
+    let mut others =
+        published::of_others(&cluster.landscape().load(), CHAINS_ROW, this).into_iter();
+    others.find_map(|(node, [other])| (other == fingerprint).then_some(node))
+}
+
 pub(super) struct Files {
     own: Fingerprints,
     api: ClusterSlot,

@@ -13,7 +13,7 @@ use super::services::Connected;
 use super::storage::Storage;
 use super::{hints, proofs, replication};
 use crate::cluster::version::{self, Version};
-use crate::conversion::lists::Lists;
+use crate::conversion::{self, lists::Lists};
 use crate::registry::{self, Deletions, RemovedUsers, Rollbacks};
 use crate::runtime::Runtime;
 use crate::timing::Timing;
@@ -181,7 +181,11 @@ fn wait_for_shared_data(
     // Only now may sessions expire.
     ranges.settle_time();
     registry::wait_until_read(&services.registry)?;
-    if !version::has_ended_conversion(cluster) {
+    if !services.registry.is_converted() && !version::has_ended_conversion(cluster) {
+        // A new cluster has no users yet, and its nodes need not agree on a retired key.
+        if services.registry.has_had_changes() {
+            conversion::check_denial(config, cluster, storage.this.id)?;
+        }
         lists.start(background, false)?;
     }
     version::wait_until_known(cluster, store, &services.registry);
