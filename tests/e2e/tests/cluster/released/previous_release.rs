@@ -2,6 +2,7 @@
 
 mod billing;
 mod groups;
+mod rights;
 
 use std::path::Path;
 use std::process::Command;

@@ -76,7 +76,8 @@ fn a_single_node_and_its_backups_take_the_new_format_once_it_has_started() {
         let copy = Broker::builder().nodes(1).prepare();
         let target = copy.data().display().to_string();
         succeed(&["restore", "--from", &file, "--data", &target]);
-        assert_eq!(manifest(&copy)["format_version"], folder);
+        // No earlier release may open a restored folder, because it would open the users without rules.
+        assert_eq!(manifest(&copy)["format_version"], 10);
     };
     assert_formats(&node, 1, 1);
     // A start sends commands of version 7, which the previous release reads too.
