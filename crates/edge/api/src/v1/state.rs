@@ -126,13 +126,10 @@ async fn with_effect(
     planned: Planned,
     pruning: Pruning,
 ) -> Result<(Planned, Option<RightsEffect>), Problem> {
-    let (users, registry) = (Users::of(broker), broker.services.registry.clone());
+    let users = Users::of(broker);
     let compared = aside(move || {
         let changes = planned.lacking.with_earlier_removals(&planned.changes);
-        (
-            planned.namesakes.preview(&changes, &registry, &users),
-            planned,
-        )
+        (planned.namesakes.preview(&changes, &users), planned)
     });
     let (preview, planned) = compared.await?;
     let preview = preview.keeping_sessions(pruning != Pruning::DeletesData);

@@ -63,18 +63,13 @@ impl Client<'_, Connecting> {
     /// may have to send the will, so its permission cannot be checked later.
     pub(super) fn check_will(&mut self) -> Result<(), Ending> {
         let accepted = self.state.accepted().filter(|it| it.has_will);
-        let (Some(grant), Some(accepted), Some(will)) = (
+        let (Some(grant), Some(accepted), Some(action)) = (
             accepted.and_then(|it| it.grant.as_ref()),
             accepted,
-            &self.state.connect.will,
+            self.will_action(),
         ) else {
             self.claim();
             return Ok(());
-        };
-        let action = Action::Publish {
-            topic: &will.topic,
-            qos: model_qos(will.qos),
-            retain: will.retain,
         };
         let services = &self.cx.edge.services;
         match services.access(&accepted.client, Some(grant), action) {
@@ -82,6 +77,15 @@ impl Client<'_, Connecting> {
             Answer::Later(later) => self.cx.ask(self.id, later, Completion::WillAccess),
         }
         Ok(())
+    }
+
+    fn will_action(&self) -> Option<Action<'_>> {
+        let will = self.state.connect.will.as_ref()?;
+        Some(Action::Publish {
+            topic: &will.topic,
+            qos: model_qos(will.qos),
+            retain: will.retain,
+        })
     }
 
     pub(crate) fn will_checked(&mut self, access: Access) -> Result<(), Ending> {
@@ -94,10 +98,14 @@ impl Client<'_, Connecting> {
             Err(error) if error == late_answer() => return Err(self.refuse_late()),
             Err(error) => return Err(self.refuse(&unavailable(&error))),
             Ok(false) => {
+                let (services, grant) = (&self.cx.edge.services, accepted.grant.as_ref());
+                let missing = (self.will_action())
+                    .and_then(|action| services.missing_rule(&accepted.client, grant, action));
+                let why = "no permission to publish the will to its topic";
                 let refused = Refused::new(
                     ReasonCode::NOT_AUTHORIZED,
                     EventKind::NotAuthorizedClient,
-                    "no permission to publish the will to its topic",
+                    missing.map_or_else(|| why.to_owned(), |cause| format!("{why}: {cause}")),
                 );
                 return Err(self.refuse(&refused));
             }

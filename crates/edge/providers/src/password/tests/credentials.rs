@@ -8,7 +8,7 @@ use bifrust_model::{ClientId, ClientInfo, Protocol, TenantName};
 use bifrust_plugin_api::{Auth as _, AuthError, Review};
 use serde_json::Value;
 
-use super::{Bed, SHA256_OF_S3CRET, ask, bed, in_registry, quick_hash, user, wait};
+use super::{Bed, SHA256_OF_S3CRET, ask, bed, quick_hash, user};
 use crate::password::REFUSED;
 use crate::password::old_password::wall_ms;
 use crate::{GeneratedSecret, PasswordAuth, RegistryUser, SharedProof, User, WeakPasswords};
