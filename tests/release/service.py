@@ -12,7 +12,18 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from machine import PATH, WITHIN, Broker, Chroot, Done, expect_messages, started, store_messages, wait_until
+from machine import (
+    PATH,
+    WITHIN,
+    Broker,
+    Chroot,
+    Done,
+    expect_messages,
+    is_listening,
+    started,
+    store_messages,
+    wait_until,
+)
 
 # Records what the package's scripts ask of a running systemd; the real systemctl does all else.
 SYSTEMCTL = """#!/bin/sh
@@ -175,6 +186,17 @@ def check_connector(debian: Debian, broker: Unit) -> None:
     config.with_name("alice.password").unlink()
 
 
+def check_refused_upgrade(debian: Debian, config: pathlib.Path) -> None:
+    """Begins the upgrade with a wrong config, and then corrects the config."""
+    program, good = debian / "usr/bin/bifrust", config.read_text()
+    before = program.stat().st_ino
+    config.write_text(good + "mistake\n")
+    refused = debian.run("dpkg", "--install", "/present.deb", check=False)
+    assert refused.returncode != 0 and "dpkg --configure bifrust" in refused.stderr, refused
+    assert program.stat().st_ino == before and "restart" not in debian.asked_of_systemd()
+    config.write_text(good)
+
+
 def check_package(debian: Debian, previous: pathlib.Path, present: pathlib.Path) -> None:
     path, config = "/lib/systemd/system/bifrust.service", debian / "etc/bifrust/bifrust.toml"
     shutil.copy(previous, debian / "previous.deb")
@@ -194,10 +216,13 @@ def check_package(debian: Debian, previous: pathlib.Path, present: pathlib.Path)
     with Unit(debian, path).serving(is_previous=True):
         debian.add_user("alice")
         store_messages(debian.client, "before the upgrade")
-        config.write_text(config.read_text() + "# the operator's line\n")
-        install("present")
-    assert "the operator's line" in config.read_text()
-    assert debian.run("dpkg", "--verify", "bifrust").stdout.split()[2:] == ["/etc/bifrust/bifrust.toml"]
+        installed = config.read_text()
+        check_refused_upgrade(debian, config)
+        debian.run("dpkg", "--configure", "bifrust")
+        assert "restart bifrust.service" in debian.asked_of_systemd()
+    assert config.read_text() == installed
+    assert debian.run("dpkg", "--verify", "bifrust").stdout == ""
+    assert debian.run("dpkg-divert", "--list", "*bifrust*").stdout == ""
     for name in ("man/man1/bifrust.1.gz", "man/man1/bifrust-start.1.gz", "doc/bifrust/docs/getting-started/install.md"):
         assert (debian / f"usr/share/{name}").stat().st_size > 0
     check_connector(debian, Unit(debian, path))
@@ -218,3 +243,5 @@ def check_package(debian: Debian, previous: pathlib.Path, present: pathlib.Path)
     assert not os.path.lexists(debian / "etc/systemd/system/multi-user.target.wants/bifrust.service")
     install("present")
     expect_data("before the removal")
+    with Unit(debian, path).serving():
+        assert is_listening(1883) and not is_listening(1883, "127.0.0.2"), "a new installation serves only its machine"

@@ -56,7 +56,7 @@ services:
     environment:
       <<: *environment
       BIFRUST__CLUSTER__ADVERTISE: node2:8092
-    ports: ["${BIFRUST_MQTT_ADDRESS:-}:1884:1883", "127.0.0.1:8191:8091"]
+    ports: ["${BIFRUST_MQTT_ADDRESS:?}:1884:1883", "127.0.0.1:8191:8091"]
     volumes: ["data2:/var/lib/bifrust"]
   node3:
     <<: *node
@@ -64,7 +64,7 @@ services:
     environment:
       <<: *environment
       BIFRUST__CLUSTER__ADVERTISE: node3:8092
-    ports: ["${BIFRUST_MQTT_ADDRESS:-}:1885:1883", "127.0.0.1:8291:8091"]
+    ports: ["${BIFRUST_MQTT_ADDRESS:?}:1885:1883", "127.0.0.1:8291:8091"]
     volumes: ["data3:/var/lib/bifrust"]
 
 volumes:

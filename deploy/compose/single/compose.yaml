@@ -19,7 +19,7 @@ services:
       BIFRUST__API__METRICS_TOKEN: ${BIFRUST_METRICS_TOKEN:-}
     ports:
       - "${BIFRUST_MQTT_ADDRESS:?set it to 127.0.0.1 for this machine, or to 0.0.0.0 to take passwords without TLS from the network}:1883:1883"
-      - "${BIFRUST_MQTT_ADDRESS:-}:8083:8083"
+      - "${BIFRUST_MQTT_ADDRESS:?}:8083:8083"
       # The API has no TLS here, so only this machine reaches it.
       - 127.0.0.1:8091:8091
     volumes:

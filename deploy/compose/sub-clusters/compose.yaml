@@ -87,7 +87,7 @@ services:
     environment:
       <<: *mqtt-environment
       BIFRUST__CLUSTER__ADVERTISE: mqtt2:8092
-    ports: ["${BIFRUST_MQTT_ADDRESS:-}:1884:1883", "127.0.0.1:8191:8091"]
+    ports: ["${BIFRUST_MQTT_ADDRESS:?}:1884:1883", "127.0.0.1:8191:8091"]
     volumes: ["mqtt2:/var/lib/bifrust"]
 
 volumes:
