@@ -295,17 +295,11 @@ impl Guard {
                 is_recorded = !method.is_safe() || head.route == HASH_EXPORT_PATH;
                 let run = self.run(own.clone(), Request::from_parts(parts, body), next);
                 let run = Box::pin(notes::collect(run));
-                let (mut response, mut notes) = match &own {
+                let (response, mut notes) = match &own {
                     Some(tenant) => self.paces.run(tenant.number, run).await,
                     None => run.await,
                 };
-                // The tenant of a new key is in the body, which `run` does not read.
-                if head.route == "/v1/keys"
-                    && let Some(name) = notes.changed_tenant()
-                    && self.may_be_mistyped(name)
-                {
-                    name_tenant(&mut response, CREATED_TENANT_HEADER, name);
-                }
+
                 background = notes.background.take();
                 if is_recorded {
                     self.describe(&mut record, &method, head, notes);

@@ -3,6 +3,7 @@
 mod backups;
 mod network;
 mod sizing;
+mod tenants;
 mod upgrade;
 
 use std::fs::{self, File, OpenOptions};
@@ -80,6 +81,11 @@ pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     }
     let warnings = warnings.into_iter().map(Found::Warning);
     all.extend(warnings.map(|found| ("config", found)));
+    all.extend(
+        tenants::check(&sources, config)
+            .into_iter()
+            .map(|found| ("config", found)),
+    );
     let folder = existing(&config.data);
     all.push(("data folder", space(&config.data, &folder)));
     all.push(("disk", syncs(&folder)));

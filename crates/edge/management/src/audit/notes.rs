@@ -39,14 +39,6 @@ pub struct Notes {
     pub background: Option<JoinHandle<Self>>,
 }
 
-impl Notes {
-    /// A tenant that was itself created, changed or deleted.
-    pub fn changed_tenant(&self) -> Option<&TenantName> {
-        let mut all = self.of_tenants.iter();
-        all.find_map(|(name, list)| list.used.contains_key(Kind::Tenant.name()).then_some(name))
-    }
-}
-
 /// The changes in one record.
 #[derive(Default)]
 pub struct ChangeList {
