@@ -17,6 +17,9 @@ use crate::escape;
 use crate::manage::{self, Common, Output};
 use crate::password;
 
+/// The rights of a user of the file that has no list. Only a node knows the roles.
+const NO_LIST: &str = "only what default roles allow";
+
 pub(crate) fn run(command: &UserCommand, common: &Common) -> anyhow::Result<ExitCode> {
     let output = &common.output;
     let file = match command {
@@ -93,12 +96,12 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
         bind_client_id: add.bind_client_id,
     };
     let is_new = file.merge(user, |user, old| {
+        user.bind_client_id = user.bind_client_id.or(old.bind_client_id);
         // Rules that were not given stay: a new password must not remove them.
         if !(add.all_topics || add.default_roles_only) {
             user.publish = user.publish.take().or(old.publish);
             user.subscribe = user.subscribe.take().or(old.subscribe);
             user.acl = old.acl;
-            user.bind_client_id = user.bind_client_id.or(old.bind_client_id);
             user.default_roles_only = old.default_roles_only && !has_list;
         }
         if add.keep_password {
@@ -124,8 +127,14 @@ fn add(file: &Path, output: &Output, add: &UserAdd) -> anyhow::Result<()> {
     }
     let what = if is_new { "added" } else { "changed" };
     output.done(&(), &format!("{what} {tenant}/{name}"))?;
-    if let Some(user) = find(&file, tenant, name)? {
-        print_rights(&user);
+    match find(&file, tenant, name)? {
+        Some(user) if user.publish.is_some() || user.subscribe.is_some() || user.acl.is_some() => {
+            print_rights(&user)
+        }
+        _ => eprintln!(
+            "{}  {NO_LIST}",
+            escape::printable(&format!("{tenant}/{name}"))
+        ),
     }
     warn_if_refused(&file);
     Ok(())
@@ -274,6 +283,7 @@ fn list(file: &Path, output: &Output, list: &UserList) -> anyhow::Result<()> {
                 [Direction::Publish, Direction::Subscribe].map(|it| rights(&shown, it));
             let rules = format!("publish: {publish}  subscribe: {subscribe}");
             let rules = match &user.acl {
+                None if user.publish.is_none() && user.subscribe.is_none() => NO_LIST.to_owned(),
                 None => rules,
                 Some(acl) if user.publish.is_none() && user.subscribe.is_none() => {
                     format!("acl: {acl:?}")
