@@ -37,6 +37,7 @@ fn a_message_arrives_with_its_payload_and_properties_and_stays_in_its_tenant() {
         "topic": "a/b", "payload": "AP8=", "payload_encoding": "base64", "qos": 2, "retain": true,
         "properties": properties,
     });
+    api.post("/v1/tenants", &json!({"name": "other"})).ok();
     let foreign = api.post("/v1/tenants/other/messages", &message).ok();
     assert_eq!(foreign["has_subscribers"], false);
     assert_eq!(api.post(MESSAGES, &message).ok()["has_subscribers"], true);

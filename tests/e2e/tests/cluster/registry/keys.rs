@@ -47,6 +47,8 @@ fn a_key_works_until_it_is_deleted_or_expires_and_its_secret_is_shown_once() {
 fn the_admin_of_a_tenant_manages_only_its_users_and_keys() {
     let (_broker, api) = start();
     run(&api, "key create root --role admin", "");
+    run(&api, "tenant create acme", "");
+    run(&api, "tenant create other", "");
     run(&api, "key create root --role admin --tenant other", "");
     run(&api, "user add --user other/u --all-topics", "secret");
     let secret = run(&api, "key create own --role admin --tenant acme", "");
