@@ -338,7 +338,7 @@ describe("the console", () => {
 
   it("says what to do first in a tenant that does not exist yet", async () => {
     for (const page of ["overview", "topics", "groups", "usage", "settings"])
-      await tab.visit(`t/new/${page}`, "Add a user");
+      await tab.visit(`t/new/${page}`, "Check its name, or create it");
   });
 
   it("marks its data as old while its node hangs", async () => {

@@ -298,6 +298,6 @@ describe("objects and plans in the console", () => {
     await operator.click("Done", "dialog");
     await operator.sees("hides file", "table");
     await press(operator, "Remove");
-    await operator.sees("applies again, with its old password", "dialog");
+    await operator.sees("cannot log in again", "dialog");
   });
 });

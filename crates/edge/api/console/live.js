@@ -5,7 +5,8 @@ import { fill, h, nodesOf } from "./dom.js";
 import { reason } from "./format.js";
 import { isAnythingPressed, postpone } from "./interaction.js";
 import { selectionIn } from "./keep.js";
-import { empty, firstSteps, muted, note, withCode } from "./parts.js";
+import { empty, firstSteps, link, muted, note, withCode } from "./parts.js";
+import { href } from "./routes.js";
 
 /** @import { Child, View } from "./types.js" */
 
@@ -52,11 +53,13 @@ export function live(view, seconds, load, draw) {
 
   /** @param {unknown} error */
   function explain(error) {
-    // A node with --dev creates its tenant with the first client.
+    // The default tenant comes with its first client or user. The console creates another one only on request.
     if (error instanceof ApiError && error.status === 404 && view.tenant) {
       trouble.hidden = true;
       shown = "";
-      fill(content, empty(reason(error).replace(/;.*/, "."), firstSteps(view)));
+      const isImplied = view.tenant === view.caller.default_tenant;
+      const steps = isImplied ? firstSteps(view) : link(href("", "tenants"), "Check its name, or create it");
+      fill(content, empty(reason(error).replace(/;.*/, "."), steps));
       return;
     }
     const isTemporary = error instanceof ApiError && error.isTemporary;

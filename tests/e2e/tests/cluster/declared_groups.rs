@@ -151,7 +151,10 @@ fn a_file_declares_groups_and_a_backup_brings_back_what_pruning_has_deleted() {
         ["state.toml", "backup"].map(|name| folder.path().join(name).display().to_string());
     let apply = |fields: &str| {
         fs::write(&state, format!("[tenants.acme]\n{fields}")).unwrap();
-        cli(&broker, &["apply", "-f", &state, "--prune"])
+        cli(
+            &broker,
+            &["apply", "-f", &state, "--prune", "--delete-data"],
+        )
     };
     let table = format!("[tenants.acme.groups.'{JOBS}']\nmax_bytes = '2MiB'\n");
     assert!(

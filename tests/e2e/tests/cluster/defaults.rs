@@ -25,6 +25,7 @@ mod identity;
 mod ids;
 mod matrix;
 mod network;
+mod removal;
 mod rules;
 
 /// Starts this number of nodes, and returns them with the API of the first. Three nodes each have all data by then.

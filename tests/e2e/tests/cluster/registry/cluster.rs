@@ -53,6 +53,7 @@ fn a_node_that_was_away_has_all_changes_before_it_serves() {
     until("a leader", || suspend().status == 200);
     run(&apis[1], "tenant delete deleted", "");
     client.expect_disconnect(ADMINISTRATIVE_ACTION);
+    run(&apis[0], "tenant create deleted", "");
     run(&apis[0], "user add --user deleted/u --all-topics", "new");
     cluster.restart_nodes(&[2]).expect("the node starts");
 

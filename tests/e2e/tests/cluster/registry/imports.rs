@@ -77,15 +77,20 @@ fn a_login_replaces_a_weak_hash_and_the_client_stays_connected() {
     run(&api, IMPORT, EMQX);
     run(&api, "user add --user acme/witness --all-topics", "first");
     let export = || run(&api, "user export --tenant acme --with-hashes", "");
+    run(
+        &api,
+        "tenant set acme --setting ReplaceWeakHashes=false",
+        "",
+    );
     let mut before = broker.connect(&login("before", "acme/valve", "U*U"));
-    run(&api, "tenant set acme --setting ReplaceWeakHashes=true", "");
+    run(&api, "tenant set acme --setting ReplaceWeakHashes=", "");
     let mut pump = broker.connect(&login("pump", "acme/pump", "old"));
     until("the hash is replaced", || {
         export().contains(r#""pump","$argon2id$"#)
     });
     assert!(
         export().contains(r#""valve","$2"#),
-        "it logged in before the setting"
+        "it logged in while the setting was off"
     );
 
     // The node has reviewed its clients when this one is disconnected.

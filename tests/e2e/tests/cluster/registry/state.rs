@@ -72,13 +72,22 @@ fn only_prune_removes_what_the_file_does_not_name() {
     expected["tenants"]["acme"]["users"]["u"]["subscribe"] = json!([]);
     assert_eq!(api.get("/v1/state").ok(), expected);
 
-    fails(&api, "apply -f - --prune", "", "would delete all");
+    fails(
+        &api,
+        "apply -f - --prune",
+        "",
+        "would suspend or delete all",
+    );
     let remote = api.with_key("abc");
     let locked_out = remote.send("POST", "/v1/state/apply?prune=true", part.as_bytes());
     assert!(locked_out.problem(409).contains("key deploy"));
     assert_eq!(api.get("/v1/state").ok(), expected);
 
-    run(&api, "apply -f - --prune", "[tenants.acme.users.u]\n");
+    run(
+        &api,
+        "apply -f - --prune --delete-data",
+        "[tenants.acme.users.u]\n",
+    );
     let old = &expected["tenants"]["acme"]["users"]["u"];
     let user = json!({"password_hash": old["password_hash"], "scram": old["scram"]});
     let state = api.get("/v1/state").ok();

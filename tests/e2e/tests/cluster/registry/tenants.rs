@@ -141,6 +141,7 @@ fn a_deletion_is_finished_after_a_crash_and_a_later_tenant_sees_nothing() {
 
     let api = Api::of(&broker);
     api.get("/v1/tenants/acme").problem(404);
+    run(&api, "tenant create acme", "");
     let mut later = broker.connect(&connect("acme"));
     assert!(!later.is_present);
     later.subscribe("#", 1);
@@ -190,6 +191,7 @@ fn a_later_tenant_gets_no_event_and_no_explanation_of_a_deleted_one() {
         let mut deleted = broker.connect(&connect(&id).will(Will::new("secret", "gone")));
         deleted.subscribe("secret", 1);
         api.delete("/v1/tenants/acme").ok();
+        api.post("/v1/tenants", &json!({"name": "acme"})).ok();
         // The deleted tenant's client is disconnected at its shard's next tick.
         let mut later = broker.connect(&Connect::v5("later").user("acme/u"));
         later.subscribe("$events/#", 0);

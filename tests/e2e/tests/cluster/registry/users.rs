@@ -76,11 +76,11 @@ fn a_user_in_the_registry_hides_the_one_in_the_file_and_keeps_its_rules() {
     }
     assert!(run(&api, "user list", "").contains("registry (hides file)"));
 
-    let words = ["applies again, with its old password"];
+    let words = ["stays without effect"];
     says(&api, "user remove --tenant acme --user u", "", &words);
     client.expect_disconnect(NOT_AUTHORIZED);
     assert_eq!(broker.refuse(&of_registry), WRONG_PASSWORD);
-    broker.connect(&of_file).ping();
+    assert_eq!(broker.refuse(&of_file), WRONG_PASSWORD);
     other.ping();
     fails(
         &api,
@@ -89,12 +89,6 @@ fn a_user_in_the_registry_hides_the_one_in_the_file_and_keeps_its_rules() {
         "but in the users file",
     );
     fails(&api, "user list --file users.toml", "", "asks no node");
-    says(
-        &api,
-        "tenant delete acme --yes",
-        "",
-        &["the users file has users of acme"],
-    );
 }
 
 #[test]
@@ -143,7 +137,7 @@ fn a_document_keeps_the_rules_of_hidden_users_and_warns() {
         &api,
         "apply --prune --yes -f -",
         "[tenants.acme]",
-        &["applies again"],
+        &["stays without effect"],
     );
 }
 
@@ -183,12 +177,7 @@ fn a_change_of_a_user_keeps_what_it_does_not_name() {
         &["removed from publish: a"],
     );
     run(&api, "user remove --user acem/u", "");
-    says(
-        &api,
-        "key create k --role viewer --tenant amce",
-        "",
-        &["created the tenant amce"],
-    );
+
     let forbidden = Publish::new("other", "").qos(1);
     assert_eq!(client.publish(&forbidden), NOT_AUTHORIZED);
     let verifier = || api.get("/v1/state").ok()["tenants"]["default"]["users"]["u"]["scram"].take();

@@ -72,7 +72,7 @@ fn a_file_has_all_objects_and_never_shows_a_secret() {
     }
     run(
         api,
-        "apply --prune --yes -f -",
+        "apply --prune --delete-data --yes -f -",
         "[tenants.a.hosts.\"acme.own.test\"]\n[tenants.acme]",
     );
     assert_eq!(

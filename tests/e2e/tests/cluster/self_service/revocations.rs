@@ -61,7 +61,7 @@ fn put_delete_and_apply_keep_revocations() {
     // Pruning has deleted the first key.
     service.tenant("acme").put("authorities/renamed", list);
     let document = json!({"tenants": {"acme": {"authorities": {}}}}).to_string();
-    let changes = run(api, "diff -o json --prune -f -", &document);
+    let changes = run(api, "diff -o json --prune --delete-data -f -", &document);
     assert!(changes.contains("its revocations end: 2"), "{changes}");
 }
 

@@ -484,7 +484,10 @@ fn a_later_tenant_inherits_no_cached_answer() {
         *asked.lock().unwrap()
     };
     assert_eq!([checks_after_a_visit(), checks_after_a_visit()], [2, 2]);
-    Api::of(&bed.broker).delete("/v1/tenants/acme").ok();
+    let api = Api::of(&bed.broker);
+    api.delete("/v1/tenants/acme").ok();
+    api.post("/v1/tenants", &serde_json::json!({"name": "acme"}))
+        .ok();
     assert_eq!(checks_after_a_visit(), 4);
 }
 

@@ -95,7 +95,7 @@ impl Lacking {
                 (Mark::KeptSessions(_, user), _) => ("sessions", user),
                 (Mark::KeptRevocations(_), Item::Mark { text, .. }) => (
                     "revocations",
-                    format!("({} certificates)", text.split_whitespace().count()),
+                    format!("(certificates: {})", text.split_whitespace().count()),
                 ),
                 _ => return None,
             };
