@@ -12,7 +12,7 @@ use self::section::Section;
 use crate::Listener;
 use crate::assemble::Assembly;
 use crate::assemble::listeners::entry_of;
-use crate::keys::{listener, method};
+use crate::keys::{self, listener, method};
 use crate::value_kind::{auth_method, items};
 
 /// Named authentication methods, and the chains that belong to no single listener.
