@@ -137,6 +137,8 @@ restore:
   cluster: ""
   # A secret whose key `identity` is the private key of age.
   identitySecret: ""
+  # Gives all topics to the users and CAs without rules in a backup of 0.5.0 or earlier.
+  allTopics: false
 
 # An existing service account for the pods, such as one with a role for the bucket.
 serviceAccountName: ""

@@ -64,6 +64,9 @@ spec:
         {{- with $restore.cluster }}
         - --cluster={{ . }}
         {{- end }}
+        {{- if $restore.allTopics }}
+        - --all-topics
+        {{- end }}
         {{- if $restore.identitySecret }}
         - --identity=/run/bifrust/restore/identity
         {{- end }}
