@@ -65,6 +65,7 @@ pub use bifrust_management::nodes::{Answers, NodeLinks, Nodes, OtherNode};
 
 pub use bifrust_management::users::connections::share_user_connections;
 pub use bifrust_management::users::proofs::ProofExchange;
+pub use bifrust_mqtt::user_of_id;
 
 pub use self::config::{Access, Config};
 pub use self::metrics_access::{MetricsAccess, MetricsToken};

@@ -1,6 +1,7 @@
 //! Asks a running node of release 0.5.0 what an upgrade to this program would refuse or close.
 
 mod identity;
+mod ids;
 mod rights;
 
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ const UPGRADED: [u64; 2] = [0, 6];
 
 type Check = fn(&Old<'_>, &mut Vec<Found>) -> anyhow::Result<()>;
 
-const CHECKS: &[Check] = &[identity::check, rights::check];
+const CHECKS: &[Check] = &[identity::check, rights::check, ids::check];
 
 /// What the old cluster has.
 struct Old<'a> {
