@@ -97,6 +97,10 @@ fn fields(item: Option<&Item>) -> BTreeMap<String, Value> {
             add("publish", json!(user.publish));
             add("subscribe", json!(user.subscribe));
             add("acl", json!(user.acl));
+            add(
+                "bind_client_id",
+                json!(user.binds_client_id.then_some(true)),
+            );
             add("roles", json!(user.roles));
         }
         Some(Item::Key(key)) => {

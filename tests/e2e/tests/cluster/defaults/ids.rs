@@ -10,8 +10,8 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::start;
-use crate::registry::{NOT_AUTHORIZED, code, login, run, until};
-use crate::self_service::{KEY, Service, issue, proved};
+use crate::registry::{NOT_AUTHORIZED, code, fails, login, run, until};
+use crate::self_service::{KEY, SECRET, Service, issue, proved, token};
 
 on_one_node_and_three!(
     a_rule_with_the_id_does_not_open_the_topics_of_an_absent_device,
@@ -38,7 +38,11 @@ fn a_rule_with_the_id_does_not_open_the_topics_of_an_absent_device(nodes: usize)
     until("the user", || with_id(nodes - 1, "pump-7") == 0);
     assert_eq!(with_id(nodes - 1, "pump-8"), ID_NOT_VALID);
 
-    run(&api, &format!("{add} --bind-client-id false"), "pw");
+    let mut unbound = api.get("/v1/state").ok();
+    unbound["tenants"]["default"]["users"]["pump-7"]["bind_client_id"] = false.into();
+    let difference = run(&api, "diff -f -", &unbound.to_string());
+    assert!(difference.contains("bind_client_id"), "{difference}");
+    run(&api, "apply -f -", &unbound.to_string());
     until("a fleet shares the login", || {
         with_id(nodes - 1, "pump-8") == 0
     });
@@ -69,6 +73,61 @@ fn nobody_takes_the_id_of_a_bound_user(nodes: usize) {
             0,
             "pump-8 is locked out of {id}"
         );
+    }
+}
+
+#[test]
+fn an_import_says_for_each_user_whether_its_ids_are_bound() {
+    let (broker, api) = start(Broker::builder().strict(), 1);
+    let file = "user_id,password,publish,bind_client_id\npump,pw,up/%c,TRUE\nfleet,pw,up/%c,";
+    let refused = api.cli(&["user", "import", "-"], file);
+    assert!(
+        refused.code > 0 && format!("{refused:?}").contains("a rule has %c"),
+        "{refused:?}"
+    );
+    run(&api, "user import -", &format!("{file}no"));
+    let codes = ["pump", "fleet"].map(|user| code(broker.tcp(), &login("other", user, "pw")));
+    assert_eq!(codes, [ID_NOT_VALID, 0]);
+}
+
+#[test]
+fn an_authenticator_of_the_config_says_whether_it_binds_ids() {
+    let config = format!(
+        "[listen]\nauth = ['tokens']\n[auth.jwt.tokens]\nsecret = {SECRET:?}\npublish = ['up/%c']\nsubscribe = []\n"
+    );
+    let (status, log) = Broker::builder().strict().config(&config).run_to_end();
+    assert!(!status.success() && log.contains("a rule has %c"), "{log}");
+
+    let (broker, _) = start(
+        Broker::builder()
+            .strict()
+            .config(config + "bind_client_id = true\n"),
+        1,
+    );
+    let codes =
+        ["bob/1", "eve"].map(|id| code(broker.tcp(), &login(id, "bob", &token(SECRET, json!({})))));
+    assert_eq!(codes, [0, ID_NOT_VALID]);
+}
+
+#[test]
+fn an_authenticator_of_a_tenant_says_whether_it_binds_ids() {
+    let service = Service::with(1, KEY, "");
+    let api = &service.operator;
+    run(api, "tenant create acme", "");
+    let set = "authenticator set tokens --tenant acme";
+    let fields = json!({"kind": "jwt", "secret": SECRET, "publish": [], "subscribe": []});
+    api.put("/v1/tenants/acme/methods/tokens", &fields).ok();
+    fails(api, &format!("{set} --publish up/%c"), "", "a rule has %c");
+    for (is_bound, expected) in [(false, None), (true, Some(ID_NOT_VALID))] {
+        run(
+            api,
+            &format!("{set} --publish up/%c --bind-client-id {is_bound}"),
+            "",
+        );
+        let connect = login("eve", "bob", &token(SECRET, json!({})));
+        until("the authenticator", || {
+            service.connect(0, HOST, None, &connect).err() == expected
+        });
     }
 }
 

@@ -374,6 +374,10 @@ fn lose_and_restore(sessions: usize, outage: Duration) {
     client.publish(&Publish::new("state", "kept").qos(1).retain());
     let (api, object) = (service.broker.api_of(0), "s3://backups/acme.age");
     let flags = format!("--tenant acme --api {api}");
+    let no_recipient = service.file("plain.toml", "");
+    let plain = format!("bifrust backup --to {object} --config {no_recipient} {flags}");
+    let refused = shell(&service, &plain, &[]);
+    assert!(refused.stderr.contains("--unencrypted"), "{refused:?}");
     succeeds(
         &service,
         &format!("bifrust backup --to {object} --recipient $(age-keygen -y backup.key) {flags}"),

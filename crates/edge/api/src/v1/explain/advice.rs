@@ -225,7 +225,7 @@ pub(super) fn of_event(
             "The check of users or permissions failed or was overloaded. See the node's log; the client may try again."
         }
         Kind::IdentifierRejected => {
-            "Use another client id. The setting MaxClientIdLength limits its length, and BindClientIds ties it to the user name."
+            "Use another client id. The setting MaxClientIdLength limits its length, and BindClientIds or bind_client_id ties it to a user name."
         }
         Kind::UnacceptedProtocolVer => {
             "Use another version of MQTT, or change the settings MQTT3Enabled, MQTT4Enabled and MQTT5Enabled."
