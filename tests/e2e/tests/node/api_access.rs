@@ -353,16 +353,16 @@ fn audit_logs_say_what_changed_without_secrets_and_survive_a_crash() {
     acme.post("/v1/tenants/acme/messages", &message).ok();
     let document = json!({"tenants": {"acme": {"weight": 2}, "other": {"weight": 3}}});
     api.post("/v1/state/apply", &document).ok();
-    let lines = records(&file, 6);
+    let lines = records(&file, 7);
     assert_eq!(
-        lines[0]["changes"][1]["fields"][0],
+        lines[1]["changes"][0]["fields"][0],
         json!({"name": "role", "before": null, "after": "admin"})
     );
     assert_eq!(
-        lines[4]["fields"],
+        lines[5]["fields"],
         json!({"topic": "t", "payload": "(hidden)", "qos": 1})
     );
-    assert_eq!(lines[5]["changes"].as_array().map(Vec::len), Some(2));
+    assert_eq!(lines[6]["changes"].as_array().map(Vec::len), Some(2));
     let everything = json!([lines, api.list("/v1/audit"), broker.log()]).to_string();
     assert!(
         !["SECRET", "argon2", &key]
@@ -384,7 +384,7 @@ fn audit_logs_say_what_changed_without_secrets_and_survive_a_crash() {
             "user bob of tenant acme"
         ]
     );
-    assert_eq!(stored.len(), 5);
+    assert_eq!(stored.len(), 6);
     assert!(!json!(stored).to_string().contains("other"));
     let table = api.cli(&["audit", "--tenant", "acme"], "").stdout;
     assert!(

@@ -182,7 +182,10 @@ fn a_tenant_reads_only_its_own_audit_log_and_metrics() {
         .iter()
         .map(|it| it["caller"].as_str().unwrap().split('/').next().unwrap())
         .collect();
-    assert_eq!(callers, ["operator", "operator", "acme", "operator"]);
+    assert_eq!(
+        callers,
+        ["operator", "operator", "acme", "operator", "operator"]
+    );
     let metrics = || acme.api.get(&acme.path("metrics")).text();
     until("the connect is metered", || {
         today() != first_day
@@ -196,7 +199,7 @@ fn a_tenant_reads_only_its_own_audit_log_and_metrics() {
     let later = service.tenant("acme");
     assert_eq!(
         later.api.list(&later.path("audit")).len(),
-        1,
-        "only its own key"
+        2,
+        "only its own creation and key"
     );
 }
