@@ -15,11 +15,14 @@ use bifrust_dist::Dist;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_objects::is_default_role;
 use bifrust_registry::{
-    CHANGES_MAX, Change, ChangeError, Converter, Item, Kind, ReadItems, Registry, Target, steps,
+    CHANGES_MAX, Change, ChangeError, Converter, Item, Kind, ReadItems, Registry, Target,
+    TenantState, steps,
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::old_rights::{Closers, Fate, Levels, fate_of, first_level, restrict, with_lists};
+use super::old_rights::{
+    Closers, Fate, Levels, fate_of, first_level, opens_unnamed_directions, restrict, with_lists,
+};
 use crate::registry::{Failure, ask};
 use crate::runtime::Runtime;
 use crate::{StartError, waiting};
@@ -291,6 +294,13 @@ impl Guard {
 
 impl Converter for Guard {
     fn restrict(&self, registry: &Registry, changes: &mut [Change]) -> Result<(), ChangeError> {
+        let settings_of = |state: &TenantState| registry.plan_of(state).settings_of(state);
+        if changes
+            .iter()
+            .any(|it| opens_unnamed_directions(it, settings_of))
+        {
+            return Err(ChangeError::OlderNode);
+        }
         let mut known = BTreeMap::new();
         restrict(changes, |tenant| {
             let roles = known.entry(tenant.clone());

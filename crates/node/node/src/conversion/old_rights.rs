@@ -7,7 +7,7 @@ use bifrust_api::types::Direction;
 use bifrust_model::{TenantName, TopicFilter};
 use bifrust_objects::{Fields, is_default_role, stored_fields, stored_object};
 use bifrust_providers::{ALL_TOPICS, AccessRule, all_topics};
-use bifrust_registry::{Change, ChangeError, Item, Kind};
+use bifrust_registry::{Change, ChangeError, Item, Kind, Overrides, TenantState};
 
 /// Maximum number of further `$` levels in the lists for all topics, and the maximum length of one. Each user stores them.
 const LEVELS_MAX: usize = 32;
@@ -191,6 +191,24 @@ pub(crate) fn restrict(
         }
     }
     Ok(())
+}
+
+/// Whether the change takes `DenyUnnamedDirection` from a tenant or a plan. A node of 0.5.0 would then open the other
+/// direction of each one-sided client. `settings_of` gives those of a tenant together with its plan.
+pub(crate) fn opens_unnamed_directions(
+    change: &Change,
+    settings_of: impl Fn(&TenantState) -> Overrides,
+) -> bool {
+    let has_setting = |settings: &Overrides| {
+        (settings.iter()).any(|(name, value)| name == "DenyUnnamedDirection" && value == true)
+    };
+    let closes = |item: &Option<Item>| match item {
+        Some(Item::Tenant(state)) => has_setting(&settings_of(state)),
+        Some(Item::Plan(plan)) => has_setting(&plan.settings),
+        _ => false,
+    };
+    let is_tenant_deleted = change.target.kind == Kind::Tenant && change.after.is_none();
+    closes(&change.before) && !closes(&change.after) && !is_tenant_deleted
 }
 
 #[cfg(test)]

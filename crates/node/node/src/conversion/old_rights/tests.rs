@@ -1,4 +1,4 @@
-use bifrust_registry::{Object, Target, User};
+use bifrust_registry::{Object, Plan, Target, User};
 
 use super::*;
 
@@ -174,5 +174,46 @@ fn a_default_role_closes_its_users_and_so_the_last_one_stays() {
     assert_eq!(check(std::slice::from_ref(&removed), &["a", "c"]), Ok(true));
     for change in [removed, demoted] {
         assert_eq!(check(&[change], &["a"]), Err(ChangeError::OlderNode));
+    }
+}
+
+#[test]
+fn the_setting_that_older_nodes_need_is_not_taken_away() {
+    let mut settings = Overrides::default();
+    settings.set("DenyUnnamedDirection", &true.into()).unwrap();
+    let of_plan = |state: &TenantState| match state.plan {
+        Some(_) => settings.clone(),
+        None => state.settings.clone(),
+    };
+    let tenant = |settings: &Overrides, plan: Option<&str>| {
+        Some(Item::Tenant(TenantState {
+            settings: settings.clone(),
+            plan: plan.map(str::to_owned),
+            ..TenantState::default()
+        }))
+    };
+    let none = Overrides::default();
+    let plan = Some(Item::Plan(Plan {
+        settings: settings.clone(),
+        ..Plan::default()
+    }));
+    for (before, after, opens) in [
+        (tenant(&settings, None), tenant(&none, None), true),
+        (tenant(&none, Some("strict")), tenant(&none, None), true),
+        (
+            tenant(&settings, None),
+            tenant(&none, Some("strict")),
+            false,
+        ),
+        (tenant(&settings, None), None, false),
+        (plan.clone(), Some(Item::Plan(Plan::default())), true),
+        (plan, None, true),
+    ] {
+        let change = change("", before, after);
+        assert_eq!(
+            opens_unnamed_directions(&change, of_plan),
+            opens,
+            "{change:?}"
+        );
     }
 }
