@@ -44,6 +44,20 @@ pub fn lacks_rules(item: &Item) -> bool {
     }
 }
 
+/// Whether the item is a default role that allows some topic. One that only denies is no rule for a user that lacks rules.
+pub fn allows_by_default(item: &Item) -> bool {
+    let Some(role) = item.object().filter(|_| is_default_role(item)) else {
+        return false;
+    };
+    let fields = stored_fields(role);
+    let texts = |name: &str| {
+        let list = fields.get(name).and_then(|it| it.as_array());
+        list.into_iter().flatten().filter_map(|it| it.as_str())
+    };
+    texts("publish").chain(texts("subscribe")).next().is_some()
+        || texts("rules").any(|it| it.trim_start().starts_with("allow"))
+}
+
 fn has_no_list(authority: &Fields) -> bool {
     !AUTHORITY_LISTS.iter().any(|it| authority.contains_key(*it))
 }
@@ -256,7 +270,7 @@ impl DeclaredState {
             let chain = registry.get(&Target::new(Some(&tenant.name), Kind::Chain, ""));
             // Without a default role, `apply` creates a user or an authority without rules only if the document says so.
             let roles = registry.list(&Target::new(Some(&tenant.name), Kind::Role, ""), usize::MAX);
-            let marks = !roles.iter().any(|(_, item)| is_default_role(item));
+            let marks = !roles.iter().any(|(_, item)| allows_by_default(item));
             let mut authorities = own(Kind::Authority);
             for fields in authorities.0.values_mut() {
                 if marks && has_no_list(fields) {

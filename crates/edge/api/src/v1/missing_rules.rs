@@ -4,9 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bifrust_formats::declared_state::lacks_rules;
+use bifrust_formats::declared_state::{allows_by_default, lacks_rules};
 use bifrust_model::TenantName;
-use bifrust_objects::is_default_role;
 use bifrust_registry::{Change, Kind, Registry, Target};
 
 use crate::problem::Problem;
@@ -46,17 +45,22 @@ pub(super) fn find<'a>(
     })
 }
 
-fn has_default_role_after(registry: &Registry, changes: &[Change], tenant: &TenantName) -> bool {
+/// Whether a default role of the tenant allows some topic once the changes are made.
+pub(super) fn has_default_role_after(
+    registry: &Registry,
+    changes: &[Change],
+    tenant: &TenantName,
+) -> bool {
     let stored = registry.list(&Target::new(Some(tenant), Kind::Role, ""), usize::MAX);
     let mut roles: BTreeMap<_, _> = (stored.iter())
-        .map(|(name, item)| (name, is_default_role(item)))
+        .map(|(name, item)| (name, allows_by_default(item)))
         .collect();
     for Change { target, after, .. } in changes {
         if target.kind == Kind::Role && target.tenant.as_ref() == Some(tenant) {
-            roles.insert(&target.name, after.as_ref().is_some_and(is_default_role));
+            roles.insert(&target.name, after.as_ref().is_some_and(allows_by_default));
         }
     }
-    roles.into_values().any(|is_default| is_default)
+    roles.into_values().any(|allows| allows)
 }
 
 #[cfg(test)]
@@ -116,12 +120,17 @@ mod tests {
             find(&fixture.registry, &changes, &BTreeSet::new()).is_none()
         };
         let role = |is_default: bool| {
-            let fields = json!({"default": is_default});
+            let fields = json!({"default": is_default, "rules": ["deny all a", "allow all #"]});
             new(Kind::Role, object(Kind::Role, &fields))
         };
         let user = new(Kind::User, Item::User(User::default()));
         let (default, other) = (role(true), role(false));
         assert!(passes(&[&user, &default]) && !passes(&[&user, &other]));
+        let denying = json!({"default": true, "publish": [], "rules": ["deny all a"]});
+        assert!(!passes(&[
+            &user,
+            &new(Kind::Role, object(Kind::Role, &denying))
+        ]));
         fixture.set(&default.target, default.after.clone()).await;
         assert!(passes(&[&user]) && !passes(&[&user, &other]));
         fixture.stop();

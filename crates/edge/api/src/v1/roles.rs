@@ -237,12 +237,6 @@ pub(crate) fn ends_default(change: &Change) -> bool {
         && !change.after.as_ref().is_some_and(is_default_role)
 }
 
-/// Whether the tenant has a default role.
-pub(crate) fn has_default(registry: &Registry, tenant: &TenantName) -> bool {
-    let roles = registry.list(&Target::new(Some(tenant), Kind::Role, ""), usize::MAX);
-    roles.iter().any(|(_, item)| is_default_role(item))
-}
-
 /// Tells the reader which default roles apply to the user.
 pub(crate) fn add_defaults(objects: &Objects, user: &mut User) {
     if let Ok(tenant) = TenantName::new(&user.tenant) {

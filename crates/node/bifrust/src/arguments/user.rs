@@ -112,10 +112,10 @@ pub(crate) struct UserAdd {
     /// The user may not subscribe
     #[arg(long, conflicts_with = "subscribe")]
     pub(crate) subscribe_nothing: bool,
-    /// The user may publish and subscribe to all topics of its tenant, including $SYS, $events and $connect
+    /// The user may publish and subscribe to all topics of its tenant, including $SYS, $events and $connect; replaces an acl too
     #[arg(long, conflicts_with_all = ["publish", "subscribe", "publish_nothing", "subscribe_nothing", "append"])]
     pub(crate) all_topics: bool,
-    /// With --file: the user has no rules of its own, and may do what the tenant's default roles allow
+    /// With --file: the user has no rules of its own, and may do what the tenant's default roles allow; removes an acl too
     #[arg(long, requires = "file",
         conflicts_with_all = ["publish", "subscribe", "publish_nothing", "subscribe_nothing", "all_topics"])]
     pub(crate) default_roles_only: bool,

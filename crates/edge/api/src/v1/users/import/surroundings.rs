@@ -4,9 +4,10 @@ use bifrust_management::rights::Bindings;
 use bifrust_model::TenantName;
 use bifrust_registry::{Registry, User};
 
-use crate::v1::roles;
+use crate::v1::missing_rules::has_default_role_after;
 
 pub(super) struct Surroundings {
+    /// Whether a default role allows some topic.
     pub(super) has_default_role: bool,
     pub(super) bindings: Bindings,
 }
@@ -14,7 +15,7 @@ pub(super) struct Surroundings {
 impl Surroundings {
     pub(super) fn of(registry: &Registry, tenant: &TenantName) -> Self {
         Self {
-            has_default_role: roles::has_default(registry, tenant),
+            has_default_role: has_default_role_after(registry, &[], tenant),
             bindings: Bindings::of(registry, tenant),
         }
     }
