@@ -7,7 +7,7 @@ pub(super) mod revoking;
 pub(super) mod showing;
 
 use axum::Extension;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use bifrust_formats::paging::Paging;
 use bifrust_management::access::caller::Caller;
 use bifrust_objects::fields::{
@@ -135,7 +135,7 @@ macro_rules! operations {
             caller: Caller,
             owner: Owner,
             Path(named): Path<Named>,
-        ) -> Result<(StatusCode, HeaderMap), Problem> {
+        ) -> Result<StatusCode, Problem> {
             changing::delete(&broker, &caller, named.target(owner, Kind::$kind)?).await
         }
     };
@@ -168,8 +168,7 @@ operations! {
     put_authority(Ending),
     /// Delete a certificate authority, and disconnect its devices
     ///
-    /// If the tenant has another authority, its revocations move there. Otherwise they end, and the header
-    /// `Bifrust-Dropped-Revocations` of the answer has their number.
+    /// Its revocations move to another authority of the tenant, or else to the next one that the tenant registers.
     delete_authority ["admin"]
 }
 
@@ -339,7 +338,7 @@ async fn delete_chain(
     Running(broker): Running,
     caller: Caller,
     tenant: OfTenant,
-) -> Result<(StatusCode, HeaderMap), Problem> {
+) -> Result<StatusCode, Problem> {
     changing::delete(&broker, &caller, chain_of(tenant)).await
 }
 

@@ -29,8 +29,6 @@ pub(crate) trait Flags: Args + Serialize {
     const COLUMNS: &[Column<TenantObject>];
     /// The end of the help of `set`.
     const EXAMPLES: &str;
-    /// Whether the deletion of a tenant's last object of this kind drops revocations.
-    const HAS_REVOCATIONS: bool = false;
 
     /// Whether `set` also ends the sessions of the clients that the object refuses.
     fn ends_sessions(&self) -> bool {
@@ -181,15 +179,7 @@ impl<F: Flags> Arguments<F> {
                 }
             }
             Command::Delete { name } => {
-                let dropped = F::HAS_REVOCATIONS.then(|| last_revocations(client, list));
                 let answer = client.delete::<Unread>(&path(name), &[])?;
-                if let Some(count @ 1..) = dropped.flatten() {
-                    eprintln!(
-                        "warning: {}: the tenant has no other CA, so its revocations end: {count}; if you \
-                         register it again, give all its lists",
-                        printable(name)
-                    );
-                }
                 output.done(&answer, &format!("deleted the {one} {name} {owner}"))
             }
         }?;
@@ -226,13 +216,6 @@ pub(super) fn reencrypt(client: &Client, output: &Output) -> anyhow::Result<()> 
         all.warnings.len()
     );
     Ok(())
-}
-
-/// The number of certificates that a tenant's authority revokes, if it has only one.
-fn last_revocations(client: &Client, list: &str) -> Option<u64> {
-    let all: Vec<Answer<TenantObject>> = client.list(list, &[], None).ok()?;
-    let [only] = &all[..] else { return None };
-    only.facts["revoked"].as_u64()
 }
 
 /// A flag replaces a whole list, and a mistyped name creates an object. Both are easy to overlook.

@@ -63,6 +63,11 @@ fn put_delete_and_apply_keep_revocations() {
     let document = json!({"tenants": {"acme": {"authorities": {}}}}).to_string();
     let changes = run(api, "diff -o json --prune --delete-data -f -", &document);
     assert!(changes.contains("its revocations end: 2"), "{changes}");
+
+    run(api, "ca delete renamed --tenant acme", "");
+    service.tenant("acme").register(&root);
+    let codes = [1, 3].map(|serial| service.device(HOST, &issue(&root, "pump", serial)).err());
+    assert_eq!(codes, [Some(NOT_AUTHORIZED), None]);
 }
 
 #[test]

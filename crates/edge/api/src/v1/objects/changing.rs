@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::StatusCode;
 use bifrust_formats::fields::Time;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::access::holder::{Account, Holder};
@@ -337,7 +337,7 @@ pub(super) async fn delete(
     broker: &Broker,
     caller: &Caller,
     target: Target,
-) -> Result<(StatusCode, HeaderMap), Problem> {
+) -> Result<StatusCode, Problem> {
     check_author(caller, &target)?;
     let registry = &broker.services.registry;
     if let (Kind::Method, Some(tenant)) = (target.kind, &target.tenant) {
@@ -364,14 +364,12 @@ pub(super) async fn delete(
         caller.confirm(registry, Time::now())?;
         // Not repeated after a conflict, because the other change may have made it a default role.
         registry::commit(Author::Operator, registry, vec![removal]).await?;
-        return Ok((StatusCode::NO_CONTENT, HeaderMap::new()));
+        return Ok(StatusCode::NO_CONTENT);
     }
-    let mut headers = HeaderMap::new();
     if target.kind == Kind::Authority {
-        let dropped = revoking::delete_authority(registry, caller, target).await?;
-        headers.insert("bifrust-dropped-revocations", HeaderValue::from(dropped));
+        revoking::delete_authority(registry, caller, target).await?;
     } else {
         registry::remove(registry, caller, target).await?;
     }
-    Ok((StatusCode::NO_CONTENT, headers))
+    Ok(StatusCode::NO_CONTENT)
 }

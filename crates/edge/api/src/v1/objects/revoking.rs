@@ -39,7 +39,10 @@ pub(super) async fn complete(
     };
     let (registry, tenant) = (registry.clone(), tenant.clone());
     let holder = Holder::Account(Account::Tenant(tenant.clone()));
-    let complete = move || stored_authorities(&registry, &tenant).complete(vec![change], |_| drops);
+    let complete = move || {
+        let stored = stored_authorities(&registry, &tenant).outliving(true);
+        stored.complete(vec![change], |_| drops)
+    };
     let completed = CHECKING.run(holder, complete).await?;
     completed.map_err(|(at_fault, why)| {
         if at_fault == target {
@@ -95,13 +98,12 @@ pub(crate) fn dropped_count(change: &Change, last: &BTreeSet<&Target>) -> usize 
         .map_or(0, revocation_count)
 }
 
-/// Deletes an authority. Another authority of the tenant gets its revocations in the same step. Returns the number of
-/// revocations that end because there is none.
+/// Deletes an authority. Its revocations move to another authority of the tenant in the same step, or wait for the next one.
 pub(super) async fn delete_authority(
     registry: &Registry,
     caller: &Caller,
     target: Target,
-) -> Result<usize, Problem> {
+) -> Result<(), Problem> {
     for _ in 0..TRIES {
         registry::catch_up(registry).await?;
         let removal = Change {
@@ -110,13 +112,9 @@ pub(super) async fn delete_authority(
             after: None,
         };
         let changes = complete(registry, removal, false).await?;
-        let dropped: usize = {
-            let last = last_deletions(registry, &changes);
-            changes.iter().map(|it| dropped_count(it, &last)).sum()
-        };
         caller.confirm(registry, Time::now())?;
         match registry::commit(bifrust_registry::Author::Operator, registry, changes).await {
-            Ok(()) => return Ok(dropped),
+            Ok(()) => return Ok(()),
             Err(ChangeError::Conflict(_)) => {}
             Err(error) => return Err(error.into()),
         }

@@ -105,7 +105,6 @@ are kept. Examples:
   bifrust ca set devices --certificate ca.pem --proof proof.pem --publish 'devices/%u/#'
   bifrust ca set devices --revocation-list crl.pem --end-sessions
   bifrust ca set devices --unset kept_revocations      only its present lists count";
-    const HAS_REVOCATIONS: bool = true;
 
     fn allows_all_topics(&self) -> bool {
         self.all_topics
