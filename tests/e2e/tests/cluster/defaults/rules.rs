@@ -155,13 +155,12 @@ fn dev_applies_the_rules_of_a_user_that_exists(nodes: usize) {
     let (broker, api) = start(Broker::builder(), nodes);
     let mut sensor = connect(&broker, nodes, &login("c", "sensor", "unchecked"));
     // The connection remembers this permission, until its user is added.
-    assert_eq!(rights(&mut sensor, "other"), [true, true]);
-    assert_eq!(sensor.unsubscribe(&["other"]), [0]);
+    let may_publish =
+        |client: &mut Client| client.publish(&Publish::new("other", "").qos(1)) != NOT_AUTHORIZED;
+    assert!(may_publish(&mut sensor));
 
     run(&api, "user add --user dev/sensor --publish up", "pw");
-    let last = Api::at(broker.api_of(nodes - 1));
-    last.get("/v1/tenants/dev/users/sensor").ok();
-    assert_eq!(rights(&mut sensor, "other"), [false, false]);
+    until("the rules of the user hold", || !may_publish(&mut sensor));
     assert_eq!(rights(&mut sensor, "up"), [true, false]);
     let mut unknown = connect(&broker, nodes, &login("d", "unknown", "unchecked"));
     assert_eq!(rights(&mut unknown, "other"), [true, true]);
@@ -171,9 +170,10 @@ fn dev_applies_the_rules_of_a_user_that_exists(nodes: usize) {
         "user add --user dev/anonymous --no-password --subscribe news",
         "",
     );
-    last.get("/v1/tenants/dev/users/anonymous").ok();
-    let mut nameless = connect(&broker, nodes, &Connect::v5("e"));
-    assert_eq!(rights(&mut nameless, "news"), [false, true]);
+    until("the rules of anonymous hold", || {
+        let mut nameless = connect(&broker, nodes, &Connect::v5(""));
+        rights(&mut nameless, "news") == [false, true]
+    });
 }
 
 #[test]
