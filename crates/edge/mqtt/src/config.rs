@@ -56,7 +56,7 @@ pub struct Listener {
     pub proxies: Proxies,
     /// Which WebSocket requests are accepted.
     pub websocket: WebSocketRules,
-    /// Whether a client can log in without a password. Only local and listed web pages may then connect.
+    /// Whether a client can log in without any credentials. By default, only local web pages may then connect.
     pub needs_no_password: bool,
 }
 

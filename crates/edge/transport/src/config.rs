@@ -45,7 +45,7 @@ pub struct Proxies {
 #[derive(Clone, Debug)]
 pub struct WebSocketRules {
     /// Allowed values of the `Origin` header, such as `https://app.example.com`; `*` allows all. An empty list allows
-    /// all if the listener needs a password. A listener that needs none also accepts local pages.
+    /// all, but only local pages if the listener needs no password or the client shows a certificate.
     /// Requests without the header, which do not come from a web page, are always accepted.
     pub allowed_origins: Vec<String>,
     /// Whether a request without a sub-protocol is refused.
@@ -72,7 +72,7 @@ pub struct TransportConfig {
     pub proxies: Proxies,
     /// Which WebSocket requests are accepted.
     pub websocket: WebSocketRules,
-    /// Whether a client can log in without a secret that a web page would have to know.
+    /// Whether a client can log in without any credentials.
     pub needs_no_password: bool,
 }
 

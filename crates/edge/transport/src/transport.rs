@@ -393,6 +393,9 @@ impl Layers {
         };
         let was_handshaking = tls.is_handshaking();
         let fed = tls.feed(bytes, target);
+        if was_handshaking && let Some(ws) = &mut self.ws {
+            ws.has_certificate = tls.has_certificate();
+        }
         let end = match is_websocket {
             true if !plain.is_empty() => self.feed_ws(peer, &plain),
             _ => End::Open,

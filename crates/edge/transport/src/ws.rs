@@ -31,6 +31,8 @@ pub(crate) struct Ws {
     /// Bytes outside the WebSocket library: HTTP responses and the last Close frame.
     answer: BytesMut,
     cutter: Cutter,
+    /// Whether the client has shown a certificate in the TLS handshake.
+    pub(crate) has_certificate: bool,
 }
 
 enum State {
@@ -87,6 +89,7 @@ impl Ws {
             state: State::Request(BytesMut::new()),
             answer: BytesMut::new(),
             cutter: Cutter::default(),
+            has_certificate: false,
         }
     }
 
@@ -118,7 +121,7 @@ impl Ws {
         match &mut self.state {
             State::Request(request) => {
                 request.extend_from_slice(bytes);
-                match upgrade::judge(request, config, peer) {
+                match upgrade::judge(request, config, peer, self.has_certificate) {
                     Upgrade::Partial => Fed::More(None),
                     Upgrade::Refused(status) => self.refuse(status),
                     Upgrade::Accepted {

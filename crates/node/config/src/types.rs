@@ -98,20 +98,14 @@ impl Config {
         self.self_service.is_some() || self.all_chains().any(ChainNames::has_named_method)
     }
 
-    /// Whether a client of this listener can log in without a password: anonymously, or with a certificate, which a
-    /// browser shows for any page.
+    /// Whether a client of this listener can log in without any credentials.
     pub fn needs_no_password(&self, listener: &Listener) -> bool {
         let of_tenants = (self.chains.tenants.iter())
             .filter(|(tenant, _)| listener.tenant.as_ref().is_none_or(|own| own == *tenant))
             .flat_map(|(_, chain)| &chain.names)
             .filter_map(|name| value_kind::auth_method(name));
-        let has_authority = (listener.tls.as_ref()).is_some_and(|tls| tls.clients.is_some());
         let mut methods = listener.auth.iter().copied().chain(of_tenants);
-        self.is_dev
-            || methods.any(|method| {
-                method == AuthMethod::Anonymous
-                    || (method == AuthMethod::Certificate && has_authority)
-            })
+        self.is_dev || methods.any(|method| method == AuthMethod::Anonymous)
     }
 
     /// The chains of listeners and tenants, and the chain of `[listen]`.

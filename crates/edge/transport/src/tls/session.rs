@@ -113,6 +113,10 @@ impl TlsSession {
         self.decrypt(&start.bytes, plain)
     }
 
+    pub(crate) fn has_certificate(&self) -> bool {
+        (self.connection.peer_certificates()).is_some_and(|chain| !chain.is_empty())
+    }
+
     /// The certificates of a client whose issuer the handshake has not checked.
     pub(crate) fn offered(&self) -> Offered {
         let chain = self

@@ -1,23 +1,27 @@
 //! Which web pages may open a WebSocket.
 //!
-//! A browser lets every page connect to every address that it reaches, and shows its client certificate for it. So if a
-//! listener needs no password, only the page's origin keeps foreign sites out.
+//! A browser lets every page connect to every address that it reaches, and shows its client certificate for it. So where
+//! a client needs no password, only the page's origin keeps foreign sites out.
 
 use std::net::IpAddr;
 
 use crate::config::TransportConfig;
 
-/// Whether a request with these values of `Origin` and `Host` is accepted.
-pub(super) fn is_allowed(origin: &str, host: &str, config: &TransportConfig) -> bool {
+/// Whether a request with these values of `Origin` and `Host` is accepted. A client that has shown a certificate may
+/// need no password: only its CONNECT would tell.
+pub(super) fn is_allowed(
+    origin: &str,
+    host: &str,
+    config: &TransportConfig,
+    has_certificate: bool,
+) -> bool {
     let listed = &config.websocket.allowed_origins;
-    if (listed.iter()).any(|it| it == "*" || it.eq_ignore_ascii_case(origin)) {
-        return true;
+    if !listed.is_empty() {
+        return listed
+            .iter()
+            .any(|it| it == "*" || it.eq_ignore_ascii_case(origin));
     }
-    if config.needs_no_password {
-        is_local(origin, host, config.kind.has_tls())
-    } else {
-        listed.is_empty()
-    }
+    !(config.needs_no_password || has_certificate) || is_local(origin, host, config.kind.has_tls())
 }
 
 /// Whether the page comes from the client's own machine, or from the broker's.
@@ -61,10 +65,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_password_only_local_and_listed_pages_connect() {
-        let open = config(ListenerKind::Ws, true, &["https://app.example"]);
+    fn without_a_password_or_a_list_only_local_pages_connect() {
+        let open = config(ListenerKind::Ws, true, &[]);
         for (origin, host, expected) in [
-            ("https://APP.example", "b.example", true),
             ("http://localhost:5173", "b.example", true),
             ("http://app.localhost", "b.example", true),
             ("capacitor://localhost", "b.example", true),
@@ -76,7 +79,6 @@ mod tests {
             ("http://broker:8083", "Broker:8083", true),
             ("https://b.example", "b.example:443", true),
             ("https://foreign.example", "localhost:8083", false),
-            ("https://app.example:8443", "b.example", false),
             ("http://localhost.foreign.example", "localhost", false),
             ("http://127.0.0.1.foreign.example", "127.0.0.1", false),
             ("http://foreignlocalhost", "localhost", false),
@@ -85,25 +87,28 @@ mod tests {
             ("null", "null", false),
             ("", "", false),
         ] {
-            assert_eq!(is_allowed(origin, host, &open), expected, "{origin}");
+            assert_eq!(is_allowed(origin, host, &open, false), expected, "{origin}");
         }
-        let secure = config(ListenerKind::Wss, true, &[]);
-        assert!(is_allowed(
-            "http://b.example:8084",
-            "b.example:8084",
-            &secure
-        ));
-        assert!(!is_allowed("https://foreign.example", "b.example", &secure));
+        let secure = config(ListenerKind::Wss, false, &[]);
+        let allows = |origin, has_certificate| {
+            is_allowed(origin, "b.example:8084", &secure, has_certificate)
+        };
+        assert!(allows("http://b.example:8084", true));
+        assert!(!allows("https://foreign.example", true));
+        assert!(allows("https://foreign.example", false));
     }
 
     #[test]
-    fn all_pages_connect_with_a_star_or_to_a_listener_for_passwords_without_a_list() {
-        let allows = |needs_no_password, listed: &[&str], origin| {
-            let config = config(ListenerKind::Ws, needs_no_password, listed);
-            is_allowed(origin, "b.example", &config)
-        };
-        assert!(allows(true, &["*"], "https://foreign.example"));
-        assert!(allows(false, &[], "https://foreign.example"));
-        assert!(!allows(false, &["https://app.example"], "http://localhost"));
+    fn a_list_alone_decides() {
+        for needs_no_password in [false, true] {
+            let allows = |listed: &str, origin| {
+                let config = config(ListenerKind::Ws, needs_no_password, &[listed]);
+                is_allowed(origin, "b.example", &config, false)
+            };
+            assert!(allows("*", "https://foreign.example"));
+            assert!(allows("https://app.example", "https://APP.example"));
+            assert!(!allows("https://app.example", "https://app.example:8443"));
+            assert!(!allows("https://app.example", "http://localhost"));
+        }
     }
 }

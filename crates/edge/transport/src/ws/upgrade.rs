@@ -75,13 +75,18 @@ impl Status {
     }
 }
 
-/// Checks the request at the start of `bytes`.
-pub(super) fn judge(bytes: &[u8], config: &TransportConfig, peer: IpAddr) -> Upgrade {
+/// Checks the request at the start of `bytes`. `has_certificate`: the client has shown one in the TLS handshake.
+pub(super) fn judge(
+    bytes: &[u8],
+    config: &TransportConfig,
+    peer: IpAddr,
+    has_certificate: bool,
+) -> Upgrade {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut request = httparse::Request::new(&mut fields);
     match request.parse(bytes) {
         Ok(httparse::Status::Complete(len)) if len <= REQUEST_MAX => {
-            match accept(&request, config, peer) {
+            match accept(&request, config, peer, has_certificate) {
                 Ok((answer, source)) => Upgrade::Accepted {
                     len,
                     answer,
@@ -100,6 +105,7 @@ fn accept(
     request: &httparse::Request<'_, '_>,
     config: &TransportConfig,
     peer: IpAddr,
+    has_certificate: bool,
 ) -> Result<(String, Option<SocketAddr>), Status> {
     let path = request.path.unwrap_or_default();
     let path = path.split_once('?').map_or(path, |(path, _)| path);
@@ -129,7 +135,7 @@ fn accept(
         return Err(Status::BadRequest("HTTP 400: no WebSocket key"));
     };
     let source = source(request, config, peer)?;
-    check_origin(request, config)?;
+    check_origin(request, config, has_certificate)?;
     let protocol = protocol(request, config.websocket.needs_protocol)?;
     let accepted = derive_accept_key(key.as_bytes());
     let mut answer = format!(
@@ -168,9 +174,17 @@ fn protocol(
 fn check_origin(
     request: &httparse::Request<'_, '_>,
     config: &TransportConfig,
+    has_certificate: bool,
 ) -> Result<(), Status> {
     let host = values(request, "Host").next().unwrap_or_default();
-    let is_allowed = |page: &[u8]| origin::is_allowed(&String::from_utf8_lossy(page), host, config);
+    let is_allowed = |page: &[u8]| {
+        origin::is_allowed(
+            &String::from_utf8_lossy(page),
+            host,
+            config,
+            has_certificate,
+        )
+    };
     if fields(request, "Origin").all(is_allowed) {
         return Ok(());
     }
@@ -270,7 +284,7 @@ mod tests {
     }
 
     fn status(request: &str, config: &TransportConfig) -> String {
-        match judge(request.as_bytes(), config, peer()) {
+        match judge(request.as_bytes(), config, peer(), false) {
             Upgrade::Refused(status) => status.answer()[9..12].to_owned(),
             Upgrade::Accepted { answer, .. } => answer[9..12].to_owned(),
             Upgrade::Partial => "...".to_owned(),
@@ -280,7 +294,7 @@ mod tests {
     #[test]
     fn a_good_request_is_answered_as_the_standard_says() {
         let bytes = [GOOD.as_bytes(), b"\x82"].concat();
-        let Upgrade::Accepted { len, answer, .. } = judge(&bytes, &config(), peer()) else {
+        let Upgrade::Accepted { len, answer, .. } = judge(&bytes, &config(), peer(), false) else {
             panic!("refused");
         };
         assert_eq!(len, GOOD.len());
@@ -339,6 +353,7 @@ mod tests {
             forwarded(list).as_bytes(),
             config,
             peer(),
+            false,
         ) {
             Upgrade::Accepted { source, .. } => source.map(|source| source.ip().to_string()),
             other => panic!("{other:?}"),
@@ -366,7 +381,7 @@ mod tests {
         let request: Vec<u8> = (request.iter())
             .map(|byte| if *byte == b'?' { 0xFF } else { *byte })
             .collect();
-        let Upgrade::Accepted { source, .. } = judge(&request, &config, peer()) else {
+        let Upgrade::Accepted { source, .. } = judge(&request, &config, peer(), false) else {
             panic!("refused");
         };
         assert_eq!(source.unwrap().ip().to_string(), "192.0.2.1");
@@ -375,10 +390,10 @@ mod tests {
     proptest! {
         #[test]
         fn nothing_panics(bytes: Vec<u8>, cut in 0..GOOD.len(), by in "\\PC{0,9}") {
-            judge(&bytes, &config(), peer());
+            judge(&bytes, &config(), peer(), false);
             let mut request = GOOD.to_owned();
             request.insert_str(cut, &by);
-            judge(request.as_bytes(), &config(), peer());
+            judge(request.as_bytes(), &config(), peer(), false);
         }
     }
 }

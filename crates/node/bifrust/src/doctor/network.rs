@@ -16,16 +16,19 @@ pub(super) fn check(config: &Config) -> Vec<Found> {
         )));
     }
     for listener in &config.listeners {
-        if matches!(listener.transport, Transport::Ws | Transport::Wss)
-            && listener.websocket.allowed_origins.is_empty()
-            && config.needs_no_password(listener)
-        {
-            found.push(Found::Warning(format!(
-                "{} needs no password, so it refuses the web pages of other hosts; to let one connect, add its origin \
-                 to allowed_origins",
-                listener.address
-            )));
-        }
+        let takes_certificates = (listener.tls.as_ref())
+            .is_some_and(|tls| tls.clients.is_some() || config.self_service.is_some());
+        let which = match listener.transport {
+            Transport::Tcp | Transport::Tls => continue,
+            _ if !listener.websocket.allowed_origins.is_empty() => continue,
+            _ if config.needs_no_password(listener) => "because it needs no password",
+            _ if takes_certificates => "if the browser shows a client certificate",
+            _ => continue,
+        };
+        found.push(Found::Warning(format!(
+            "{} refuses the web pages of other hosts {which}; to let pages connect, list their origins in allowed_origins",
+            listener.address
+        )));
     }
     found
 }

@@ -32,7 +32,7 @@ keys! {
         default("false");
     TRUSTED_PROXIES = "trusted_proxies", Networks, "networks of the proxies that may state a client's address";
     ALLOWED_ORIGINS = "allowed_origins", Origins,
-        "origins of web pages that may connect, or [\"*\"] for all; if left out, all where clients need a password, and only local pages elsewhere",
+        "origins of web pages that may connect, or [\"*\"] for all; if left out, all, but only local pages with anonymous, a client certificate or --dev",
         restricting();
     SUBPROTOCOL = "subprotocol", Word(&["required", "optional"]),
         "whether a WebSocket request must name its sub-protocol",

@@ -75,16 +75,11 @@ fn metrics_have_a_token_or_are_public_but_not_both() {
 }
 
 #[test]
-fn anonymous_clients_and_certificates_need_no_password() {
-    let secure =
-        "tcp = 'off'\nws = 'off'\nwss = 'localhost:1'\ncert = 'c'\nkey = 'k'\nclient_ca = 'a'\n";
+fn a_listener_needs_no_password_if_any_of_its_chains_has_anonymous() {
     for (lines, expected) in [
-        (String::new(), false),
-        ("auth = ['password', 'anonymous']".to_owned(), true),
-        ("[tenants.a]\nauth = ['anonymous']".to_owned(), true),
-        ("auth = ['certificate', 'password']".to_owned(), false),
-        (format!("{secure}auth = ['password']"), false),
-        (format!("{secure}auth = ['certificate']"), true),
+        ("", false),
+        ("auth = ['password', 'anonymous']", true),
+        ("[tenants.a]\nauth = ['anonymous']", true),
     ] {
         let config = config(&format!("[listen]\nallowed_origins = ['*']\n{lines}"));
         assert_eq!(

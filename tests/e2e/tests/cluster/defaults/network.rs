@@ -2,15 +2,17 @@
 //! tests start the program themselves, on hosts of their own network.
 
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bifrust_e2e::authority::{Authority, Issued};
 use bifrust_e2e::broker::{Output, bifrust, run_cli, run_command};
+use bifrust_e2e::client::Transport;
 use bifrust_e2e::network::Network;
-use bifrust_e2e::{Api, Broker, nodes, tools};
+use bifrust_e2e::secure::{Options, Secure};
+use bifrust_e2e::{Api, Broker, Carrier, nodes, tools};
 use tempfile::TempDir;
 
 use super::start;
@@ -377,19 +379,58 @@ fn metrics_need_their_token_beyond_loopback(nodes: usize) {
 /// The status of the answer to a request for a WebSocket from a page with this origin.
 fn upgrade(broker: &Broker, node: usize, origin: Option<&str>) -> String {
     let address = broker.node(node).addresses().ws.expect("a listener");
+    upgrade_over(
+        &mut TcpStream::connect(address).expect("it listens"),
+        origin,
+    )
+}
+
+fn upgrade_over(stream: &mut dyn Transport, origin: Option<&str>) -> String {
     let origin = origin
         .map(|it| format!("Origin: {it}\r\n"))
         .unwrap_or_default();
     let request = format!(
-        "GET /mqtt HTTP/1.1\r\nHost: {address}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+        "GET /mqtt HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: mqtt\r\n{origin}\r\n"
     );
-    let (mut stream, mut head) = (TcpStream::connect(address).expect("it listens"), [0; 12]);
-    (stream.set_read_timeout(Some(Duration::from_secs(60))))
-        .and_then(|()| stream.write_all(request.as_bytes()))
-        .and_then(|()| stream.read_exact(&mut head))
-        .expect("an answer");
-    String::from_utf8_lossy(&head[9..]).into_owned()
+    stream.send(request.as_bytes()).expect("it is sent");
+    let (mut head, deadline) = ([0; 512], Instant::now() + Duration::from_secs(60));
+    stream.receive(&mut head, deadline).expect("an answer");
+    String::from_utf8_lossy(&head[9..12]).into_owned()
+}
+
+#[test]
+fn a_foreign_page_cannot_use_the_certificate_of_the_browser() {
+    Carrier::none_is_asked_for();
+    let (folder, authority) = (
+        TempDir::new().expect("a folder"),
+        Authority::new("browsers"),
+    );
+    let (cert, key) = Authority::of_servers()
+        .of_localhost()
+        .write(folder.path(), "server");
+    let ca = folder.path().join("ca.pem");
+    fs::write(&ca, authority.pem()).expect("our own");
+    let config = format!(
+        "[listen]\nwss = '127.0.0.1:0'\ncert = {cert:?}\nkey = {key:?}\nclient_ca = {ca:?}\nclient_auth = 'optional'\n\
+         auth = ['certificate', 'password']\n"
+    );
+    let (broker, _) = start(Broker::builder().strict().config(config), 1);
+    let status = |identity: Option<&Issued>, origin| {
+        let options = Options {
+            identity,
+            ..Options::default()
+        };
+        let stream = TcpStream::connect(broker.wss()).expect("it listens");
+        upgrade_over(
+            &mut Secure::try_open(stream, &options).expect("a handshake"),
+            Some(origin),
+        )
+    };
+    let browser = authority.of_localhost();
+    assert_eq!(status(Some(&browser), "https://foreign.example"), "403");
+    assert_eq!(status(Some(&browser), "https://localhost:8091"), "101");
+    assert_eq!(status(None, "https://foreign.example"), "101");
 }
 
 fn foreign_pages_get_no_websocket_without_a_password(nodes: usize) {
