@@ -17,7 +17,7 @@ use crate::{Fields, binding, in_field, stored_fields};
 
 const LISTS: &str = "revocation_list";
 const KEPT: &str = "kept_revocations";
-const STRICT: &str = "strict_certificates";
+pub(crate) const STRICT: &str = "strict_certificates";
 
 /// Whether a request says that revocations may be dropped: it removes the lists or the kept revocations.
 pub fn drops_revocations(given: &Fields) -> bool {

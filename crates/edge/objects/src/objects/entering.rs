@@ -7,6 +7,7 @@ use rustls::pki_types::DnsName;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::authority::changes::STRICT;
 use crate::bans::Ban;
 use crate::{BUILT_IN, Keyring, Objects, Opener, authority, binding, fields, join_rules, roles};
 
@@ -70,6 +71,10 @@ pub fn shown_fields(object: &Object) -> Fields {
     let mut fields = without_secrets(object);
     if let Some(is_bound) = binding::shown(object.kind, &fields) {
         fields.insert(binding::FIELD.to_owned(), is_bound.into());
+    }
+    // A new authority is strict, so an export has to say that this one is not.
+    if object.kind == Kind::Authority {
+        fields.entry(STRICT).or_insert(Value::Bool(false));
     }
     fields
 }
@@ -167,6 +172,13 @@ impl Objects {
         check_types(target.kind, &fields)?;
         fields.retain(|_, value| !value.is_null());
         binding::settle(target.kind, &mut fields, before.map(|_| &old))?;
+        // Applying an export changes nothing.
+        if before.is_some()
+            && !old.contains_key(STRICT)
+            && fields.get(STRICT) == Some(&Value::Bool(false))
+        {
+            fields.remove(STRICT);
+        }
         let max = target.kind.bytes_max();
         if object(target.kind, fields.clone()).json.len() > max {
             return Err(bifrust_registry::ChangeError::TooLarge(target.clone()).to_string());

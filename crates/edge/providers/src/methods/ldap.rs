@@ -63,13 +63,28 @@ pub enum LdapEntry {
 impl LdapEntry {
     /// Whether a bind proves this tenant. Directories ignore case, so a user of `acme` could also claim the tenant `ACME`.
     pub fn proves(&self, tenant: &TenantName) -> bool {
-        let names_tenant = |template: &String| template.replace("%%", "").contains("%t");
-        let has_tenant = match self {
-            Self::Named(dn) => names_tenant(dn),
-            Self::Searched { base, filter, .. } => [base, filter].into_iter().any(names_tenant),
-        };
-        has_tenant && !tenant.as_str().contains(char::is_uppercase)
+        self.has_word(is_tenant_alone) && !tenant.as_str().contains(char::is_uppercase)
     }
+
+    /// Whether the templates have the tenant, but several tenants can give them the same text.
+    pub fn has_ambiguous_tenant(&self) -> bool {
+        self.has_word(|word| word.contains("%t")) && !self.has_word(is_tenant_alone)
+    }
+
+    /// Words end at the characters that no tenant's name has.
+    fn has_word(&self, is_meant: fn(&str) -> bool) -> bool {
+        let is_border = |it: char| !it.is_ascii_alphanumeric() && !"._-%*".contains(it);
+        let has = |template: &String| template.replace("%%", "").split(is_border).any(is_meant);
+        match self {
+            Self::Named(dn) => has(dn),
+            Self::Searched { base, filter, .. } => has(base) || has(filter),
+        }
+    }
+}
+
+/// In `%t-%u`, the user `b-c` of the tenant `a` is also the user `c` of the tenant `a-b`.
+fn is_tenant_alone(word: &str) -> bool {
+    word.contains("%t") && !word.contains("%u") && !word.contains('*')
 }
 
 /// An LDAP method.
@@ -339,6 +354,28 @@ mod tests {
         for name in [" ", "bob\t", "ｂｏｂ", "bo\u{ad}b", "böb"] {
             assert_eq!(LdapAuth::plain_name(name), None, "{name:?}");
         }
+    }
+
+    #[test]
+    fn a_template_proves_a_tenant_only_if_no_other_tenant_gives_the_same_text() {
+        let proves =
+            |dn: &str| LdapEntry::Named(dn.to_owned()).proves(&TenantName::new("a").unwrap());
+        assert!(
+            ["uid=%u,ou=%t", "%u@%t.example.com", "uid=%u,ou=of-%t"]
+                .into_iter()
+                .all(proves)
+        );
+        assert!(
+            ![
+                "uid=%u",
+                "uid=%u,o=%%t",
+                "uid=%t-%u",
+                "uid=%u.%t",
+                "uid=%u,ou=%t*"
+            ]
+            .into_iter()
+            .any(proves)
+        );
     }
 
     #[test]

@@ -113,7 +113,9 @@ impl<'a> Entrance<'a> {
         let proof = match method {
             MethodConfig::Http(_) => "let the service name the tenant in its answer",
             MethodConfig::Jwt(_) => "let the tokens name their tenant",
-            MethodConfig::Ldap(_) => "use %t for a tenant without capital letters",
+            MethodConfig::Ldap(_) => {
+                "use %t apart from %u, as in ou=%t, for a tenant without capital letters"
+            }
         };
         format!(
             "{proof}, or list the tenant in auth.{}.{name}.shared_by if all users of that authenticator may enter it",
@@ -140,6 +142,19 @@ impl<'a> Entrance<'a> {
                     found.push(format!(
                         "the authenticator {name} will refuse the clients of the tenant {tenant} whose credentials do not \
                          name that tenant; {}",
+                        self.remedy(name)
+                    ));
+                }
+            }
+        }
+        if self.listener.tenant.is_none() {
+            for name in names_of(self.listener) {
+                if let Some(MethodConfig::Ldap(ldap)) = self.chains.methods.get(name)
+                    && ldap.entry.has_ambiguous_tenant()
+                {
+                    found.push(format!(
+                        "the authenticator {name} will refuse the clients of all tenants but default, because several \
+                         tenants can give its template the same text; {}",
                         self.remedy(name)
                     ));
                 }

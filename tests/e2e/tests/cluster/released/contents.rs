@@ -112,8 +112,9 @@ pub(super) fn take_all(
 fn check_registry(node: &Broker, printed: &Path) {
     let shown = Api::of(node).cli(&["get"], "");
     let printed = fs::read_to_string(printed).expect("the registry");
-    // These releases left out the choice that the export shows for each CA, and for each rule with `%c`.
-    let registry = shown.stdout.replace("bind_client_id = false\n", "");
+    // These releases left out the choices that the export shows for each CA, and for each rule with `%c`.
+    let registry = (shown.stdout.replace("bind_client_id = false\n", ""))
+        .replace("strict_certificates = false\n", "");
     let without = |text: String, tenant| text.replace(&format!("[tenants.{tenant}]\n\n"), "");
     assert_eq!(
         (super::load::TENANTS.iter()).fold(registry, without),
