@@ -195,9 +195,18 @@ impl PasswordAuth {
         hidden.map(str::to_owned).collect()
     }
 
-    /// Sets whether the user of this name in the users file counts as removed. A user of the registry is not affected.
-    pub fn set_removed(&self, tenant: bifrust_model::TenantName, user: &str, is_removed: bool) {
-        self.inner.accounts.set_removed(tenant, user, is_removed);
+    /// Sets or clears the tenant's or the cluster's record that a user was removed. While either exists, the users file has no
+    /// effect for the name. A user of the registry is not affected.
+    pub fn set_removed(
+        &self,
+        tenant: bifrust_model::TenantName,
+        user: &str,
+        by_cluster: bool,
+        is_set: bool,
+    ) {
+        self.inner
+            .accounts
+            .set_removed(tenant, user, by_cluster, is_set);
     }
 
     /// Applies changes of the registry's users. Each hides the user of the same name in the file.

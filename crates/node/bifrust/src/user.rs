@@ -195,7 +195,7 @@ pub(crate) fn print_rights(user: &types::User) {
 }
 
 /// Says that the name of a removed user now leads to the user for all other names.
-pub(crate) fn print_fallback(others: &types::User) {
+fn print_fallback(others: &types::User) {
     eprintln!("warning: the user {OTHER_USERS} of the users file now stands for this name");
     print_rights(others);
 }

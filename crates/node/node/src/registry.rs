@@ -66,8 +66,8 @@ pub(crate) fn watch(
 fn follow_marks(passwords: &PasswordAuth, changed: &Changed, removed: &RemovedUsers) {
     for (target, item) in changed {
         match Mark::of(target) {
-            Some(Mark::RemovedUser(tenant, user)) => {
-                passwords.set_removed(tenant, &user, item.is_some())
+            Some(Mark::RemovedUser(tenant, user) | Mark::RemovedName(tenant, user)) => {
+                passwords.set_removed(tenant, &user, target.tenant.is_none(), item.is_some());
             }
             Some(Mark::KeptSessions(tenant, user))
                 if item.is_none() && !passwords.has_account(&tenant, &user) =>
@@ -86,7 +86,7 @@ fn change_users(passwords: &PasswordAuth, changed: Changed, removed: &RemovedUse
         .map(|(tenant, name, _)| (tenant.clone(), name.clone()))
         .collect();
     passwords.change_users(changes);
-    // The users file's account for all other names takes the sessions over.
+    // After a removal by an older node, the users file may take the name and its sessions over.
     for (tenant, user) in gone {
         if !passwords.has_account(&tenant, &user) {
             removed.add(tenant, user);

@@ -28,6 +28,9 @@ pub enum Mark {
     /// The user of this name in the users file has no effect. The mark belongs to the cluster, because the file outlives
     /// the tenant. Only names that a users file has get one.
     RemovedUser(TenantName, String),
+    /// Like [`Self::RemovedUser`], for a name that a users file may stand for without having it. The mark takes the place of
+    /// the user, in the room of its tenant.
+    RemovedName(TenantName, String),
     /// The persistent sessions of this removed user stay until they expire. The mark takes the place of the user.
     KeptSessions(TenantName, String),
     /// The revocations that the tenant's next authority gets. The mark takes the place of the last authority.
@@ -40,6 +43,7 @@ impl Mark {
         let (owner, name) = match self {
             Self::DeletedTenant(tenant) => (None, format!("{TENANT}/{tenant}")),
             Self::RemovedUser(tenant, user) => (None, format!("{USER}/{tenant}/{user}")),
+            Self::RemovedName(tenant, user) => (Some(tenant), format!("{USER}/{user}")),
             Self::KeptSessions(tenant, user) => (Some(tenant), format!("{SESSIONS}/{user}")),
             Self::KeptRevocations(tenant) => (Some(tenant), format!("{REVOCATIONS}/")),
         };
@@ -58,6 +62,7 @@ impl Mark {
                     let (tenant, user) = rest.split_once('/')?;
                     Self::RemovedUser(TenantName::new(tenant).ok()?, user.to_owned())
                 }
+                (Some(tenant), (USER, user)) => Self::RemovedName(tenant, user.to_owned()),
                 (Some(tenant), (SESSIONS, user)) => Self::KeptSessions(tenant, user.to_owned()),
                 (Some(tenant), (REVOCATIONS, "")) => Self::KeptRevocations(tenant),
                 _ => return None,
@@ -141,6 +146,7 @@ mod tests {
         for mark in [
             Mark::DeletedTenant(tenant.clone()),
             Mark::RemovedUser(tenant.clone(), user.clone()),
+            Mark::RemovedName(tenant.clone(), user.clone()),
             Mark::KeptSessions(tenant.clone(), user),
             Mark::KeptRevocations(tenant.clone()),
         ] {

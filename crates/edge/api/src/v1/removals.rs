@@ -6,9 +6,10 @@ use bifrust_management::access::caller::Caller;
 use bifrust_management::broker::Broker;
 use bifrust_management::registry::{self, TRIES};
 use bifrust_model::TenantName;
+use bifrust_providers::OTHER_USERS;
 use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Mark, Target, steps};
 
-use super::users::files::{FindNames, key_of};
+use super::users::files::{FindNames, FoundNames, Key, key_of};
 use crate::problem::Problem;
 
 const OLDER_NODE: &str = "a node of the cluster runs an older program, which cannot store this removal; finish the upgrade \
@@ -39,7 +40,22 @@ pub(super) async fn marked(
         0 => Vec::new(),
         more => registry.forget_deletions(more),
     };
-    let mut namesakes = FindNames::ask(broker, FindNames::Among, &users).await.names;
+    let found = find_with_others(broker, users.clone()).await;
+    // Older nodes do not answer this request.
+    let is_unsure = !found.is_complete && registry.stores_marks();
+    let mut namesakes = Vec::new();
+    for key in users {
+        if found.names.contains(&key) {
+            namesakes.push(key);
+        } else if is_unsure
+            || found
+                .names
+                .contains(&(key.0.clone(), OTHER_USERS.to_owned()))
+        {
+            let mark = TenantName::new(&key.0).map(|tenant| Mark::RemovedName(tenant, key.1));
+            all.extend(mark.ok().and_then(|it| registry.set_mark(&it, now)));
+        }
+    }
     namesakes.extend(
         FindNames::ask(broker, FindNames::HiddenInTenantsOf, &tenants)
             .await
@@ -72,6 +88,15 @@ pub(super) async fn marked(
         return Err(Problem::conflict(OLDER_NODE));
     }
     Ok(all)
+}
+
+/// Which of these names the users files have, and which of their tenants have a user for all other names there.
+async fn find_with_others(broker: &Broker, mut keys: Vec<Key>) -> FoundNames {
+    let others = Vec::from_iter(keys.iter().map(|it| (it.0.clone(), OTHER_USERS.to_owned())));
+    keys.extend(others);
+    keys.sort_unstable();
+    keys.dedup();
+    FindNames::ask(broker, FindNames::Among, &keys).await
 }
 
 fn is_of_removal(item: &Item) -> bool {
@@ -110,7 +135,7 @@ pub(super) async fn remove(
 }
 
 /// Removes what is left of a removed user: the sessions that pruning has kept, and the record of its removal once no users
-/// file has its name. Returns whether there was anything to remove.
+/// file stands for its name. Returns whether there was anything to remove.
 pub(super) async fn remove_remains(
     broker: &Broker,
     caller: &Caller,
@@ -120,10 +145,14 @@ pub(super) async fn remove_remains(
     let registry = &broker.services.registry;
     let sessions = registry.clear_mark(&Mark::KeptSessions(tenant.clone(), user.to_owned()));
     let mut changes = Vec::from_iter(sessions);
-    if let Some(change) = registry.clear_mark(&Mark::RemovedUser(tenant.clone(), user.to_owned())) {
-        let keys = [(tenant.to_string(), user.to_owned())];
-        let found = FindNames::ask(broker, FindNames::Among, &keys).await;
-        changes.extend((found.is_complete && found.names.is_empty()).then_some(change));
+    let marks =
+        [Mark::RemovedUser, Mark::RemovedName].map(|mark| mark(tenant.clone(), user.to_owned()));
+    let records = Vec::from_iter(marks.iter().filter_map(|it| registry.clear_mark(it)));
+    if !records.is_empty() {
+        let found = find_with_others(broker, vec![(tenant.to_string(), user.to_owned())]).await;
+        if found.is_complete && found.names.is_empty() {
+            changes.extend(records);
+        }
     }
     let has_remains = !changes.is_empty();
     caller.confirm(registry, Time::now())?;

@@ -217,7 +217,7 @@ pub struct UsageRecord {
 pub struct DifferenceList {
     /// In the order in which they are applied.
     pub items: Vec<Difference>,
-    /// What pruning leaves as it is, each with the action `keep` and its reason as a warning. These are no differences.
+    /// What the request leaves as it is, each with the action `keep` and its reason as a warning. These are no differences.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<Difference>,
     /// What the changes do to existing users, if rights change. Only a diff has it, and a request with `delete_data`.

@@ -51,8 +51,9 @@ fn ending_of(account: &Account) -> Option<Ending> {
 pub(super) struct Accounts {
     pub(super) file: ArcSwap<Table>,
     registry: papaya::HashMap<(TenantName, Box<str>), Entry, RandomState>,
-    /// The names whose users in the file have no effect, because a user of the registry that hid them was removed.
-    removed: papaya::HashSet<(TenantName, Box<str>), RandomState>,
+    /// The names for which the file has no effect, because their user in the registry was removed. Each says whether its
+    /// tenant records that, and whether the cluster does.
+    removed: papaya::HashMap<(TenantName, Box<str>), [bool; 2], RandomState>,
     pub(super) roles: Roles,
     /// Those of `registry`.
     decoys: Mutex<Decoys>,
@@ -95,7 +96,7 @@ impl Accounts {
         Self {
             file: ArcSwap::from_pointee(Table::new(file, None, FIRST_VERSION)),
             registry: papaya::HashMap::default(),
-            removed: papaya::HashSet::default(),
+            removed: papaya::HashMap::default(),
             roles: Roles::default(),
             decoys: Mutex::default(),
             has_registry: AtomicBool::new(false),
@@ -169,16 +170,27 @@ impl Accounts {
 
     pub(super) fn is_removed(&self, tenant: &str, user: &str) -> bool {
         !self.removed.is_empty()
-            && TenantName::new(tenant).is_ok_and(|it| self.removed.pin().contains(&Name(&it, user)))
+            && TenantName::new(tenant)
+                .is_ok_and(|it| self.removed.pin().contains_key(&Name(&it, user)))
     }
 
-    pub(super) fn set_removed(&self, tenant: TenantName, user: &str, is_removed: bool) {
+    pub(super) fn set_removed(
+        &self,
+        tenant: TenantName,
+        user: &str,
+        by_cluster: bool,
+        is_set: bool,
+    ) {
         let _changing = self.changing.lock();
         let (key, registry) = ((tenant, Box::<str>::from(user)), self.registry.pin());
+        let removed = self.removed.pin();
+        let mut records = removed.get(&key).copied().unwrap_or_default();
+        records[usize::from(by_cluster)] = is_set;
+        let is_removed = records.contains(&true);
         if is_removed {
-            self.removed.pin().insert(key.clone());
+            removed.insert(key.clone(), records);
         } else {
-            self.removed.pin().remove(&key);
+            removed.remove(&key);
         }
         if matches!(registry.get(&key), Some(Entry::User(_))) {
             return;
@@ -311,7 +323,9 @@ impl Accounts {
                     self.decoys().add(&account);
                     registry.insert(key, Entry::User(Arc::new(account)))
                 }
-                None if self.removed.pin().contains(&key) => registry.insert(key, Entry::Barred),
+                None if self.removed.pin().contains_key(&key) => {
+                    registry.insert(key, Entry::Barred)
+                }
                 None if file.find(&key.0, &key.1).is_some() => {
                     registry.insert(key, Entry::Removed(version))
                 }

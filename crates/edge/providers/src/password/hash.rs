@@ -67,7 +67,7 @@ enum Function {
 }
 
 impl Hash {
-    /// Whether the hash has so long a salt that the hash of another password has another one.
+    /// Whether the hash has a salt that is long enough to tell it from other hashes.
     pub(super) fn has_own_salt(&self) -> bool {
         /// EMQX 4 draws the shortest salts.
         const BYTES_MIN: usize = 4;

@@ -152,8 +152,10 @@ impl WeakPassword {
 pub enum Replaced {
     /// The stored hash has another origin.
     No,
-    /// Both have the same password.
+    /// Both have the same password, because the tools that write this kind of hash draw a salt for each password.
     Yes,
+    /// The given hash has the kind and the salt of the replaced one. Some databases keep a user's salt for a new password.
+    Probably,
     /// The given hash has no salt, so the stored one may have replaced that of another password.
     Perhaps,
 }
@@ -166,10 +168,12 @@ impl Replaced {
         }
         match (Hash::parse(stored), Hash::parse(given)) {
             (Ok(new), Ok(old)) if has_mark_of(&new, old.cost(), given) => {
-                if old.has_own_salt() {
-                    Self::Yes
-                } else {
+                if !old.has_own_salt() {
                     Self::Perhaps
+                } else if given.starts_with("$sha") || given.starts_with("$pbkdf2") {
+                    Self::Probably
+                } else {
+                    Self::Yes
                 }
             }
             _ => Self::No,

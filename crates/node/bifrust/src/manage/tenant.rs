@@ -224,6 +224,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Command::Create { tenant, values } => {
             let new = values.new_tenant(&tenant.name)?;
             done(client.post("tenants", &new)?, "created", tenant)
+                .inspect(|()| super::user::note_file_users(&client, tenant.name.as_str()))
         }
         Command::Set {
             tenant,

@@ -7,14 +7,14 @@ use bifrust_api::types::{
     Direction, OldPasswordUser, RightsEffect, Rule, TopicRight, User, UserChanges, UserRights,
     UserSource,
 };
-use bifrust_providers::{OTHER_USERS, all_topics};
+use bifrust_providers::all_topics;
 use hyper::Method;
 
 use super::{Answer, Client, Output, Unread, checked, columns, segment, united, warn_of_missing};
 use crate::arguments::{UserAdd, UserList, UserName, UserRemove};
 use crate::escape::printable;
 use crate::password;
-use crate::user::{json_line, print_fallback, print_rights, rights, rules};
+use crate::user::{json_line, print_rights, rights, rules};
 
 /// Size of the random password of a user without one.
 const UNKNOWN_PASSWORD_BYTES: usize = 32;
@@ -282,25 +282,23 @@ pub(crate) fn remove(client: &Client, output: &Output, remove: &UserRemove) -> a
             "note: persistent sessions that end with this user: {sessions}; their queued messages: {messages}"
         );
     }
-    let in_file = |path: &str| match client.find::<User>(path) {
-        Ok(user) => user.filter(|it| it.source == UserSource::File),
-        // The user is removed, so the command must not fail.
-        Err(error) => {
-            eprintln!("warning: could not look for this name in the users file: {error}");
-            None
-        }
-    };
     if hides_file_user {
         eprintln!(
             "note: the user {} of the users file stays without effect",
             printable(&name)
         );
-    } else if let Some((users, _)) = path.rsplit_once('/')
-        && let Some(others) = in_file(&format!("{users}/{}", segment(OTHER_USERS)))
-    {
-        print_fallback(&others);
     }
     Ok(())
+}
+
+/// The users file may still have users of an earlier tenant of this name.
+pub(super) fn note_file_users(client: &Client, tenant: &str) {
+    let users = client.list::<User>(&format!("tenants/{tenant}/users"), &[], Some(1));
+    if users.is_ok_and(|users| !users.is_empty()) {
+        eprintln!(
+            "note: the users file has users of {tenant}, which can log in; `bifrust user list --tenant {tenant}` shows them"
+        );
+    }
 }
 
 fn source(user: &User) -> &'static str {

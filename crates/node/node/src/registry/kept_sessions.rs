@@ -41,7 +41,11 @@ async fn forget(registry: &Registry, inbox: &Inbox, tenant: &Tenant) -> Result<(
             Mark::KeptSessions(_, user) => Some(user),
             _ => None,
         });
-    let unseen = Arc::new(Mutex::new(HashSet::<String>::from_iter(users)));
+    let users: HashSet<String> = users.collect();
+    if users.is_empty() {
+        return Ok(());
+    }
+    let unseen = Arc::new(Mutex::new(users));
     let looking = unseen.clone();
     let choose_none = move |session: &StoredSession| {
         looking

@@ -92,6 +92,21 @@ fn a_user_in_the_registry_hides_the_one_in_the_file_and_keeps_its_rules() {
 }
 
 #[test]
+fn a_removed_user_does_not_get_the_rights_of_all_other_names() {
+    let folder = TempDir::new().expect("a folder");
+    let file = folder.path().join("users.toml");
+    let others = "[[user]]\ntenant = 'acme'\nname = '*'\npassword = 'any'\npublish = ['#']\n";
+    fs::write(&file, others).expect("our own");
+    let config = format!("[listen]\nauth = ['anonymous', 'password']\n[auth]\nfile = {file:?}\n");
+    let broker = Broker::builder().nodes(1).strict().config(config).start();
+    let api = Api::of(&broker);
+    run(&api, "user add --user acme/u --publish own", "pw");
+    run(&api, "user remove --user acme/u", "");
+    assert_eq!(broker.refuse(&login("c", "acme/u", "pw")), WRONG_PASSWORD);
+    broker.connect(&login("c", "acme/other", "pw")).ping();
+}
+
+#[test]
 fn an_imported_user_keeps_its_acl_until_both_directions_get_rules() {
     let (broker, api, _folder) = start_with_file(1, &[("acme/u", "acl = ['write own']")]);
     let admin = api.with_key(&api.create_key("admin", Some("acme")));

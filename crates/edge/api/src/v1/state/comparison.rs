@@ -166,9 +166,23 @@ impl Comparison<'_> {
         // Before the users, so that a new user is never in a group that the document closes to it.
         self.objects(Some(name), Kind::JoinRule, &tenant.join_rules)?;
         let first = self.changes.len();
+        let mut by_salt = 0_usize;
         for (user, declared) in &tenant.users.0 {
-            let target = Target::user(name, &user.0);
-            self.set(target, |before| user_of(declared, before, prunes))?;
+            self.set(Target::user(name, &user.0), |before| {
+                if let (Some(Item::User(old)), Some(given)) = (before, &declared.password_hash) {
+                    by_salt += usize::from(
+                        Replaced::of(&old.password_hash, &given.0) == Replaced::Probably,
+                    );
+                }
+                user_of(declared, before, prunes)
+            })?;
+        }
+        if by_salt > 0 {
+            let why = format!(
+                "users that keep their password, because a login has replaced a weak hash with the salt of their \
+                 password_hash: {by_salt}; a new password needs a new salt"
+            );
+            self.lacking.keep(Target::tenant(name), &why);
         }
         let is_named = |user: &str| tenant.users.0.contains_key(&UserName(user.to_owned()));
         self.prune(&Target::user(name, ""), is_named);
@@ -267,7 +281,7 @@ fn user_of(declared: &DeclaredUser, before: Option<&Item>, prunes: bool) -> Resu
     if let Some((old, hash)) = old.zip(given) {
         match Replaced::of(&old.password_hash, hash) {
             Replaced::No => {}
-            Replaced::Yes => given = Some(&old.password_hash),
+            Replaced::Yes | Replaced::Probably => given = Some(&old.password_hash),
             Replaced::Perhaps => return Err(UNSALTED.to_owned()),
         }
     }

@@ -51,7 +51,7 @@ fn a_replacement_is_recognised_only_by_a_salt() {
     };
     let [salted, other, unsalted] = ["c2FsdHNhbHQ", "b3RoZXJzYWx0", ""].map(sha256);
     let stored = replacement(&salted);
-    assert_eq!(Replaced::of(&stored, &salted), Replaced::Yes);
+    assert_eq!(Replaced::of(&stored, &salted), Replaced::Probably);
     for given in [&other, &unsalted, &stored] {
         assert_eq!(Replaced::of(&stored, given), Replaced::No, "{given}");
     }

@@ -78,7 +78,8 @@ impl Comparison<'_> {
                 !tenant.users.0.contains_key(&UserName(user.clone()))
                     && registry.get(&Target::user(name, user)).is_none()
             }
-            _ => tenant.authorities.is_empty(),
+            Mark::KeptRevocations(_) => tenant.authorities.is_empty(),
+            _ => false,
         };
         let left = registry.marks_of(name).into_iter().filter(is_left);
         (self.lacking.remains).extend(left.filter_map(|mark| registry.clear_mark(&mark)));

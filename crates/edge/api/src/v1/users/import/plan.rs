@@ -156,6 +156,7 @@ impl Plan {
             hidden,
             hashes,
             self.keep_until.filter(|_| self.replaces),
+            self.replaces,
         )?;
         if old.as_ref() == Some(&new) {
             return Ok(Outcome::Unchanged);
@@ -376,6 +377,15 @@ fn is_valid(user: &User, hash: &str) -> bool {
     user.password_hash == hash || old.is_some_and(|it| it.hash == hash)
 }
 
+/// Whether a login has replaced this hash by the user's. In doubt, an import that replaces users takes it as a new password.
+fn is_replacement(user: &User, hash: &str, replaces: bool) -> bool {
+    match Replaced::of(&user.password_hash, hash) {
+        Replaced::Yes => true,
+        Replaced::Probably => !replaces,
+        Replaced::No | Replaced::Perhaps => false,
+    }
+}
+
 fn unknown_hashes() -> Hashes {
     Hashes {
         password: UNKNOWN_HASH.to_owned(),
@@ -391,13 +401,13 @@ fn user_after(
     hidden: Option<&FileUser>,
     hashes: Option<&Hashes>,
     keep_until: Option<u64>,
+    replaces: bool,
 ) -> Result<User, String> {
     if keep_until.is_some() && old.is_none() && hidden.is_some() {
         return Err(passwords::NOT_IN_REGISTRY.to_owned());
     }
     let (password_hash, scram) = match (&row.password, hashes, old) {
-        (Some(Password::Hash(hash)), _, Some(old))
-            if Replaced::of(&old.password_hash, hash) == Replaced::Yes => (&old.password_hash, None),
+        (Some(Password::Hash(hash)), _, Some(old)) if is_replacement(old, hash, replaces) => (&old.password_hash, None),
         (Some(Password::Hash(hash)), ..) => (hash, None),
         (Some(Password::Plain(_)), Some(hashes), _) => (&hashes.password, hashes.scram.clone()),
         (Some(Password::Plain(_)), None, _) => {
@@ -526,8 +536,9 @@ mod tests {
             publish: Some(vec!["up".to_owned()]),
             ..User::default()
         };
-        let after =
-            |file: &str| user_after(&table(file).rows[0], Some(&old), None, None, None).unwrap();
+        let after = |file: &str| {
+            user_after(&table(file).rows[0], Some(&old), None, None, None, true).unwrap()
+        };
         let mut expected = old.clone();
         expected.subscribe = Some(vec!["down".to_owned()]);
         assert_eq!(after("user_id,subscribe\na,down"), expected);
@@ -541,7 +552,7 @@ mod tests {
             .remove(0);
         edited.scram.clone_from(&old.scram);
         assert_eq!(
-            user_after(&edited, Some(&old), None, None, None)
+            user_after(&edited, Some(&old), None, None, None, true)
                 .unwrap()
                 .scram,
             None
