@@ -236,8 +236,16 @@ impl UserFile {
                 lacking_line: Some(line),
                 ..
             }) => Err(self.invalid(line, missing_rules(&users))),
-            Some(UserFileContent { unanswered_line: Some(line), .. }) => {
-                Err(self.invalid(line, format!("{UNANSWERED}. To bind nothing, add this line to each user with %c: bind_client_id = false")))
+            Some(UserFileContent {
+                users,
+                unanswered_line: Some(line),
+                ..
+            }) => {
+                let count = users.iter().filter(|it| it.lacks_binding()).count();
+                let message = format!(
+                    "{UNANSWERED}. To bind nothing, add the line `bind_client_id = false` to each such user; the file has {count}"
+                );
+                Err(self.invalid(line, message))
             }
             content => Ok(content),
         }

@@ -77,6 +77,28 @@ fn nobody_takes_the_id_of_a_bound_user(nodes: usize) {
 }
 
 #[test]
+fn a_declared_user_keeps_the_binding_of_the_rules_that_it_copies_from_the_users_file() {
+    let folder = TempDir::new().expect("a folder");
+    let file = folder.path().join("users.toml");
+    let user = "[[user]]\ntenant = 'default'\nname = 'pump'\npassword = 'none'\npublish = ['up/%c']\nbind_client_id = true\n";
+    fs::write(&file, user).expect("the file is written");
+    let (_broker, api) = start(
+        Broker::builder()
+            .strict()
+            .config(format!("[auth]\nfile = {file:?}\n")),
+        1,
+    );
+    let hash = "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu";
+    let document = json!({"tenants": {"default": {"users": {"pump": {"password_hash": hash}}}}});
+    run(&api, "apply -f -", &document.to_string());
+    let pump = api.get("/v1/tenants/default/users/pump").ok();
+    assert_eq!(
+        (&pump["source"], &pump["bind_client_id"]),
+        (&json!("registry"), &json!(true))
+    );
+}
+
+#[test]
 fn an_import_says_for_each_user_whether_its_ids_are_bound() {
     let (broker, api) = start(Broker::builder().strict(), 1);
     let file = "user_id,password,publish,bind_client_id\npump,pw,up/%c,TRUE\nfleet,pw,up/%c,";

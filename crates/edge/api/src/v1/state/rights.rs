@@ -129,6 +129,9 @@ fn keep_rules(user: &mut User, hidden: &FileUser, prunes: bool) -> Result<(), St
     user.publish = user.publish.take().or_else(|| hidden.publish.clone());
     user.subscribe = user.subscribe.take().or_else(|| hidden.subscribe.clone());
     user.acl.clone_from(&hidden.acl);
+    // The copied rules may have `%c`, which the document has not answered for.
+    user.binds_client_id |=
+        hidden.bind_client_id == Some(true) && bifrust_formats::binding::shown(&declared).is_none();
     // The next run with the same document would remove the rules again.
     if prunes && *user != declared {
         return Err(
