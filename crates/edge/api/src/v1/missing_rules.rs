@@ -92,15 +92,14 @@ mod tests {
         assert!(!passes(&bare));
         bare.before.clone_from(&bare.after);
         assert!(passes(&bare));
-        let lists: [fn(&mut User) -> &mut Option<Vec<String>>; 4] = [
-            |it| &mut it.publish,
-            |it| &mut it.subscribe,
-            |it| &mut it.acl,
-            |it| &mut it.roles,
-        ];
-        for list in lists {
+        for list in 0..4 {
             let mut user = User::default();
-            *list(&mut user) = Some(Vec::new());
+            *[
+                &mut user.publish,
+                &mut user.subscribe,
+                &mut user.acl,
+                &mut user.roles,
+            ][list] = Some(Vec::new());
             assert!(passes(&new(Kind::User, Item::User(user))));
         }
         for field in ["publish", "subscribe", "roles", "identity"] {
