@@ -11,9 +11,10 @@ use super::probes::{BOTH, Login, NOTHING, PUBLISH};
 use super::{add_authority, add_tenant, add_user, doctor, shared_config, subscribe};
 use crate::version::back_up;
 
-/// A single node that has not started yet.
+/// A single node of this program that has not started yet.
 pub(super) fn new_node(config: &str) -> Broker {
-    Broker::builder().strict().nodes(1).config(config).prepare()
+    let builder = Broker::builder().strict().executable(bifrust());
+    builder.nodes(1).config(config).prepare()
 }
 
 /// Restores a whole backup into the folder of a new node, and returns what the command has said.
