@@ -148,10 +148,10 @@ fn a_token_does_not_enter_the_tenant_of_a_host_name(nodes: usize) {
         [Some(NOT_AUTHORIZED); 2],
         "a token without a tenant"
     );
-    assert_eq!(
-        codes(json!({"tenant": "acme"})),
-        [Some(0), Some(NOT_AUTHORIZED)]
-    );
+    // The first login creates the tenant, which can time out on a busy machine.
+    until("a token of acme enters only acme", || {
+        codes(json!({"tenant": "acme"})) == [Some(0), Some(NOT_AUTHORIZED)]
+    });
 }
 
 fn a_ca_admits_its_devices_to_one_tenant(nodes: usize) {

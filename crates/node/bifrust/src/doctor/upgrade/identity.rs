@@ -83,7 +83,7 @@ fn insecure_methods(tenant: &Tenant) -> impl Iterator<Item = String> {
     tenant.methods.iter().filter_map(move |method| {
         let has_keys = ["secret", "public_keys"].iter().any(|it| method.fields.contains_key(*it));
         let issuer = text(method, "issuer").filter(|_| !has_keys);
-        let url = text(method, "url").or(text(method, "jwks_url")).or(issuer)?;
+        let url = text(method, "url").or_else(|| text(method, "jwks_url")).or(issuer)?;
         Location::of_http(url).is_ok_and(|it| !it.is_secure()).then(|| {
             format!(
                 "the authenticator {} of the tenant {} will refuse its clients, because its URL has no TLS; let the tenant \
