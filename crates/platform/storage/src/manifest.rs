@@ -155,8 +155,8 @@ impl Manifest {
     /// version. `None` if the folder has no valid manifest.
     pub fn version_of(folder: &Path) -> Option<u16> {
         let manifest = Self::parse(&fs::read(folder.join(MANIFEST_FILE)).ok()?).ok()?;
-        // A new folder stores no version until its first start has succeeded.
-        let version = manifest.format().version.or(manifest.created_by);
+        // A new folder has an earlier format until its first start has succeeded.
+        let version = manifest.format().version.max(manifest.created_by);
         Some(version.unwrap_or_default())
     }
 

@@ -156,8 +156,7 @@ fn settings_without_effect_are_warned_of() {
         .load()
         .unwrap();
     let told: Vec<_> = loaded.warnings.0.iter().map(ToString::to_string).collect();
-    // Two more are about passwords on the default listeners.
-    assert_eq!(told.len(), 4, "{told:?}");
+    assert_eq!(told.len(), 2, "{told:?}");
     for start in [
         "b.toml:2: settings.MaxResendTimes: ",
         "b.toml:4: api.address: ",

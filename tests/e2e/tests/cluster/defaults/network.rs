@@ -152,6 +152,9 @@ impl Site {
 impl Drop for Site {
     fn drop(&mut self) {
         self.kill();
+        for node in (0..self.nodes).filter(|_| std::thread::panicking()) {
+            eprintln!("--- the log of node {node}\n{}", self.log(node));
+        }
     }
 }
 
