@@ -188,6 +188,8 @@ fn an_intermediate_authority_with_wider_rules_gets_a_warning() {
     let root = json!({"certificate": file("root"), "publish": ["a/%u"]});
     bed.put("root", root).unwrap();
     let warned = |bed: &Bed| Vec::from_iter(bed.warnings().into_keys());
+    assert!(warned(&bed).is_empty(), "no rule allows nothing");
+    bed.put("ca", json!({"publish": ["#"]})).unwrap();
     assert_eq!(warned(&bed), ["ca"]);
     bed.put("ca", json!({"publish": ["a/%u"]})).unwrap();
     assert!(warned(&bed).is_empty());
