@@ -110,7 +110,7 @@ impl Row {
     /// The user's `bind_client_id`, which was `before`. A blank cell removes a binding, as it removes a list.
     pub fn binding(&self, before: Option<bool>) -> Option<bool> {
         match self.binding {
-            Some(cell) => cell.or(before.filter(|is_bound| !is_bound)),
+            Some(cell) => cell.or_else(|| before.filter(|is_bound| !is_bound)),
             None => before,
         }
     }
