@@ -209,7 +209,7 @@ fn change_users(nodes: &[Broker; 3], traffic: &Traffic, is_closed: bool) {
     let fresh = add_user(&new, "acme/fresh", json!({"publish": ["t/#"]}));
     let demoted = add_user(&new, "acme/demoted", json!({"roles": ["both"]}));
     (new.put("/v1/tenants/acme/users/demoted", &json!({"roles": null}))).ok();
-    let refusal = new.delete("/v1/tenants/staff/roles/all").problem(409);
+    let refusal = (new.put("/v1/tenants/staff/roles/all", &json!({"default": false}))).problem(409);
     assert!(refusal.contains("older program"), "{refusal}");
     for (login, rights) in [(late, open), (fresh, PUBLISH), (demoted, NOTHING)] {
         for node in nodes {
