@@ -191,7 +191,10 @@ fn a_node_takes_files_of_older_versions_unless_a_user_has_no_rules() {
         assert!(file.text().unwrap().is_some(), "a backup takes every file");
         file.load_for_node().map_err(|it| it.to_string())
     };
-    assert_eq!(load(WHOLE).unwrap().unwrap().users.len(), 2);
+    let told = load(WHOLE).unwrap_err();
+    assert!(told.contains("users.toml:14: user default/waage"), "{told}");
+    let repaired = load(&format!("{WHOLE}\npublish = []\n"));
+    assert_eq!(repaired.unwrap().unwrap().users.len(), 2);
     let told = load(CUT).unwrap_err();
     let start = "users.toml:7: user default/kühler-7 has no topic rules";
     assert!(told.contains(start), "{told}");
