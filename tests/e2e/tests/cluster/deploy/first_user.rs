@@ -48,7 +48,18 @@ fn the_first_user_is_added_once_and_keeps_a_later_password() {
 fn a_user_in_the_users_file_prevents_the_first_user() {
     let place = TempDir::new().expect("a folder");
     let file = place.path().join("users.toml").display().to_string();
-    let added = run_cli(&["user", "add", "--file", &file, "--user", "bob"], "his");
+    let added = run_cli(
+        &[
+            "user",
+            "add",
+            "--file",
+            &file,
+            "--user",
+            "bob",
+            "--all-topics",
+        ],
+        "his",
+    );
     assert_eq!(added.code, 0, "{added:?}");
     let node = node().env("BIFRUST__AUTH__FILE", file);
     let broker = node.env(USER, "alice").env(PASSWORD, "hers").start();
