@@ -269,7 +269,7 @@ fn an_edit_is_noticed_without_being_told() {
     bed.auth
         .inner
         .file
-        .put(user("acme", "bob", "secret"))
+        .put(in_file(user("acme", "bob", "secret")))
         .unwrap();
     let started = std::time::Instant::now();
     while bed.auth.version() == version {
