@@ -52,7 +52,7 @@ impl Rules {
     }
 
     /// Decides an action of a client whose tenant has these roles.
-    #[inline]
+    #[inline(always)] // A caller that needs no reason then builds none.
     pub fn decide<'a>(
         &'a self,
         roles: &'a TenantRoles,
@@ -64,17 +64,16 @@ impl Rules {
             Action::Subscribe { filter, .. } => (&self.subscribe, filter),
             Action::Unsubscribe { .. } => return Decision::Unsubscribe,
         };
-        let is_allowed_by_own = || match list {
-            Some(list) => list.covers(client, asked),
-            None => self.has_only_acl(),
-        };
-        let decision = if self.is_under_roles(roles) {
-            roles.decide(self.held(), client, action, is_allowed_by_own)
-        } else if is_allowed_by_own() {
-            Decision::OwnRule
+        let mut decision = if self.is_under_roles(roles) {
+            roles.decide(self.held(), client, action)
         } else {
             Decision::NoRule(&[], &[])
         };
+        if matches!(decision, Decision::NoRule(..))
+            && (list.as_ref()).map_or_else(|| self.has_only_acl(), |it| it.covers(client, asked))
+        {
+            decision = Decision::OwnRule;
+        }
         // For a subscriber, the `acl` limits each message instead.
         if let (Some(acl), Action::Publish { .. }) = (&self.acl, action)
             && decision.is_allowed()

@@ -66,13 +66,13 @@ impl TenantRoles {
         &self.defaults
     }
 
-    /// Decides an action. `is_allowed_by_own` asks the rules of the client's own user or authority.
+    /// What the client's roles say about an action; [`Decision::NoRule`] if they neither allow nor deny it.
+    #[inline]
     pub(crate) fn decide<'a>(
         &'a self,
         held: Held<'a>,
         client: &ClientInfo,
         action: Action<'_>,
-        is_allowed_by_own: impl FnOnce() -> bool,
     ) -> Decision<'a> {
         let (named, gains) = (
             held.names.unwrap_or_default(),
@@ -90,9 +90,8 @@ impl TenantRoles {
                 decision => allowed = allowed.or_else(|| decision.filter(|_| may_allow)),
             }
         }
-        let by_own = || is_allowed_by_own().then_some(Decision::OwnRule);
         let defaults = if gains { &self.defaults[..] } else { &[] };
-        (allowed.or_else(by_own)).unwrap_or(Decision::NoRule(named, defaults))
+        allowed.unwrap_or(Decision::NoRule(named, defaults))
     }
 
     /// Whether the client has a role whose permissions count in the direction of the action.

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 
 use super::pattern::Pattern;
 use super::*;
+use crate::rights::Rules;
 
 const QOS: Qos = Qos::AtLeastOnce;
 
@@ -43,6 +44,13 @@ fn named(names: &[Box<str>]) -> Held<'_> {
         names: Some(names),
         ..Held::default()
     }
+}
+
+/// The rules of a user that may subscribe to `own`.
+fn user(publish: Option<&[&str]>, names: Option<&[&str]>) -> Rules {
+    let texts = |all: &[&str]| Vec::from_iter(all.iter().map(ToString::to_string));
+    let rules = Rules::new(publish.map(texts).as_deref(), Some(&texts(&["own"])));
+    rules.unwrap().with_roles(names.map(texts).as_deref())
 }
 
 fn allows(rules: &[&str], client: &ClientInfo, action: Action<'_>) -> bool {
@@ -173,8 +181,8 @@ fn a_denial_or_a_missing_role_outweighs_other_roles_and_own_rules() {
         (&["wide", "gone"], "a/b", true, false, "gone does not exist"),
         (&["wide", "future"], "a/b", true, false, "cannot read"),
     ] {
-        let names: Vec<Box<str>> = names.iter().map(|it| Box::from(*it)).collect();
-        let decision = all.decide(named(&names), &client("c"), publish(topic), || own);
+        let rules = user(own.then_some(&["#"][..]), Some(names));
+        let decision = rules.decide(&all, &client("c"), publish(topic));
         assert_eq!(decision.is_allowed(), is_allowed, "{decision}");
         assert!(decision.to_string().contains(reason), "{decision}");
     }
@@ -186,25 +194,20 @@ fn own_rules_and_roles_add_to_a_default_role_and_never_lift_its_denials() {
         ("base", role(&["deny all secret", "allow all base"], true)),
         ("more", role(&["allow all secret"], false)),
     ]);
-    let (more, no_publish) = (
-        [Box::from("more")],
-        Held {
-            names: None,
-            empty_lists: [true, false],
-        },
-    );
-    let may = |held, action, own| all.decide(held, &client("c"), action, || own).is_allowed();
-    for (held, gains) in [
-        (Held::default(), true),
-        (named(&more), true),
-        (named(&[]), false),
-        (no_publish, false),
+    let may =
+        |rules: &Rules, action: Action<'_>| rules.decide(&all, &client("c"), action).is_allowed();
+    let secret = Some(&["secret"][..]);
+    for (rules, gains) in [
+        (user(secret, None), true),
+        (user(secret, Some(&["more"])), true),
+        (user(secret, Some(&[])), false),
+        (user(Some(&[]), None), false),
     ] {
-        assert!(!may(held, publish("secret"), true), "{held:?}");
-        assert!(may(held, subscribe("own"), true) && !may(held, subscribe("other"), false));
-        assert_eq!(may(held, publish("base"), false), gains, "{held:?}");
+        assert!(!may(&rules, publish("secret")), "{rules:?}");
+        assert!(may(&rules, subscribe("own")) && !may(&rules, subscribe("other")));
+        assert_eq!(may(&rules, publish("base")), gains, "{rules:?}");
     }
-    assert!(may(no_publish, subscribe("base"), false));
+    assert!(may(&user(Some(&[]), None), subscribe("base")));
 }
 
 #[test]

@@ -44,7 +44,9 @@ struct Branches {
 
 impl Branches {
     fn push(&mut self, branch: Branch) {
-        self.others.extend(self.next.replace(branch));
+        if let Some(earlier) = self.next.replace(branch) {
+            self.others.push(earlier);
+        }
     }
 
     fn pop(&mut self) -> Option<Branch> {
@@ -132,6 +134,7 @@ impl<'a> Codes<'a> {
     }
 
     /// Moves on over the text that the topic and all codes of the branch have in common.
+    #[inline(always)] // As a call, it would make a check a sixth more costly.
     fn pass_common_text(self, mut branch: Branch, asked: &[u8]) -> Branch {
         let first = &self.get(branch.codes.start)[branch.depth..];
         let last = &self.get(branch.codes.end - 1)[branch.depth..];

@@ -3,7 +3,7 @@
 use bifrust_model::ClientInfo;
 
 use super::search::Codes;
-use super::{AccessRule, AccessRuleError};
+use super::{ALL, AccessRule, AccessRuleError};
 
 /// Rules without their order. Each distinct one takes at most the length of its text and 4 bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,15 @@ impl RuleSet {
     }
 
     /// Whether a rule covers the topic, or all that the filter matches.
+    #[inline]
     pub(crate) fn covers(&self, client: &ClientInfo, asked: &str) -> bool {
+        // The rule `#` needs no search. Its code is the last, unless a rule begins with a placeholder.
+        (self.bytes.last() == Some(&ALL) && asked.as_bytes().first() != Some(&b'$'))
+            || self.search(client, asked)
+    }
+
+    #[inline(never)]
+    fn search(&self, client: &ClientInfo, asked: &str) -> bool {
         self.codes().search(client, asked, |_| true)
     }
 
