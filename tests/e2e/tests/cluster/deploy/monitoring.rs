@@ -322,7 +322,12 @@ certificate(place.path()), place.path(), bifrust_e2e::s3::new_age_key(&place.pat
 #[test]
 fn the_documented_scrape_config_works_with_https() {
     let place = TempDir::new().expect("a folder");
-    let config = format!("[api]\n{}", certificate(place.path()));
+    let token = place.path().join("metrics.token");
+    fs::write(&token, "the-token-of-prometheus\n").expect("our own");
+    let config = format!(
+        "[api]\nmetrics_token_file = {token:?}\n{}",
+        certificate(place.path())
+    );
     let broker = Broker::builder().nodes(1).config(config).start();
     fs::write(
         place.path().join("api-ca.pem"),
