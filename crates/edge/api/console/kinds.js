@@ -119,7 +119,7 @@ const BANS = {
       /** @type {FieldsOf<"BanFields">} */
       fields: {
         client_id: ["Client id", types.TEXT],
-        user: ["User", types.TEXT, "or the identity in the certificate of a device"],
+        user: ["User", types.TEXT, "without TENANT/, or the identity in the certificate of a device"],
         network: ["Network", types.TEXT, "an address, or such as 203.0.113.0/24"],
         expires_at: ["Expires", types.EXPIRY],
         reason: ["Reason", types.TEXT, "clients do not see it"],

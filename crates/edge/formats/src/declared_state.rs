@@ -261,6 +261,19 @@ impl DeclaredState {
         found
     }
 
+    /// The users that have `bind_client_id`, whether it is true or false.
+    pub fn with_binding(&self) -> BTreeSet<Target> {
+        let mut found = BTreeSet::new();
+        for (Tenant(name), tenant) in &self.tenants.0 {
+            for (user, declared) in &tenant.users.0 {
+                if declared.bind_client_id.is_some() {
+                    found.insert(Target::user(name, &user.0));
+                }
+            }
+        }
+        found
+    }
+
     /// Everything in the registry. Groups are not stored there.
     pub fn of(registry: &Registry) -> Self {
         let tenants = registry.tenants(None, usize::MAX).into_iter();

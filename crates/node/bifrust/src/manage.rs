@@ -79,6 +79,21 @@ impl InTenant {
         Ok(client.get::<CallerInfo>("caller", &[])?.default_tenant)
     }
 
+    /// Refuses TENANT/USER without `--tenant`. It would name a user of the default tenant, and cannot be split either,
+    /// because the name of a device may have a slash.
+    fn check_user(&self, user: Option<&str>) -> anyhow::Result<()> {
+        if self.tenant.is_none()
+            && let Some((tenant, name)) = user.and_then(|it| it.split_once('/'))
+            && bifrust_model::TenantName::new(tenant).is_ok()
+        {
+            anyhow::bail!(
+                "--user takes a name without its tenant; give --tenant {tenant} --user {name}. If the slash is part of \
+                 the name, add --tenant with the user's tenant"
+            );
+        }
+        Ok(())
+    }
+
     /// `tenants/NAME`: the beginning of the paths of the tenant's operations.
     pub(crate) fn path(&self, client: &Client) -> anyhow::Result<String> {
         Ok(format!("tenants/{}", self.name(client)?))

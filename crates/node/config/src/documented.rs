@@ -12,7 +12,7 @@ pub struct Documented {
     pub takes: String,
     /// The purpose of the key.
     pub help: String,
-    /// The default, if it is a plain value.
+    /// The default, as in a config file, or in words if it depends on something else.
     pub default: Option<String>,
 }
 
@@ -28,7 +28,10 @@ pub fn documented() -> Vec<Documented> {
         .into_iter()
         .map(|key| Documented {
             takes: key.value_kind.to_string(),
-            default: (key.default.map(str::to_owned)).or_else(|| in_force(&key.path)),
+            default: keys::listener::inherited_from(&key.path)
+                .map(|from| format!("as {from}"))
+                .or_else(|| key.default.map(str::to_owned))
+                .or_else(|| in_force(&key.path)),
             key: key.path,
             help: key.help.to_owned(),
         })

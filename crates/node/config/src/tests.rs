@@ -218,6 +218,13 @@ fn defaults_are_told_as_a_file_would_say_them() {
     };
     assert_eq!(default("listen.tcp"), Some("\"localhost:1883\""));
     assert_eq!(default("limits.stop_seconds"), Some("10"));
+    assert_eq!(default("listen.auth"), Some("[\"password\"]"));
+    assert_eq!(default("listeners.[].auth"), Some("as listen.auth"));
+    assert_eq!(
+        default("listeners.[].max_connections"),
+        Some("as limits.max_connections")
+    );
+    assert_eq!(default("listeners.[].kind"), Some("\"tcp\""));
     assert_eq!(default("settings.MaxTopicLevels"), Some("256"));
     let told = all
         .iter()

@@ -231,7 +231,7 @@ async fn plan(broker: &Broker, body: Bytes, pruning: Pruning) -> Result<Planned,
     });
     let ((mut changes, urls, mut lacking), state, source) =
         planned.await?.map_err(Problem::invalid)?;
-    let without_rules = state.without_rules();
+    let (without_rules, with_binding) = (state.without_rules(), state.with_binding());
     let declared = match groups::are_concerned(&state, prunes) {
         true => groups::read(broker).await?,
         false => groups::Declarations::new(),
@@ -243,6 +243,7 @@ async fn plan(broker: &Broker, body: Bytes, pruning: Pruning) -> Result<Planned,
     lacking.count_data(broker, &changes).await;
     let namesakes = Namesakes::of(&broker.nodes, &changes).await?;
     (namesakes.pass_on_rules(&mut changes, &without_rules, prunes))
+        .and_then(|()| namesakes.pass_on_bindings(&mut changes, &with_binding, prunes))
         .map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
     if let Some(target) = missing_rules::find(&broker.services.registry, &changes, &without_rules) {
         let mistake = comparison::mistake(target, NO_RULES.to_owned());

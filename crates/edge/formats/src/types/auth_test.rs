@@ -45,8 +45,8 @@ pub struct AuthTestReport {
     /// Null also if the request names no topic, or the check has failed.
     pub may_publish: Option<bool>,
     pub may_subscribe: Option<bool>,
-    /// The topic role and the rule that decide `may_publish`. Present if a role applies to the client, or if it has no
-    /// rule for publishing.
+    /// The topic role and the rule that decide `may_publish`. Present if a role applies to the client, if it has no
+    /// rule for publishing, or if it is denied and `%c` or `%u` cannot stand for its names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish_reason: Option<String>,
     /// The topic role and the rule that decide `may_subscribe`.

@@ -4,14 +4,19 @@ use std::time::Instant;
 
 use bifrust_formats::types::{Direction, TopicRight, UserRights};
 use bifrust_model::TenantName;
+use bifrust_providers::binding::{has_client_id, why_placeholders_fail};
 use bifrust_registry::{Registry, User};
 
+use super::binding::Bindings;
 use super::policy::{DIRECTIONS, Policy, Source, Subject, stored_roles};
 use super::preview::STEP_WITHIN;
 use super::warnings::{role_warnings, user_warnings};
 
 /// Maximum number of rules that are listed for one direction. Each is checked against all others.
 const RULES_MAX: usize = 500;
+
+const BOUND_ID: &str = "a rule with %c allows nothing to a client whose id has a /, as in USER/ANYTHING; use the user name as \
+     the id, or write %u in the rule";
 
 /// The rights of a user under the tenant's present roles. With large roles this takes too long for an async task.
 pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: User) -> UserRights {
@@ -31,7 +36,8 @@ pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: Use
             "the role {role} does not exist, so everything is denied"
         ));
     }
-    let (subject, mut items) = (policy.subject(name, Some(user)), Vec::new());
+    let is_bound = Bindings::of(registry, tenant).binds(&user);
+    let (subject, mut items) = (policy.subject(name, Some(user)), Vec::<TopicRight>::new());
     for role in subject.roles().take_while(|_| is_in_time()) {
         let own = role_warnings(tenant, &roles[role]).into_iter();
         warnings.extend(own.map(|it| format!("role {role}: {it}")));
@@ -54,6 +60,12 @@ pub fn rights_of(registry: &Registry, tenant: &TenantName, name: &str, user: Use
         if !items.iter().any(names_all) {
             items.push(other_topics(&subject, direction));
         }
+    }
+    if is_bound && has_client_id(items.iter().filter(|it| it.allowed).map(|it| &it.filter)) {
+        warnings.push(BOUND_ID.to_owned());
+    }
+    if items.iter().any(|it| it.filter.contains("%u")) {
+        warnings.extend(why_placeholders_fail(None, Some(name)).map(str::to_owned));
     }
     if !is_in_time() {
         warnings.push("the list is incomplete, because the user has too many rules".to_owned());

@@ -290,6 +290,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             }
         }
         Command::Create(flags) => {
+            tenant.check_user(flags.user.as_deref())?;
             let id = &flags.client_id;
             let answer = create(&client, &path_of(&client, tenant, id)?, flags)?;
             output.done(&answer, &format!("the session of client {id} is stored"))?;

@@ -97,6 +97,9 @@ enum Command<F: Flags> {
 
 impl BanArguments {
     pub(crate) fn run(&self) -> anyhow::Result<ExitCode> {
+        if let Command::Set { flags, .. } = &self.arguments.command {
+            self.arguments.tenant.check_user(flags.user.as_deref())?;
+        }
         if self.all_tenants {
             // clap misses the conflict if the verb stands between the flags.
             anyhow::ensure!(
@@ -254,7 +257,8 @@ fn warn(object: &TenantObject) {
         .is_some_and(|it| it.contains('/'))
     {
         eprintln!(
-            "note: {name}: the slash counts as part of the user; a client that logs in as acme/bob is the user bob"
+            "note: {name}: the slash counts as part of the user; for a client that logs in as acme/bob, give \
+             --tenant acme --user bob"
         );
     }
     if matches!(

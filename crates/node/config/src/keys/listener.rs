@@ -66,7 +66,7 @@ keys! {
     /// An entry of `[[listeners.hosts]]`.
     HOST:
     NAME = "name", HostPattern, "a host name that clients request (SNI)";
-    CERT, Path, "PEM file with the certificate for this host name";
+    CERT, Path, "PEM file with the certificate for this host name", default("that of the listener");
     KEY, Path, "the private key of that certificate";
     TENANT, Tenant, "the tenant of its clients", restricting();
 }
@@ -77,6 +77,15 @@ keys! {
     AUTH, AuthMethods,
         "the chain of authenticators for the tenant NAME, in place of the listeners' chains",
         restricting();
+}
+
+/// The key whose value applies if an entry of `[[listeners]]` lacks the key with this path.
+pub(crate) fn inherited_from(path: &str) -> Option<String> {
+    let option = Row::find(&[OPTIONS], path.strip_prefix("listeners.[].")?)?.name;
+    Some(match option {
+        MAX_CONNECTIONS => super::LIMITS_MAX_CONNECTIONS.to_owned(),
+        _ => for_all(option),
+    })
 }
 
 /// The key in `[listen]` that sets an option for all listeners.

@@ -14,6 +14,7 @@ use bifrust_mqtt_codec::UserProperties;
 use bifrust_plugin_api::{
     Action, Answer, AuthRequest, Credentials, Exchanged, Granted, PeerCertificate, PeerTls,
 };
+use bifrust_providers::binding::why_placeholders_fail;
 
 use super::chain::{Attempt, ListenerChain, Owner};
 
@@ -262,9 +263,11 @@ async fn report(
                 .reason,
         )
     });
+    let may_publish = permits(&services, &mut grant, client.as_ref().zip(publish)).await;
+    let may_subscribe = permits(&services, &mut grant, client.as_ref().zip(subscribe)).await;
     AuthTestReport {
-        publish_reason,
-        subscribe_reason,
+        publish_reason: with_placeholders(publish_reason, may_publish, client.as_deref()),
+        subscribe_reason: with_placeholders(subscribe_reason, may_subscribe, client.as_deref()),
         listener,
         methods,
         accepted: client.is_some(),
@@ -275,13 +278,22 @@ async fn report(
             .and_then(|client| Some(client.user.as_deref()?.to_owned())),
         client_id: only_id.map(|id| id.as_str().to_owned()),
         expires_at: expires.map(|since| since.as_secs()),
-        may_publish: permits(&services, &mut grant, client.as_ref().zip(publish))
-            .await
-            .map(|may| may && takes_topic),
-        may_subscribe: permits(&services, &mut grant, client.as_ref().zip(subscribe))
-            .await
-            .map(|may| may && takes_filter),
+        may_publish: may_publish.map(|may| may && takes_topic),
+        may_subscribe: may_subscribe.map(|may| may && takes_filter),
     }
+}
+
+/// Adds to the reason of a denial that placeholders cannot stand for the names of this client.
+fn with_placeholders(
+    reason: Option<String>,
+    may: Option<bool>,
+    client: Option<&ClientInfo>,
+) -> Option<String> {
+    let why = client
+        .filter(|_| may == Some(false))
+        .and_then(|it| why_placeholders_fail(Some(it.client.as_str()), it.user.as_deref()));
+    let parts = reason.into_iter().chain(why.map(str::to_owned));
+    parts.reduce(|reason, why| format!("{reason}; {why}"))
 }
 
 /// The grant is borrowed mutably because only then may it cross threads.

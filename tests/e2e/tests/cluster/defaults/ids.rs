@@ -77,11 +77,12 @@ fn nobody_takes_the_id_of_a_bound_user(nodes: usize) {
 }
 
 #[test]
-fn a_declared_user_keeps_the_binding_of_the_rules_that_it_copies_from_the_users_file() {
+fn a_declared_user_keeps_the_binding_of_the_user_that_it_hides() {
     let folder = TempDir::new().expect("a folder");
     let file = folder.path().join("users.toml");
     let user = "[[user]]\ntenant = 'default'\nname = 'pump'\npassword = 'none'\npublish = ['up/%c']\nbind_client_id = true\n";
-    fs::write(&file, user).expect("the file is written");
+    let users = ["pump", "valve", "fleet"].map(|name| user.replace("pump", name));
+    fs::write(&file, users.concat()).expect("the file is written");
     let (_broker, api) = start(
         Broker::builder()
             .strict()
@@ -89,13 +90,40 @@ fn a_declared_user_keeps_the_binding_of_the_rules_that_it_copies_from_the_users_
         1,
     );
     let hash = "$2b$04$abcdefghijklmnopqrstuu3C6u2sQjFttrT16nmXgxlk/de0mfCmu";
-    let document = json!({"tenants": {"default": {"users": {"pump": {"password_hash": hash}}}}});
+    let document = json!({"tenants": {"default": {"users": {
+        "pump": {"password_hash": hash},
+        "valve": {"password_hash": hash, "publish": ["up"], "subscribe": []},
+        "fleet": {"password_hash": hash, "bind_client_id": false},
+    }}}});
     run(&api, "apply -f -", &document.to_string());
-    let pump = api.get("/v1/tenants/default/users/pump").ok();
-    assert_eq!(
-        (&pump["source"], &pump["bind_client_id"]),
-        (&json!("registry"), &json!(true))
-    );
+    for (name, is_bound) in [("pump", true), ("valve", true), ("fleet", false)] {
+        let user = api.get(&format!("/v1/tenants/default/users/{name}")).ok();
+        assert_eq!(
+            (&user["source"], &user["bind_client_id"]),
+            (&json!("registry"), &json!(is_bound)),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn each_tool_says_that_a_slash_in_the_id_keeps_a_rule_from_allowing() {
+    let (broker, api) = start(Broker::builder().strict(), 1);
+    let add = "user add --user pump --publish up/%c --bind-client-id true";
+    run(&api, add, "pw");
+    let mut pump = broker.connect(&login("pump/1", "pump", "pw"));
+    let publish = Publish::new("up/pump/1", "").qos(1);
+    assert_eq!(pump.publish(&publish), NOT_AUTHORIZED);
+    let says_why = |command: &str| {
+        let output = api.cli(&Vec::from_iter(command.split(' ')), "pw");
+        (output.stdout + &output.stderr).contains("%u")
+    };
+    let test = "auth test --user pump --publish up/other --client-id";
+    assert!(says_why(&format!("{test} pump/1")) && !says_why(&format!("{test} pump")));
+    assert!(says_why("user rights --user pump"));
+    until("explain names the cause", || {
+        says_why("explain client pump/1")
+    });
 }
 
 #[test]

@@ -166,6 +166,11 @@ fn a_token_does_not_revive_a_deleted_tenant(nodes: usize) {
     run(&api, &format!("backup --tenant acme --to {backup}"), "");
     run(&api, "tenant delete acme", "");
     assert_eq!(answer(&broker, nodes, &device), NOT_AUTHORIZED, "the token");
+    let explained = api.cli(&["explain", "client", "c", "--tenant", "acme"], "");
+    assert!(
+        explained.stdout.contains("acme was deleted"),
+        "{explained:?}"
+    );
     fails(
         &api,
         "user add --user acme/u --all-topics",

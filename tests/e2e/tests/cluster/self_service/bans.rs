@@ -23,6 +23,11 @@ fn a_ban_ends_and_refuses_the_clients_of_its_owner() {
         assert_eq!(broker.refuse(&connects[0]), BANNED);
         run(&api, "ban delete b --all-tenants", "");
     }
+    for command in ["ban set b", "ban set b --all-tenants", "client create c"] {
+        let command = format!("{command} --user acme/bob");
+        fails(&api, &command, "", "--tenant acme --user bob");
+    }
+    run(&api, "ban set b --tenant acme --user site/7", "");
     let admin = api.with_key(&api.create_key("admin", Some("acme")));
     admin
         .put("/v1/bans/b", &json!({"user": "bob"}))

@@ -6,6 +6,7 @@ use crate::types::{Happening, Trouble};
 use bifrust_model::EventKind;
 use bifrust_mqtt::STALLED_MEMBER;
 use bifrust_mqtt_codec::ReasonCode;
+use bifrust_providers::binding::why_placeholders_fail;
 
 pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failures before \
     CONNECT, such as a wrong port or a failed TLS handshake, have no client id: see the nodes' logs and the metric \
@@ -27,7 +28,7 @@ pub(super) const OFFLINE_QOS0: &str =
 pub(super) const SILENT_SYS: &str = "The figures below $SYS/broker/ cover all tenants, so only one tenant can get them. The \
     operator sets sys.tenant on each node, and restarts the nodes. `bifrust usage show` has the figures of this tenant.";
 
-pub(super) const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and its roles: a denial in a role \
+const NO_PERMISSION: &str = "Check the topic rules of the client's user or token, and its roles: a denial in a role \
      overrides every rule that allows the topic. `bifrust user rights --user NAME` lists a user's rights with their sources. \
      For a token, run `bifrust auth test` with --publish or --subscribe.";
 
@@ -120,6 +121,24 @@ fn of_drop(reason: &str) -> Option<&'static str> {
             "A node was down or overloaded; run `bifrust status`. A persistent session with QoS 1 keeps its messages meanwhile."
         }
         _ => return None,
+    })
+}
+
+/// What to do about a topic that the rules deny to this client.
+pub(super) fn no_permission(client_id: Option<&str>, user: Option<&str>) -> String {
+    match why_placeholders_fail(client_id, user) {
+        Some(why) => format!("Note that {why}. {NO_PERMISSION}"),
+        None => NO_PERMISSION.to_owned(),
+    }
+}
+
+/// What to do about an entry, in view of the names of its client.
+pub(super) fn for_client(entry: &Happening) -> Option<String> {
+    let advice = of(entry)?;
+    Some(if advice == NO_PERMISSION {
+        no_permission(entry.client_id.as_deref(), entry.user.as_deref())
+    } else {
+        advice.to_owned()
     })
 }
 
@@ -318,6 +337,23 @@ mod tests {
                 "detail": "a has ended after DormantSubscriptionSeconds",
             });
             assert_eq!(of(&serde_json::from_value(entry).unwrap()), Some(advice));
+        }
+    }
+
+    #[test]
+    fn a_denial_names_the_placeholder_that_the_client_cannot_use() {
+        for (client_id, user, words) in [
+            ("bob", "bob", "Check the topic rules"),
+            ("bob/1", "bob", "Note that a rule with %c allows"),
+            ("c", "a+b", "Note that a rule with %u allows"),
+            ("a#", "a/b", "Note that a rule with %c or %u allows"),
+        ] {
+            let entry = serde_json::json!({
+                "at": "", "node": "", "step": "denied", "event": EventKind::PubActionDisallow.name(),
+                "client_id": client_id, "user": user,
+            });
+            let told = for_client(&serde_json::from_value(entry).unwrap()).unwrap();
+            assert!(told.starts_with(words), "{told}");
         }
     }
 

@@ -51,10 +51,7 @@ pub(super) fn serve(nodes: &Nodes, diagnosis: &Diagnosis) {
             Cause {
                 count: cause.count,
                 clients: cause.entries,
-                advice: examples
-                    .first()
-                    .and_then(|it| advice::of(&it.last))
-                    .map(str::to_owned),
+                advice: examples.first().and_then(|it| advice::for_client(&it.last)),
                 examples,
             }
         });

@@ -86,7 +86,7 @@ impl Findings {
             level,
             code: trouble.last.step.clone(),
             text: advice::sentence(whose, &trouble),
-            advice: advice::of(&trouble.last).map(str::to_owned),
+            advice: advice::for_client(&trouble.last),
             trouble: Some(trouble),
         });
     }
@@ -158,7 +158,12 @@ impl Findings {
         name: &TenantName,
     ) -> Result<Option<Arc<Tenant>>, Problem> {
         let tenant = broker.find_tenant(name).await?;
-        if tenant.is_none() {
+        if tenant.is_none() && broker.services.registry.was_deleted(name) {
+            let text = format!("The tenant {name} was deleted, so all its clients are refused.");
+            let advice = "`bifrust tenant create` or `bifrust apply` creates it again, without its data. `bifrust restore \
+                          --tenant` brings it back from a backup.";
+            self.add(Level::Problem, "no_tenant", text, advice);
+        } else if tenant.is_none() {
             let text =
                 format!("The tenant {name} does not exist: none of its clients was accepted yet.");
             let advice = "Check its name with `bifrust tenant list`. A client names its tenant in its user name, as \

@@ -227,7 +227,7 @@ impl Way<'_> {
                     Level::Problem,
                     "publish_forbidden",
                     text,
-                    advice::NO_PERMISSION,
+                    &advice::no_permission(Some(client.client.as_str()), client.user.as_deref()),
                 );
             }
             None => {
@@ -284,7 +284,7 @@ impl Way<'_> {
             Level::Problem,
             "receive_forbidden",
             text,
-            advice::NO_PERMISSION,
+            &advice::no_permission(Some(client.client.as_str()), client.user.as_deref()),
         );
     }
 

@@ -51,6 +51,32 @@ impl Namesakes {
         Ok(())
     }
 
+    /// Binds the client ids of each new user that hides a bound one, unless the document says whether they are bound.
+    pub(super) fn pass_on_bindings(
+        &self,
+        changes: &mut [Change],
+        with_binding: &BTreeSet<Target>,
+        prunes: bool,
+    ) -> Result<(), Mistake> {
+        for change in changes {
+            if self
+                .get(&change.target)
+                .is_some_and(FileUser::binds_client_id)
+                && !with_binding.contains(&change.target)
+                && let Some(Item::User(user)) = &mut change.after
+            {
+                // The next run with the same document would remove the binding again.
+                if prunes {
+                    let why = "this user hides one in the users file, whose binding of client ids pruning would lift; \
+                               give it bind_client_id";
+                    return Err(mistake(&change.target, why.to_owned()));
+                }
+                user.binds_client_id = true;
+            }
+        }
+        Ok(())
+    }
+
     /// What the changes would do to existing users.
     pub(super) fn preview(&self, changes: &[Change], users: &Users) -> Preview {
         let is_new_user = |it: &Change| {
@@ -129,9 +155,6 @@ fn keep_rules(user: &mut User, hidden: &FileUser, prunes: bool) -> Result<(), St
     user.publish = user.publish.take().or_else(|| hidden.publish.clone());
     user.subscribe = user.subscribe.take().or_else(|| hidden.subscribe.clone());
     user.acl.clone_from(&hidden.acl);
-    // The copied rules may have `%c`, which the document has not answered for.
-    user.binds_client_id |=
-        hidden.bind_client_id == Some(true) && bifrust_formats::binding::shown(&declared).is_none();
     // The next run with the same document would remove the rules again.
     if prunes && *user != declared {
         return Err(

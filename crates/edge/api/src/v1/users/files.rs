@@ -262,6 +262,11 @@ pub(in crate::v1) async fn find(
 }
 
 impl FileUser {
+    /// Whether the file binds its client ids.
+    pub(in crate::v1) fn binds_client_id(&self) -> bool {
+        self.user.bind_client_id == Some(true)
+    }
+
     /// The user whose rules a new user of this name keeps. Fails if the nodes disagree about them.
     pub(in crate::v1) fn agreed(&self) -> Result<&ListedUser, String> {
         if self.has_other_rules {

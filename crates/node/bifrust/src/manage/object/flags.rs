@@ -320,9 +320,9 @@ pub(crate) struct Ban {
     /// Ban this client identifier
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
-    /// Ban this user, or the device with this identity in its certificate
+    /// Ban this user, named without its tenant, or the device with this identity in its certificate
     #[arg(long, value_name = "NAME")]
-    user: Option<String>,
+    pub(super) user: Option<String>,
     /// Ban this address, or a network such as 203.0.113.0/24
     #[arg(long, value_name = "NETWORK")]
     network: Option<String>,
