@@ -89,7 +89,7 @@ fn only_prune_removes_what_the_file_does_not_name() {
         "[tenants.acme.users.u]\n",
     );
     let old = &expected["tenants"]["acme"]["users"]["u"];
-    let user = json!({"password_hash": old["password_hash"], "scram": old["scram"]});
+    let user = json!({"password_hash": old["password_hash"], "scram": old["scram"], "default_roles_only": true});
     let state = api.get("/v1/state").ok();
     assert_eq!(state["tenants"]["acme"], json!({"users": {"u": user}}));
     assert!(state["keys"].is_null() && state["placement"].is_null());
