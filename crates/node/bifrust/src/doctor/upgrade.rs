@@ -4,11 +4,12 @@ mod identity;
 mod ids;
 mod rights;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bifrust_api::types::{NodeList, UserSource};
 use bifrust_node::Config;
 use bifrust_node::config::Sources;
+use bifrust_providers::UserFile;
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -133,6 +134,10 @@ fn ask(node: &Client, config: Option<&Config>, found: &mut Vec<Found>) -> anyhow
             name,
         });
     }
+    // The check of the config reports a file that cannot be read.
+    if let Some(Ok(Some(file))) = config.map(|it| UserFile::new(&it.auth.file).load()) {
+        take_rules_of_file(&mut tenants, &file.users);
+    }
     let old = Old {
         node,
         config,
@@ -145,6 +150,31 @@ fn ask(node: &Client, config: Option<&Config>, found: &mut Vec<Found>) -> anyhow
         ));
     }
     Ok(())
+}
+
+/// Gives the users of the running node's file the rules that they have in the file of the config, which may be a copy
+/// that the operator has corrected for the upgrade.
+fn take_rules_of_file(tenants: &mut [Tenant], file: &[bifrust_providers::User]) {
+    let key = |tenant: &str, name: &str| (tenant.to_owned(), name.to_owned());
+    let file: BTreeMap<_, _> = (file.iter().map(|it| (key(&it.tenant, &it.name), it))).collect();
+    for Tenant { name, users, .. } in tenants {
+        users.retain_mut(|user| {
+            if user.source != UserSource::File {
+                return true;
+            }
+            let Some(new) = file.get(&key(name.as_str(), &user.name)) else {
+                return false;
+            };
+            user.publish.clone_from(&new.publish);
+            user.subscribe.clone_from(&new.subscribe);
+            user.acl.clone_from(&new.acl);
+            if new.default_roles_only {
+                // The operator has decided its rights, as with empty lists.
+                (user.publish, user.subscribe) = (Some(Vec::new()), Some(Vec::new()));
+            }
+            true
+        });
+    }
 }
 
 /// A tenant of the users file is in the registry only from its first login on.

@@ -1,5 +1,6 @@
 //! The users and CAs without rules of a single node, in its backups and in its upgrade.
 
+use std::fs;
 use std::process::Command;
 
 use bifrust_e2e::broker::{bifrust, previous_release, run_cli, run_command};
@@ -150,7 +151,12 @@ fn an_upgrade_does_not_open_a_tenant_that_was_restored_before() {
 #[test]
 fn a_single_node_keeps_its_rights_after_the_command_that_doctor_gives() {
     let mut old = Old::start();
-    let config = old.node.home().join("bifrust.toml");
+    // The operator corrects a copy of the users file, which the running node does not read.
+    let [config, users, copy] =
+        ["new.toml", "users.toml", "users.new.toml"].map(|it| old.node.home().join(it));
+    fs::copy(&users, &copy).expect("the folder is ours");
+    let text = format!("{}[auth]\nfile = \"users.new.toml\"\n", old.config);
+    fs::write(&config, text).expect("the folder is ours");
     let output = doctor(&old.node, &config);
     assert_eq!(output.code, 2, "{output:?}");
     let mut lines = output.stdout.lines();
@@ -165,6 +171,7 @@ fn a_single_node_keeps_its_rights_after_the_command_that_doctor_gives() {
     assert_eq!(doctor(&old.node, &config).code, 0);
 
     old.node.kill();
+    fs::rename(&copy, &users).expect("the folder is ours");
     old.node.set_executable(bifrust());
     old.node.restart();
     old.assert_rights(&old.node, true);
