@@ -46,7 +46,7 @@ mod preview;
 mod queue;
 mod rebalance;
 mod recovery;
-mod removals;
+
 mod restore;
 mod restore_items;
 mod retained;

@@ -28,7 +28,7 @@ use self::pruning::{Lacking, Pruning};
 use self::rights::Namesakes;
 use super::missing_rules;
 use super::preview::unless_empty;
-use super::removals::{self, Sessions};
+use super::users::removals::{self, Sessions};
 use crate::extract::{Body, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
@@ -239,7 +239,7 @@ async fn plan(broker: &Broker, body: Bytes, pruning: Pruning) -> Result<Planned,
     let groups = aside(move || groups::changes(&state, declared, prunes)).await?;
     let groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
     let (groups, kept) = groups::weigh(broker, groups, pruning).await?;
-    lacking.keep_groups(&kept, &mut changes);
+    lacking.kept.extend(groups::keep(&kept, &mut changes));
     lacking.count_data(broker, &changes).await;
     let namesakes = Namesakes::of(&broker.nodes, &changes).await?;
     (namesakes.pass_on_rules(&mut changes, &without_rules, prunes))

@@ -11,7 +11,8 @@ use bifrust_registry::{Change, DEFAULT_PLAN, Item, Quota, Registry, Target, Tena
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{removals, search};
+use super::search;
+use super::users::removals;
 use crate::extract::{Json, OfTenant, Query, Running};
 use crate::handler::{Routes, routes};
 use crate::problem::Problem;

@@ -4,6 +4,7 @@ mod export;
 pub(super) mod files;
 mod import;
 mod passwords;
+pub(super) mod removals;
 mod rights;
 mod showing;
 
@@ -25,7 +26,7 @@ use utoipa::IntoParams;
 use self::files::FileUser;
 use self::passwords::{HASHING, Hashes};
 use super::missing_rules;
-use super::removals;
+
 use super::roles;
 use super::search;
 

@@ -10,7 +10,7 @@ use bifrust_management::groups::{
     self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
 };
 use bifrust_model::{TenantName, TenantNumber, TopicFilter};
-use bifrust_registry::{Kind, Target};
+use bifrust_registry::{Change, Kind, Target};
 use serde_json::{Value, json};
 
 use super::pruning::Pruning;
@@ -167,6 +167,17 @@ pub(super) async fn weigh(
     Ok((made, kept))
 }
 
+/// Describes these groups as kept. Their join rules stay too, or other clients could take their messages.
+pub(super) fn keep(groups: &[GroupChange], changes: &mut Vec<Change>) -> Vec<Difference> {
+    let rules = BTreeSet::from_iter(groups.iter().map(GroupChange::join_rule));
+    changes.retain(|it| it.after.is_some() || !rules.contains(&it.target));
+    let kept = groups.iter().map(|it| Difference {
+        action: "keep".to_owned(),
+        ..it.difference()
+    });
+    kept.collect()
+}
+
 /// Pruning returns the fields that the document leaves out to their defaults.
 fn changed(
     filter: &TopicFilter,
@@ -193,7 +204,7 @@ impl GroupChange {
         self.after.is_none() && pruning != Pruning::DeletesData
     }
 
-    pub(super) fn join_rule(&self) -> Target {
+    fn join_rule(&self) -> Target {
         Target::new(Some(&self.tenant), Kind::JoinRule, self.filter.as_str())
     }
 

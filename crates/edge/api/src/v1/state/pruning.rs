@@ -1,6 +1,6 @@
 //! What pruning does with the things that no document can bring back: it keeps them, or counts them before they go.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bifrust_formats::difference::difference_of;
@@ -9,7 +9,6 @@ use bifrust_model::TenantName;
 use bifrust_registry::{Change, Item, Kind, Mark, Target, User};
 use futures_util::future::join_all;
 
-use super::groups::GroupChange;
 use crate::types::{CurrentUse, Difference};
 
 /// Maximum time for the nodes to report what the deleted tenants store.
@@ -49,16 +48,6 @@ impl Lacking {
             action: "keep".to_owned(),
             ..difference_of(&nothing, vec![why.to_owned()])
         });
-    }
-
-    /// Notes that these groups stay. So do their join rules, or other clients could take their messages.
-    pub(super) fn keep_groups(&mut self, groups: &[GroupChange], changes: &mut Vec<Change>) {
-        let rules = BTreeSet::from_iter(groups.iter().map(GroupChange::join_rule));
-        changes.retain(|it| it.after.is_some() || !rules.contains(&it.target));
-        self.kept.extend(groups.iter().map(|it| Difference {
-            action: "keep".to_owned(),
-            ..it.difference()
-        }));
     }
 
     /// Says for each deleted tenant what goes with it.

@@ -9,7 +9,7 @@ use bifrust_model::TenantName;
 use bifrust_providers::OTHER_USERS;
 use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Mark, Target, steps};
 
-use super::users::files::{FindNames, FoundNames, Key, key_of};
+use super::files::{FindNames, FoundNames, Key, key_of};
 use crate::problem::Problem;
 
 const OLDER_NODE: &str = "a node of the cluster runs an older program, which cannot store this removal; finish the upgrade \
@@ -17,13 +17,13 @@ const OLDER_NODE: &str = "a node of the cluster runs an older program, which can
 
 /// What becomes of the persistent sessions of a removed user.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sessions {
+pub(in crate::v1) enum Sessions {
     End,
     Stay,
 }
 
 /// The changes with the marks that their removals need. Fails if an older node could not read the result.
-pub(super) async fn marked(
+pub(in crate::v1) async fn marked(
     broker: &Broker,
     changes: &[Change],
     sessions: Sessions,
@@ -107,7 +107,7 @@ fn is_of_removal(item: &Item) -> bool {
 }
 
 /// Removes a user or a tenant. Fails if it does not exist.
-pub(super) async fn remove(
+pub(in crate::v1) async fn remove(
     broker: &Broker,
     caller: &Caller,
     target: Target,
@@ -136,7 +136,7 @@ pub(super) async fn remove(
 
 /// Removes what is left of a removed user: the sessions that pruning has kept, and the record of its removal once no users
 /// file stands for its name. Returns whether there was anything to remove.
-pub(super) async fn remove_remains(
+pub(in crate::v1) async fn remove_remains(
     broker: &Broker,
     caller: &Caller,
     tenant: &TenantName,
