@@ -46,7 +46,6 @@ mod preview;
 mod queue;
 mod rebalance;
 mod recovery;
-
 mod restore;
 mod restore_items;
 mod retained;

@@ -26,7 +26,6 @@ use utoipa::IntoParams;
 use self::files::FileUser;
 use self::passwords::{HASHING, Hashes};
 use super::missing_rules;
-
 use super::roles;
 use super::search;
 
