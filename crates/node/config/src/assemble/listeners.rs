@@ -137,7 +137,7 @@ impl Assembly<'_> {
         Listener {
             transport,
             address,
-            auth: self.auth(entry, tls.as_ref()),
+            auth: self.auth(entry, address, tls.as_ref()),
             chain: (self.chain(&self.option_key(entry, listener::AUTH)))
                 .filter(ChainNames::has_named_method),
             habits: self.habits(entry),
@@ -197,7 +197,12 @@ impl Assembly<'_> {
         origins
     }
 
-    fn auth(&mut self, entry: &str, tls: Option<&TlsFiles>) -> Vec<AuthMethod> {
+    fn auth(
+        &mut self,
+        entry: &str,
+        address: SocketAddr,
+        tls: Option<&TlsFiles>,
+    ) -> Vec<AuthMethod> {
         let named = self.list(entry, listener::AUTH);
         let methods: Vec<_> = named.iter().filter_map(|name| auth_method(name)).collect();
         if named.is_empty() {
@@ -214,6 +219,18 @@ impl Assembly<'_> {
             let message = "this listener requests no client certificates; add client_ca = \
                            \"FILE.pem\", or remove \"certificate\"";
             self.tell(&own, message.to_owned());
+        }
+        // Whoever allows anonymous clients on a local port may not think of the other listeners.
+        if methods.contains(&AuthMethod::Anonymous)
+            && entry != "listen"
+            && self.values.get(&own).is_none()
+            && !address.ip().to_canonical().is_loopback()
+        {
+            let message = format!(
+                "would admit anonymous clients on {address}, because it takes listen.auth; add \
+                 auth = [\"password\"] to this listener, or auth = {named:?} if that is meant"
+            );
+            self.tell(entry, message);
         }
         methods
     }

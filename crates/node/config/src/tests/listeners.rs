@@ -9,6 +9,19 @@ use bifrust_plugin_api::AuthMethod;
 use super::*;
 
 #[test]
+fn only_a_local_listener_inherits_anonymous() {
+    let text = |entry: &str| format!("[listen]\nauth = ['anonymous']\n[[listeners]]\n{entry}\n");
+    let told = problems(&text("address = '0.0.0.0:1'"));
+    assert!(told[0].contains("add auth = [\"password\"]"), "{told:?}");
+    for entry in [
+        "address = '127.0.0.1:1'",
+        "address = '0.0.0.0:1'\nauth = ['anonymous']",
+    ] {
+        sources(&text(entry)).load().unwrap();
+    }
+}
+
+#[test]
 fn listeners_whose_addresses_overlap_are_a_mistake() {
     let config = |tcp: &str, ws: &str| format!("[listen]\ntcp = \"{tcp}\"\nws = \"{ws}\"\n");
     for (tcp, ws) in [
