@@ -100,6 +100,17 @@ impl InTenant {
     }
 }
 
+/// A role adds to the lists of a user or a CA, so it seems to limit one that has all topics, and does not.
+fn note_role_beside_all_topics<'a>(name: &str, mut own_rules: impl Iterator<Item = &'a str>) {
+    if own_rules.any(|it| it == "#") {
+        eprintln!(
+            "note: {}: its own lists still allow all topics that no role denies; to leave only its roles, add \
+             --publish-nothing --subscribe-nothing for a user, or --unset publish --unset subscribe for a CA",
+            printable(name)
+        );
+    }
+}
+
 /// Checks a name or a rule as the API does.
 fn checked<T: TryFrom<String, Error = String>>(text: &str) -> anyhow::Result<T> {
     T::try_from(text.to_owned()).map_err(anyhow::Error::msg)

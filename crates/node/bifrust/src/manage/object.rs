@@ -170,6 +170,13 @@ impl<F: Flags> Arguments<F> {
                 let object: Answer<TenantObject> =
                     client.send(hyper::Method::PUT, &path(name), &query, &fields)?;
                 warn(&object);
+                if fields.get("roles").is_some_and(|it| it[0].is_string()) {
+                    let lists = ["publish", "subscribe"].into_iter();
+                    let own = lists
+                        .filter_map(|it| object.fields.get(it)?.as_array())
+                        .flatten();
+                    super::note_role_beside_all_topics(&object.name, own.filter_map(Value::as_str));
+                }
                 if let Some(before) = before {
                     report_changes(one, before.as_ref(), &object);
                 }

@@ -82,6 +82,10 @@ pub(crate) fn add(client: &Client, output: &Output, add: &UserAdd) -> anyhow::Re
             printable(&name)
         );
     }
+    if !add.roles.is_empty() {
+        let own = user.publish.iter().chain(&user.subscribe).flatten();
+        super::note_role_beside_all_topics(&name, own.map(String::as_str));
+    }
     let has_new_rules = !(add.publish.is_empty() && add.subscribe.is_empty());
     if has_new_rules && user.roles.is_none() && user.acl.is_none() && !user.default_roles.is_empty()
     {

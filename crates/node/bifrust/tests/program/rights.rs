@@ -301,6 +301,8 @@ fn rights_have_their_sources_and_doubtful_rules_get_warnings() {
         ),
         &["has a comma"],
     );
+    let wide = run(&api, "user add --user wide --all-topics --role staff", "pw");
+    assert_has(&wide, &["still allow all topics"]);
     let add = "user add --user pump --keep-password --role staff --publish-nothing";
     assert_has(&run(&api, add, ""), &["does not limit the roles"]);
     assert_has(
