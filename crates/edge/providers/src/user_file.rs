@@ -215,7 +215,15 @@ impl UserFile {
                 });
             }
             Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            // If the data folder is a file, the start reports that.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(None);
+            }
             Err(error) => return Err(self.io(error)),
         }
         let bytes = fs::read(&self.path).map_err(|error| self.io(error))?;
