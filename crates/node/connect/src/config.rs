@@ -22,7 +22,7 @@ use tracing::level_filters::LevelFilter;
 pub(crate) use self::bridge::Bridge;
 pub(crate) use self::broker::{Broker, Endpoint, Source};
 pub(crate) use self::http::HttpConfig;
-pub(crate) use self::kafka::{KafkaConfig, KafkaInward, KafkaLogin};
+pub(crate) use self::kafka::{KafkaConfig, KafkaInward, KafkaLogin, KafkaStart};
 pub(crate) use self::postgres::PostgresConfig;
 pub(crate) use self::route::{Route, TargetConfig};
 pub(crate) use self::secret::Secret;

@@ -2,6 +2,7 @@
 
 mod append_time;
 mod consumer;
+mod marker;
 mod queue;
 mod record;
 mod token;

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify, watch};
 
 use self::failure::Failure;
+pub(crate) use self::failure::NO_ORIGIN;
 pub(crate) use self::outbound::{Outcome, Outgoing};
 pub(crate) use self::renewal::{Renewal, renew_session};
 pub(crate) use self::session::Role;

@@ -222,7 +222,14 @@ impl Assembly {
     fn assemble_consumer(&mut self, config: &KafkaConfig, dead_letters: &Rc<Link>) {
         let Some(inward) = &config.inward else { return };
         let (queue, health) = (Rc::new(Queue::default()), self.health(Part::Consumer));
-        let consumer = Consumer::new(config, inward, &self.route, queue.clone(), health);
+        let consumer = Consumer::new(
+            config,
+            inward,
+            &self.source.broker,
+            &self.route,
+            queue.clone(),
+            health,
+        );
         self.running.spawn_local(consumer.run());
         self.from_kafka = Some(queue.clone());
         let target = Mqtt::new(self.inward_link(), &self.route.mark);
@@ -265,6 +272,7 @@ impl Assembly {
                 .unwrap_or(u16::MAX),
             is_clean: route.has_clean_session,
             copies_retained: route.copies_retained(),
+            needs_origin: route.needs_origin(),
             ..Role::default()
         }
     }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use self::api::Api;
 pub(crate) use self::upkeep::start_upkeep;
 use crate::config::{Config, Route};
+use crate::link::NO_ORIGIN;
 use crate::route::subscriptions;
 
 /// The API adds at most this many subscriptions in one request.
@@ -133,10 +134,12 @@ impl<W: Write> Command<'_, W> {
                     && it.share.is_none()
                     && !it.copies_retained()
             });
+        let needs_origin = (routes.iter()).any(|it| it.client_id == id && it.needs_origin());
         for part in subscriptions.chunks(SUBSCRIPTIONS_MAX) {
             // The API refuses origins unless the tenant records them.
             match self.api.put_session(id, &self.session(part, true)) {
                 Err(error) if error.to_string().contains("MessageOrigin") => {
+                    anyhow::ensure!(!needs_origin, NO_ORIGIN);
                     self.api.put_session(id, &self.session(part, false))
                 }
                 result => result,

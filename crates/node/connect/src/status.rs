@@ -107,8 +107,6 @@ pub(crate) struct Route {
     pub(crate) inward: Arc<Flow>,
     /// Whether it has each of these directions.
     directions: [bool; 2],
-    /// Whether its target needs ids to recognise repeated messages.
-    needs_ids: bool,
     /// Whether it limits the age of messages that may have waited in a session.
     needs_times: bool,
     /// The parts that do not work, and why.
@@ -147,7 +145,6 @@ impl Route {
             outward: Arc::default(),
             inward: Arc::default(),
             directions,
-            needs_ids: matches!(route.target, config::TargetConfig::Postgres(_)),
             needs_times: route.age_max.is_some() && !route.has_clean_session,
             troubles: Mutex::new(
                 needed

@@ -45,10 +45,18 @@ pub(crate) struct KafkaInward {
     /// Their filters are for the keys of records.
     pub(crate) mappings: Vec<Mapping>,
     pub(crate) group: String,
-    /// Whether a new group starts at the end of the topic.
-    pub(crate) skips_old: bool,
+    pub(crate) start: KafkaStart,
     /// Takes the place of every key.
     pub(crate) fixed_topic: Option<ByteString>,
+}
+
+/// Where a group without offsets starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KafkaStart {
+    Earliest,
+    Latest,
+    /// At the end for a new route, and at the beginning for one that has lost its offsets.
+    LatestIfNew,
 }
 
 #[derive(Clone)]
@@ -142,7 +150,11 @@ impl KafkaInward {
         let group = section.parsed(key, |it| {
             Some(it).filter(|it| !it.is_empty()).ok_or("is empty")
         });
-        let skips_old = section.word("start_from", &["latest", "earliest"]) != Some("earliest");
+        let start = match section.word("start_from", &["latest", "earliest"]) {
+            Some("earliest") => KafkaStart::Earliest,
+            Some(_) => KafkaStart::Latest,
+            None => KafkaStart::LatestIfNew,
+        };
         let fixed_topic = match (section.switch("ignore_keys"), &mappings[..]) {
             (None | Some(false), _) => None,
             (_, [only]) if !only.filter.as_str().contains(['+', '#']) => {
@@ -156,7 +168,7 @@ impl KafkaInward {
         Some(Self {
             mappings,
             group: group?.to_owned(),
-            skips_old,
+            start,
             fixed_topic,
         })
     }

@@ -23,6 +23,8 @@ pub(crate) struct PostgresConfig {
     /// In quotes, as SQL needs it.
     pub(crate) table: String,
     pub(crate) creates_table: bool,
+    /// Whether the route also runs with a source that gives messages no id.
+    pub(crate) allows_duplicates: bool,
 }
 
 impl PostgresConfig {
@@ -37,6 +39,7 @@ impl PostgresConfig {
             "table",
             "create_table",
             "allow_insecure",
+            "allow_duplicates",
         ];
         let section = route.section("postgres", &keys)?;
         let (files, password) = (TlsFiles::read(&section), section.secret("password_file"));
@@ -45,6 +48,7 @@ impl PostgresConfig {
             quoted_table,
         );
         let creates_table = section.switch("create_table").unwrap_or(false);
+        let allows_duplicates = section.switch("allow_duplicates").unwrap_or(false);
         let url_file = section.secret("url_file");
         let (key, mut url) = read_url(&section, url_file.as_ref())?;
         let allows_insecure = section.switch("allow_insecure").unwrap_or(false);
@@ -63,6 +67,7 @@ impl PostgresConfig {
             tls,
             table: table?,
             creates_table,
+            allows_duplicates,
         })
     }
 

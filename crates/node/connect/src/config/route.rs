@@ -89,6 +89,11 @@ impl Route {
         self.share.is_none() && self.bridge().is_some_and(|it| it.resends_retained)
     }
 
+    /// Whether it must not run without the ids of messages, by which its target skips duplicates.
+    pub(crate) fn needs_origin(&self) -> bool {
+        matches!(&self.target, TargetConfig::Postgres(it) if !it.allows_duplicates)
+    }
+
     /// The client id of the session that keeps its dead letters.
     pub(crate) fn letters_id(&self) -> String {
         format!("{}.letters", self.common_id)
@@ -104,6 +109,10 @@ impl Route {
 
     pub(crate) fn inward_id(&self) -> String {
         format!("{}.in", self.client_id)
+    }
+
+    pub(crate) fn marker_id(&self) -> String {
+        format!("{}.start", self.client_id)
     }
 
     fn reads_dead_letters_of(&self, other: &Self) -> bool {
@@ -139,6 +148,7 @@ pub(super) fn read_all(file: &Section<'_>, instance: Option<&str>) -> Vec<Route>
             route.dead_letters_id(),
             route.state_id(),
             route.inward_id(),
+            route.marker_id(),
         ]
         .map(|id| ("", id));
         if let Some(other) = own

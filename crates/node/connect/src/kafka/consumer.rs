@@ -22,12 +22,13 @@ use tokio::time::{sleep, timeout};
 
 use self::corrections::{Identity, TopicId};
 use super::append_time::AppendTimes;
+use super::marker::Marker;
 use super::queue::{Next, Queue};
 use super::record::Converter;
 use super::watch::{Sight, Verdict, Watch};
 use super::{Cluster, RECORD_BYTES_MAX, explain};
 use crate::backoff::Backoff;
-use crate::config::{KafkaConfig, KafkaInward};
+use crate::config::{Broker, KafkaConfig, KafkaInward, KafkaStart};
 use crate::status::{Health, Notice};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -69,6 +70,8 @@ pub(crate) struct Consumer {
     failure: Cell<Option<String>>,
     /// Whether the group is known to have a place to start from.
     has_start: Cell<bool>,
+    /// Only with [`KafkaStart::LatestIfNew`].
+    marker: Option<Marker>,
     age_max: Option<Duration>,
     identity: RefCell<Identity>,
 }
@@ -117,6 +120,7 @@ impl Consumer {
     pub(crate) fn new(
         config: &KafkaConfig,
         inward: &KafkaInward,
+        source: &Broker,
         route: &crate::config::Route,
         queue: Rc<Queue>,
         health: Health,
@@ -131,7 +135,9 @@ impl Consumer {
             watch: RefCell::default(),
             was_idle: Cell::new(false),
             failure: Cell::new(None),
-            has_start: Cell::new(!inward.skips_old),
+            has_start: Cell::new(inward.start == KafkaStart::Earliest),
+            marker: (inward.start == KafkaStart::LatestIfNew)
+                .then(|| Marker::new(source, route, &inward.group, &config.topic)),
             age_max: route.age_max,
             identity: RefCell::default(),
         }
@@ -209,6 +215,10 @@ impl Consumer {
         if !self.has_start.get() {
             self.start_at(ends, &kafka, &client).await?;
             self.has_start.set(true);
+            // A route that has offsets works even if the broker does not take the marker.
+            if let Some(marker) = self.marker.clone() {
+                tokio::task::spawn_local(Box::pin(marker.set()));
+            }
         }
         client.subscribe([topic]).await?;
         Ok(Member {
@@ -219,9 +229,10 @@ impl Consumer {
         })
     }
 
-    /// Commits the ends of all partitions for a new group. If each member looked for them when it gets a partition, a
-    /// restart before the first commit would skip what was produced in between. After a failover, commits the ends of
-    /// the partitions whose offsets MirrorMaker 2 has not translated. Otherwise a partition without an offset is new.
+    /// Commits the ends of all partitions for a new route. If each member looked for them when it gets a partition, a
+    /// restart before the first commit would skip what was produced in between. With [`KafkaStart::Latest`], also commits
+    /// the ends where offsets were lost, or not translated in a failover. A partition that stays without an offset is
+    /// read from its beginning.
     async fn start_at(
         &self,
         ends: HashMap<i32, krafka::Result<i64>>,
@@ -230,9 +241,20 @@ impl Consumer {
     ) -> krafka::Result<()> {
         let topic = &*self.config.topic;
         let all: Vec<_> = ends.keys().map(|partition| (topic, *partition)).collect();
-        let committed = client.committed(&all).await?;
+        let mut committed = client.committed(&all).await?;
+        if let Some(marker) = self.marker.as_ref().filter(|_| committed.is_empty()) {
+            let has_started = (Box::pin(marker.is_set()).await).map_err(KrafkaError::config)?;
+            // Another process of the route may have started meanwhile.
+            committed = client.committed(&all).await?;
+            if has_started && committed.is_empty() {
+                self.health.notice(Notice::OffsetsLost);
+                return Ok(());
+            }
+        }
         let has_offsets = !committed.is_empty();
-        if has_offsets && (committed.len() == all.len() || !self.identity.borrow().is_mirror) {
+        let skips_gaps =
+            self.inward.start == KafkaStart::Latest && self.identity.borrow().is_mirror;
+        if has_offsets && (committed.len() == all.len() || !skips_gaps) {
             return Ok(());
         }
         let ends = ends

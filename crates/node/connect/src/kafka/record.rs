@@ -228,7 +228,7 @@ mod tests {
         let inward = KafkaInward {
             mappings: vec![mapping],
             group: "g".to_owned(),
-            skips_old: true,
+            start: crate::config::KafkaStart::LatestIfNew,
             fixed_topic: None,
         };
         let (key, value) = (key.map(Bytes::copy_from_slice), Bytes::from_static(b"\xff"));

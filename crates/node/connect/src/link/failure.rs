@@ -4,6 +4,11 @@ use bifrust_mqtt_codec::{Disconnect, ReasonCode};
 
 use super::outbound::is_about_message;
 
+/// Why a route to PostgreSQL does not start.
+pub(crate) const NO_ORIGIN: &str = "the broker gives messages no id, so PostgreSQL would get duplicates; with BifRust, run \
+     `bifrust tenant set TENANT --setting MessageOrigin=true`; with another broker, add allow_duplicates = true to the \
+     route's table postgres";
+
 /// Why a connection has ended.
 #[derive(Debug)]
 pub(super) struct Failure {

@@ -53,6 +53,8 @@ pub(crate) struct Role {
     pub(crate) reads_queue: bool,
     /// Whether the route asks for retained messages itself. Over MQTT 3, the link then subscribes only for a new session.
     pub(crate) copies_retained: bool,
+    /// Whether it takes no messages from a broker that does not add their origin.
+    pub(crate) needs_origin: bool,
     /// Follows the reason in the log and in readiness while the broker takes no messages.
     pub(crate) advice: String,
     /// A filter that matches no message, and that the broker may refuse.

@@ -31,6 +31,8 @@ pub(crate) enum Notice {
     OtherCluster,
     /// A consumer group without offsets starts behind existing records.
     RecordsSkipped,
+    /// The group of a route that has run before has no offsets.
+    OffsetsLost,
     /// The first connection of this process has found no session.
     SessionMissing,
     /// The session with this client id, which kept dead letters, has ended while the process ran.
@@ -157,7 +159,10 @@ impl Health {
                 tracing::warn!(%route, "the servers now belong to another Kafka cluster; going on at the offsets that the group has there");
             }
             Notice::RecordsSkipped => {
-                tracing::warn!(%route, "the group has no offsets, so the route skips the records that the topic has now, as start_from says: the group is new, its offsets have expired, or the topic was created again");
+                tracing::warn!(%route, "the group has no offsets, so the route skips the records that the topic has now: the route is new, or has start_from = \"latest\"");
+            }
+            Notice::OffsetsLost => {
+                tracing::warn!(%route, "Kafka no longer has the offsets of the group; going on at the oldest record, so records may be published again");
             }
             Notice::SessionLost => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
@@ -225,13 +230,6 @@ impl Health {
                 "max_age_seconds cannot drop messages that have waited at this broker, because the broker does not say \
                  when they were published; set clean_session = true, or publish with a Message Expiry Interval, or with \
                  BifRust turn on the tenant's setting MessageOrigin and restart this program"
-            );
-        }
-        if !has_origin && self.route.needs_ids {
-            tracing::warn!(
-                %route,
-                "the source gives messages no id, so one that is delivered again becomes a second row unless a bridge has \
-                 passed its id on; with BifRust, turn on the tenant's setting MessageOrigin and restart this program"
             );
         }
     }

@@ -81,6 +81,7 @@ fn messages_pass_to_kafka_and_back() {
         inward::an_offset_is_committed_only_after_puback,
         inward::a_message_survives_the_way_through_kafka_and_does_not_circle,
         inward::a_topic_that_is_created_again_is_read_from_its_beginning,
+        inward::only_a_new_route_skips_the_waiting_records,
         inward::a_group_has_no_lag_after_transactions,
         inward::the_age_counts_from_the_log_append_time,
         failover::nothing_is_lost_while_connectors_and_leaders_are_killed,
@@ -90,7 +91,7 @@ fn messages_pass_to_kafka_and_back() {
     }
     let secure = localhost::reserve();
     let kafka = Arc::new(start_kafka(secure));
-    // This waits for the start, so that a Kafka that does not start is one failure instead of eleven.
+    // This waits for the start, so that a Kafka that does not start is one failure instead of twelve.
     Client::new(&[kafka.address]).create("tokens", 1, 1);
     let failed = scenarios::run(&all, || System {
         broker: source(),

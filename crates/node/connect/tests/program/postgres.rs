@@ -8,7 +8,9 @@ use serde_json::json;
 
 use crate::connector::Connector;
 use crate::servers::{Postgres, decoded};
-use crate::{dead_letters, hostile_messages, source, user_property};
+use crate::{
+    api_keys, dead_letters, hostile_messages, manage, permissive, source, until, user_property,
+};
 
 #[test]
 fn rows_are_unchanged_and_unique_and_only_a_wrong_row_becomes_a_dead_letter() {
@@ -82,6 +84,44 @@ fn rows_are_unchanged_and_unique_and_only_a_wrong_row_becomes_a_dead_letter() {
             .contains("23514")
     );
     connector.wait_for("dead_letter", 1);
+}
+
+#[test]
+fn without_ids_a_route_names_the_missing_step_and_its_messages_wait() {
+    let (broker, postgres) = (permissive().start(), Postgres::start());
+    manage(&broker, "tenant create dev");
+    manage(&broker, "client create connect-strict --subscribe t/#");
+    let publish = Publish::new("t/a", "waiting").qos(1);
+    broker.connect(&Connect::v5("device")).publish(&publish);
+    let (api, _key) = api_keys(&broker, "dev");
+    let start = |name: &str, keys: &str| {
+        let config = format!(
+            "[source]\nurl = \"mqtt://{}\"\n{api}[routes.{name}]\ntopics = \"t/#\"\n[routes.{name}.postgres]\n\
+             url = \"postgresql://postgres@{}\"\ntable = \"messages\"\ncreate_table = true\n{keys}",
+            broker.tcp(),
+            postgres.address
+        );
+        Connector::start(&config, "1")
+    };
+    start("lax", "allow_duplicates = true").wait_ready();
+
+    let connector = start("strict", "");
+    let mut readiness = String::new();
+    until("the route is ready or says why not", || {
+        readiness = connector.get("/readyz");
+        readiness.starts_with("HTTP/1.1 200") || readiness.contains("MessageOrigin=true")
+    });
+    assert!(readiness.starts_with("HTTP/1.1 503"), "{readiness}");
+    let sessions = connector.run("sessions");
+    assert!(
+        sessions.code != 0 && format!("{sessions:?}").contains("MessageOrigin=true"),
+        "{sessions:?}"
+    );
+    assert_eq!(postgres.rows().len(), 0);
+
+    manage(&broker, "tenant set dev --setting MessageOrigin=true");
+    connector.wait_for("delivered", 1);
+    assert_eq!(postgres.rows().len(), 1);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 
 use super::{Client, Consumer, FETCH_WAIT, Member, Progress, in_time, positions};
 use crate::backoff::Backoff;
+use crate::config::KafkaStart;
 use crate::status::Notice;
 
 /// Tells a topic from an earlier one with the same name.
@@ -87,9 +88,9 @@ impl Consumer {
         let Some(notice) = self.identity.borrow_mut().follow(topic, cluster) else {
             return Ok(());
         };
-        if notice == Notice::OtherCluster {
+        if notice == Notice::OtherCluster && self.inward.start == KafkaStart::Latest {
             // The group may lack offsets there.
-            self.has_start.set(!self.inward.skips_old);
+            self.has_start.set(false);
         }
         self.health.notice(notice);
         Ok(())

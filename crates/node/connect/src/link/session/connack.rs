@@ -6,7 +6,7 @@ use bifrust_mqtt_codec::origin::REQUEST;
 use bifrust_mqtt_codec::{Connack, Packet, Qos, ReasonCode, Version};
 
 use super::{Accepted, Reading, Session};
-use crate::link::failure::{Failure, explained};
+use crate::link::failure::{Failure, NO_ORIGIN, explained};
 use crate::link::outbound::Allowed;
 use crate::status::Notice;
 
@@ -48,6 +48,9 @@ impl Session {
                 has_origin,
                 expiry_seconds: told.session_expiry,
             });
+        }
+        if self.role.needs_origin && !has_origin {
+            return Err(Failure::new(NO_ORIGIN));
         }
         // MQTT 3 sends all retained messages again after each SUBSCRIBE.
         // A broker that has only QoS 0 may have closed the last connection, and tells its maximum only in SUBACK.

@@ -100,6 +100,17 @@ impl Client {
         self.manage(async |admin| admin.delete_topics([topic], Default::default()).await.ok());
     }
 
+    /// Makes Kafka forget a group and its offsets, as it does after `offsets.retention.minutes`.
+    pub(super) fn forget(&self, group: &str) {
+        until("the group has no offsets", || {
+            self.manage(async |admin| {
+                let deleting = admin.delete_consumer_groups([group], Default::default());
+                deleting.await.ok()
+            });
+            self.committed(group).is_none()
+        });
+    }
+
     /// The offset of a group that reads one partition.
     pub(super) fn committed(&self, group: &str) -> Option<i64> {
         let all = self.manage(async |admin| {

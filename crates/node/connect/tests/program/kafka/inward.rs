@@ -221,6 +221,29 @@ pub(super) fn a_topic_that_is_created_again_is_read_from_its_beginning(system: &
     assert!(connector.metric("sessions_lost_total") >= 1.0);
 }
 
+pub(super) fn only_a_new_route_skips_the_waiting_records(system: &System) {
+    let mut device = subscriber(system, "lost");
+    let produce = |value: &'static str| system.client.produce(&[Record::new("lost", value)]);
+    system.client.create("lost", 1, 1);
+    produce("old");
+    let mut connector = Connector::ready(system.broker.tcp(), &plain_route(system, "lost"));
+    produce("first");
+    assert_eq!(device.receive().payload, b"first");
+
+    assert!(connector.process.terminate().success());
+    system.client.forget("lost");
+    produce("waiting");
+    connector.process.revive();
+    connector.wait_ready();
+    produce("last");
+    let payloads = std::iter::repeat_with(|| device.receive().payload);
+    let mut before_last = payloads.take_while(|it| it != b"last");
+    assert!(
+        before_last.any(|it| it == b"waiting"),
+        "the route has skipped the waiting record"
+    );
+}
+
 pub(super) fn a_group_has_no_lag_after_transactions(system: &System) {
     system.client.create("atomic", 1, 1);
     let connector = Connector::ready(system.broker.tcp(), &plain_route(system, "atomic"));
