@@ -253,3 +253,23 @@ fn a_flood_of_logins_neither_fills_the_audit_log_nor_pushes_out_changes() {
     assert!(records.iter().any(|it| it["path"] == "/v1/keys"));
     assert!(broker.log().matches("/v1/login").count() < 300);
 }
+
+#[test]
+fn views_of_the_login_page_and_renewals_take_no_room_from_logins_in_the_audit_log() {
+    let broker = Broker::builder().nodes(1).start();
+    let api = Api::of(&broker);
+    let key = api.create_key("viewer", None);
+    let console = browser(&broker, 0, &log_in(&api, &key));
+    assert_eq!(console.post("/v1/login", &json!({})).status, 204);
+    // Through a proxy, so that the node does not take the visitor for its own user.
+    let monitor = api.over_tcp().with_header("X-Forwarded-For", "192.0.2.1");
+    monitor.get("/v1/health").problem(401);
+    let visitor = monitor.with_header("X-BifRust-Console", "/");
+    visitor.get("/v1/caller").problem(401);
+    // A change is answered when its record, and those before it, are stored.
+    api.create_key("admin", None);
+    let records = api.list("/v1/audit");
+    let paths = records.iter().map(|it| it["path"].as_str());
+    let paths = Vec::from_iter(paths.flatten().filter(|it| *it != "/v1/keys"));
+    assert_eq!(paths, ["/v1/login"]);
+}

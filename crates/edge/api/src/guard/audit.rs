@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 pub(super) use self::record::Record;
-use self::record::now;
+use self::record::{Kept, now};
 use super::denials::Denials;
 use super::identity::LOGIN_PATH;
 use crate::problem::Problem;
@@ -101,13 +101,17 @@ impl Audit {
     pub(super) async fn write(&self, record: Record, place: Option<Place>) {
         let is_denied = StatusCode::from_u16(record.status).is_ok_and(is_denial);
         let is_change = !is_denied && !record.path.starts_with(LOGIN_PATH);
-        if !is_change && !self.denials().admit(record.holder.clone()) {
+        let kept = record.kept();
+        if kept == Kept::Nowhere || (!is_change && !self.denials().admit(record.holder.clone())) {
             return;
         }
         record.log();
         if let (Some(place), Ok(mut line)) = (place, serde_json::to_vec(&record)) {
             line.push(b'\n');
             place.send(line);
+        }
+        if kept == Kept::AsLine {
+            return;
         }
         // An operation on the cluster may stop this node, and must be answered before the port closes.
         let may_wait = record.status < 400 && !record.path.starts_with("/v1/cluster/");

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
+use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bifrust_management::access::caller::Caller;
@@ -18,6 +19,8 @@ use serde_json::json;
 
 use super::is_denial;
 use crate::budget::RETAINED_MESSAGE_PATH;
+use crate::cookie;
+use crate::guard::identity::LOGIN_PATH;
 use crate::guard::subject::Head;
 use crate::problem::Problem;
 use crate::types::{AuditDetails, AuditRecord, Role};
@@ -37,6 +40,16 @@ const PUBLISHING: [(&str, &str); 5] = [
     ("POST", "/bifromq/retain"),
 ];
 
+/// Where a record is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kept {
+    Nowhere,
+    /// In the node's log and in the file, which have room for it.
+    AsLine,
+    /// Also in the registry.
+    Stored,
+}
+
 /// One request. It has no body, because bodies contain passwords and payloads.
 #[derive(Serialize)]
 pub(crate) struct Record {
@@ -50,6 +63,10 @@ pub(crate) struct Record {
     of_tenants: Vec<((TenantName, TenantNumber), ChangeList)>,
     #[serde(skip)]
     is_publish: bool,
+    #[serde(skip)]
+    has_bearer: bool,
+    #[serde(skip)]
+    is_from_console: bool,
     time: String,
     caller: Option<String>,
     /// `ISSUER#SUB`, for a caller of single sign-on.
@@ -93,6 +110,8 @@ impl Record {
             reader: None,
             of_tenants: Vec::new(),
             is_publish: false,
+            has_bearer: request.headers.contains_key(AUTHORIZATION),
+            is_from_console: cookie::is_from_console(&request.headers),
             time: now(),
             caller: None,
             person: None,
@@ -207,6 +226,20 @@ impl Record {
         matches!(self.holder, Holder::Account(Account::Tenant(_)))
     }
 
+    /// Browsers and monitors repeat some requests by themselves. Stored, those would push the logins out of their section.
+    pub(super) fn kept(&self) -> Kept {
+        let is_login = self.path == LOGIN_PATH;
+        match (self.method.as_str(), self.status) {
+            _ if self.has_bearer => Kept::Stored,
+            // That is how the console learns that it has to show the login page.
+            ("GET", 401) if self.is_from_console && self.caller.is_none() => Kept::Nowhere,
+            ("GET" | "HEAD", 401 | 421) if self.caller.is_none() => Kept::AsLine,
+            // A renewal that has not ended the login.
+            ("POST", 204 | 500..) if is_login => Kept::AsLine,
+            _ => Kept::Stored,
+        }
+    }
+
     pub(super) fn section(&self, is_change: bool) -> AuditSection {
         let is_invalid = (400..500).contains(&self.status) && self.what.changes.is_empty();
         if !is_change || is_invalid {
@@ -288,5 +321,35 @@ impl Record {
         let problem = response.extensions().get::<Problem>();
         let denial = problem.filter(|problem| is_denial(problem.status));
         self.error = denial.map(|problem| shortened(&problem.detail));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_browsers_and_monitors_repeat_is_not_stored() {
+        let (console, bearer) = ("x-bifrust-console", "authorization");
+        for (method, path, header, status, expected) in [
+            ("GET", "/v1/caller", console, 401, Kept::Nowhere),
+            ("GET", "/v1/health", "accept", 401, Kept::AsLine),
+            ("GET", "/v1/health", "accept", 421, Kept::AsLine),
+            ("POST", LOGIN_PATH, console, 204, Kept::AsLine),
+            ("POST", LOGIN_PATH, console, 503, Kept::AsLine),
+            ("POST", LOGIN_PATH, console, 401, Kept::Stored),
+            ("POST", LOGIN_PATH, bearer, 204, Kept::Stored),
+            ("DELETE", LOGIN_PATH, console, 204, Kept::Stored),
+            ("GET", "/v1/caller", bearer, 401, Kept::Stored),
+            ("GET", "/v1/keys", console, 403, Kept::Stored),
+            ("POST", "/v1/tenants", console, 401, Kept::Stored),
+            ("POST", "/v1/login/links", console, 503, Kept::Stored),
+        ] {
+            let request = axum::http::Request::builder().method(method).uri(path);
+            let (request, ()) = request.header(header, "/").body(()).unwrap().into_parts();
+            let mut record = Record::of(Holder::User(7), None, &request);
+            record.status = status;
+            assert_eq!(record.kept(), expected, "{method} {path} {header} {status}");
+        }
     }
 }
