@@ -4,7 +4,10 @@
 
 const ANSWER_WITHIN_MS = 40_000;
 
-/** Gets the event `ended` when the node no longer accepts the login, and `left` when the console stops using it. */
+/**
+ * Gets the event `ended` when the node no longer accepts the login, and `left` when the console stops using it. After a
+ * login or renewal it gets `confirmed`, whose `detail` has the seconds until the next renewal if the issuer has a limit.
+ */
 export const login = new EventTarget();
 
 /** Gets the event `answer` when a request about a tenant succeeds. The `detail` has its `name`, and whether it `exists`. */
@@ -71,6 +74,8 @@ async function request(method, template, input) {
     const detail = { name: input.path.tenant, exists: !response.headers.has("X-BifRust-Unknown-Tenant") };
     tenants.dispatchEvent(new CustomEvent("answer", { detail }));
   }
+  if (response.ok && method === "post" && template === "/v1/login")
+    login.dispatchEvent(new CustomEvent("confirmed", { detail: response.headers.get("X-BifRust-Renew-After") }));
   if (response.ok) return body;
   if (response.status === 401 && !input.bearer) login.dispatchEvent(new Event("ended"));
   throw new ApiError(response.status, body?.detail ?? `the answer has the status ${response.status}`);

@@ -1,6 +1,6 @@
 // Exchanges a key, a link or the answer of single sign-on for a cookie, and keeps that cookie fresh.
 
-import { ApiError, beginAtIssuer, call, findIssuer } from "./api.js";
+import { ApiError, beginAtIssuer, call, findIssuer, login } from "./api.js";
 import { button, field, form, input } from "./controls.js";
 import { h } from "./dom.js";
 import { card, note, row, withCode } from "./parts.js";
@@ -10,17 +10,27 @@ import { brand } from "./shell.js";
 
 const RENEWED = "bifrust-renewed";
 
+/** The seconds after which the issuer needs a renewal; empty if it has no limit. */
+const RENEW_AFTER = "bifrust-renew-after";
+
 /** Gets a new value when the cookie is for somebody else. */
 const CALLER = "bifrust-caller";
 
 /** A quarter of the time for which the cookie works. */
 const RENEW_AFTER_MS = 15 * 60_000;
 
-/** Shorter than the time between two calls of `renewIfDue`. */
+/** The time between two calls of `renewIfDue`, and so the least time between two renewals. */
+export const CHECK_EVERY_MS = 10_000;
+
+/** The time until a failed renewal is repeated. */
 const RETRY_AFTER_MS = 50_000;
 
 /** The page that this tab has shown before it went to the issuer. */
 const PAGE = "bifrust-page";
+
+login.addEventListener("confirmed", (event) =>
+  localStorage.setItem(RENEW_AFTER, /** @type {CustomEvent<string | null>} */ (event).detail ?? ""),
+);
 
 /** @param {string} [bearer] a key, a link's secret or the issuer's answer; without one, the present login is renewed */
 export async function logIn(bearer) {
@@ -82,8 +92,9 @@ export function followOtherTabs() {
 /** All tabs share the cookie, so one of them renews it. A failure is made up for at the next call. */
 export function renewIfDue() {
   const renew = async () => {
-    if (Date.now() - Number(localStorage.getItem(RENEWED)) <= RENEW_AFTER_MS) return;
-    localStorage.setItem(RENEWED, String(Date.now() - RENEW_AFTER_MS + RETRY_AFTER_MS));
+    const after = Math.min(RENEW_AFTER_MS, Number(localStorage.getItem(RENEW_AFTER) || Infinity) * 1000);
+    if (Date.now() - Number(localStorage.getItem(RENEWED)) <= after) return;
+    localStorage.setItem(RENEWED, String(Date.now() - Math.max(0, after - RETRY_AFTER_MS)));
     await logIn();
   };
   inTurn(renew).catch(() => undefined);

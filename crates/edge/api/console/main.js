@@ -5,7 +5,16 @@ import { toasts } from "./controls.js";
 import { fill, h, startOver } from "./dom.js";
 import { reason } from "./format.js";
 import { addBanner } from "./health.js";
-import { confirmLink, followOtherTabs, logIn, logOut, loginPage, renewIfDue, takeAnswerOfIssuer } from "./login.js";
+import {
+  CHECK_EVERY_MS,
+  confirmLink,
+  followOtherTabs,
+  logIn,
+  logOut,
+  loginPage,
+  renewIfDue,
+  takeAnswerOfIssuer,
+} from "./login.js";
 import { card, empty, header, link, note } from "./parts.js";
 import { href, parse } from "./routes.js";
 import { restoreTheme, shell } from "./shell.js";
@@ -160,5 +169,5 @@ login.addEventListener("ended", () => {
   if (session) showLogin(`Your login has ended${session.caller.person ? "" : ", or its API key was deleted"}.`);
 });
 addEventListener("hashchange", () => (location.hash.startsWith(LINK) ? start() : showPage()));
-setInterval(() => session && renewIfDue(), 60_000);
+setInterval(() => session && renewIfDue(), CHECK_EVERY_MS);
 void start();

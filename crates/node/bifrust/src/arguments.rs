@@ -208,6 +208,8 @@ pub(crate) enum Command {
     },
     /// Log in by single sign-on, and save the token in a context
     Login(manage::login::Arguments),
+    /// End a login at the issuer, and delete its token from the context
+    Logout(manage::login::LogoutArguments),
     /// Check whether a node can run well on this machine
     ///
     /// Checks the config, the data folder, how long the disk needs to sync, the ports, the clock, the limit of open

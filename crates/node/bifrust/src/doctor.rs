@@ -237,8 +237,11 @@ fn clock(config: &Config) -> Found {
 }
 
 fn discover(issuer: &bifrust_providers::oidc::Issuer) -> Found {
-    match issuer.discover() {
-        Ok(_) => Found::Ok(format!("{} answers as an issuer", issuer.url)),
+    match issuer.discover().map(|_| issuer.check_keys()) {
+        Ok(Ok(())) => Found::Ok(format!("{} answers as an issuer", issuer.url)),
+        Ok(Err(error)) => Found::Warning(format!(
+            "{error}; nobody can log in until the issuer signs its tokens with a key that it publishes"
+        )),
         Err(error) => Found::Warning(format!("{error}; check oidc.issuer")),
     }
 }

@@ -92,6 +92,7 @@ fn main() -> ExitCode {
         Command::Explain(arguments) => manage::explain::run(&arguments),
         Command::Context { command } => manage::context::run(&command),
         Command::Login(arguments) => manage::login::run(&arguments),
+        Command::Logout(arguments) => manage::login::log_out(&arguments),
         Command::Usage(arguments) => manage::usage::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Status(arguments) => manage::status::run(&arguments),
         Command::Dashboard(arguments) => manage::dashboard::run(&arguments),

@@ -23,6 +23,7 @@ const LOCAL: &[&str] = &[
     "import",
     "context",
     "login",
+    "logout",
     "doctor",
     "demo",
     "completion",

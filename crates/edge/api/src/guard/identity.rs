@@ -8,6 +8,7 @@ use bifrust_management::access::login::{self, Login, Spending};
 use bifrust_management::broker::Broker;
 use bifrust_management::cluster::readiness::Readiness;
 use bifrust_providers::JwtAuth;
+use bifrust_providers::oidc::is_encrypted;
 
 use super::oidc::ANSWER_PREFIX;
 use super::{Guard, is_from_web_page};
@@ -164,7 +165,7 @@ impl Guard {
                 );
                 return self.of_login(&broker, Box::pin(finished).await?).await;
             }
-            if JwtAuth::is_token(secret.as_bytes()) {
+            if JwtAuth::is_token(secret.as_bytes()) || is_encrypted(secret.as_bytes()) {
                 return Box::pin(self.of_token(oidc, &broker, secret, is_for_tenants)).await;
             }
         }

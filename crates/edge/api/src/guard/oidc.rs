@@ -60,10 +60,11 @@ impl Guard {
         if !self.answers.lock().take(peer.ip(), Instant::now()) {
             return Err(TOO_MANY_ANSWERS);
         }
-        let (caller, refresh_token) = oidc.finish(attempt, query, is_for_tenants).await?;
+        let (caller, tokens) = oidc.finish(attempt, query, is_for_tenants).await?;
         let (tenant, now) = (self.tenant_of(broker, &caller).await?, Time::now());
         let mut login = caller.into_login(tenant, now);
-        match refresh_token {
+        login.renew_after = tokens.renew_after();
+        match tokens.refresh_token {
             Some(token) => login.refresh_token = Some(token),
             None => login.drop_refresh_token(now.0),
         }

@@ -16,6 +16,9 @@ use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
 use crate::types::{CallerInfo, Link, NewLink};
 
+/// Tells the console after how many seconds to renew the login, if the issuer has a limit.
+const RENEW_AFTER_HEADER: &str = "x-bifrust-renew-after";
+
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(preview_login, log_in, log_out))
@@ -48,7 +51,11 @@ fn cookie_of(
         login.drop_refresh_token(login.expires_at.saturating_sub(IDLE_SECONDS));
         value = broker.logins.cookie_of(&login)?;
     }
-    Ok(cookie::setting(request, api.tls.is_some(), &value))
+    let mut headers = cookie::setting(request, api.tls.is_some(), &value);
+    if let Some(seconds) = login.renew_after {
+        headers.insert(RENEW_AFTER_HEADER, seconds.into());
+    }
+    Ok(headers)
 }
 
 /// Show whom a link would log in

@@ -152,6 +152,7 @@ impl Caller {
             needs_prefix: false,
             person: self.person,
             refresh_token: None,
+            renew_after: None,
         }
     }
 

@@ -77,6 +77,9 @@ pub struct Login {
     /// Renews a login of single sign-on at the issuer. Without it, such a login ends an hour after it has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_token: Option<RefreshToken>,
+    /// Seconds after which a refresh token that the issuer has just sent should be used. The cookie does not have it.
+    #[serde(skip)]
+    pub renew_after: Option<u64>,
 }
 
 impl Login {
@@ -90,7 +93,7 @@ impl Login {
 
     /// Makes a login of single sign-on end an hour after the issuer's last confirmation, because there will be no other.
     pub fn drop_refresh_token(&mut self, confirmed_at: u64) {
-        self.refresh_token = None;
+        (self.refresh_token, self.renew_after) = (None, None);
         self.ends_at = self.ends_at.min(confirmed_at + IDLE_SECONDS);
     }
 }
@@ -243,6 +246,7 @@ pub(crate) mod tests {
             needs_prefix: false,
             person: None,
             refresh_token: None,
+            renew_after: None,
         }
     }
 

@@ -17,9 +17,7 @@ use bifrust_formats::fields::Time;
 use bifrust_formats::types::{OidcCli, OidcInfo};
 use bifrust_model::TenantName;
 use bifrust_plugin_api::{Meter, Meters};
-use bifrust_providers::oidc::{
-    self, Attempt, Audience, Client, Identity, RefreshToken, Tokens, Verifier,
-};
+use bifrust_providers::oidc::{self, Attempt, Audience, Client, Identity, Tokens, Verifier};
 
 use self::requests::{Lane, Requests};
 pub use self::rules::OidcRule;
@@ -105,7 +103,7 @@ impl Oidc {
         attempt: Attempt,
         query: &str,
         is_for_tenants: bool,
-    ) -> Result<(Caller, Option<RefreshToken>), Error> {
+    ) -> Result<(Caller, Tokens), Error> {
         let code = attempt.code_in(query, self.issuer(), &*self.requests.metadata().await?)?;
         let sent = attempt.clone();
         let redeem = move |client: &Client, metadata: &_| client.redeem(metadata, &sent, &code);
@@ -124,7 +122,7 @@ impl Oidc {
                 "it has sent no refresh token, so the login ends after an hour; check oidc.scopes",
             );
         }
-        Ok((caller, tokens.refresh_token))
+        Ok((caller, tokens))
     }
 
     /// Lets the issuer confirm the person of a login again, and gives it the role that the rules give now.
@@ -142,6 +140,7 @@ impl Oidc {
         if let Some(new) = tokens.refresh_token.take() {
             login.refresh_token = Some(new);
         }
+        login.renew_after = tokens.renew_after();
         let identity = match &tokens.id_token {
             Some(token) => Some(self.verifier.id_token(token, None).await?),
             None => None,

@@ -182,7 +182,7 @@ fn wrong(why: String) -> Outcome {
 /// The chain checks the expiry, so that it can report an expired token for its tenant.
 fn verify(config: &TokenRules, keys: &[Key], token: &[u8], notices: &Notices) -> Verified {
     let Some(token) = Token::parse(token) else {
-        return Verified::Done(wrong("the token is malformed".to_owned()));
+        return Verified::Done(wrong(token::why_unreadable(token).to_owned()));
     };
     // The issuer comes first, because a later method may support an algorithm that this one does not.
     if let Some(issuer) = &config.issuer

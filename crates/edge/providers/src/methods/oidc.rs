@@ -21,6 +21,7 @@ pub use self::device::DeviceLogin;
 pub use self::identity::Identity;
 pub use self::metadata::{Issuer, Metadata};
 pub use self::verifier::{Audience, TOKEN_AGE_MAX, Verifier};
+pub use super::jwt::token::is_encrypted;
 
 /// Why the issuer has confirmed nothing. The texts have no secret and no token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -62,7 +62,7 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
     (
         "Set up this command line",
-        &["context", "login", "completion", "man"],
+        &["context", "login", "logout", "completion", "man"],
     ),
 ];
 

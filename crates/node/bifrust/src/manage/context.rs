@@ -39,7 +39,7 @@ pub(crate) enum Command {
     },
     /// List the contexts, without their keys
     List(Output),
-    /// Remove a context
+    /// Remove a context, and end its login at the issuer
     Remove {
         /// Name of the context
         name: String,
@@ -152,6 +152,13 @@ impl Contexts {
         })
     }
 
+    /// The name of the context that a command is about, if it has any.
+    pub(super) fn chosen(&self, flag: Option<&str>) -> Option<String> {
+        (flag.map(str::to_owned))
+            .or_else(|| variable("BIFRUST_CONTEXT"))
+            .or_else(|| self.current.clone())
+    }
+
     pub(super) fn token_mut(&mut self, name: &str) -> Option<&mut Token> {
         self.contexts.get_mut(name)?.token.as_mut()
     }
@@ -186,6 +193,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
         .then(Contexts::lock)
         .transpose()?;
     let mut all = Contexts::read()?;
+    let mut dropped = None;
     match command {
         Command::List(output) => return all.list(output).map(|()| ExitCode::SUCCESS),
         Command::Add {
@@ -200,7 +208,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
                 cafile: cafile.as_ref().map(std::path::absolute).transpose()?,
                 token: None,
             };
-            all.contexts.insert(name.clone(), context);
+            dropped = all.contexts.insert(name.clone(), context);
         }
         Command::Use { name } => {
             all.current.clone_from(name);
@@ -208,10 +216,13 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
         }
         Command::Remove { name } => {
             all.named(name)?;
-            all.contexts.remove(name);
+            dropped = all.contexts.remove(name);
             all.current.take_if(|current| current == name);
         }
     }
     all.write()?;
+    if let Some(token) = dropped.and_then(|it| it.token) {
+        token.discard();
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! `bifrust login`.
+//! `bifrust login` and `bifrust logout`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,14 +7,15 @@ use anyhow::{Context as _, bail, ensure};
 use bifrust_api::types::{CallerInfo, OidcInfo};
 use bifrust_http_client::Location;
 use bifrust_providers::JwtAuth;
-use bifrust_providers::oidc::DeviceLogin;
+use bifrust_providers::oidc::{DeviceLogin, is_encrypted};
 use clap::Args;
 
 use super::client::Client;
 use super::context::{Context, Contexts};
 use super::credential::Credential;
-use super::remote::{checked_address, variable};
+use super::remote::checked_address;
 use super::token::{Origin, Token};
+use super::wire::Target;
 use crate::escape::printable;
 
 #[derive(Args, Debug)]
@@ -46,9 +47,7 @@ impl Arguments {
     /// The name of the context, and the context before the login.
     fn context(&self) -> anyhow::Result<(String, Context)> {
         let all = Contexts::read()?;
-        let name = (self.context.clone())
-            .or_else(|| variable("BIFRUST_CONTEXT"))
-            .or_else(|| all.current.clone());
+        let name = all.chosen(self.context.as_deref());
         let name = name
             .context("name the cluster: `bifrust login --context NAME --api https://HOST:PORT`")?;
         let mut context = match (all.named(&name), &self.api) {
@@ -68,6 +67,22 @@ impl Arguments {
 
 fn absolute(path: Option<&PathBuf>) -> std::io::Result<Option<PathBuf>> {
     path.map(std::path::absolute).transpose()
+}
+
+/// Whom the node takes the owner of an access token for.
+fn caller_of(token: &str, target: Target) -> anyhow::Result<CallerInfo> {
+    ensure!(
+        !is_encrypted(token.as_bytes()),
+        "the issuer's access token is encrypted (JWE), so the node cannot check it; turn the encryption of tokens off at \
+         the issuer, or ask for the API's audience in oidc.cli_scopes or oidc.cli_parameters"
+    );
+    ensure!(
+        JwtAuth::is_token(token.as_bytes()),
+        "the issuer's access token is no JWT, so the node cannot check it; ask for the API's audience in oidc.cli_scopes \
+         or oidc.cli_parameters"
+    );
+    let node = Client::new(target, Some(Credential::Key(token.to_owned())))?;
+    (node.get("caller", &[])).context("the node does not accept the issuer's token")
 }
 
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
@@ -100,6 +115,10 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     );
     let metadata = client.issuer.discover()?;
     let login = DeviceLogin::begin(&client, &metadata)?;
+    // Not after the new login, which may share its session at the issuer with the previous one.
+    if let Some(previous) = &context.token {
+        previous.discard();
+    }
     eprintln!(
         "to log in with {}, open this link in a browser, and enter or compare the code {}:\n{}",
         printable(&info.name),
@@ -107,14 +126,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         printable(login.url())
     );
     let token = Token::new(origin, login.wait(&client, &metadata)?);
-    ensure!(
-        JwtAuth::is_token(token.access_token.as_bytes()),
-        "the issuer's access token is no JWT, so the node cannot check it; ask for the API's audience in oidc.cli_scopes \
-         or oidc.cli_parameters"
-    );
-    let node = Client::new(target, Some(Credential::Key(token.access_token.clone())))?;
-    let caller: CallerInfo =
-        (node.get("caller", &[])).context("the node does not accept the issuer's token")?;
+    let caller = caller_of(&token.access_token, target).inspect_err(|_| token.discard())?;
 
     let _lock = Contexts::lock()?;
     let mut all = Contexts::read()?;
@@ -134,5 +146,37 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if all.current.as_ref() != Some(&name) {
         eprintln!("add `--context {name}` to commands, or run `bifrust context use {name}`");
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct LogoutArguments {
+    /// The context that has the token [default: BIFRUST_CONTEXT, else the current one]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+pub(crate) fn log_out(arguments: &LogoutArguments) -> anyhow::Result<ExitCode> {
+    let _lock = Contexts::lock()?;
+    let mut all = Contexts::read()?;
+    let name = all.chosen(arguments.context.as_deref());
+    let name = name.context("name the context: `bifrust logout --context NAME`")?;
+    let mut context = all.named(&name)?.clone();
+    ensure!(
+        context.key.is_none(),
+        "the context {name:?} has an API key and no login; `bifrust context remove {name}` deletes the saved key"
+    );
+    let Some(token) = context.token.take() else {
+        eprintln!("the context {name:?} is not logged in");
+        return Ok(ExitCode::SUCCESS);
+    };
+    token.revoke().with_context(|| {
+        format!(
+            "the issuer has not ended the login, so the token is kept; try again, or delete it with `bifrust context remove {name}`"
+        )
+    })?;
+    all.contexts.insert(name.clone(), context);
+    all.write()?;
+    eprintln!("logged out of the context {name:?}");
     Ok(ExitCode::SUCCESS)
 }

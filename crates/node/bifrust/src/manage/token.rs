@@ -9,6 +9,8 @@ use bifrust_formats::fields::Time;
 use bifrust_providers::oidc::{Client, Issuer, RefreshToken, TOKEN_AGE_MAX, Tokens};
 use serde::{Deserialize, Serialize};
 
+use crate::escape::printable;
+
 /// Time limit of a request to the issuer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
@@ -56,11 +58,12 @@ impl Token {
             Time::now(),
             tokens.expires_in.unwrap_or(longest).min(longest),
         );
+        // Early enough also for issuers that date their tokens some minutes back.
+        let renew_after = (seconds * 3 / 4).min(tokens.renew_after().unwrap_or(u64::MAX));
         Self {
             access_token: tokens.access_token,
             refresh_token: tokens.refresh_token,
-            // Early enough also for issuers that date their tokens some minutes back.
-            renew_at: now + seconds * 3 / 4,
+            renew_at: now + renew_after,
             expires_at: now + seconds,
             origin,
         }
@@ -94,6 +97,33 @@ impl Token {
         let mut tokens = client.refresh(&client.issuer.discover()?, old)?;
         tokens.refresh_token.get_or_insert_with(|| old.clone());
         Ok(Self::new(self.origin.clone(), tokens))
+    }
+
+    /// Ends the login at the issuer. The access token cannot be taken back.
+    pub(super) fn revoke(&self) -> anyhow::Result<()> {
+        let Some(token) = &self.refresh_token else {
+            return Ok(());
+        };
+        let client = self.origin.client();
+        if !client.revoke(&client.issuer.discover()?, token)? {
+            let issuer = printable(&self.origin.issuer);
+            eprintln!(
+                "warning: {issuer} cannot revoke tokens; end the session in your account there"
+            );
+        }
+        Ok(())
+    }
+
+    /// The same for a token that is dropped in any case.
+    pub(super) fn discard(&self) {
+        if let Err(error) = self.revoke() {
+            let (issuer, why) = (&self.origin.issuer, error.to_string());
+            eprintln!(
+                "warning: the login at {} could not be ended: {}; end the session in your account there",
+                printable(issuer),
+                printable(&why)
+            );
+        }
     }
 
     /// The same token, which is used until it expires without another attempt to renew it.

@@ -112,6 +112,19 @@ pub(super) fn fetcher(
     })
 }
 
+/// Fails unless the issuer publishes a key that can verify tokens. Blocks.
+pub(in crate::methods) fn check_keys_of(
+    issuer: String,
+    ca_file: Option<PathBuf>,
+    timeout: Duration,
+) -> Result<(), String> {
+    let mut fetch = fetcher(KeyUrl::OfIssuer(issuer), ca_file, timeout, Duration::ZERO)?;
+    if fetch()?.keys.is_empty() {
+        return Err("its list of keys is empty".to_owned());
+    }
+    Ok(())
+}
+
 /// Fetches keys and passes them through `check`. With `discovery`, the document is the issuer's metadata, else the JWKS.
 pub(super) async fn fetch<D: Document, T>(
     document: &D,

@@ -173,9 +173,12 @@ pub(super) fn of_jwks(text: &str, may_have_secrets: bool) -> Result<Found, Strin
         .map_err(|error| format!("it is no valid JSON: {error}"))?;
     let all = (set["keys"].as_array()).ok_or("it is no JWKS, because it has no list \"keys\"")?;
     let (mut keys, mut warnings) = (Vec::new(), Vec::new());
+    let has_other_purpose = !all.iter().all(is_for_encryption);
     for (index, json) in all.iter().enumerate() {
         match of_jwk(json, may_have_secrets) {
             Ok(key) => keys.push(key),
+            // Nothing is wrong with an issuer that has such a key too, as Keycloak does.
+            Err(_) if has_other_purpose && is_for_encryption(json) => {}
             Err(why) if warnings.len() < SKIPPED_NAMED_MAX => {
                 let id = token::key_id(json).map(|id| format!(" (kid {:?})", short(&id)));
                 let (number, id) = (index + 1, id.unwrap_or_default());
@@ -195,6 +198,15 @@ pub(super) fn of_jwks(text: &str, may_have_secrets: bool) -> Result<Found, Strin
         warnings,
         ..limited(keys)?
     })
+}
+
+fn is_for_encryption(key: &Value) -> bool {
+    let mut operations = key["key_ops"].as_array().into_iter().flatten();
+    let algorithm = key["alg"].as_str().unwrap_or_default();
+    key["use"] == "enc"
+        || operations.any(|it| it == "encrypt" || it == "wrapKey")
+        || algorithm.starts_with("RSA-OAEP")
+        || algorithm.starts_with("ECDH-ES")
 }
 
 /// The error names the member at fault.

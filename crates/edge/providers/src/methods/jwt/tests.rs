@@ -184,13 +184,31 @@ fn a_padded_token_of_ed25519_is_verified_with_each_form_of_its_key() {
 }
 
 #[test]
+fn a_key_for_encryption_is_reported_only_if_there_is_no_other() {
+    let n = URL_SAFE.encode([0xC5; 256]);
+    let usable = json!({"kty": "RSA", "e": "AQAB", "n": n});
+    for (member, value) in [
+        ("use", json!("enc")),
+        ("alg", json!("RSA-OAEP")),
+        ("key_ops", json!(["wrapKey"])),
+    ] {
+        let mut key = usable.clone();
+        key[member] = value;
+        let found = keys::of_jwks(&json!({"keys": [key, usable]}).to_string(), false).unwrap();
+        assert_eq!((found.keys.len(), found.warnings.len()), (1, 0), "{member}");
+        let error = keys::of_jwks(&json!({"keys": [key]}).to_string(), false).err();
+        assert!(error.unwrap().contains(&format!("its {member:?}")));
+    }
+}
+
+#[test]
 fn a_skipped_key_is_reported_with_the_member_at_fault() {
     let n = URL_SAFE.encode([0xC5; 256]);
     let usable = json!({"kty": "RSA", "e": "AQAB", "n": n});
     for (member, key) in [
         (
             "use",
-            json!({"kty": "RSA", "e": "AQAB", "n": n, "use": "enc"}),
+            json!({"kty": "RSA", "e": "AQAB", "n": n, "use": "tls"}),
         ),
         ("e", json!({"kty": "RSA", "n": n})),
         ("n", json!({"kty": "RSA", "e": "AQAB", "n": "AQAB"})),

@@ -11,6 +11,23 @@ use super::claims::Claims;
 pub(in crate::methods) const UNSUPPORTED: &str =
     "the token's header is malformed, or its algorithm is not supported";
 
+/// Whether a token has the five parts and the header of an encrypted one (RFC 7516, 9).
+pub fn is_encrypted(token: &[u8]) -> bool {
+    let mut parts = token.split(|byte| *byte == b'.');
+    let header = parts.next().filter(|_| parts.count() == 4).and_then(decode);
+    let header = header.and_then(|it| bifrust_text::json::parse::<Value>(&it).ok());
+    header.is_some_and(|it| it["enc"].is_string())
+}
+
+/// Why [`Token::parse`] has failed.
+pub(in crate::methods) fn why_unreadable(token: &[u8]) -> &'static str {
+    if is_encrypted(token) {
+        "the token is encrypted (JWE), so the node cannot read it; turn the encryption of tokens off at the issuer"
+    } else {
+        "the token is malformed"
+    }
+}
+
 /// A token whose signature is not checked yet.
 pub(in crate::methods) struct Token<'a> {
     header: &'a [u8],

@@ -17,16 +17,22 @@ pub struct Attempt {
     pub(super) redirect_uri: String,
 }
 
+/// A text that nobody can guess, in the form of a code verifier (RFC 7636, 4.1).
+pub(super) fn random() -> Result<String, Error> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Error::Unavailable(format!("the system gave no random bytes: {error}")))?;
+    Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// The code challenge of the method S256.
+pub(super) fn challenge_of(code_verifier: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(code_verifier))
+}
+
 impl Attempt {
     /// An attempt after which the issuer sends the browser to `redirect_uri`.
     pub fn new(redirect_uri: String) -> Result<Self, Error> {
-        let random = || {
-            let mut bytes = [0; 32];
-            getrandom::fill(&mut bytes).map_err(|error| {
-                Error::Unavailable(format!("the system gave no random bytes: {error}"))
-            })?;
-            Ok::<_, Error>(BASE64_URL_SAFE_NO_PAD.encode(bytes))
-        };
         Ok(Self {
             state: random()?,
             nonce: random()?,
@@ -37,7 +43,7 @@ impl Attempt {
 
     /// The page of the issuer at which the person logs in.
     pub fn url(&self, client: &Client, metadata: &Metadata) -> String {
-        let challenge = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&self.code_verifier));
+        let challenge = challenge_of(&self.code_verifier);
         let query = client.encode(&[
             ("response_type", "code"),
             ("client_id", &client.id),
@@ -87,6 +93,14 @@ impl Attempt {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_challenge_is_that_of_the_example_in_rfc_7636() {
+        assert_eq!(
+            challenge_of("dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk"),
+            "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM"
+        );
+    }
 
     #[test]
     fn only_the_answer_of_the_issuer_to_this_attempt_has_a_code() {

@@ -67,6 +67,22 @@ pub struct Tokens {
     pub refresh_token: Option<RefreshToken>,
     /// Seconds for which the access token works.
     pub expires_in: Option<u64>,
+    /// Seconds for which the refresh token works, under the names of Keycloak and of others. No standard defines their form.
+    #[serde(default)]
+    refresh_expires_in: Value,
+    #[serde(default)]
+    refresh_token_expires_in: Value,
+}
+
+impl Tokens {
+    /// Seconds after which the refresh token should be used, early enough for a second attempt. `None` if it has no known end.
+    pub fn renew_after(&self) -> Option<u64> {
+        let named = [&self.refresh_expires_in, &self.refresh_token_expires_in];
+        let seconds = |it: &Value| it.as_u64().or_else(|| it.as_str()?.parse().ok());
+        // Keycloak sends 0 for an offline session without an end.
+        let end = named.into_iter().filter_map(seconds).find(|it| *it > 0);
+        end.map(|it| it / 3)
+    }
 }
 
 /// A request that has failed.
@@ -154,8 +170,8 @@ impl Client {
         Ok(self.ask(metadata, &metadata.token_endpoint, &fields)?)
     }
 
-    /// Makes a refresh token invalid, if the issuer supports that (RFC 7009).
-    pub fn revoke(&self, metadata: &Metadata, token: &RefreshToken) -> Result<(), Error> {
+    /// Makes a refresh token invalid (RFC 7009). Returns whether the issuer supports that.
+    pub fn revoke(&self, metadata: &Metadata, token: &RefreshToken) -> Result<bool, Error> {
         if let Some(url) = &metadata.revocation_endpoint {
             self.post(
                 metadata,
@@ -163,7 +179,7 @@ impl Client {
                 &[("token", &token.0), ("token_type_hint", "refresh_token")],
             )?;
         }
-        Ok(())
+        Ok(metadata.revocation_endpoint.is_some())
     }
 
     /// The person as the UserInfo endpoint describes them; `None` if there is none, or if it does not take this token.
@@ -289,6 +305,21 @@ mod tests {
             client.encode(&[("grant_type", "b")]),
             "grant_type=b&resource=api"
         );
+    }
+
+    #[test]
+    fn a_refresh_token_is_used_after_a_third_of_its_time() {
+        for (more, expected) in [
+            (r#""refresh_expires_in":900"#, Some(300)),
+            (r#""refresh_token_expires_in":"90""#, Some(30)),
+            (r#""refresh_expires_in":0"#, None),
+            (r#""refresh_expires_in":-1"#, None),
+            (r#""expires_in":300"#, None),
+        ] {
+            let text = format!(r#"{{"access_token":"a",{more}}}"#);
+            let tokens: Tokens = bifrust_text::json::parse(text.as_bytes()).unwrap();
+            assert_eq!(tokens.renew_after(), expected, "{more}");
+        }
     }
 
     fn error(status: u16, body: &str) -> Error {

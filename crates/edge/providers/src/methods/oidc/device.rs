@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
+use super::attempt::{challenge_of, random};
 use super::{Client, Error, Metadata, Tokens};
 
 /// The default pause between two requests, and what `slow_down` adds to it.
@@ -25,6 +26,8 @@ pub struct DeviceLogin {
     verification_uri_complete: Option<String>,
     expires_in: u64,
     interval: Option<u64>,
+    #[serde(skip)]
+    code_verifier: String,
 }
 
 impl DeviceLogin {
@@ -37,7 +40,19 @@ impl DeviceLogin {
             );
             return Err(Error::Unavailable(why));
         };
-        Ok(client.ask(metadata, url, &[("scope", &client.scope)])?)
+        // Keycloak can require PKCE in this flow too. Other issuers must ignore it (RFC 8628, 3.1).
+        let code_verifier = random()?;
+        let challenge = challenge_of(&code_verifier);
+        let fields = [
+            ("scope", client.scope.as_str()),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ];
+        let login: Self = client.ask(metadata, url, &fields)?;
+        Ok(Self {
+            code_verifier,
+            ..login
+        })
     }
 
     /// The page that the person opens.
@@ -54,6 +69,7 @@ impl DeviceLogin {
         let fields = [
             ("grant_type", "urn:ietf:params:oauth:grant-type:device_code"),
             ("device_code", &self.device_code),
+            ("code_verifier", &self.code_verifier),
         ];
         let mut failures = 0;
         while pause < end.saturating_duration_since(Instant::now()) {

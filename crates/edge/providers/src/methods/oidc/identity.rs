@@ -47,16 +47,26 @@ impl Identity {
         short(names.find(|name| !name.is_empty()).unwrap_or(&self.subject))
     }
 
-    /// The value of a claim, or the entries of its list. The name may be a path, such as `realm_access.roles`.
+    /// The value of a claim, the entries of its list, the names in its object, or the words of a scope. The name may be a path, such as `realm_access.roles`.
     pub fn values(&self, name: &str) -> Vec<Cow<'_, str>> {
         if name == "email" && !self.has_verified_email() {
             return Vec::new();
         }
-        let all = match find(&self.claims, name) {
-            Some(Value::Array(list)) => list.as_slice(),
-            one => one.map_or(&[][..], std::slice::from_ref),
-        };
-        all.iter().filter_map(|value| text(value).ok()).collect()
+        match find(&self.claims, name) {
+            None => Vec::new(),
+            Some(Value::Array(list)) => list.iter().filter_map(|it| text(it).ok()).collect(),
+            Some(Value::Object(members)) => {
+                let granted = members.iter().filter(|(_, value)| is_grant(value));
+                granted.map(|(name, _)| name.as_str().into()).collect()
+            }
+            Some(Value::Bool(truth)) => vec![truth.to_string().into()],
+            // RFC 8693, 4.2. A rule may also name the whole text.
+            Some(Value::String(all)) if matches!(name, "scope" | "scp") && all.contains(' ') => {
+                let words = all.split_ascii_whitespace().chain([all.as_str()]);
+                words.map(Cow::Borrowed).collect()
+            }
+            Some(one) => text(one).into_iter().collect(),
+        }
     }
 
     /// Why a claim has no values, as the end of a sentence about it.
@@ -72,6 +82,8 @@ impl Identity {
             "does not count, because the account belongs to neither Gmail nor a Google Workspace"
         } else if name == "email" && self.claims.contains_key(name) {
             "does not count, because email_verified is not true"
+        } else if find(&self.claims, name).is_some_and(|it| it.is_number() || is_grant(it)) {
+            "has a form that rules cannot match; let the issuer send a text or a list of texts"
         } else {
             "is missing or empty"
         }
@@ -109,5 +121,50 @@ impl Identity {
         text("iss").trim_start_matches("https://") == "accounts.google.com"
             && text("hd").is_empty()
             && !text("email").ends_with("@gmail.com")
+    }
+}
+
+/// Whether the value of a member says that the person has its name as a role. Zitadel lists the role's organisations there.
+fn is_grant(value: &Value) -> bool {
+    match value {
+        Value::Bool(truth) => *truth,
+        Value::Object(members) => !members.is_empty(),
+        Value::Array(list) => !list.is_empty(),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rules_see_the_values_of_each_form_of_claim() {
+        let claims = json!({
+            "sub": "7",
+            "urn:roles": {"admins": {"17": "example.test"}},
+            "flags": {"on": true, "off": false, "none": null, "text": "false", "empty": {}},
+            "is_admin": true,
+            "scope": "read admin",
+            "team": "not admin",
+            "objects": [{"name": "admins"}],
+        });
+        let identity = Identity::new(serde_json::from_value(claims).unwrap()).unwrap();
+        for (name, expected) in [
+            ("urn:roles", &["admins"][..]),
+            ("urn:roles.admins", &[]),
+            ("urn:roles.admins.17", &["example.test"]),
+            ("flags", &["on"]),
+            ("is_admin", &["true"]),
+            ("scope", &["read", "admin", "read admin"]),
+            ("team", &["not admin"]),
+            ("objects", &[]),
+        ] {
+            assert_eq!(identity.values(name), expected, "{name}");
+        }
+        assert!(identity.why_empty("objects").contains("cannot match"));
+        assert!(identity.why_empty("other").contains("missing"));
     }
 }

@@ -7,7 +7,7 @@ use bifrust_http_client::{Config, Location};
 use serde::Deserialize;
 
 use super::Error;
-use crate::methods::jwt::fetch::{check_tls, members_of, metadata_url, text_of};
+use crate::methods::jwt::fetch::{check_keys_of, check_tls, members_of, metadata_url, text_of};
 
 /// Maximum size of a response of the issuer.
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
@@ -46,6 +46,14 @@ impl Issuer {
             self.parse(&text_of(response.map_err(|error| error.to_string())?)?)
         };
         fetch().map_err(|why| Error::Unavailable(format!("{url} cannot be used: {why}")))
+    }
+
+    /// Fails unless the issuer publishes a key that can verify its tokens. Blocks.
+    pub fn check_keys(&self) -> Result<(), Error> {
+        check_keys_of(self.url.clone(), self.ca_file.clone(), self.timeout).map_err(|why| {
+            let url = &self.url;
+            Error::Unavailable(format!("no signing key of {url} can be used: {why}"))
+        })
     }
 
     fn parse(&self, text: &str) -> Result<Metadata, String> {

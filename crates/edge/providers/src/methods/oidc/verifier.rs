@@ -6,6 +6,7 @@ mod tests;
 use std::time::{Duration, SystemTime};
 
 use bifrust_plugin_api::Counter;
+use jsonwebtoken::Algorithm;
 use serde_json::Value;
 
 use super::{Attempt, Client, Error, Identity};
@@ -27,8 +28,14 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(300);
 /// Claims that ID tokens and logout tokens have, and access tokens do not.
 const OF_ID_TOKENS: [&str; 4] = ["nonce", "at_hash", "c_hash", "events"];
 
-/// Claims that access tokens have, and ID tokens do not. Entra ID marks the tokens of programs with the last two.
-const OF_ACCESS_TOKENS: [&str; 5] = ["scope", "scp", "client_id", "appid", "azpacr"];
+/// Claims that access tokens have, and ID tokens do not. The token of a program may have only one of the last three:
+/// `appid` or `azpacr` at Entra ID, and `gty` at Auth0.
+const OF_ACCESS_TOKENS: [&str; 6] = ["scope", "scp", "client_id", "appid", "azpacr", "gty"];
+
+/// Zitadel gives both kinds of tokens the same audiences, and the claim `client_id`. Only its access tokens have all of
+/// the first claims, and only its ID tokens have any of the second, which describe a login.
+const OF_ZITADEL_ACCESS_TOKENS: [&str; 3] = ["client_id", "jti", "nbf"];
+const OF_LOGINS: [&str; 4] = ["auth_time", "amr", "acr", "sid"];
 
 /// The audience of the API, and those that the API's tokens must not also have.
 #[derive(Clone, Debug)]
@@ -103,9 +110,17 @@ impl Verifier {
         check_kind: impl Fn(&Claims, &Header) -> Result<(), String>,
     ) -> Result<(Identity, SystemTime), Error> {
         let refused = |why: &str| Error::Refused(why.to_owned());
-        let token =
-            Token::parse(token.as_bytes()).ok_or_else(|| refused("the token is malformed"))?;
+        let text = token.as_bytes();
+        let token = Token::parse(text).ok_or_else(|| refused(token::why_unreadable(text)))?;
         let header = token.header().ok_or_else(|| refused(token::UNSUPPORTED))?;
+        if matches!(
+            header.algorithm,
+            Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
+        ) {
+            return Err(refused(
+                "no key has the token's algorithm, because it was signed with a secret; give the issuer a signing key",
+            ));
+        }
         // Before the signature, so that a token for somebody else causes no request for keys.
         let end = check_issuer(&token.claims, &self.issuer)
             .and_then(|()| check_kind(&token.claims, &header))
@@ -195,9 +210,14 @@ fn check_access_token(claims: &Claims, header: &Header, audience: &Audience) -> 
         || match claims.get("typ") {
             Some(kind) => kind == "Bearer",
             None => {
+                let mut of_zitadel = OF_ZITADEL_ACCESS_TOKENS.into_iter();
+                let is_of_zitadel =
+                    of_zitadel.all(|name| claims.contains_key(name)) && !has_any(&OF_LOGINS);
                 has_any(&OF_ACCESS_TOKENS)
                     && !has_any(&OF_ID_TOKENS)
-                    && !audience.of_clients.iter().any(is_for)
+                    // Cognito names the kind here.
+                    && claims.get("token_use").is_none_or(|kind| kind != "id")
+                    && (is_of_zitadel || !audience.of_clients.iter().any(is_for))
             }
         };
     if !is_access_token {

@@ -63,6 +63,54 @@ fn access_tokens_are_told_from_id_tokens_in_the_forms_of_known_issuers() {
             json!({"aud": "api", "tid": "t", "roles": ["admin"]}),
             "ID token",
         ),
+        // Auth0: for a program without scopes, and an ID token.
+        (
+            "JWT",
+            json!({"aud": "api", "azp": "job", "gty": "client-credentials"}),
+            "",
+        ),
+        (
+            "JWT",
+            json!({"aud": ["api", "console"], "gty": "password"}),
+            "ID token",
+        ),
+        // Zitadel: an access token, and ID tokens with less and less that shows their kind.
+        (
+            "JWT",
+            json!({"aud": ["console", "api"], "client_id": "console", "jti": "1", "nbf": 1}),
+            "",
+        ),
+        (
+            "JWT",
+            json!({"aud": ["console", "api"], "client_id": "console", "jti": "1", "nbf": 1, "at_hash": "h"}),
+            "ID token",
+        ),
+        (
+            "JWT",
+            json!({"aud": ["console", "api"], "client_id": "console", "jti": "1", "nbf": 1, "auth_time": 1}),
+            "ID token",
+        ),
+        (
+            "JWT",
+            json!({"aud": ["console", "api"], "client_id": "console", "jti": "1"}),
+            "ID token",
+        ),
+        (
+            "JWT",
+            json!({"aud": ["console", "api"], "client_id": "console", "azp": "console"}),
+            "ID token",
+        ),
+        // Cognito.
+        (
+            "JWT",
+            json!({"aud": "api", "client_id": "job", "token_use": "access"}),
+            "",
+        ),
+        (
+            "JWT",
+            json!({"aud": "api", "scope": "a", "token_use": "id"}),
+            "ID token",
+        ),
         // Google's service accounts choose the audience of their ID tokens.
         (
             "JWT",
