@@ -9,6 +9,7 @@ mod ldap;
 mod oidc;
 mod outgoing;
 mod service;
+mod single_sign_on;
 mod storm;
 mod warnings;
 mod wildcard;
