@@ -6,6 +6,7 @@
 mod connector;
 mod credentials;
 mod download;
+mod refusal;
 mod upload;
 
 use std::path::PathBuf;

@@ -8,6 +8,7 @@ use std::{fmt, fs};
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
 
+use crate::ends::{Ends, Recorder};
 use crate::error::Error;
 use crate::store::{Input, Upload};
 
@@ -124,13 +125,14 @@ impl Identities {
 pub struct Output(Layer);
 
 enum Layer {
-    Plain(Box<dyn Upload>),
-    Encrypted(StreamWriter<Box<dyn Upload>>),
+    Plain(Recorder),
+    Encrypted(StreamWriter<Recorder>),
 }
 
 impl Output {
     /// Encrypts the bytes if there are recipients.
     pub fn new(upload: Box<dyn Upload>, recipients: &Recipients) -> Result<Self, Error> {
+        let upload = Recorder::new(upload);
         if recipients.is_empty() {
             return Ok(Self(Layer::Plain(upload)));
         }
@@ -149,7 +151,7 @@ impl Output {
     }
 
     /// Makes the backup durable, and gives it its name.
-    pub fn finish(self) -> Result<(), Error> {
+    pub fn finish(self) -> Result<Ends, Error> {
         match self.0 {
             Layer::Plain(upload) => upload.finish(),
             Layer::Encrypted(writer) => writer.finish()?.finish(),

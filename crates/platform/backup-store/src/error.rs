@@ -8,6 +8,8 @@ pub struct Error {
     /// What kind of remedy it needs.
     pub kind: ErrorKind,
     pub(crate) message: String,
+    /// Whether a right is all that is lacking.
+    pub(crate) is_denied: bool,
 }
 
 /// The kinds of [`Error`].
@@ -28,7 +30,11 @@ pub enum ErrorKind {
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { kind, message }
+        Self {
+            kind,
+            message,
+            is_denied: false,
+        }
     }
 
     pub(crate) fn config(message: impl Into<String>) -> Self {
@@ -37,7 +43,8 @@ impl Error {
 
     /// Says what was being done.
     pub(crate) fn during(self, action: impl fmt::Display) -> Self {
-        Self::new(self.kind, format!("cannot {action}: {}", self.message))
+        let message = format!("cannot {action}: {}", self.message);
+        Self { message, ..self }
     }
 }
 
@@ -64,7 +71,10 @@ impl From<io::Error> for Error {
                 PermissionDenied | ReadOnlyFilesystem | StorageFull => ErrorKind::Refused,
                 _ => ErrorKind::Unavailable,
             };
-            Self::new(kind, error.to_string())
+            Self {
+                is_denied: error.kind() == PermissionDenied,
+                ..Self::new(kind, error.to_string())
+            }
         })
     }
 }

@@ -35,6 +35,15 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<Entry>, Error> {
     Ok(entries)
 }
 
+/// Writes and syncs enough bytes to find a full disk, and deletes them.
+pub(crate) fn try_write(path: &Path) -> Result<(), Error> {
+    let mut trial = PartialFile::create(path)?;
+    let written = trial
+        .write_all(&vec![0; 1 << 20])
+        .and_then(|()| trial.file.sync_all());
+    written.map_err(|error| Error::from(error).during(format_args!("write {}", path.display())))
+}
+
 pub(crate) fn partial(path: &Path) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
     path.push(PARTIAL);

@@ -9,6 +9,7 @@
 
 mod bucket;
 mod encryption;
+mod ends;
 mod error;
 mod folder;
 mod location;
@@ -18,9 +19,10 @@ mod store;
 
 pub use bucket::{PART_BYTES, S3Config};
 pub use encryption::{Identities, Output, Recipients, decrypt};
+pub use ends::Ends;
 pub use error::{Error, ErrorKind};
 pub use folder::PartialFile;
 pub use location::Location;
 pub use names::{BackupName, Entry, newest};
-pub use plan::{Plan, Retention, Schedule, newest_time};
+pub use plan::{Expired, Plan, Retention, Schedule, newest_time};
 pub use store::{BackupStore, Input, Observer, Upload};

@@ -8,6 +8,7 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 use crate::error::{Error, ErrorKind};
+use crate::plan::is_future;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const ENDING: &str = ".bifrust.age";
@@ -76,7 +77,8 @@ impl fmt::Display for BackupName {
 
 /// The newest scheduled backup of the only cluster whose id begins with `cluster`. With several clusters, the error lists
 /// them: after a disaster, the newest backup of all is from the empty cluster that has taken the place of the lost one.
-pub fn newest(entries: &[Entry], cluster: &str) -> Result<BackupName, Error> {
+/// A name that is later than `now` is an error too, because that backup may be older than the others.
+pub fn newest(entries: &[Entry], cluster: &str, now: u64) -> Result<BackupName, Error> {
     let mut by_cluster = BTreeMap::new();
     for name in BackupName::all(entries) {
         by_cluster.insert(name.cluster.clone(), name);
@@ -85,16 +87,19 @@ pub fn newest(entries: &[Entry], cluster: &str) -> Result<BackupName, Error> {
     let mut matching = by_cluster
         .values()
         .filter(|it| it.cluster.starts_with(&wanted));
-    let problem = match (matching.next(), matching.next()) {
+    let (kind, problem) = match (matching.next(), matching.next()) {
+        (Some(only), None) if is_future(only.made_at, now) => {
+            return Err(from_future(entries, only, now));
+        }
         (Some(only), None) => return Ok(only.clone()),
-        (Some(_), Some(_)) => "there are backups of several clusters",
+        (Some(_), Some(_)) => (ErrorKind::Config, "there are backups of several clusters"),
         (None, _) if by_cluster.is_empty() => {
             return Err(Error::new(
                 ErrorKind::Missing,
                 "there is no scheduled backup in this folder",
             ));
         }
-        (None, _) => "there is no backup of this cluster",
+        (None, _) => (ErrorKind::Missing, "there is no backup of this cluster"),
     };
     let mut names: Vec<_> = by_cluster.into_values().collect();
     names.sort();
@@ -112,7 +117,20 @@ pub fn newest(entries: &[Entry], cluster: &str) -> Result<BackupName, Error> {
         )
     };
     let lines: String = names.iter().map(line).collect();
-    Err(Error::config(format!("{problem}; choose one:{lines}")))
+    Err(Error::new(kind, format!("{problem}; choose one:{lines}")))
+}
+
+fn from_future(entries: &[Entry], future: &BackupName, now: u64) -> Error {
+    let mut names = BackupName::all(entries).into_iter();
+    let other = names.rfind(|it| it.cluster == future.cluster && !is_future(it.made_at, now));
+    let other = other
+        .map(|it| format!("; the newest one from the past is {it}"))
+        .unwrap_or_default();
+    let now = time::format_seconds(time::from_seconds(now));
+    Error::config(format!(
+        "{future} is from the future, since this machine's time is {now}. Correct this clock if it is wrong. Otherwise \
+         that backup may be older than others, so delete it, or name a backup with --from and without --newest{other}"
+    ))
 }
 
 #[cfg(test)]
@@ -149,12 +167,27 @@ mod tests {
             bytes: 1 << 20,
             modified_at: 0,
         });
-        assert_eq!(newest(&entries[..2], ""), Ok(name(20, 'a')));
-        assert_eq!(newest(&entries, "AA"), Ok(name(20, 'a')));
+        assert_eq!(newest(&entries[..2], "", 30), Ok(name(20, 'a')));
+        assert_eq!(newest(&entries, "AA", 30), Ok(name(20, 'a')));
         for cluster in ["", "c"] {
-            let error = newest(&entries, cluster).unwrap_err().message;
+            let error = newest(&entries, cluster, 30).unwrap_err().message;
             assert_eq!(error.matches("--cluster").count(), 2, "{error}");
         }
-        assert_eq!(newest(&[], "").unwrap_err().kind, ErrorKind::Missing);
+        assert_eq!(newest(&[], "", 30).unwrap_err().kind, ErrorKind::Missing);
+    }
+
+    #[test]
+    fn a_name_from_the_future_is_neither_chosen_nor_skipped() {
+        let names = [name(10, 'a'), name(20, 'a'), name(9000, 'a'), name(30, 'b')];
+        let entries = names.map(|name| Entry {
+            name: name.to_string(),
+            bytes: 1,
+            modified_at: 0,
+        });
+        let error = newest(&entries, "a", 40).unwrap_err().message;
+        assert!(error.starts_with(&name(9000, 'a').to_string()), "{error}");
+        assert!(error.ends_with(&name(20, 'a').to_string()), "{error}");
+        assert_eq!(newest(&entries, "b", 40), Ok(name(30, 'b')));
+        assert_eq!(newest(&entries, "a", 8990), Ok(name(9000, 'a')));
     }
 }

@@ -12,6 +12,11 @@ use crate::names::{BackupName, date_time, seconds_of};
 /// A backup from further in the future is from a node with a wrong clock, and must not hold back the schedule.
 const CLOCK_DIFFERENCE_MAX: u64 = 300;
 
+const DAY: u64 = 86_400;
+
+/// The most backups that one run deletes by their age, which rests on a clock. With more than one, a backlog shrinks.
+const DELETED_BY_AGE_MAX: usize = 3;
+
 /// The section `[backup]` of a config that schedules backups.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -60,9 +65,11 @@ impl Schedule {
 /// The time of the newest backup that is not from the future.
 pub fn newest_time(backups: &[BackupName], now: u64) -> Option<u64> {
     let times = backups.iter().map(|name| name.made_at);
-    times
-        .filter(|time| *time <= now + CLOCK_DIFFERENCE_MAX)
-        .max()
+    times.filter(|time| !is_future(*time, now)).max()
+}
+
+pub(crate) fn is_future(time: u64, now: u64) -> bool {
+    time > now.saturating_add(CLOCK_DIFFERENCE_MAX)
 }
 
 /// A backup is kept if any of the rules keeps it. Without a rule, all are kept.
@@ -74,20 +81,43 @@ pub struct Retention {
     pub days: Option<u64>,
 }
 
+/// What [`Retention::expired`] finds.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Expired<'a> {
+    /// These may be deleted.
+    Backups(Vec<&'a BackupName>),
+    /// Some seem old enough, but the new backup is a day late or more. That is how a clock looks that has jumped ahead.
+    AgeInDoubt,
+}
+
 impl Retention {
     /// The backups that may be deleted now that `complete` exists: older ones of its cluster that no rule keeps.
-    pub fn expired<'a>(&self, all: &'a [BackupName], complete: &BackupName) -> Vec<&'a BackupName> {
+    pub fn expired<'a>(
+        &self,
+        all: &'a [BackupName],
+        complete: &BackupName,
+        schedule: &Schedule,
+    ) -> Expired<'a> {
         if self.last.is_none() && self.days.is_none() {
-            return Vec::new();
+            return Expired::Backups(Vec::new());
         }
         let is_older =
             |it: &&BackupName| it.cluster == complete.cluster && it.made_at < complete.made_at;
         let mut older: Vec<_> = all.iter().filter(is_older).collect();
         older.sort();
+        let due_at = older
+            .last()
+            .map_or(u64::MAX, |it| schedule.next_after(it.made_at));
         let kept = self.last.unwrap_or(1).saturating_sub(1);
         older.truncate(older.len().saturating_sub(kept as usize));
-        older.retain(|it| complete.made_at - it.made_at >= self.days.unwrap_or(0) * 86_400);
-        older
+        if let Some(days) = self.days {
+            older.retain(|it| complete.made_at - it.made_at >= days * DAY);
+            older.truncate(DELETED_BY_AGE_MAX);
+            if !older.is_empty() && complete.made_at.saturating_sub(due_at) >= DAY {
+                return Expired::AgeInDoubt;
+            }
+        }
+        Expired::Backups(older)
     }
 }
 
@@ -96,7 +126,6 @@ mod tests {
     use super::*;
 
     const HOUR: u64 = 3600;
-    const DAY: u64 = 24 * HOUR;
 
     fn of(cluster: &str, times: &[u64]) -> Vec<BackupName> {
         let name = |time: &u64| BackupName {
@@ -157,10 +186,36 @@ mod tests {
             (Some(4), Some(1), &[1]),
             (Some(1), Some(4), &[1]),
         ] {
-            let expired = Retention { last, days }.expired(&all, complete);
+            let Expired::Backups(expired) =
+                (Retention { last, days }).expired(&all, complete, &daily())
+            else {
+                panic!("the backup is on time");
+            };
             assert!(expired.iter().all(|it| it.cluster == "own"));
             let found: Vec<_> = expired.iter().map(|it| it.made_at / DAY).collect();
             assert_eq!(found, expected, "{last:?}, {days:?}");
         }
+    }
+
+    fn daily() -> Schedule {
+        Schedule::parse("@daily").unwrap()
+    }
+
+    #[test]
+    fn few_backups_are_deleted_by_age_and_none_after_a_jump_of_the_clock() {
+        let all = of("own", &[1, 2, 3, 4, 5, 6, 36].map(|day| day * DAY));
+        let expired = |last, day: u64| {
+            let retention = Retention {
+                last,
+                days: Some(7),
+            };
+            retention.expired(&all, &of("own", &[day * DAY])[0], &daily())
+        };
+        assert_eq!(expired(None, 36), Expired::AgeInDoubt);
+        assert_eq!(expired(Some(2), 36), Expired::AgeInDoubt);
+        assert_eq!(
+            expired(None, 37),
+            Expired::Backups(all[..3].iter().collect())
+        );
     }
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::bucket::{Bucket, S3Config};
+use crate::ends::Ends;
 use crate::error::{Error, ErrorKind};
 use crate::folder::{self, PartialFile};
 use crate::location::Location;
@@ -80,10 +81,10 @@ impl BackupStore {
         }
     }
 
-    /// Checks the right to write. Leaves nothing behind, also in a bucket from which nothing can be deleted.
+    /// Checks that the target takes data. Leaves nothing behind, also in a bucket from which nothing can be deleted.
     pub fn try_upload(&self, name: &str) -> Result<(), Error> {
         match &self.0 {
-            Kind::Folder(_) => self.upload(name).map(drop),
+            Kind::Folder(path) => folder::try_write(&path.join(name)),
             Kind::Bucket(bucket) => bucket.try_upload(name),
         }
     }
@@ -102,6 +103,30 @@ impl BackupStore {
             Kind::Folder(path) => Box::new(BufReader::new(File::open(path.join(name))?)),
             Kind::Bucket(bucket) => Box::new(bucket.download(name)?),
         })
+    }
+
+    /// Reads the beginning and the end of a file. `None` without the right to read, which a node does not need.
+    pub fn read_ends(&self, name: &str) -> Result<Option<Ends>, Error> {
+        let ends = match &self.0 {
+            Kind::Folder(path) => File::open(path.join(name))
+                .and_then(Ends::read)
+                .map_err(Error::from),
+            Kind::Bucket(bucket) => bucket.read_ends(name),
+        };
+        match ends {
+            Ok(ends) => Ok(Some(ends)),
+            Err(error) if error.is_denied => Ok(None),
+            Err(error) => Err(error.during(format_args!("read {name}"))),
+        }
+    }
+
+    /// Fails if the file can be read but has other ends than were written, or if reading fails for more than a right.
+    pub fn read_back(&self, name: &str, written: &Ends) -> Result<(), Error> {
+        if self.read_ends(name)?.is_some_and(|read| read != *written) {
+            let message = format!("the target returns other bytes for {name} than were written");
+            return Err(Error::new(ErrorKind::Refused, message));
+        }
+        Ok(())
     }
 
     /// Deletes a file, if it exists.

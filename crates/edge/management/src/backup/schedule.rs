@@ -5,6 +5,7 @@
 //! turn, lists the target, and makes the backup unless it is there.
 
 mod attempt;
+mod calendar;
 mod turns;
 
 use std::io;
@@ -14,12 +15,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bifrust_backup_store::{Observer, Plan};
-use bifrust_formats::fields::Time;
 use bifrust_plugin_api::{Meter, Meters};
 use bifrust_threads::{Stop, Thread, contain};
 use tokio::runtime::Runtime;
 
-use self::attempt::{Attempt, Failure, Reason};
+use self::attempt::{Attempt, Failure, Reason, Unread};
+use self::calendar::{Calendar, agreed_time};
 use self::turns::Turns;
 use super::BackupSlot;
 use crate::cluster::notices::ScheduleStatus;
@@ -117,8 +118,10 @@ impl BackupSchedule {
             );
             self.meters.counter(meter.label("reason", reason.name()))
         });
+        let mut calendar = Calendar::new(agreed_time(&self.slot), Instant::now());
+        let mut unread: Option<Unread> = None;
         let mut status = ScheduleStatus {
-            due_at: Time::now().0,
+            due_at: calendar.now(),
             ..ScheduleStatus::default()
         };
         let (mut not_before, mut pause) = (Instant::now(), RETRY_AFTER_MIN);
@@ -126,11 +129,20 @@ impl BackupSchedule {
             succeeded.set(status.succeeded_at as i64);
             due.set(status.due_at as i64);
             self.slot.set_schedule_status(status.clone());
-            // In short steps, because the wall clock may be corrected meanwhile.
-            while Time::now().0 < status.due_at
-                || Instant::now() < not_before
-                || stop.is_requested()
-            {
+            // In short steps, because a clock may be corrected meanwhile.
+            loop {
+                if calendar.set(agreed_time(&self.slot), Instant::now()) {
+                    // The time that was due may be from the wrong clock, so the target is asked again.
+                    status.due_at = status.due_at.min(calendar.now());
+                }
+                let is_due = unread.is_some() || calendar.now() >= status.due_at;
+                if is_due
+                    && calendar.is_steady()
+                    && Instant::now() >= not_before
+                    && !stop.is_requested()
+                {
+                    break;
+                }
                 if !stop.sleep(Duration::from_millis(fastrand::u64(500..1000))) {
                     return;
                 }
@@ -143,10 +155,11 @@ impl BackupSchedule {
                 schedule: self,
                 runtime,
                 turn: &turn,
+                calendar: &calendar,
                 stopping,
             };
             // Otherwise a fault in a library would end one node after the other.
-            let result = contain(|| attempt.run(&mut status));
+            let result = contain(|| attempt.run(&mut status, &mut unread));
             match result.unwrap_or_else(|| {
                 Err(Failure::of_node(
                     "the program has a fault; the log says more",
@@ -157,7 +170,9 @@ impl BackupSchedule {
                 Err(Failure { reason, message }) => {
                     tracing::error!(error = message, retry_in = ?pause, "the scheduled backup has failed");
                     failures[reason as usize].add(1);
-                    status.failure = Some((Time::now().0, message));
+                    // The health shows only a failure that is later than the newest backup.
+                    let now = calendar.now();
+                    status.failure = Some((now + u64::from(now == status.succeeded_at), message));
                     (not_before, pause) =
                         (Instant::now() + pause, (2 * pause).min(RETRY_AFTER_MAX));
                 }

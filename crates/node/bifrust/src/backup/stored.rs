@@ -49,6 +49,18 @@ pub(super) fn open_store(
     Ok(BackupStore::open(folder, &s3, Arc::new(user))?)
 }
 
+/// The way back to a backup that a bucket with versions hides. Empty for a local folder.
+fn way_to_deleted(folder: &Location) -> String {
+    let Location::Bucket { bucket, key } = folder else {
+        return String::new();
+    };
+    format!(
+        "\nA bucket with Object Lock or versioning still has deleted backups. To get one back, find its version, fetch \
+         it, and give that file as --from:\n  aws s3api list-object-versions --bucket {bucket} --prefix '{key}'\n  \
+         aws s3api get-object --bucket {bucket} --key KEY --version-id VERSION FILE"
+    )
+}
+
 /// The name of the backup for messages, and its decrypted bytes.
 pub(crate) fn open(
     backup: &StoredBackup,
@@ -61,7 +73,12 @@ pub(crate) fn open(
         _ if backup.newest => {
             let store = open_store(&from, sources, User(None))?;
             let cluster = backup.cluster.as_deref().unwrap_or_default();
-            let newest = bifrust_backup_store::newest(&store.list_scheduled()?, cluster);
+            let newest =
+                bifrust_backup_store::newest(&store.list_scheduled()?, cluster, Time::now().0);
+            let newest = newest.map_err(|error| match error.kind {
+                ErrorKind::Missing => anyhow!("{error}{}", way_to_deleted(&from)),
+                _ => error.into(),
+            });
             let newest = newest.with_context(|| from.to_string())?.to_string();
             eprintln!("the newest backup is {}", from.join(&newest));
             (
@@ -82,7 +99,10 @@ pub(crate) fn open(
             let input = open_store(&folder, sources, User(None))?
                 .download(&name)
                 .map_err(|error| match error.kind {
-                    ErrorKind::Missing => anyhow!("{error}, or add --newest if it is a folder"),
+                    ErrorKind::Missing => anyhow!(
+                        "{error}, or add --newest if it is a folder{}",
+                        way_to_deleted(&folder)
+                    ),
                     _ => error.into(),
                 });
             (from.to_string(), input)
@@ -139,7 +159,8 @@ pub(super) fn list(
     });
     let mut listed: Vec<_> = listed.collect();
     listed.sort_by(|one, other| (&one.made_at, &one.name).cmp(&(&other.made_at, &other.name)));
-    output.table(&listed, COLUMNS, &format!("{folder} has no backups"))?;
+    let if_empty = format!("{folder} has no backups{}", way_to_deleted(&folder));
+    output.table(&listed, COLUMNS, &if_empty)?;
     Ok(ExitCode::SUCCESS)
 }
 

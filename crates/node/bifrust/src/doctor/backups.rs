@@ -11,18 +11,28 @@ use crate::backup::stored::User;
 /// A node runs without its target, so a failure is a warning.
 pub(super) fn check(plan: &Plan) -> Found {
     let next = Time(plan.schedule.next_after(Time::now().0));
-    match count_and_write(plan) {
-        Ok(count) => Found::Ok(format!(
-            "{} can be written, and has {count} scheduled backups; the next time is {next}",
+    match try_target(plan) {
+        Ok(backups) => Found::Ok(format!(
+            "{} can be written, and has {backups}; the next time is {next}",
             plan.target
         )),
         Err(error) => Found::Warning(error.to_string()),
     }
 }
 
-fn count_and_write(plan: &Plan) -> Result<usize, Error> {
+/// Writes, reads, and returns what is known of the existing backups.
+fn try_target(plan: &Plan) -> Result<String, Error> {
     let store = BackupStore::open(&plan.target, &plan.s3, Arc::new(User(None)))?;
-    let count = BackupName::all(&store.list_scheduled()?).len();
+    let backups = BackupName::all(&store.list_scheduled()?);
     store.try_upload(&format!("doctor-{}", std::process::id()))?;
-    Ok(count)
+    let reading = match backups
+        .last()
+        .map(|it| store.read_ends(&it.to_string()))
+        .transpose()?
+    {
+        Some(Some(_)) => ", of which the newest can be read",
+        Some(None) => ", but reading them needs a further right",
+        None => "",
+    };
+    Ok(format!("{} scheduled backups{reading}", backups.len()))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bifrust_http_client::{Client, Config, RequestError};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use hyper::{Method, Request, Response, header};
+use hyper::{Method, Request, Response, StatusCode, header};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -19,6 +19,7 @@ use object_store::client::{
 use parking_lot::Mutex;
 
 use super::download::RANGE_BYTES_MAX;
+use super::refusal::{Server, refusal};
 use crate::error::{Error, ErrorKind};
 
 /// Clones share their connections.
@@ -85,12 +86,16 @@ impl Connector {
 
     fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
         let (uri, is_read) = (request.uri().clone(), request.method() == Method::GET);
-        let is_signed = request.headers().contains_key(header::AUTHORIZATION);
+        let text_of = |name: header::HeaderName| request.headers().get(name)?.to_str().ok();
+        // EKS Pod Identity gets a token in the same header.
+        let is_signed = text_of(header::AUTHORIZATION).is_some_and(|it| it.starts_with("AWS4-"));
         let server = if is_signed {
-            "the S3 server"
+            Server::S3
         } else {
-            "the service for credentials"
+            Server::Credentials
         };
+        let range = text_of(header::RANGE).and_then(parse_range);
+        let is_part = is_signed && request.method() == Method::PUT;
         let (Some(scheme), Some(authority)) = (uri.scheme(), uri.authority()) else {
             return Err(Error::config("the endpoint is not a URL"));
         };
@@ -98,6 +103,12 @@ impl Connector {
             .client(format!("{scheme}://{authority}"))?
             .exchange(request);
         let response = response.map_err(|error| {
+            let is_final = matches!(error, RequestError::TooLarge(_));
+            if is_final && range.is_some() {
+                let message = "the S3 server sends the whole object instead of a range; let proxies pass the header Range, \
+                               or fetch the backup with another tool";
+                return Error::new(ErrorKind::Refused, message);
+            }
             let why = error.to_string().replace(authority.as_str(), "its name");
             // The error for a certificate of another host lists the names in the certificate.
             let why = why
@@ -105,18 +116,26 @@ impl Connector {
                 .next()
                 .unwrap_or_default();
             let why = why.replace(authority.host(), "its name");
-            let is_final = matches!(error, RequestError::TooLarge(_));
             let kind = if is_final {
                 ErrorKind::Refused
             } else {
                 ErrorKind::Unavailable
             };
-            Error::new(kind, format!("{server} cannot be reached: {why}; check the scheme, the host and the port of its endpoint"))
+            // The upload was begun at the same endpoint. A proxy may close the connection before its 413 can be read.
+            let advice = if is_part {
+                "if this lasts, a proxy may refuse parts of this size, so raise its limit or lower backup.part_bytes"
+            } else {
+                "check the scheme, the host and the port of its endpoint"
+            };
+            Error::new(kind, format!("{server} cannot be reached: {why}; {advice}"))
         })?;
         let (status, body) = (response.status(), response.body());
         // S3 sends the status for the completion of an upload before it knows the result.
         if status.is_success() && (is_read || !String::from_utf8_lossy(body).contains("<Error>")) {
-            return Ok(response);
+            return match range {
+                Some(range) if status == StatusCode::OK => into_partial(response, range),
+                _ => Ok(response),
+            };
         }
         Err(refusal(
             server,
@@ -126,57 +145,31 @@ impl Connector {
     }
 }
 
-fn refusal(server: &str, status: u16, body: &str) -> Error {
-    use ErrorKind::{Missing, Refused, Unavailable};
-    let code = body
-        .split_once("<Code>")
-        .and_then(|(_, rest)| rest.split_once('<'));
-    let is_word =
-        |code: &&str| code.len() <= 64 && code.bytes().all(|it| it.is_ascii_alphanumeric());
-    let code = code
-        .map(|(code, _)| code)
-        .filter(is_word)
-        .unwrap_or_default();
-    let (kind, advice) = match (code, status) {
-        (
-            "InternalError"
-            | "SlowDown"
-            | "ServiceUnavailable"
-            | "RequestTimeout"
-            | "IDPCommunicationError",
-            _,
-        ) => (Unavailable, ""),
-        // The network has damaged or cut the part.
-        ("BadDigest" | "IncompleteBody" | "XAmzContentSHA256Mismatch", _) => (Unavailable, ""),
-        ("NoSuchBucket", _) => (Refused, "; create the bucket, or check its name"),
-        ("NoSuchUpload", _) => (
-            Missing,
-            "; a lifecycle rule, or a node that could not reach this one, has aborted the upload",
-        ),
-        ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => {
-            (Refused, "; check the key's id and its secret")
+/// The first and the last byte of `bytes=FIRST-LAST`.
+fn parse_range(text: &str) -> Option<(usize, usize)> {
+    let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
+    Some((first.parse().ok()?, last.parse().ok()?))
+}
+
+/// The library takes only 206 for a range. With 200, `rclone serve s3` sends the range, and other servers the whole object.
+fn into_partial(
+    mut response: Response<Bytes>,
+    (first, last): (usize, usize),
+) -> Result<Response<Bytes>, Error> {
+    if !response.headers().contains_key(header::CONTENT_RANGE) {
+        let size = response.body().len();
+        if first >= size {
+            return Err(Error::new(
+                ErrorKind::Refused,
+                "the object is empty or cut off",
+            ));
         }
-        ("ExpiredToken" | "InvalidToken" | "ExpiredTokenException" | "InvalidIdentityToken", _) => {
-            (Refused, "; renew the token")
-        }
-        ("RequestTimeTooSkewed", _) => (
-            Refused,
-            "; the clocks of this machine and the server differ, so correct the wrong one",
-        ),
-        ("AuthorizationHeaderMalformed" | "InvalidRegionName", _) | (_, 301 | 307) => (
-            Refused,
-            "; set backup.region to the bucket's region, and check the endpoint",
-        ),
-        (_, 401 | 403) => (Refused, "; check the credentials and their rights"),
-        (_, 404) => (Missing, "; check the name"),
-        (_, 412) => (Refused, "; the object was replaced while it was read"),
-        (_, 416) => (Refused, "; the object is empty"),
-        (_, 408 | 429 | 500 | 502..) => (Unavailable, ""),
-        _ => (Refused, ""),
-    };
-    let answer = format!("{status} {code}");
-    Error::new(
-        kind,
-        format!("{server} answers {}{advice}", answer.trim_end()),
-    )
+        let last = last.min(size - 1);
+        let range = header::HeaderValue::try_from(format!("bytes {first}-{last}/{size}"));
+        let range = range.map_err(|error| Error::new(ErrorKind::Refused, error.to_string()))?;
+        response.headers_mut().insert(header::CONTENT_RANGE, range);
+        response = response.map(|body| body.slice(first..=last));
+    }
+    *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    Ok(response)
 }

@@ -7,7 +7,8 @@ use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore as _};
 
 use super::{Bucket, LONG, Patience, SHORT};
-use crate::error::Error;
+use crate::ends::Ends;
+use crate::error::{Error, ErrorKind};
 
 /// A range begins at the first size, and doubles up to the second while the reader does not jump.
 const RANGE_BYTES_MIN: u64 = 256 << 10;
@@ -16,6 +17,8 @@ pub(super) const RANGE_BYTES_MAX: u64 = 8 << 20;
 pub(crate) struct Download {
     bucket: Bucket,
     key: Path,
+    /// For all ranges but the first.
+    patience: Patience,
     /// Makes the server refuse further ranges if the object is replaced.
     e_tag: Option<String>,
     size: u64,
@@ -30,6 +33,7 @@ impl Bucket {
         let mut download = Download {
             bucket: self.clone(),
             key: self.key(name)?,
+            patience: LONG,
             e_tag: None,
             size: u64::MAX,
             position: 0,
@@ -38,6 +42,12 @@ impl Bucket {
         };
         download.fetch(SHORT)?;
         Ok(download)
+    }
+
+    pub(crate) fn read_ends(&self, name: &str) -> Result<Ends, Error> {
+        let mut download = self.download(name)?;
+        download.patience = SHORT;
+        Ok(Ends::read(download)?)
     }
 }
 
@@ -60,6 +70,11 @@ impl Download {
             let found = self.bucket.0.client.get_opts(&self.key, options).await?;
             Ok((found.meta.clone(), found.bytes().await?))
         })?;
+        if self.position + range.len() as u64 != end.min(object.size) {
+            let message =
+                "the S3 server answers a range with another number of bytes than it announces";
+            return Err(Error::new(ErrorKind::Refused, message));
+        }
         (self.e_tag, self.size) = (object.e_tag, object.size);
         (self.range, self.start) = (range, self.position);
         Ok(())
@@ -72,7 +87,7 @@ impl Read for Download {
             return Ok(0);
         }
         if !(self.start..self.start + self.range.len() as u64).contains(&self.position) {
-            self.fetch(LONG)?;
+            self.fetch(self.patience)?;
         }
         let count = (&self.range[(self.position - self.start) as usize..]).read(buffer)?;
         self.position += count as u64;

@@ -38,7 +38,8 @@ struct Server {
 }
 
 impl Server {
-    /// Gives each answer to one request. The status 0 closes the connection instead.
+    /// Gives each answer to one request. The status 0 closes the connection instead. A body may begin with a line
+    /// `content-range: ...`, which becomes a header.
     fn start(answers: &[(u16, &str)]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -59,8 +60,14 @@ impl Server {
                 seen.lock().push((head, length.unwrap_or(0)));
                 if status > 0 {
                     let headers = "etag: e\r\nlast-modified: Tue, 05 Jan 2027 03:00:00 GMT\r\nconnection: close";
+                    let (range, body) = match body.split_once('\n') {
+                        Some((line, rest)) if line.starts_with("content-range") => {
+                            (format!("{line}\r\n"), rest)
+                        }
+                        _ => (String::new(), &*body),
+                    };
                     let answer = format!(
-                        "HTTP/1.1 {status} x\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}",
+                        "HTTP/1.1 {status} x\r\n{range}{headers}\r\ncontent-length: {}\r\n\r\n{body}",
                         body.len()
                     );
                     stream.get_mut().write_all(answer.as_bytes()).unwrap();
@@ -303,4 +310,70 @@ fn the_metadata_service_is_asked_only_if_the_config_says_so() {
     config.uses_metadata_service = true;
     open(&config, &all).unwrap().list("").unwrap();
     assert!(s3.head(0).contains("Credential=of-machine/"));
+}
+
+#[test]
+fn a_range_may_be_answered_with_200() {
+    let (first, rest) = ("a".repeat(256 << 10), "bcd");
+    let whole = format!("{first}{rest}");
+    let ranges = [
+        format!("content-range: bytes 0-262143/262147\n{first}"),
+        format!("content-range: bytes 262144-262146/262147\n{rest}"),
+    ];
+    for [one, two] in [[&ranges[0], &ranges[1]], [&whole, &whole]] {
+        let (server, mut read) = (Server::start(&[(200, one), (200, two)]), String::new());
+        server
+            .bucket()
+            .download("x")
+            .unwrap()
+            .read_to_string(&mut read)
+            .unwrap();
+        assert!(read == whole);
+    }
+    let server = Server::start(&[(200, "content-range: bytes 0-4/5\nabc")]);
+    let error = server.bucket().read_ends("x").unwrap_err();
+    assert!(error.message.contains("number of bytes"), "{error}");
+}
+
+#[test]
+fn a_trial_sends_a_part_of_the_real_size() {
+    let server = Server::start(&[(200, BEGUN), (413, "<html></html>"), (204, "")]);
+    let config = S3Config {
+        part_bytes: Some(5 << 20),
+        ..server.config()
+    };
+    let error = open(&config, &KEYS).unwrap().try_upload("x").unwrap_err();
+    assert!(error.message.contains("lower backup.part_bytes"), "{error}");
+    assert_eq!(server.requests.lock()[1].1, 5 << 20);
+    assert!(server.head(2).starts_with("DELETE /b/daily/x?uploadId=7 "));
+}
+
+#[test]
+fn a_refusal_of_pod_identity_is_not_one_of_the_bucket() {
+    let agent = Server::start(&[(
+        404,
+        "(ResourceNotFoundException): no association for hidden-jwt",
+    )]);
+    let mut token = tempfile::NamedTempFile::new().unwrap();
+    token.write_all(b"hidden-jwt").unwrap();
+    let all = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*agent.url),
+        (
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+            token.path().to_str().unwrap(),
+        ),
+        // If the library missed the two above, its request would still go to this server.
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*agent.url),
+    ];
+    let config = S3Config {
+        uses_metadata_service: true,
+        ..agent.config()
+    };
+    let text = open(&config, &all).unwrap().list("").unwrap_err().message;
+    assert!(agent.head(0).contains("hidden-jwt"));
+    assert!(
+        text.contains("service for credentials answers 404 ResourceNotFoundException")
+            && !text.contains("hidden"),
+        "{text}"
+    );
 }

@@ -8,7 +8,7 @@ use object_store::PutPayload;
 use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path;
 
-use super::{Bucket, LONG, SHORT};
+use super::{Bucket, LONG, Patience, SHORT};
 use crate::error::{Error, ErrorKind};
 use crate::names::Entry;
 use crate::store::Upload;
@@ -36,16 +36,21 @@ pub(crate) struct MultipartUpload {
 }
 
 impl Bucket {
-    /// Sends a small part, and aborts the upload.
+    /// Sends a part of the real size, which a proxy or a quota may refuse, and aborts the upload.
     pub(crate) fn try_upload(&self, name: &str) -> Result<(), Error> {
-        let upload = self.upload(name)?;
+        let (upload, bytes) = (self.upload(name)?, self.0.part_bytes);
+        let part = PutPayload::from(vec![0_u8; bytes]);
         let request = || {
             self.0
                 .client
-                .put_part(&upload.key, &upload.id, 0, PutPayload::from_static(b"test"))
+                .put_part(&upload.key, &upload.id, 0, part.clone())
         };
-        self.call(SHORT, &|| {}, request)
-            .map_err(|error| error.during("upload a part"))?;
+        let patience = Patience {
+            attempt: LONG.attempt,
+            ..SHORT
+        };
+        self.call(patience, &|| {}, request)
+            .map_err(|error| error.during(format_args!("upload a part of {} MiB", bytes >> 20)))?;
         self.abort(name, &upload.id)
     }
 

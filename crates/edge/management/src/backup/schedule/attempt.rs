@@ -1,13 +1,13 @@
-//! One turn of a node: lists the target, makes the backup if it is due, and deletes those that have expired.
+//! One turn of a node: lists the target, makes the backup if it is due, reads it back, and deletes those that have expired.
 
 use std::fmt;
 use std::sync::Arc;
 
-use bifrust_backup_store::{BackupName, BackupStore, ErrorKind, Output, Upload};
-use bifrust_formats::fields::Time;
+use bifrust_backup_store::{BackupName, BackupStore, Ends, ErrorKind, Expired, Output, Upload};
 use bifrust_kv::backup::{Next, Reader};
 use tokio::runtime::Runtime;
 
+use super::calendar::Calendar;
 use super::turns::{BegunUpload, Turn};
 use super::{BackupSchedule, ScheduleStatus, Stopping};
 use crate::backup::Wish;
@@ -59,16 +59,28 @@ impl From<crate::error::Error> for Failure {
     }
 }
 
+/// A backup of this node that is stored, and has not been read back yet.
+pub(super) struct Unread {
+    name: BackupName,
+    written: Ends,
+}
+
 pub(super) struct Attempt<'a> {
     pub(super) schedule: &'a BackupSchedule,
     pub(super) runtime: &'a Arc<Runtime>,
     pub(super) turn: &'a Turn<'a>,
+    pub(super) calendar: &'a Calendar,
     pub(super) stopping: &'a Arc<Stopping>,
 }
 
 impl Attempt<'_> {
-    /// Updates the times in `status`, also if the backup then fails.
-    pub(super) fn run(&self, status: &mut ScheduleStatus) -> Result<(), Failure> {
+    /// Updates the times in `status`, also if the backup then fails. If reading it back fails, the next attempt finds it in
+    /// `unread` and tries again, so that the failure stays visible.
+    pub(super) fn run(
+        &self,
+        status: &mut ScheduleStatus,
+        unread: &mut Option<Unread>,
+    ) -> Result<(), Failure> {
         let BackupSchedule { plan, cluster, .. } = self.schedule;
         // Opened for each attempt, so that renewed credentials need no restart.
         let store = BackupStore::open(&plan.target, &plan.s3, self.stopping.clone())?;
@@ -76,25 +88,49 @@ impl Attempt<'_> {
         own.retain(|name| name.cluster == *cluster);
         let mut note_success =
             |time| (status.succeeded_at, status.due_at) = (time, plan.schedule.next_after(time));
-        let Time(now) = Time::now();
+        let now = self.calendar.now();
         let mut is_due = true;
-        if let Some(newest) = bifrust_backup_store::newest_time(&own, now) {
+        let newest = bifrust_backup_store::newest_time(&own, now);
+        if unread
+            .as_ref()
+            .is_some_and(|it| Some(it.name.made_at) != newest)
+        {
+            *unread = None;
+        }
+        if let Some(newest) = newest {
             note_success(newest);
             is_due = now >= plan.schedule.next_after(newest);
         }
         self.discard_interrupted(&store)?;
-        if !is_due {
-            return Ok(());
+        if is_due {
+            let name = BackupName {
+                made_at: self.calendar.now(),
+                cluster: cluster.clone(),
+            };
+            let written = self.make(&store, &name.to_string())?;
+            note_success(name.made_at);
+            tracing::info!(%name, "the scheduled backup is stored");
+            *unread = Some(Unread { name, written });
         }
-
-        let name = BackupName {
-            made_at: Time::now().0,
-            cluster: cluster.clone(),
+        let Some(Unread { name, written }) = unread.as_ref() else {
+            return Ok(());
         };
-        self.make(&store, &name.to_string())?;
-        note_success(name.made_at);
-        tracing::info!(%name, "the scheduled backup is stored");
-        self.delete(&store, &plan.retention.expired(&own, &name));
+        store
+            .read_back(&name.to_string(), written)
+            .map_err(|error| Failure {
+                message: format!(
+                    "the new backup may be of no use, so no older one is deleted: {error}"
+                ),
+                ..Failure::from(error)
+            })?;
+        match plan.retention.expired(&own, name, &plan.schedule) {
+            Expired::Backups(expired) => self.delete(&store, &expired),
+            Expired::AgeInDoubt => tracing::warn!(
+                %name,
+                "no old backup is deleted this time, because the new one is at least a day late; check the system clock"
+            ),
+        }
+        *unread = None;
         Ok(())
     }
 
@@ -130,7 +166,7 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    fn make(&self, store: &BackupStore, name: &str) -> Result<(), Failure> {
+    fn make(&self, store: &BackupStore, name: &str) -> Result<Ends, Failure> {
         let upload = store.upload(name)?;
         let begun = BegunUpload {
             name: name.to_owned(),
@@ -146,9 +182,9 @@ impl Attempt<'_> {
             is_partial: copied.is_err(),
         };
         let _ = self.runtime.block_on(backups.ask(id, end)); // This fails only if the backup has ended already.
-        copied?;
+        let written = copied?;
         self.runtime.block_on(self.turn.announce(None));
-        Ok(())
+        Ok(written)
     }
 
     fn copy(
@@ -156,7 +192,7 @@ impl Attempt<'_> {
         head: &[u8],
         mut reader: Reader,
         mut upload: Box<dyn Upload>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Ends, Failure> {
         let (runtime, backups) = (self.runtime.clone(), self.schedule.backups.clone());
         let id = reader.header().id.clone();
         let piece = move |number| runtime.block_on(backups.ask(id.clone(), Wish::Piece(number)));
