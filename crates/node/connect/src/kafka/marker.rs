@@ -3,7 +3,7 @@
 //! Kafka forgets a group together with its offsets, so only this marker tells such a route from a new one.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bifrust_mqtt_codec::{Qos, Subscription, SubscriptionOptions};
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use crate::link::{Link, Outcome, Outgoing, Role};
 use crate::status::{self, Health, Part};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const PROBE_LASTS: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct Marker {
@@ -49,36 +50,38 @@ impl Marker {
         }
     }
 
-    /// MQTT does not say that a topic has no retained message. So an empty message follows the subscription, and the
-    /// marker is missing if that one arrives first.
     pub(super) async fn is_set(&self) -> Result<bool, String> {
-        let subscription = Subscription {
-            filter: self.topic.clone(),
-            options: SubscriptionOptions::with_qos(Qos::AtLeastOnce),
-        };
-        let ask = async |link: &Link| -> Result<bool, String> {
-            self.publish(link, Bytes::new(), false).await?;
-            let first = link.receive(1, usize::MAX).await;
-            Ok(first.iter().any(|it| !it.payload.is_empty()))
-        };
-        let ask_in_time = async |link: &Link| {
-            let late = |_| Err("the broker gives no answer".to_owned());
-            timeout(ANSWER_WITHIN, ask(link)).await.unwrap_or_else(late)
-        };
-        let answer = self.with_link(vec![subscription], ask_in_time).await;
+        let late = |_| Err("the broker gives no answer".to_owned());
+        let answer = timeout(ANSWER_WITHIN, self.ask())
+            .await
+            .unwrap_or_else(late);
         answer.map_err(|why| {
             format!(
                 "the group has no offsets, and the route cannot find out at the source whether it is new: {why}; let \
-                 the client {} publish and subscribe to $connect/{}/#, or set start_from",
+                 the client {} retain messages and subscribe below $connect/{}/, or set start_from",
                 self.client_id, self.route
             )
         })
     }
 
+    /// MQTT does not say that a topic has no retained message. So the second filter gets a short-lived one, and the marker
+    /// is missing if that arrives first. A live message would not do, because it can overtake retained ones.
+    async fn ask(&self) -> Result<bool, String> {
+        let probe = ByteString::from(format!("{}/{:08x}", self.topic, fastrand::u32(..)));
+        self.retain(&probe, Some(Instant::now() + PROBE_LASTS))
+            .await?;
+        let subscriptions = [self.topic.clone(), probe].map(|filter| Subscription {
+            filter,
+            options: SubscriptionOptions::with_qos(Qos::AtLeastOnce),
+        });
+        let receive = async |link: &Link| link.receive(1, usize::MAX).await;
+        let first = self.with_link(subscriptions.into(), receive).await;
+        Ok(first.iter().any(|it| it.topic == self.topic))
+    }
+
     /// Waits for the broker however long that takes.
     pub(super) async fn set(self) {
-        let publish = async |link: &Link| self.publish(link, self.payload.clone(), true).await;
-        if let Err(why) = self.with_link(Vec::new(), publish).await {
+        if let Err(why) = self.retain(&self.topic, None).await {
             tracing::error!(
                 route = %self.route,
                 "the route cannot note at the source that it has started, so it may skip records if Kafka forgets its \
@@ -88,17 +91,18 @@ impl Marker {
         }
     }
 
-    async fn publish(&self, link: &Link, payload: Bytes, retain: bool) -> Result<(), String> {
+    async fn retain(&self, topic: &ByteString, expires: Option<Instant>) -> Result<(), String> {
         let message = Outgoing {
-            topic: self.topic.clone(),
-            payload,
+            topic: topic.clone(),
+            payload: self.payload.clone(),
             is_acknowledged: true,
-            retain,
-            expires: None,
+            retain: true,
+            expires,
             perishable_since: None,
             properties: Bytes::new(),
         };
-        let outcomes = link.publish(vec![message]).await;
+        let publish = async |link: &Link| link.publish(vec![message]).await;
+        let outcomes = self.with_link(Vec::new(), publish).await;
         outcomes
             .iter()
             .find_map(Outcome::refusal)
