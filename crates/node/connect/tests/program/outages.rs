@@ -84,7 +84,7 @@ impl System {
             urls(&bridge_to_cloud)
         );
         let archiver = format!(
-            "[source]\n{}[routes.db]\ntopics = \"t/#\"\n\
+            "[source]\nbridge_users = \"*\"\n{}[routes.db]\ntopics = \"t/#\"\n\
              postgres = {{ url = \"postgresql://postgres@{}\", table = \"messages\", create_table = true }}\n\
              [routes.log]\ntopics = \"t/#\"\nkafka = {{ servers = \"{}\", topic = \"messages\" }}\n",
             urls(&archiver_to_cloud),
