@@ -16,7 +16,8 @@ use bifrust_management::access::creator;
 use bifrust_management::broker::Broker;
 use bifrust_management::registry;
 use bifrust_management::rights::Users;
-use bifrust_registry::{Change, Kind, steps};
+use bifrust_providers::Replaced;
+use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, steps};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -203,9 +204,7 @@ async fn make(broker: &Broker, planned: &Planned, pruning: Pruning) -> Result<()
         made += 1;
     }
     for some in steps(&changes) {
-        let registry = &broker.services.registry;
-        let committed =
-            registry::commit(bifrust_registry::Author::Operator, registry, some.to_vec());
+        let committed = commit(&broker.services.registry, some.to_vec());
         (committed.await).map_err(|error| stopped(error.into(), made))?;
         made += count(some);
     }
@@ -214,6 +213,36 @@ async fn make(broker: &Broker, planned: &Planned, pruning: Pruning) -> Result<()
         made += 1;
     }
     Ok(())
+}
+
+/// Makes one step, also if logins have replaced weak hashes of its users since the comparison. Each hash is replaced once.
+async fn commit(registry: &Registry, mut step: Vec<Change>) -> Result<(), ChangeError> {
+    loop {
+        let result = registry::commit(Author::Operator, registry, step.clone()).await;
+        if !matches!(result, Err(ChangeError::Conflict(_))) || !follow_hashes(registry, &mut step) {
+            return result;
+        }
+    }
+}
+
+/// Gives the users of these changes the replacements of their weak hashes. Returns whether there was one.
+fn follow_hashes(registry: &Registry, changes: &mut [Change]) -> bool {
+    let mut has_followed = false;
+    for change in changes {
+        if let Some(Item::User(now)) = registry.get(&change.target)
+            && let Some(Item::User(before)) = &mut change.before
+            && Replaced::of(&now.password_hash, &before.password_hash) != Replaced::No
+        {
+            if let Some(Item::User(after)) = &mut change.after
+                && after.password_hash == before.password_hash
+            {
+                after.password_hash.clone_from(&now.password_hash);
+            }
+            before.password_hash = now.password_hash;
+            has_followed = true;
+        }
+    }
+    has_followed
 }
 
 /// The changes that make the registry and the groups as the document says.
