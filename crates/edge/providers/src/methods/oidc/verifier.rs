@@ -30,7 +30,7 @@ const OF_ID_TOKENS: [&str; 4] = ["nonce", "at_hash", "c_hash", "events"];
 
 /// Claims that access tokens have, and ID tokens do not. The token of a program may have only one of the last three:
 /// `appid` or `azpacr` at Entra ID, and `gty` at Auth0.
-const OF_ACCESS_TOKENS: [&str; 6] = ["scope", "scp", "client_id", "appid", "azpacr", "gty"];
+const OF_ACCESS_TOKENS: [&str; 5] = ["scope", "scp", "appid", "azpacr", "gty"];
 
 /// Zitadel gives both kinds of tokens the same audiences, and the claim `client_id`. Only its access tokens have all of
 /// the first claims, and only its ID tokens have any of the second, which describe a login.
@@ -213,7 +213,10 @@ fn check_access_token(claims: &Claims, header: &Header, audience: &Audience) -> 
                 let mut of_zitadel = OF_ZITADEL_ACCESS_TOKENS.into_iter();
                 let is_of_zitadel =
                     of_zitadel.all(|name| claims.contains_key(name)) && !has_any(&OF_LOGINS);
-                has_any(&OF_ACCESS_TOKENS)
+                // An ID token may have `client_id` too, and a token exchange can take the clients out of its audience.
+                let is_of_client =
+                    has_any(&["client_id"]) && (has_any(&["jti"]) || !has_any(&OF_LOGINS));
+                (has_any(&OF_ACCESS_TOKENS) || is_of_client)
                     && !has_any(&OF_ID_TOKENS)
                     // Cognito names the kind here.
                     && claims.get("token_use").is_none_or(|kind| kind != "id")

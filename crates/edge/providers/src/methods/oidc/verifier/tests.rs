@@ -100,6 +100,11 @@ fn access_tokens_are_told_from_id_tokens_in_the_forms_of_known_issuers() {
             json!({"aud": ["console", "api"], "client_id": "console", "azp": "console"}),
             "ID token",
         ),
+        (
+            "JWT",
+            json!({"aud": "api", "client_id": "console", "auth_time": 1}),
+            "ID token",
+        ),
         // Cognito.
         (
             "JWT",
