@@ -5,7 +5,7 @@
 //! turn, lists the target, and makes the backup unless it is there.
 
 mod attempt;
-mod calendar;
+pub(crate) mod calendar;
 mod turns;
 
 use std::io;

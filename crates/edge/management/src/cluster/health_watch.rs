@@ -14,6 +14,7 @@ use bifrust_storage::Store;
 use bifrust_text::time;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::schedule::calendar::agreed_time;
 use crate::cluster::health::findings::Findings;
 use crate::cluster::health::{OwnNode, RangeSurvey, Starts, needs_survey};
 use crate::cluster::membership::{current_health, membership};
@@ -187,7 +188,7 @@ impl Noticer {
             by_node: BTreeMap::from([(watch.nodes.own().to_string(), self.own.clone())]),
             expired_of_tenants: self.expired_of_tenants,
             registry: watch.services.registry.occupancy(),
-            now,
+            now: agreed_time(&watch.slot),
         }
     }
 

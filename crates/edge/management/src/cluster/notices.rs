@@ -109,7 +109,7 @@ pub(crate) struct AllNotices {
     pub(crate) expired_of_tenants: usize,
     /// Each node has a copy of the whole registry.
     pub(crate) registry: Occupancy,
-    /// In seconds since 1970.
+    /// In seconds since 1970, by the same clocks as the schedule of backups.
     pub(crate) now: u64,
 }
 

@@ -18,7 +18,7 @@ const STEP_MAX: u64 = 60;
 const STEADY_AFTER: Duration = Duration::from_secs(10);
 
 /// Seconds since 1970: this node's system clock, less what it is ahead of the others.
-pub(super) fn agreed_time(slot: &ClusterSlot) -> u64 {
+pub(crate) fn agreed_time(slot: &ClusterSlot) -> u64 {
     let Time(own_time) = Time::now();
     let Ok(cluster) = slot.cluster() else {
         return own_time;
