@@ -55,8 +55,7 @@ class Debian(Chroot):
         return self.run("bifrust", command, "-u", "acme/alice", "-P", "s3cret", *words, **more)
 
     def add_user(self, name: str, *more: str) -> None:
-        rules = ["--publish", "#", "--subscribe", "#"]
-        self.run("bifrust", "user", "add", "--tenant", "acme", "--user", name, *rules, *more, input="s3cret")
+        self.run("bifrust", "user", "add", "--tenant", "acme", "--user", name, "--all-topics", *more, input="s3cret")
 
     def is_enabled(self) -> bool:
         return self.run("systemctl", "is-enabled", "bifrust.service", check=False).stdout == "enabled\n"
