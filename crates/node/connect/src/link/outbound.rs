@@ -330,7 +330,8 @@ impl Outbound {
         }
         if message.retain && !allowed.retain {
             return Some(Outcome::Refused(
-                "the broker takes no retained messages; set keep_retain = false".to_owned(),
+                "the broker takes no retained messages (a bridge can set keep_retain = false)"
+                    .to_owned(),
             ));
         }
         let id = PacketId::new(((self.first_id + at) % IDS + 1) as u16)
