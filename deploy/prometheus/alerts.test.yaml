@@ -319,3 +319,14 @@ tests:
       - eval_time: 30m
         expr: 'sum by (job, reason) (ALERTS{alertname="BifrustBackupFailing", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", reason="refused"}', value: 1}]
+  # No backup is due. That of `mqtt` stays unreadable, and that of `other` is read at the second attempt.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_backup_due_timestamp_seconds{job="mqtt", instance="a"}', values: 86400x40}
+      - {series: 'bifrust_backup_failures_total{job="mqtt", instance="a", reason="unreadable"}', values: 0+1x40}
+      - {series: 'bifrust_backup_due_timestamp_seconds{job="other", instance="a"}', values: 86400x40}
+      - {series: 'bifrust_backup_failures_total{job="other", instance="a", reason="unreadable"}', values: 0 1x39}
+    promql_expr_test:
+      - eval_time: 30m
+        expr: 'sum by (job, reason) (ALERTS{alertname="BifrustBackupFailing", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", reason="unreadable"}', value: 1}]

@@ -219,10 +219,12 @@ groups:
         annotations:
           summary: "The scheduled backup of {{ $labels.job }} is 3 hours late."
           description: Run `bifrust status` to see why it fails, and `bifrust doctor` to try the target.
+      # A backup that cannot be read back is stored, so the next one is not due.
       - alert: BifrustBackupFailing
         expr: |
           sum by (job, reason) (increase(bifrust_backup_failures_total[1h])) > 0
             and on (job) time() > max by (job) (bifrust_backup_due_timestamp_seconds)
+            or sum by (job, reason) (increase(bifrust_backup_failures_total{reason="unreadable"}[2h])) > 2
         for: 15m
         labels: {severity: warning}
         annotations:

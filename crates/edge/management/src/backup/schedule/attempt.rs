@@ -19,13 +19,21 @@ pub(super) enum Reason {
     Unavailable,
     Refused,
     Node,
+    /// The backup is stored, but cannot be read back.
+    Unreadable,
 }
 
 impl Reason {
-    pub(super) const ALL: [Self; 4] = [Self::Config, Self::Unavailable, Self::Refused, Self::Node];
+    pub(super) const ALL: [Self; 5] = [
+        Self::Config,
+        Self::Unavailable,
+        Self::Refused,
+        Self::Node,
+        Self::Unreadable,
+    ];
 
     pub(super) fn name(self) -> &'static str {
-        ["config", "unavailable", "refused", "node"][self as usize]
+        ["config", "unavailable", "refused", "node", "unreadable"][self as usize]
     }
 }
 
@@ -121,7 +129,7 @@ impl Attempt<'_> {
                 message: format!(
                     "the new backup may be of no use, so no older one is deleted: {error}"
                 ),
-                ..Failure::from(error)
+                reason: Reason::Unreadable,
             })?;
         match plan.retention.expired(&own, name, &plan.schedule) {
             Expired::Backups(expired) => self.delete(&store, &expired),

@@ -170,7 +170,7 @@ fn failed_backup(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Option<S
     let ((failed_at, why), node) = failures.max().filter(|((at, _), _)| *at > succeeded_at)?;
     let last = match succeeded_at {
         0 => "no scheduled backup is known".to_owned(),
-        time => format!("the last good one is from {}", Time(time)),
+        time => format!("the newest one is from {}", Time(time)),
     };
     Some(format!(
         "the scheduled backup failed on {} at {}, and {last}: {why}",
