@@ -213,10 +213,12 @@ fn the_command_line_revokes_each_token_that_it_gives_up() {
 
     stage.log_in(&node);
     stage.log_in(&node);
-    for (can_revoke, codes) in [(false, [1, 0]), (true, [0, 1])] {
+    let file = stage.home.path().join("bifrust/contexts.toml");
+    for (can_revoke, code) in [(false, 1), (true, 0)] {
         stage.played.lock().can_revoke = can_revoke;
-        let commands = ["logout --context prod", "key list --context prod"];
-        assert_eq!(commands.map(|words| stage.cli(words).code), codes);
+        assert_eq!(stage.cli("logout --context prod").code, code);
+        let saved = std::fs::read_to_string(&file).unwrap();
+        assert_eq!(saved.contains("access_token"), !can_revoke);
     }
     assert_eq!(
         stage.played.lock().revoked,
