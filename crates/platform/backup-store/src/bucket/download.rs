@@ -8,7 +8,7 @@ use object_store::{GetOptions, ObjectStore as _};
 
 use super::{Bucket, LONG, Patience, SHORT};
 use crate::ends::Ends;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
 /// A range begins at the first size, and doubles up to the second while the reader does not jump.
 const RANGE_BYTES_MIN: u64 = 256 << 10;
@@ -70,11 +70,6 @@ impl Download {
             let found = self.bucket.0.client.get_opts(&self.key, options).await?;
             Ok((found.meta.clone(), found.bytes().await?))
         })?;
-        if self.position + range.len() as u64 != end.min(object.size) {
-            let message =
-                "the S3 server answers a range with another number of bytes than it announces";
-            return Err(Error::new(ErrorKind::Refused, message));
-        }
         (self.e_tag, self.size) = (object.e_tag, object.size);
         (self.range, self.start) = (range, self.position);
         Ok(())

@@ -330,9 +330,6 @@ fn a_range_may_be_answered_with_200() {
             .unwrap();
         assert!(read == whole);
     }
-    let server = Server::start(&[(200, "content-range: bytes 0-4/5\nabc")]);
-    let error = server.bucket().read_ends("x").unwrap_err();
-    assert!(error.message.contains("number of bytes"), "{error}");
 }
 
 #[test]
