@@ -1,5 +1,6 @@
 //! The nodes and ranges of a cluster: their state and health, maintenance, checks, splits and recovery.
 
+pub(crate) mod calendar;
 pub mod checks;
 pub mod health;
 pub mod health_watch;

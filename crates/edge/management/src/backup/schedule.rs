@@ -5,7 +5,6 @@
 //! turn, lists the target, and makes the backup unless it is there.
 
 mod attempt;
-pub(crate) mod calendar;
 mod turns;
 
 use std::io;
@@ -20,9 +19,9 @@ use bifrust_threads::{Stop, Thread, contain};
 use tokio::runtime::Runtime;
 
 use self::attempt::{Attempt, Failure, Reason, Unread};
-use self::calendar::{Calendar, agreed_time};
 use self::turns::Turns;
 use super::BackupSlot;
+use crate::cluster::calendar::{Calendar, agreed_time};
 use crate::cluster::notices::ScheduleStatus;
 use crate::cluster::slot::ClusterSlot;
 use crate::nodes::Nodes;

@@ -14,7 +14,7 @@ use bifrust_storage::Store;
 use bifrust_text::time;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::schedule::calendar::agreed_time;
+use crate::cluster::calendar::agreed_time;
 use crate::cluster::health::findings::Findings;
 use crate::cluster::health::{OwnNode, RangeSurvey, Starts, needs_survey};
 use crate::cluster::membership::{current_health, membership};

@@ -7,10 +7,10 @@ use bifrust_backup_store::{BackupName, BackupStore, Ends, ErrorKind, Expired, Ou
 use bifrust_kv::backup::{Next, Reader};
 use tokio::runtime::Runtime;
 
-use super::calendar::Calendar;
 use super::turns::{BegunUpload, Turn};
 use super::{BackupSchedule, ScheduleStatus, Stopping};
 use crate::backup::Wish;
+use crate::cluster::calendar::Calendar;
 
 /// Where a failure has its cause.
 #[derive(Clone, Copy)]

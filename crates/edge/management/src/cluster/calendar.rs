@@ -40,14 +40,14 @@ pub(crate) fn agreed_time(slot: &ClusterSlot) -> u64 {
 }
 
 /// The latest reading of the time, which goes on without jumps.
-pub(super) struct Calendar {
+pub(crate) struct Calendar {
     time: u64,
     read_at: Instant,
     steady_at: Instant,
 }
 
 impl Calendar {
-    pub(super) fn new(time: u64, at: Instant) -> Self {
+    pub(crate) fn new(time: u64, at: Instant) -> Self {
         Self {
             time,
             read_at: at,
@@ -56,7 +56,7 @@ impl Calendar {
     }
 
     /// Takes a new reading, and returns whether the time has jumped.
-    pub(super) fn set(&mut self, time: u64, at: Instant) -> bool {
+    pub(crate) fn set(&mut self, time: u64, at: Instant) -> bool {
         let has_jumped = time.abs_diff(self.time_at(at)) > STEP_MAX;
         if has_jumped {
             self.steady_at = at + STEADY_AFTER;
@@ -66,11 +66,11 @@ impl Calendar {
     }
 
     /// Whether the latest reading can be acted on.
-    pub(super) fn is_steady(&self) -> bool {
+    pub(crate) fn is_steady(&self) -> bool {
         self.read_at >= self.steady_at
     }
 
-    pub(super) fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.time_at(Instant::now())
     }
 
