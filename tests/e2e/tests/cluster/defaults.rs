@@ -1,24 +1,6 @@
 //! What a node allows when nobody has turned on a switch. Each test runs on one node and on three.
 
-use bifrust_e2e::broker::Builder;
-use bifrust_e2e::{Api, Broker, nodes};
-
-/// Makes the tests `NAME::one_node` and `NAME::three_nodes` from `fn NAME(nodes: usize)`.
-macro_rules! on_one_node_and_three {
-    ($($name:ident),+ $(,)?) => {$(
-        mod $name {
-            #[test]
-            fn one_node() {
-                super::$name(1);
-            }
-
-            #[test]
-            fn three_nodes() {
-                super::$name(3);
-            }
-        }
-    )+};
-}
+use crate::sizes::start;
 
 mod creation;
 mod identity;
@@ -27,13 +9,3 @@ mod matrix;
 mod network;
 mod removal;
 mod rules;
-
-/// Starts this number of nodes, and returns them with the API of the first. Three nodes each have all data by then.
-fn start(builder: Builder, count: usize) -> (Broker, Api) {
-    let broker = builder.nodes(count).start();
-    if count > 1 {
-        nodes::wait_for_voters(&broker);
-    }
-    let api = Api::of(&broker);
-    (broker, api)
-}

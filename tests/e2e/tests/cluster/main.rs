@@ -1,5 +1,8 @@
 //! Tests that start the clusters that they need. They take longest, so `./verify` starts them first.
 
+#[macro_use]
+mod sizes;
+
 mod any_node;
 mod api_messages;
 mod api_topology;
@@ -39,6 +42,7 @@ mod nonstop;
 mod one_broker;
 mod partitions;
 mod qos_order;
+mod queues;
 mod quotas;
 mod readme;
 mod rebalance;
