@@ -170,6 +170,14 @@ pub enum Fault {
     RewindsShort,
     /// A repeated rewind is carried out again.
     RewindsRepeated,
+    /// A full queue drops a message, and does not mark its session.
+    DropsUnmarked,
+    /// The mark of a session is only in memory.
+    MarksUnstored,
+    /// A mark is cleared before the client has learnt of it.
+    MarksClearedEarly,
+    /// The full queue of a group does not mark its members.
+    MembersUnmarked,
 }
 
 impl Fault {
@@ -214,7 +222,11 @@ impl Fault {
     ];
 
     /// Those of services on several nodes, which the simulation of ranges cannot notice.
-    pub const OF_SERVICES: [Self; 42] = [
+    pub const OF_SERVICES: [Self; 46] = [
+        Self::DropsUnmarked,
+        Self::MarksUnstored,
+        Self::MarksClearedEarly,
+        Self::MembersUnmarked,
         Self::FinishedRowsStay,
         Self::BystandersSetAside,
         Self::RefusedLoansReturned,
