@@ -34,3 +34,6 @@ pub const WILL_CERTIFICATES: u16 = 8;
 
 /// A tenant's HTTP authenticator can have the fields `publish` and `subscribe`.
 pub const HTTP_FALLBACK_RULES: u16 = 8;
+
+/// A session records whether its client has got the CONNACK that reports it as new.
+pub const UNTOLD_SESSIONS: u16 = 8;
