@@ -290,7 +290,7 @@ impl Session {
         qos == Qos::AtMostOnce
             || self.window.has_room_for(self.next_seq, count)
                 && self.shares.as_ref().is_none_or(|shares| {
-                    !shares.is_full(self.tenant.settings.load().session_inbox_bytes)
+                    !shares.is_full(self.tenant.settings.load().memory_queue_bytes())
                         && self.loans_leave_room(self.next_seq, count)
                 })
     }

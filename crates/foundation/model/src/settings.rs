@@ -134,6 +134,30 @@ impl Settings {
         "DebugModeEnabled",
     ];
 
+    /// The messages and the bytes of a queue that must have a limit, unless the settings give one.
+    pub const QUEUE_MESSAGES: u32 = 10_000;
+    /// See [`Self::QUEUE_MESSAGES`].
+    pub const QUEUE_BYTES: u64 = 64 << 20;
+
+    /// Maximum number of messages of a queue in memory.
+    #[inline]
+    pub fn memory_queue_messages(&self) -> u32 {
+        self.session_inbox_size.unwrap_or(Self::QUEUE_MESSAGES)
+    }
+
+    /// Maximum size of a queue in memory, in bytes.
+    #[inline]
+    pub fn memory_queue_bytes(&self) -> u64 {
+        self.session_inbox_bytes.unwrap_or(Self::QUEUE_BYTES)
+    }
+
+    /// The expiry of a persistent session of MQTT 3, whose client cannot ask for one. A session that was never resumed may
+    /// belong to a client with random identifiers, so it ends sooner.
+    pub fn v3_session_expiry(&self, is_resumed: bool) -> u32 {
+        let default = if is_resumed { u32::MAX } else { 30 * 86_400 };
+        self.clamp_session_expiry(self.v3_session_expiry_seconds.unwrap_or(default))
+    }
+
     /// These settings after `change`, as in `Settings::default().with(|it| it.max_inflight = 7)`.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
@@ -148,6 +172,8 @@ impl Settings {
     #[must_use]
     pub fn with_safeguards_of(mut self, other: &Self) -> Self {
         self.bind_client_ids |= other.bind_client_ids;
+        self.session_inbox_size = self.session_inbox_size.or(other.session_inbox_size);
+        self.session_inbox_bytes = self.session_inbox_bytes.or(other.session_inbox_bytes);
         self.limit_group_inflight |= other.limit_group_inflight;
         self.refuse_control_characters |= other.refuse_control_characters;
         for (own, other) in [
@@ -242,11 +268,11 @@ mod optional_limit {
     #[derive(Deserialize, Serialize)]
     #[serde(untagged)]
     enum Limit {
-        Number(u32),
+        Number(u64),
         Word(String),
     }
 
-    pub(super) fn serialize<T: Copy + Into<u32>, S: Serializer>(
+    pub(super) fn serialize<T: Copy + Into<u64>, S: Serializer>(
         limit: &Option<T>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
@@ -256,7 +282,7 @@ mod optional_limit {
         }
     }
 
-    pub(super) fn deserialize<'de, T: TryFrom<u32>, D: Deserializer<'de>>(
+    pub(super) fn deserialize<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<T>, D::Error> {
         match Limit::deserialize(deserializer)? {
@@ -347,6 +373,17 @@ mod tests {
         };
         assert_eq!(settings.clamp_session_expiry(0), 0);
         assert_eq!(settings.clamp_session_expiry(5), 60);
-        assert_eq!(settings.clamp_session_expiry(u32::MAX), 604_800);
+        assert_eq!(settings.clamp_session_expiry(u32::MAX), 365 * 86_400);
+    }
+
+    #[test]
+    fn a_resumed_v3_session_lasts_longer_unless_its_expiry_is_set() {
+        let days =
+            |settings: Settings| [false, true].map(|it| settings.v3_session_expiry(it) / 86_400);
+        assert_eq!(days(Settings::default()), [30, 365]);
+        let capped = Settings::default().with(|it| it.max_session_expiry_seconds = 7 * 86_400);
+        assert_eq!(days(capped), [7, 7]);
+        let set = Settings::default().with(|it| it.v3_session_expiry_seconds = Some(30 * 86_400));
+        assert_eq!(days(set), [30, 30]);
     }
 }

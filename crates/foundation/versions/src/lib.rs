@@ -37,3 +37,7 @@ pub const HTTP_FALLBACK_RULES: u16 = 8;
 
 /// A session records whether its client has got the CONNACK that reports it as new.
 pub const UNTOLD_SESSIONS: u16 = 8;
+
+/// Inserts say what the disk and the tenant's quota leave to a queue, and the settings for the size of queues and for the
+/// expiry of MQTT 3 sessions can be `none`.
+pub const ROOM: u16 = 8;

@@ -271,7 +271,7 @@ fn settings_and_keys_take_the_units_that_fit_them() {
         it.max_user_payload_bytes = 4 << 20;
         it.in_bound_band_width = 1024;
         it.max_session_expiry_seconds = 30 * 86_400;
-        it.v3_session_expiry_seconds = 60;
+        it.v3_session_expiry_seconds = Some(60);
     });
     assert_eq!(config.settings, expected);
     for (line, expected) in [

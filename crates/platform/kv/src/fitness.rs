@@ -13,6 +13,7 @@
 
 mod absent;
 mod data_connection;
+mod disks;
 mod identity;
 mod judge;
 mod links;

@@ -76,6 +76,7 @@ struct Owner {
     driver: Driver,
     book: Arc<RuleBook>,
     observed: tokio::sync::watch::Receiver<Observed>,
+    fullest_disk: Arc<bifrust_storage::HeadroomGauge>,
     has_majority: Arc<AtomicBool>,
     counters: Arc<Counters>,
     services: Mutex<Vec<Hosting>>,
@@ -170,7 +171,7 @@ impl Node {
         let replaces = tokio::sync::watch::Sender::default();
         let has_majority = Arc::new(AtomicBool::new(false));
         let monitor = Monitor::new(&others, &store, &driver, &clock, has_majority.clone())?;
-        let observed = monitor.observed();
+        let (observed, fullest_disk) = (monitor.observed(), monitor.fullest_disk());
         let balancer = Balancer::new(id, cluster, driver.clone())
             .woken_by(monitor.observed())
             .replacing(replaces.subscribe())
@@ -199,6 +200,7 @@ impl Node {
                 driver,
                 book,
                 observed,
+                fullest_disk,
                 has_majority,
                 counters,
                 services: Mutex::default(),
@@ -282,6 +284,10 @@ impl Node {
                 .collect()
         };
         self.owner.driver.call(move |core| done(summarise(core)));
+    }
+
+    pub(crate) fn fullest_disk(&self) -> &Arc<bifrust_storage::HeadroomGauge> {
+        &self.owner.fullest_disk
     }
 
     pub(crate) fn observed(&self) -> tokio::sync::watch::Receiver<Observed> {

@@ -235,6 +235,16 @@ impl Node {
         }
     }
 
+    /// What is left of the fullest disk of the nodes that store ranges.
+    pub fn fullest_disk(&self) -> std::sync::Arc<bifrust_storage::HeadroomGauge> {
+        match &self.0 {
+            Ranges::Replicated(node) => node.fullest_disk().clone(),
+            Ranges::Alone(_) => self.store().headroom().clone(),
+            #[cfg(feature = "testing")]
+            Ranges::Simulated(_) => self.store().headroom().clone(),
+        }
+    }
+
     /// What this node concludes about itself and the others, if they share the ranges.
     pub fn observed(&self) -> Option<tokio::sync::watch::Receiver<Observed>> {
         match &self.0 {

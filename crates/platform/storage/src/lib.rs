@@ -25,6 +25,7 @@ mod folder;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzz;
+mod headroom;
 mod manifest;
 #[cfg(feature = "testing")]
 mod memory;
@@ -42,6 +43,7 @@ pub use disk::open_fjall;
 pub use engine::{Direction, Engine, KEY_BYTES_MAX, Read, Row, Rows, VALUE_BYTES_MAX, check_row};
 pub use error::{OpenError, StorageError};
 pub use folder::{write_durably, write_private};
+pub use headroom::{Headroom, HeadroomGauge};
 pub use manifest::{FORMAT_VERSION, FreshCluster, Id, Manifest};
 #[cfg(feature = "testing")]
 pub use memory::{Journaled, open_memory};

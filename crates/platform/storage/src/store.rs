@@ -18,8 +18,8 @@ use bifrust_versions::FolderFormat;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    Config, Engine, FatalHandler, FreeSpaceFloor, Id, Keyspace, Manifest, OpenError, Read,
-    StorageError, WriteBatch, damage, disk,
+    Config, Engine, FatalHandler, FreeSpaceFloor, HeadroomGauge, Id, Keyspace, Manifest, OpenError,
+    Read, StorageError, WriteBatch, damage, disk,
     folder::FolderLock,
     restoring,
     space::{self, SpaceProbe},
@@ -78,6 +78,7 @@ struct Inner {
     admits: AtomicBool,
     disk_bytes: AtomicU64,
     spare_bytes: AtomicU64,
+    headroom: Arc<HeadroomGauge>,
     /// Whether the number of tombstones became high since the last maintenance.
     has_tombstones: AtomicBool,
     failed: AtomicBool,
@@ -358,6 +359,11 @@ impl Store {
         self.owner.inner.spare_bytes.load(Ordering::Relaxed)
     }
 
+    /// What is left of the disk, as the writer thread last measured it. A store in memory measures nothing.
+    pub fn headroom(&self) -> &Arc<HeadroomGauge> {
+        &self.owner.inner.headroom
+    }
+
     /// Syncs all writes, calls their callbacks and ends the writer thread. Later writes are
     /// refused; reads still work.
     pub fn shutdown(&self) {
@@ -377,6 +383,7 @@ impl Inner {
             admits: AtomicBool::new(true),
             disk_bytes: AtomicU64::new(0),
             spare_bytes: AtomicU64::new(u64::MAX),
+            headroom: Arc::default(),
             has_tombstones: AtomicBool::new(false),
             failed: AtomicBool::new(false),
             closed: AtomicBool::new(false),

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use bifrust_dist::{Deliverer, Dist};
 use bifrust_kv::{Ack, CallRows, Client, Clock, ExecuteError, Node, Then};
-use bifrust_model::{Durability, NodeRef, SessionKey, Settings, TenantNumber};
+use bifrust_model::{Durability, NodeRef, SessionKey, TenantNumber};
 use bifrust_plugin_api::{Events, Meters};
 use bifrust_registry::Registry;
 use bifrust_session_dict::{Dict, HasRows};
@@ -451,19 +451,6 @@ fn refusal(reply: &Reply) -> InboxError {
     }
 }
 
-/// The tenant's bounds for the queue of a session. Commands get them through [`Hub::timed`].
-pub(crate) fn bounds(settings: &Settings) -> Bounds {
-    Bounds {
-        messages: settings.session_inbox_size,
-        bytes: settings.session_inbox_bytes,
-        queues_qos0: settings.qos0_offline_queue,
-        drops_oldest_qos0: settings.qos0_drop_oldest,
-        drops_held: false,
-        now_ms: None,
-        long_from: None,
-    }
-}
-
 impl Inbox {
     fn has_queue_space(&self, tenant: TenantNumber) -> bool {
         let usage = self.hub().reporting.usage.as_ref();
@@ -477,7 +464,11 @@ impl Inbox {
             return bounds;
         }
         Bounds {
-            bytes: bounds.bytes.min(QUEUE_BYTES_AT_QUOTA + len as u64),
+            bytes: match bounds.room {
+                Some(_) => bounds.bytes,
+                None => bounds.bytes.min(QUEUE_BYTES_AT_QUOTA + len as u64),
+            },
+            room: bounds.room.map(|it| it.below(QUEUE_BYTES_AT_QUOTA + 1)),
             drops_oldest_qos0: false,
             drops_held: false,
             ..bounds

@@ -3,6 +3,29 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use bifrust_model::Settings;
+
+/// The sizes by which a queue without a chosen limit is judged when room is short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueStandard {
+    /// A queue with fewer messages than this, and fewer `bytes`, is full only if its whole tenant takes too much of the
+    /// disk. QoS 0 messages are queued only within these two.
+    pub messages: u32,
+    /// See `messages`.
+    pub bytes: u64,
+    /// A queue with fewer bytes than this is small, and is the last of its tenant to be full.
+    pub small_bytes: u64,
+}
+
+impl QueueStandard {
+    /// The standard of the product.
+    pub const DEFAULT: Self = Self {
+        messages: Settings::QUEUE_MESSAGES,
+        bytes: Settings::QUEUE_BYTES,
+        small_bytes: 64 << 10,
+    };
+}
+
 /// Bounds of the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -13,6 +36,8 @@ pub struct Config {
     /// A queue is long from this many messages on, or from 512 times as many bytes; 1 to 16,384. A long queue is
     /// never read as a whole, but costs a few more writes.
     pub long_queue_min: u32,
+    /// Only a simulation with tiny disks has another standard than the default.
+    pub standard_queue: QueueStandard,
     /// Number of messages that one command to a group's queue lends, moves or deletes, at least 1. A message counts
     /// once more for each 2 KiB. Other tenants wait during a command, and further commands cost a round of consensus.
     pub group_work_max: u32,
@@ -41,6 +66,7 @@ impl Default for Config {
         Self {
             heads_bytes_max: 64 << 20,
             long_queue_min: 4_096,
+            standard_queue: QueueStandard::DEFAULT,
             group_work_max: 1_024,
             targets_max: positive(512),
             broadcast_window: positive(16_384),

@@ -103,6 +103,30 @@ impl GroupOptions {
 }
 
 impl Declaration {
+    /// The number of messages or bytes that stands for no limit: the queue grows while the disk has room. Programs that
+    /// read JSON numbers as doubles still get it right.
+    pub const NO_LIMIT: u64 = 1_000_000_000_000_000;
+
+    /// The most bytes that one member adds to the limit of an automatic queue, so that the sum of all fits into its field.
+    /// A member without a limit adds this, for messages too.
+    pub(crate) const MEMBER_MAX: u64 = 1 << 44;
+
+    /// The limits that somebody has chosen: messages and bytes.
+    pub fn chosen_limits(&self) -> (Option<u64>, Option<u64>) {
+        let none_from = if self.is_automatic {
+            Self::MEMBER_MAX
+        } else {
+            Self::NO_LIMIT
+        };
+        let chosen = |limit| (limit < none_from).then_some(limit);
+        (chosen(self.messages), chosen(self.bytes))
+    }
+
+    /// Whether somebody has chosen a limit for the bytes.
+    pub fn has_byte_limit(&self) -> bool {
+        self.chosen_limits().1.is_some()
+    }
+
     /// Whether `new` may replace this declaration. Other changes would move waiting messages out of their order, or
     /// leave them in a partition that no member reads.
     pub fn allows(&self, new: &Self) -> bool {

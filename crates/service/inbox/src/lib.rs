@@ -39,7 +39,7 @@ mod will;
 
 pub use bifrust_kv::Then;
 pub use client::{Inbox, LeaderChange, Lookup, OpenError, Reconciliation, SubscriptionPage};
-pub use config::Config;
+pub use config::{Config, QueueStandard};
 pub use delivery::{Delivery, Fetched, Owner, PageLimit, Push, Queued, Skipped, Source, packet_id};
 pub use ended_connection::{EndReason, EndReport, EndedConnection};
 pub use error::{InboxError, PicksError};

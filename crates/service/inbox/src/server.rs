@@ -17,6 +17,7 @@ mod others;
 mod overflows;
 mod presence;
 mod purge;
+mod room;
 mod route_limit;
 mod route_lock;
 mod route_repair;

@@ -28,6 +28,7 @@ mod query;
 mod queue;
 mod reconcile;
 mod repeat;
+mod room;
 mod row_source;
 mod settle;
 mod skipping;
@@ -75,6 +76,7 @@ pub(crate) use payloads::check as check_payloads;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
 pub(crate) use query::{Answer, Due, Marks, Page, Query, RouteChange, has_rows};
+pub(crate) use room::{Holding, Room, SCARCE_PART, TenantUse};
 pub(crate) use wire::{Pushed, decode_loans, decode_pushes, encode_loans, encode_pushes};
 
 use heads::Heads;

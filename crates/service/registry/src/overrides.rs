@@ -17,6 +17,18 @@ pub(crate) fn version_of_setting(name: &str) -> u16 {
     find(name).map_or(0, |row| row.version)
 }
 
+/// The cluster version that a setting needs with this value.
+fn version_of_value(name: &str, value: &SettingValue) -> u16 {
+    let took_only_numbers = matches!(
+        name,
+        "SessionInboxSize" | "SessionInboxBytes" | "V3SessionExpirySeconds"
+    );
+    match value {
+        SettingValue::Word(_) if took_only_numbers => bifrust_versions::ROOM,
+        _ => version_of_setting(name),
+    }
+}
+
 /// Gives each setting that needs a higher cluster version its default. Each node reads its own config, so only the
 /// node itself can hold back a feature that older nodes lack.
 pub(crate) fn hold_back(settings: &mut Arc<Settings>, cluster_version: u16) {
@@ -92,7 +104,8 @@ impl Overrides {
 
     /// The cluster versions that these settings need.
     pub(crate) fn versions(&self) -> impl Iterator<Item = u16> {
-        self.values().map(|(name, _)| version_of_setting(name))
+        self.values()
+            .map(|(name, value)| version_of_value(name, value))
     }
 
     /// Whether no setting is set.

@@ -145,19 +145,32 @@ impl Usage {
         (!limits.is_empty()).then(|| Arc::new(limits))
     }
 
+    /// The tenant's quota for the bytes of its queues.
+    pub fn queue_quota(&self, tenant: TenantNumber) -> Option<u64> {
+        (self.0.registry.limits(tenant)).get(Quota::TotalPersistentSessionSpaceBytes)
+    }
+
+    /// The bytes of the tenant's queues and of its retained messages in the whole cluster, as far as this node knows.
+    pub fn stored_bytes(&self, tenant: TenantNumber) -> (u64, u64) {
+        let account = self.account(tenant);
+        account.follow_totals();
+        let total = account.total();
+        (
+            total.amount(Level::QueuedBytes),
+            total.amount(Level::RetainedBytes),
+        )
+    }
+
     /// Whether the queues of the tenant's persistent sessions are below their quota.
     pub fn has_queue_space(&self, tenant: TenantNumber) -> bool {
-        let limit = (self.0.registry.limits(tenant)).get(Quota::TotalPersistentSessionSpaceBytes);
+        let limit = self.queue_quota(tenant);
         limit.is_none_or(|limit| self.account(tenant).has_room(Level::QueuedBytes, 1, limit))
     }
 
     /// By how many bytes the tenant's queues exceed this percentage of their quota; 0 without a quota.
     pub fn queued_bytes_above(&self, tenant: TenantNumber, percent: u64) -> u64 {
-        let limit = (self.0.registry.limits(tenant)).get(Quota::TotalPersistentSessionSpaceBytes);
-        limit.map_or(0, |limit| {
-            let account = self.account(tenant);
-            account.follow_totals();
-            let used = u64::try_from(account.total()[Level::QueuedBytes]).unwrap_or(0);
+        self.queue_quota(tenant).map_or(0, |limit| {
+            let (used, _) = self.stored_bytes(tenant);
             used.saturating_sub(limit.saturating_mul(percent) / 100)
         })
     }

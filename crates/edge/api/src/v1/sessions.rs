@@ -37,8 +37,8 @@ fn checked_limits(
     caller: &Caller,
 ) -> Result<bifrust_inbox::SessionLimits, Problem> {
     let wanted = Settings::default().with(|it| {
-        it.session_inbox_size = new.queued_messages.unwrap_or(settings.session_inbox_size);
-        it.session_inbox_bytes = new.queued_bytes.unwrap_or(settings.session_inbox_bytes);
+        it.session_inbox_size = new.queued_messages;
+        it.session_inbox_bytes = new.queued_bytes;
     });
     wanted.check().map_err(|error| {
         let error = error
@@ -46,11 +46,17 @@ fn checked_limits(
             .replace("SessionInboxSize", "queued_messages");
         Problem::invalid(error.replace("SessionInboxBytes", "queued_bytes"))
     })?;
-    let (messages, bytes) = (settings.session_inbox_size, settings.session_inbox_bytes);
-    let is_above = wanted.session_inbox_size > messages || wanted.session_inbox_bytes > bytes;
-    if is_above && (caller.tenant.is_some() || caller.role != crate::types::Role::Admin) {
+    let messages = (settings.session_inbox_size)
+        .filter(|max| new.queued_messages > Some(*max))
+        .map(|max| format!("{max} messages"));
+    let bytes = (settings.session_inbox_bytes)
+        .filter(|max| new.queued_bytes > Some(*max))
+        .map(|max| format!("{max} bytes"));
+    if let Some(exceeded) = messages.or(bytes)
+        && (caller.tenant.is_some() || caller.role != crate::types::Role::Admin)
+    {
         return Err(Problem::forbidden(format!(
-            "limits above the tenant's settings ({messages} messages, {bytes} bytes) need an admin key of the whole cluster"
+            "limits above the tenant's settings ({exceeded}) need an admin key of the whole cluster"
         )));
     }
     Ok(bifrust_inbox::SessionLimits {

@@ -7,11 +7,8 @@ use bifrust_model::{FilterScope, Settings, TopicFilter};
 
 use crate::error::Error;
 
-const DEFAULT_MESSAGES: u64 = 1_000_000;
-const DEFAULT_BYTES: u64 = 1 << 30;
-
-/// The highest limit. Programs that read JSON numbers as doubles still get it right.
-const LIMIT_MAX: u64 = 1_000_000_000_000_000;
+/// The highest limit.
+const LIMIT_MAX: u64 = Declaration::NO_LIMIT;
 
 /// Maximum number of partitions of all groups of a tenant. Each one has a route, and its leader watches it.
 const TENANT_PARTITIONS_MAX: usize = 1_000;
@@ -36,9 +33,12 @@ impl Ceiling {
     /// What the queues of the largest group of the tenant could hold without a declaration.
     pub fn of_tenant(settings: &Settings) -> Self {
         let members = u64::from(settings.max_shared_group_members).max(1);
+        let of_all = |each: Option<u64>| {
+            each.map_or(LIMIT_MAX, |it| members.saturating_mul(it).min(LIMIT_MAX))
+        };
         Self {
-            messages: members.saturating_mul(settings.session_inbox_size.into()),
-            bytes: members.saturating_mul(settings.session_inbox_bytes),
+            messages: of_all(settings.session_inbox_size.map(u64::from)),
+            bytes: of_all(settings.session_inbox_bytes),
         }
     }
 
@@ -96,8 +96,8 @@ pub fn declaration_of(
 ) -> Result<Declaration, String> {
     let is_ordered = matches!(filter.scope(), FilterScope::OrderedShare(_));
     let default = Declaration {
-        messages: DEFAULT_MESSAGES.min(ceiling.messages),
-        bytes: DEFAULT_BYTES.min(ceiling.bytes),
+        messages: ceiling.messages,
+        bytes: ceiling.bytes,
         refuses_publishers: false,
         order: if is_ordered {
             Order::Publisher
@@ -112,8 +112,8 @@ pub fn declaration_of(
     };
     let base = match before.copied() {
         Some(before) if before.is_automatic => Declaration {
-            messages: before.messages.max(default.messages),
-            bytes: before.bytes.max(default.bytes),
+            messages: before.messages.max(default.messages).min(LIMIT_MAX),
+            bytes: before.bytes.max(default.bytes).min(LIMIT_MAX),
             ..before
         },
         before => before.unwrap_or(default),

@@ -84,7 +84,7 @@ impl Fanout<'_> {
             || message.retain
             || message.expiry_seconds.is_some()
             || bytes > BYTES_MAX
-            || (settings.session_inbox_size as usize) < PER_QUEUE_MIN * MESSAGES_MAX
+            || (settings.memory_queue_messages() as usize) < PER_QUEUE_MIN * MESSAGES_MAX
         {
             return false;
         }

@@ -403,9 +403,9 @@ impl Persistent {
         let in_flight = window.in_flight();
         let takes_little_of_queue = || {
             let settings = self.session.tenant.settings.load();
-            in_flight * HELD_PART <= settings.session_inbox_size
+            in_flight * HELD_PART <= settings.memory_queue_messages()
                 && u64::from(in_flight * HELD_PART) * SLIGHT_BYTES as u64
-                    <= settings.session_inbox_bytes
+                    <= settings.memory_queue_bytes()
         };
         (1..=in_flight as usize).contains(&self.gathered.len())
             && in_flight <= (window.limit() / 4).max(1)

@@ -119,7 +119,7 @@ impl Queue {
             // If other queues have filled the shard's memory, emptying this queue does not help.
             let may_help = !has_room || !has_dropped;
             let may_fit =
-                may_help && settings.qos0_drop_oldest && weight <= settings.session_inbox_bytes;
+                may_help && settings.qos0_drop_oldest && weight <= settings.memory_queue_bytes();
             let waiting = self.0.as_mut().filter(|_| may_fit);
             let Some(oldest) = waiting.and_then(|waiting| waiting.drop_oldest_qos0()) else {
                 return Offered::Refused;
@@ -182,8 +182,8 @@ impl Queue {
 
     /// Whether another live message can be held back, and still leave the session most of its room.
     pub(crate) fn may_defer(&self, weight: u64, charge: &Charge, settings: &Settings) -> bool {
-        self.len() < DEFERRED_MAX.min(settings.session_inbox_size as usize / 4)
-            && self.bytes() + weight <= DEFERRED_BYTES_MAX.min(settings.session_inbox_bytes / 4)
+        self.len() < DEFERRED_MAX.min(settings.memory_queue_messages() as usize / 4)
+            && self.bytes() + weight <= DEFERRED_BYTES_MAX.min(settings.memory_queue_bytes() / 4)
             && !charge.is_too_much(self.bytes())
     }
 
@@ -233,14 +233,14 @@ impl Queue {
     }
 
     fn has_room(&self, weight: u64, settings: &Settings) -> bool {
-        self.len() < settings.session_inbox_size as usize
-            && self.bytes() + weight <= settings.session_inbox_bytes
+        self.len() < settings.memory_queue_messages() as usize
+            && self.bytes() + weight <= settings.memory_queue_bytes()
     }
 
     /// Number of messages and bytes until the queue is half full.
     pub(crate) fn half_room(&self, settings: &Settings) -> (usize, u64) {
-        let messages = (settings.session_inbox_size as usize).div_ceil(2);
-        let bytes = settings.session_inbox_bytes / 2;
+        let messages = (settings.memory_queue_messages() as usize).div_ceil(2);
+        let bytes = settings.memory_queue_bytes() / 2;
         (
             messages.saturating_sub(self.len()),
             bytes.saturating_sub(self.bytes()),
@@ -470,7 +470,7 @@ mod tests {
     #[test]
     fn qos0_is_dropped_and_higher_qos_overflows_at_the_bound() {
         let settings = Settings::default().with(|it| {
-            it.session_inbox_size = 1;
+            it.session_inbox_size = Some(1);
             it.qos0_drop_oldest = false;
         });
         let mut queue = Queue::default();
@@ -502,8 +502,8 @@ mod tests {
     #[test]
     fn the_oldest_qos0_is_dropped_wherever_it_stands() {
         let settings = Settings::default().with(|it| {
-            it.session_inbox_size = 4;
-            it.session_inbox_bytes = 100;
+            it.session_inbox_size = Some(4);
+            it.session_inbox_bytes = Some(100);
         });
         let mut queue = Queue::default();
         for (qos, payload) in [
@@ -530,8 +530,8 @@ mod tests {
             steps in proptest::collection::vec((0u8..4, 0usize..12, 0usize..4), 0..200),
         ) {
             let settings = Settings::default().with(|it| {
-                it.session_inbox_size = 12;
-                it.session_inbox_bytes = 30;
+                it.session_inbox_size = Some(12);
+                it.session_inbox_bytes = Some(30);
             });
             let mut queue = Queue::default();
             let mut list: Vec<Outgoing> = Vec::new();
@@ -566,7 +566,7 @@ mod tests {
 
     #[test]
     fn bytes_are_bounded_too() {
-        let settings = Settings::default().with(|it| it.session_inbox_bytes = 6);
+        let settings = Settings::default().with(|it| it.session_inbox_bytes = Some(6));
         let mut queue = Queue::default();
         assert_eq!(
             offer(&mut queue, item(Qos::AtLeastOnce, b"12345"), &settings),

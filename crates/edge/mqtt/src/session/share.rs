@@ -93,7 +93,7 @@ impl Shares {
     #[inline]
     pub(crate) fn report(&mut self, backlog: Backlog, tenant: &Tenant) {
         self.online.set_waiting(backlog.len());
-        let queue_size = || tenant.settings.load().session_inbox_size as usize;
+        let queue_size = || tenant.settings.load().memory_queue_messages() as usize;
         if let Some(readiness) = self.balance.update(backlog, queue_size) {
             self.online.set_readiness(readiness);
         }

@@ -64,7 +64,8 @@ fn sockets_absorb_a_burst_only_within_the_budget() {
 
 #[test]
 fn a_burst_passes_small_buffers_without_the_queue() {
-    let node = Node::with_one_shard(Settings::default().with(|it| it.session_inbox_size = 10));
+    let node =
+        Node::with_one_shard(Settings::default().with(|it| it.session_inbox_size = Some(10)));
     restrict(&node, 512 << 10, false);
     let subscribe = |n: u32| subscriber(&node, &n.to_string(), Qos::AtMostOnce);
     let mut readers: Vec<_> = (0..30).map(subscribe).collect();

@@ -105,7 +105,7 @@ fn a_cleared_topic_a_will_and_too_many_groups() {
 #[test]
 fn a_full_queue() {
     let node = with(|settings| {
-        settings.session_inbox_size = 1;
+        settings.session_inbox_size = Some(1);
         settings.max_inflight = 1;
     });
     let mut reader = node.client_of(Version::V311, "reader");

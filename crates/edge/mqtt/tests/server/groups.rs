@@ -54,7 +54,7 @@ impl Member {
 }
 
 fn with_queues_of(messages: u32) -> Node {
-    Node::with_one_shard(Settings::default().with(|it| it.session_inbox_size = messages))
+    Node::with_one_shard(Settings::default().with(|it| it.session_inbox_size = Some(messages)))
 }
 
 fn publish(publisher: &mut Client, numbers: RangeInclusive<u16>) {

@@ -121,14 +121,14 @@ fn messages_that_a_member_does_not_acknowledge_count_in_the_pool() {
 #[test]
 fn they_count_against_the_limit_of_its_session_until_it_acknowledges_them() {
     let node = Node::start();
-    node.set(Settings::default().with(|it| it.session_inbox_bytes = 100_000));
+    node.set(Settings::default().with(|it| it.session_inbox_bytes = Some(100_000)));
     let (mut member, count) = unacknowledged(&node);
     assert_eq!(count, 10);
     member.send(&Packet::Puback(ack(1)));
     member.read_publish();
     member.expect_silence();
     // It follows a changed setting.
-    node.set(Settings::default().with(|it| it.session_inbox_bytes = 120_000));
+    node.set(Settings::default().with(|it| it.session_inbox_bytes = Some(120_000)));
     member.send(&Packet::Puback(ack(2)));
     (0..3).for_each(|_| drop(member.read_publish()));
     member.expect_silence();

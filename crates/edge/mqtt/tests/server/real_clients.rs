@@ -315,7 +315,7 @@ fn live_messages_go_ahead_while_retained_ones_are_unavailable() {
 #[test]
 fn more_live_messages_than_may_wait_end_no_session() {
     let node = Node::of(Setup::default());
-    node.set(Settings::default().with(|it| it.session_inbox_size = 8));
+    node.set(Settings::default().with(|it| it.session_inbox_size = Some(8)));
     let (mut dump, mut sensor) = dumping(&node, 2, (false, QOS_1));
     (1..=40).for_each(|id| sensor.publish_acked("plant/live", QOS_1, id, &id.to_string()));
     let payloads = take(&mut dump, 40).into_iter().map(|it| it.payload);

@@ -150,7 +150,8 @@ fn a_repeated_subscribe_brings_all_again_while_the_first_is_served() {
 #[test]
 fn a_session_that_comes_back_gets_the_retained_messages_it_was_promised() {
     let room = 50;
-    let node = Node::with_one_shard(Settings::default().with(|it| it.session_inbox_size = room));
+    let node =
+        Node::with_one_shard(Settings::default().with(|it| it.session_inbox_size = Some(room)));
     let mut publisher = node.client("p");
     let count = 4 * room as usize;
     for i in 0..count {
@@ -265,7 +266,7 @@ fn subscribed_with_a_full_queue(
 }
 
 fn small_queue() -> Settings {
-    Settings::default().with(|it| it.session_inbox_size = 2)
+    Settings::default().with(|it| it.session_inbox_size = Some(2))
 }
 
 #[test]
@@ -380,7 +381,7 @@ fn what_came_through_a_group_comes_as_retained_all_the_same() {
 
 #[test]
 fn a_small_queue_takes_live_messages_between_retained_ones() {
-    let settings = Settings::default().with(|it| it.session_inbox_size = 10);
+    let settings = Settings::default().with(|it| it.session_inbox_size = Some(10));
     let node = Node::with_one_shard(settings);
     let mut publisher = node.client("p");
     for i in 0..500 {

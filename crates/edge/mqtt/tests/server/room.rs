@@ -30,7 +30,7 @@ fn a_client_that_keeps_up_uses_no_buffer_space() {
 
 #[test]
 fn retained_messages_need_none_either() {
-    let settings = Settings::default().with(|it| it.session_inbox_bytes = ROOM as u64);
+    let settings = Settings::default().with(|it| it.session_inbox_bytes = Some(ROOM as u64));
     for node in [Node::cramped(ROOM), Node::with_one_shard(settings)] {
         let mut publisher = node.client("p");
         for (id, topic) in ["t/1", "t/2", "t/3"].into_iter().enumerate() {
@@ -91,7 +91,7 @@ fn what_finds_no_room_with_one_member_goes_to_another() {
 
 #[test]
 fn pages_of_retained_messages_wait_for_each_other() {
-    let settings = Settings::default().with(|it| it.session_inbox_bytes = 256 << 10);
+    let settings = Settings::default().with(|it| it.session_inbox_bytes = Some(256 << 10));
     let node = Node::with_one_shard(settings);
     let mut publisher = node.client("p");
     let payload = "x".repeat(100_000);

@@ -217,7 +217,7 @@ fn a_newer_connection_takes_over() {
 #[test]
 fn a_transient_session_over_its_bound_is_disconnected() {
     let settings = Settings::default().with(|it| {
-        it.session_inbox_size = 10;
+        it.session_inbox_size = Some(10);
         it.max_inflight = 5;
     });
     let node = Node::with_one_shard(settings);

@@ -55,7 +55,7 @@ fn use_other_identifiers(node: &Node, client: &mut Client, rollbacks: u16) {
 
 /// A long queue leaves out no identifiers, so its last message gets the identifier of the first one.
 fn use_identifiers_in_long_queue(node: &Node, client: &mut Client, qos: Qos, last: &str) {
-    node.set(Settings::default().with(|it| it.session_inbox_size = 100_000));
+    node.set(Settings::default().with(|it| it.session_inbox_size = Some(100_000)));
     let (mut publisher, batches) = (node.client("p"), roll_back(node, 1));
     for count in &batches {
         publish_batch(&mut publisher, *count);

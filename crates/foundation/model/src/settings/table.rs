@@ -88,20 +88,26 @@ settings! {
     1 "ResendTimeoutSeconds" resend_timeout_seconds: u32 = 10;
     /// Accepted and ignored: the client's Receive Maximum applies.
     1 "MinSendPerSec" min_send_per_sec: u32 = 8;
-    /// Messages queued for one session.
-    1 "SessionInboxSize" session_inbox_size: u32 = 10_000, 1..=2_000_000_000;
-    /// Bytes queued for one session.
-    1 "SessionInboxBytes" session_inbox_bytes: u64 = 64 << 20, 64 << 10..=1 << 50;
+    /// Messages queued for one session. With none, a stored queue grows while the disk has room; a queue in memory, and one
+    /// that gets QoS 0, has 10,000.
+    #[serde(with = "optional_limit")]
+    1 "SessionInboxSize" session_inbox_size: Option<u32> = None, 1..=2_000_000_000;
+    /// Bytes queued for one session. With none, a stored queue grows while the disk has room; a queue in memory, and one
+    /// that gets QoS 0, has 64 MiB.
+    #[serde(with = "optional_limit")]
+    1 "SessionInboxBytes" session_inbox_bytes: Option<u64> = None, 64 << 10..=1 << 50;
     /// Queue QoS 0 messages for an offline persistent session.
     1 "QoS0OfflineQueue" qos0_offline_queue: bool = false;
     /// When the queue is full, drop the oldest QoS 0 message instead of the newest.
     1 "QoS0DropOldest" qos0_drop_oldest: bool = true;
     /// Maximum session expiry.
-    1 "MaxSessionExpirySeconds" max_session_expiry_seconds: u32 = 604_800;
+    1 "MaxSessionExpirySeconds" max_session_expiry_seconds: u32 = 365 * 86_400;
     /// Minimum session expiry, unless the client asks for 0.
     1 "MinSessionExpirySeconds" min_session_expiry_seconds: u32 = 0;
-    /// Expiry of a v3 session with clean session 0.
-    1 "V3SessionExpirySeconds" v3_session_expiry_seconds: u32 = 604_800;
+    /// Expiry of a v3 session with clean session 0. With none, it is 30 days, and MaxSessionExpirySeconds once the session
+    /// has been resumed.
+    #[serde(with = "optional_limit")]
+    1 "V3SessionExpirySeconds" v3_session_expiry_seconds: Option<u32> = None;
     /// Minimum keep alive, unless the client asks for 0.
     1 "MinKeepAliveSeconds" min_keep_alive_seconds: u32 = 0, 0..=65_535;
     /// Maximum keep alive of an MQTT 5 client; 0 is no limit.

@@ -258,34 +258,37 @@ impl Fleet {
             (
                 "SessionInboxSize",
                 messages,
-                f64::from(settings.session_inbox_size),
+                settings.session_inbox_size.map(f64::from),
             ),
             (
                 "SessionInboxBytes",
                 bytes,
-                settings.session_inbox_bytes as f64,
+                settings.session_inbox_bytes.map(|it| it as f64),
             ),
             (
                 "MaxSessionExpirySeconds",
                 seconds,
-                settings.max_session_expiry_seconds.into(),
+                Some(settings.max_session_expiry_seconds.into()),
             ),
             (
                 "V3SessionExpirySeconds",
                 seconds,
-                settings.v3_session_expiry_seconds.into(),
+                Some(settings.v3_session_expiry(false).into()),
             ),
         ];
         let mut lines =
             vec!["Settings for each consumer's queue, with a quarter to spare:".to_owned()];
         for (name, needed, configured) in needs {
-            let remark = match maximum_of(name).filter(|max| needed > *max) {
-                Some(max) => format!(
+            let remark = match (maximum_of(name).filter(|max| needed > *max), configured) {
+                (Some(max), _) => format!(
                     "above the maximum of {max}; divide the topics among {} sessions",
                     (needed / max).ceil()
                 ),
-                None if needed > configured => format!("raise it from {configured}"),
-                None => format!("the config's {configured} is enough"),
+                (None, None) => {
+                    "leave it unset: the queue grows while the disk has room".to_owned()
+                }
+                (None, Some(set)) if needed > set => format!("raise it from {set}"),
+                (None, Some(set)) => format!("the config's {set} is enough"),
             };
             lines.push(format!("  {name} = {needed}  # {remark}"));
         }
@@ -297,7 +300,7 @@ impl Fleet {
 fn maximum_of(name: &str) -> Option<f64> {
     let row = SettingRow::named(name).filter(|_| name.starts_with("SessionInbox"))?;
     match &row.known.takes {
-        SettingTakes::Number(range) => Some(*range.end() as f64),
+        SettingTakes::Limit(range) => Some(*range.end() as f64),
         _ => None,
     }
 }

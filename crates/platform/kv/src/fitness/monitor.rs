@@ -11,14 +11,14 @@ use bifrust_model::{NodeId, NodeRef};
 use bifrust_rpc::{
     Body, CallError, Outgoing, Priority, Reply, Request, Rpc, Service, Status, Target,
 };
-use bifrust_storage::{StorageError, Store, WriteBatch};
+use bifrust_storage::{Headroom, HeadroomGauge, StorageError, Store, WriteBatch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::identity::{self, Memory};
 use super::judge::{SAMPLE_EVERY, SAMPLES_PER_SECOND};
-use super::{Answer, DataProbe, Fitness, Observed, Observer, Peer, Report, Sample};
+use super::{Answer, DataProbe, Fitness, Observed, Observer, Peer, Report, Sample, disks};
 use crate::{Clock, Driver, OtherNodes, Stores};
 
 /// Number of the service of the links that answers probes, and its methods.
@@ -61,6 +61,7 @@ pub(crate) struct Monitor {
     observed: watch::Sender<Observed>,
     /// Set once the start has found leaders of the services that it needs.
     has_majority: Arc<AtomicBool>,
+    fullest_disk: Arc<HeadroomGauge>,
 }
 
 /// What the threads of the links and of the disk use too.
@@ -139,7 +140,12 @@ impl Monitor {
             inner,
             observed: watch::Sender::default(),
             has_majority,
+            fullest_disk: Arc::default(),
         })
+    }
+
+    pub(crate) fn fullest_disk(&self) -> Arc<HeadroomGauge> {
+        self.fullest_disk.clone()
     }
 
     pub(crate) fn observed(&self) -> watch::Receiver<Observed> {
@@ -150,7 +156,7 @@ impl Monitor {
     pub(crate) async fn run(self) {
         let mut samples = tokio::time::interval(SAMPLE_EVERY);
         samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut published = None;
+        let (mut published, mut published_disk) = (None, None);
         for number in (1..=MARK_EVERY).cycle() {
             samples.tick().await;
             let seen = self.cluster.landscape().load();
@@ -174,6 +180,12 @@ impl Monitor {
                 log_changes(before, &observed);
                 std::mem::replace(before, observed.clone()) != observed
             });
+            if let Some(own) = self.store.headroom().get()
+                && let Some((key, value)) = disks::row(published_disk, own)
+                && matches!(self.cluster.put_row(key, value).await, Ok(Ok(())))
+            {
+                published_disk = Some(own);
+            }
         }
     }
 
@@ -191,10 +203,12 @@ impl Monitor {
             fitness: Fitness::of(seen, view.host.node.id),
         });
         let peers: Vec<_> = peers.collect();
+        let has_store = stores.has_replicas(self.node);
+        (self.fullest_disk).set(self.find_fullest_disk(seen, &peers, has_store));
         let sample = Sample {
             busy_for: self.store.busy_for().max(self.sample_pause()),
             is_full: !self.store.admits_writes(),
-            has_store: stores.has_replicas(self.node),
+            has_store,
             peers: &peers,
             has_majority: self.has_majority.load(Ordering::Relaxed),
         };
@@ -220,6 +234,18 @@ impl Monitor {
             .chain([observed.fitness]);
         let is_strained = fitness.any(|fitness| fitness.is_strained);
         (observed, is_strained)
+    }
+
+    fn find_fullest_disk(
+        &self,
+        seen: &Snapshot,
+        peers: &[Peer],
+        has_store: bool,
+    ) -> Option<Headroom> {
+        let others = peers.iter().filter(|peer| peer.is_alive && peer.has_store);
+        let others = others.filter_map(|peer| disks::of(seen.host(peer.node.id)?));
+        let own = self.store.headroom().get().filter(|_| has_store);
+        disks::fullest(&others.chain(own).collect::<Vec<_>>())
     }
 
     /// For how long the replicas' thread has been paused. That counts as a slow disk, except while the thread opens the

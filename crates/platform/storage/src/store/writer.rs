@@ -10,7 +10,7 @@ use std::{
 use bifrust_threads::Thread;
 
 use super::{Done, FreeSpaceFloor, Inner, SpaceProbe, abandoned};
-use crate::{Engine, StorageError};
+use crate::{Engine, Headroom, StorageError};
 
 /// Time between checks of the free space under load, and while it is too low.
 const CHECK_BUSY: Duration = Duration::from_millis(200);
@@ -189,6 +189,11 @@ impl Writer {
         let spare = space.free.saturating_sub(floor);
         self.inner.spare_bytes.store(spare, Ordering::Relaxed);
         self.inner.engine.note_spare_bytes(spare);
+        self.inner.headroom.set(Some(Headroom {
+            free: spare,
+            total: space.total.saturating_sub(floor),
+            stored: used,
+        }));
         let admits = space.free >= floor;
         if self.inner.admits.swap(admits, Ordering::Relaxed) != admits {
             report(admits, space.free);

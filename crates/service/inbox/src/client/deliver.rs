@@ -13,7 +13,7 @@ use bifrust_planted::{planted, ranges::Fault};
 
 use super::broadcast::Request;
 use super::fanout::{Fanout, PageOf, Partitions};
-use super::{Inbox, acknowledged, bounds};
+use super::{Inbox, acknowledged};
 use crate::schema::{EntryHeader, message_len};
 use crate::server::{Pushes, RouteEnd, lane_hash};
 use crate::store::group::{Action, GroupInsert};
@@ -152,9 +152,7 @@ impl Inbox {
             Some(_) => sessions.len(),
             None => self.served(publication, &settings, sessions.len()),
         };
-        let (ack, bounds) = (acknowledged(settings.durability), bounds(&settings));
-        drop(settings);
-        let mut sorting = Sorting::new(self, publication, bounds.queues_qos0);
+        let mut sorting = Sorting::new(self, publication, settings.qos0_offline_queue);
         sorting.follows_stored = manner.follows_stored;
         if served > 0 && publication.message.qos > Qos::AtMostOnce {
             sorting.targets.reserve_exact(served + picks.len());
@@ -201,6 +199,12 @@ impl Inbox {
         else {
             return done(Ok(()));
         };
+        let room = self.hub().room(publication.tenant.number);
+        let (ack, bounds) = (
+            acknowledged(settings.durability),
+            self.hub().bounds_with(&settings, room),
+        );
+        drop(settings);
         self.insert(
             publication,
             message,
@@ -264,13 +268,12 @@ impl Inbox {
             Arc::make_mut(&mut message).expiry_seconds = expiry_seconds;
         }
         let len = message_len(&message);
-        if !targets.is_empty() {
-            bounds = self.hub().timed(bounds);
-            if is_unrefusable(publication)
-                || targets.iter().all(|it| it.header.qos == Qos::AtMostOnce)
-            {
-                bounds = self.bounds_of_unrefusable(tenant, bounds, len);
-            }
+        let mut room = bounds.room;
+        if is_unrefusable(publication) {
+            bounds = self.bounds_of_unrefusable(tenant, bounds, len);
+            room = bounds.room;
+        } else if !targets.is_empty() && targets.iter().all(|it| it.header.qos == Qos::AtMostOnce) {
+            bounds = self.bounds_of_unrefusable(tenant, bounds, len);
         }
         let done = if planted(Fault::InsertsUnconfirmed) {
             done(Ok(()));
@@ -286,13 +289,15 @@ impl Inbox {
             // Each part then lies in few ranges, and a split has to copy few payloads.
             sort_by_key(&mut targets);
         }
-        let is_beyond_quota = is_unrefusable(publication) && !self.has_queue_space(tenant);
+        let is_beyond_quota =
+            room.is_none() && is_unrefusable(publication) && !self.has_queue_space(tenant);
         let to_partition = |partition, hash| {
             let insert = GroupInsert {
                 message: message.clone(),
                 key,
                 hash,
                 is_beyond_quota,
+                room,
             };
             self.hub().group_command(partition, Action::Insert(insert))
         };

@@ -8,7 +8,7 @@ use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::{Hlc, Message, Qos, SubscriptionOptions, TopicFilter};
 use smallvec::SmallVec;
 
-use super::{Inbox, bounds, refusal};
+use super::{Inbox, refusal};
 use crate::schema::{EntryHeader, Prefix};
 
 use crate::store::{self, Answer, Command, Page, Query, Reply};
@@ -283,7 +283,7 @@ impl Inbox {
             .iter()
             .map(|(_, it)| crate::schema::message_len(it))
             .max();
-        let bounds = self.hub().timed(bounds(&session.tenant.settings.load()));
+        let bounds = self.hub().bounds(&session.tenant);
         let command = Command::InsertRetained(store::InsertRetained {
             session: key.clone(),
             epoch: session.epoch,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bifrust_kv::{Ack, ExecuteError, Then};
 use bifrust_model::SessionKey;
 
-use super::{Inbox, bounds, refusal};
+use super::{Inbox, refusal};
 use crate::saved::SavedMessage;
 use crate::schema::Prefix;
 use crate::store::{self, Answer, Command, Due, Insert, Query, Reply, Target};
@@ -75,7 +75,7 @@ impl Inbox {
         let command = Command::InsertRetained(store::InsertRetained {
             session: key.clone(),
             epoch: session.epoch,
-            bounds: self.hub().timed(bounds(&session.tenant.settings.load())),
+            bounds: self.hub().bounds(&session.tenant),
             messages: entries.collect(),
         });
         let replied = move |result: Result<Reply, ExecuteError>| {
@@ -102,7 +102,7 @@ impl Inbox {
             tenant,
             message: Arc::clone(&message.0.message),
             key: None,
-            bounds: self.hub().timed(bounds(&session.tenant.settings.load())),
+            bounds: self.hub().bounds(&session.tenant),
             targets: vec![Target {
                 client: session.client.clone(),
                 incarnation,

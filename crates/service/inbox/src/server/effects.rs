@@ -42,6 +42,9 @@ pub(crate) struct Hub {
     pub(crate) overflows: Overflows,
     /// Says whether the disk is nearly full.
     pub(crate) store: bifrust_storage::Store,
+    /// What is left of the fullest disk that stores sessions.
+    pub(crate) fullest_disk: Arc<bifrust_storage::HeadroomGauge>,
+    pub(crate) standard_queue: crate::QueueStandard,
     /// See [`Config::group_work_max`].
     pub(crate) group_work_max: u32,
     pub(crate) led: Leads,
@@ -87,6 +90,8 @@ impl Hub {
             watched: Default::default(),
             overflows: Default::default(),
             store: node.store().clone(),
+            fullest_disk: node.fullest_disk(),
+            standard_queue: config.standard_queue,
             group_work_max: config.group_work_max,
             led: Leads::new(node.is_replicated()),
             long_queues: Default::default(),

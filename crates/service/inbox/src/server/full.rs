@@ -11,7 +11,6 @@ use hashbrown::{HashMap, HashSet};
 use parking_lot::RwLock;
 
 use super::{Hub, Outcome, Task, Tasks};
-use crate::client::bounds;
 use crate::store::{CheckRoom, Command, Reply};
 
 /// Milliseconds between two questions about a full session.
@@ -103,7 +102,7 @@ impl Tasks {
         let command = Command::CheckRoom(CheckRoom {
             session: session.clone(),
             incarnation,
-            bounds: self.hub.timed(bounds(&tenant.settings.load())),
+            bounds: self.hub.bounds(&tenant),
         });
         let (hub, key) = (Arc::clone(&self.hub), session.clone());
         let replied = move |result| {

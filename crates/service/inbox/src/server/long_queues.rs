@@ -122,11 +122,15 @@ impl Hub {
         let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
         let messages = percent(
             size.messages,
-            own.messages.unwrap_or(settings.session_inbox_size).into(),
+            own.messages
+                .or(settings.session_inbox_size)
+                .map_or(u64::MAX, u64::from),
         );
         let bytes = percent(
             size.bytes,
-            own.bytes.unwrap_or(settings.session_inbox_bytes),
+            own.bytes
+                .or(settings.session_inbox_bytes)
+                .unwrap_or(u64::MAX),
         );
         let expiry_percent = self.expiry_percent(expiry);
         Some(Measurement {

@@ -4,22 +4,12 @@ use bifrust_kv::Then;
 use bifrust_model::SessionKey;
 
 use super::{Hub, Outcome, Task, Tasks};
-use crate::store::{Bounds, Command, Purge, Reply};
+use crate::store::{Command, Purge, Reply};
 
 /// Milliseconds between an expiry and its purge, so that one command deletes many messages. A full queue does not wait.
 const DELAY_MS: u64 = 30_000;
 
 impl Hub {
-    /// Lets a command with these bounds use the index of its queues.
-    pub(crate) fn timed(&self, bounds: Bounds) -> Bounds {
-        Bounds {
-            now_ms: Some(self.expiry_time_ms()),
-            drops_held: true,
-            long_from: Some(self.long_queue_min),
-            ..bounds
-        }
-    }
-
     /// Nothing may expire before this node has the cluster's time.
     pub(crate) fn expiry_time_ms(&self) -> u64 {
         if self.clock.is_settled() {

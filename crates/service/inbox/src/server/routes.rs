@@ -113,6 +113,11 @@ pub(crate) trait Tenants: Send + Sync {
     /// See [`Registry::queued_expiry`].
     fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32>;
 
+    /// See [`Registry::cluster_version`].
+    fn cluster_version(&self) -> u16 {
+        bifrust_versions::CURRENT
+    }
+
     /// The tenant's setting `CopyPerSubscriptionId`.
     fn sends_copy_per_id(&self, _tenant: TenantNumber) -> bool {
         false
@@ -122,6 +127,10 @@ pub(crate) trait Tenants: Send + Sync {
 impl Tenants for Registry {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
         self.by_number(number)
+    }
+
+    fn cluster_version(&self) -> u16 {
+        Self::cluster_version(self)
     }
 
     fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {

@@ -189,6 +189,7 @@ pub(crate) struct Keyed {
 /// The tenant's bounds for the queue of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
+    /// The limits that somebody has chosen, or the highest numbers.
     pub(crate) messages: u32,
     pub(crate) bytes: u64,
     /// Whether QoS 0 messages are queued for offline sessions.
@@ -202,6 +203,24 @@ pub(crate) struct Bounds {
     pub(crate) now_ms: Option<u64>,
     /// The number of entries from which a queue is [long](super::pages). `None` in old log entries.
     pub(crate) long_from: Option<u32>,
+    /// `None` before cluster version 8. `messages` and `bytes` then have the standard size unless somebody has chosen one.
+    pub(crate) room: Option<super::Room>,
+}
+
+impl Bounds {
+    /// The bounds for a message of QoS 0, whose publisher nothing slows down.
+    #[inline]
+    pub(crate) fn for_qos0(mut self) -> Self {
+        if let Some(room) = &self.room {
+            if self.messages == u32::MAX {
+                self.messages = room.standard_messages;
+            }
+            if self.bytes == u64::MAX {
+                self.bytes = room.standard_bytes;
+            }
+        }
+        self
+    }
 }
 
 /// A session that gets the message.

@@ -40,6 +40,7 @@ pub(super) const BOUNDS: Bounds = Bounds {
     drops_held: false,
     now_ms: None,
     long_from: None,
+    room: None,
 };
 
 pub(super) const ALL: PageLimit = PageLimit {

@@ -22,9 +22,20 @@ impl Queue {
         };
         let settings = target.tenant.settings.load_full();
         let own = details.limits;
-        let messages_max = u64::from(own.messages.unwrap_or(settings.session_inbox_size));
-        let bytes_max = own.bytes.unwrap_or(settings.session_inbox_bytes);
-        let (has_all_messages, has_all_bytes) = (messages >= messages_max, bytes >= bytes_max);
+        let (messages_max, bytes_max) = match details.stored_queue {
+            Some(_) => (
+                own.messages.or(settings.session_inbox_size),
+                own.bytes.or(settings.session_inbox_bytes),
+            ),
+            None => (
+                Some(settings.memory_queue_messages()),
+                Some(settings.memory_queue_bytes()),
+            ),
+        };
+        let messages_max = messages_max.map(u64::from);
+        let has_all_messages = messages_max.is_some_and(|max| messages >= max);
+        let has_all_bytes = bytes_max.is_some_and(|max| bytes >= max);
+        let of = |max: Option<u64>| max.map(|max| format!(" of {max}")).unwrap_or_default();
         let advice = if (has_all_messages && own.messages.is_some())
             || (has_all_bytes && own.bytes.is_some())
         {
@@ -33,7 +44,11 @@ impl Queue {
             advice::FULL_QUEUE
         };
         Ok(Self {
-            size: format!("{messages} of {messages_max} messages, {bytes} of {bytes_max} bytes"),
+            size: format!(
+                "{messages}{} messages, {bytes}{} bytes",
+                of(messages_max),
+                of(bytes_max)
+            ),
             advice_if_full: (has_all_messages || has_all_bytes).then_some(advice),
         })
     }

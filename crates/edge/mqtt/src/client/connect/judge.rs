@@ -320,7 +320,7 @@ pub(super) fn session_expiry(connect: &Connect, settings: &Settings) -> u32 {
         Version::V5 => connect.properties.session_expiry.unwrap_or(0),
         // Clean Session of v3 means both: start a new session, and delete it at the end.
         Version::V31 | Version::V311 if connect.clean_start => 0,
-        Version::V31 | Version::V311 => settings.v3_session_expiry_seconds,
+        Version::V31 | Version::V311 => settings.v3_session_expiry(false),
     };
     settings.clamp_session_expiry(asked)
 }

@@ -54,8 +54,8 @@ fn acknowledgements_wait_only_while_their_messages_take_little_of_the_window_and
     let held = |receive_max, (size, bytes), change_third: fn(&mut Delivery)| {
         let (mut persistent, mut window) = (persistent(1), Window::new(receive_max));
         let settings = bifrust_model::Settings::default().with(|it| {
-            it.session_inbox_size = size;
-            it.session_inbox_bytes = bytes;
+            it.session_inbox_size = Some(size);
+            it.session_inbox_bytes = Some(bytes);
         });
         persistent.session.tenant.settings.store(settings.into());
         persistent.is_behind = false;

@@ -10,7 +10,7 @@ pub(super) const VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 /// A node whose sessions hold this many messages, and whose members of MQTT 3 have this window.
 pub(super) fn node_with(queue: u32, window: u16) -> Node {
     let settings = Settings::default().with(|it| {
-        it.session_inbox_size = queue;
+        it.session_inbox_size = Some(queue);
         it.max_inflight = window.into();
     });
     Node::with_one_shard(settings)
@@ -236,7 +236,7 @@ fn the_limits_follow_the_tenants_settings() {
         ),
         (3, 2)
     );
-    node.set(Settings::default().with(|it| it.session_inbox_size = 6));
+    node.set(Settings::default().with(|it| it.session_inbox_size = Some(6)));
     node.pass(6_000);
     publish(&mut publisher, "t", Qos::AtLeastOnce, 6..=10);
     assert_eq!(size(&node, GROUP).waiting, 6);

@@ -183,7 +183,7 @@ fn expired_entries_are_left_out_and_settled() {
 
 #[test]
 fn retained_messages_fill_the_queue_and_no_further() {
-    let settings = Settings::default().with(|it| it.session_inbox_size = 2);
+    let settings = Settings::default().with(|it| it.session_inbox_size = Some(2));
     let bed = Bed::with(settings);
     let (session, _) = bed.attach(bed.open("a"));
     let messages = ["1", "2", "3"].map(|text| (message(text, 1), options(1)));

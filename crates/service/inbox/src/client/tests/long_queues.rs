@@ -23,7 +23,12 @@ fn insert_copies(
         tenant: bed.tenant.number,
         message: Arc::new(message),
         key: None,
-        bounds: bounds(&Settings::default()),
+        bounds: Bounds {
+            drops_held: false,
+            now_ms: None,
+            long_from: None,
+            ..bed.inbox.hub().bounds_with(&Settings::default(), None)
+        },
         targets: vec![target; copies],
         is_stored_once: Default::default(),
     });

@@ -25,9 +25,6 @@ const NODES_OF_ONE_PARTITION: usize = 3;
 /// Each member has a seat in each partition.
 const PARTITIONS_MAX: usize = 16;
 
-/// The most bytes that one member adds to the limit, so that the sum of all fits into its field.
-const MEMBER_BYTES_MAX: u64 = 1 << 44;
-
 impl Hub {
     /// Tells the queue of a group about a change of a session, without waiting.
     pub(crate) fn enroll_soon(&self, member: &RouteEnd, filter: &TopicFilter) {
@@ -51,14 +48,12 @@ impl Hub {
             return Some(Membership::Unsubscribed);
         };
         let tenant = self.tenants.tenant(member.tenant)?;
-        let (own, settings) = (session.limits, tenant.settings.load());
+        let (own, none) = (session.limits, crate::Declaration::MEMBER_MAX);
+        let (messages, bytes) = self.chosen_limits(&tenant.settings.load());
         Some(Membership::Subscribed(MemberRow {
             options,
-            messages: own.messages.unwrap_or(settings.session_inbox_size).into(),
-            bytes: own
-                .bytes
-                .unwrap_or(settings.session_inbox_bytes)
-                .min(MEMBER_BYTES_MAX),
+            messages: own.messages.or(messages).map_or(none, u64::from),
+            bytes: own.bytes.or(bytes).unwrap_or(none).min(none),
             refuses_publishers: own.refuses_publishers,
             left_at: None,
         }))

@@ -47,7 +47,7 @@ struct Watch {
     /// When the last check began; `None` after this node has begun to lead the partition, or its declaration has changed.
     checked_ms: Option<u64>,
     /// The tenant's limits for sessions at that time: messages and bytes.
-    session_limits: (u32, u64),
+    session_limits: (Option<u32>, Option<u64>),
     /// Whether the partition has had a command since its last read.
     is_active: bool,
     keeps_history: bool,
@@ -189,8 +189,7 @@ impl Hub {
             .tenants
             .tenant(key.tenant)
             .map(|tenant| tenant.settings.load_full());
-        let session_limits =
-            settings.map_or((0, 0), |it| (it.session_inbox_size, it.session_inbox_bytes));
+        let session_limits = settings.map_or((Some(0), Some(0)), |it| self.chosen_limits(&it));
         let size = state.size;
         let mut watched = self.watched.lock();
         let watch = self.open_watch(&mut watched, key);

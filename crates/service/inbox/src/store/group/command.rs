@@ -173,6 +173,8 @@ pub(crate) struct GroupInsert {
     pub(crate) hash: u32,
     /// Whether the tenant is at its quota, and the message has no publisher that could be refused.
     pub(crate) is_beyond_quota: bool,
+    /// `None` before cluster version 8. A room also stands for `is_beyond_quota`.
+    pub(crate) room: Option<crate::store::Room>,
 }
 
 impl Action {

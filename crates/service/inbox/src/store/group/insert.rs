@@ -26,6 +26,7 @@ impl Work<'_, '_> {
             key,
             hash,
             is_beyond_quota,
+            ..
         } = insert;
         let record = key.map(|key| self.record_with(&message.publisher, key));
         if matches!(record, Some(None)) && !planted(Fault::MessagesTakenAgain) {

@@ -203,6 +203,7 @@ impl Partition {
             key: None,
             hash,
             is_beyond_quota: false,
+            room: None,
         }))
     }
 
@@ -414,6 +415,7 @@ fn a_repeated_qos_2_publish_and_a_repeated_will_are_stored_once() {
             key,
             hash: 0,
             is_beyond_quota: false,
+            room: None,
         }));
     }
     assert_eq!(partition.size().waiting, 2);

@@ -196,6 +196,7 @@ fn any_sending() -> impl Strategy<Value = Sending> {
             drops_held: long_from.is_some(),
             now_ms: None,
             long_from,
+            room: None,
         },
     );
     let sizes = (one_of(&[1, 1, 1, 2, 3, 62]), one_of(&[1, 1, 300, 1_500]));

@@ -11,6 +11,7 @@ use super::{decode, encode};
 use crate::schema::{
     Reader, message_len, put_address, put_byte, put_reason, take_address, take_reason,
 };
+use crate::store::Room;
 use crate::store::command::{
     Attach, AttachMode, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach,
     End, EndRetained, Expire, Extend, Forget, Hold, InboundContent, IndexQueue, Insert,
@@ -114,18 +115,60 @@ const DROPS_OLDEST_QOS0: u8 = 1;
 const DROPS_HELD: u8 = 1 << 1;
 const HAS_TIME: u8 = 1 << 2;
 const HAS_LONG_FROM: u8 = 1 << 3;
+const HAS_ROOM: u8 = 1 << 4;
+
+/// Nearly every insert has ample room, which takes one byte. A size is written plus one, so that "none" takes one too.
+impl Field for Room {
+    #[inline]
+    fn put(&self, out: &mut BytesMut) {
+        let is_limited = *self != Self::AMPLE;
+        is_limited.put(out);
+        if is_limited {
+            (self.standard_messages, self.standard_bytes).put(out);
+            for size in [self.on_disk, self.in_quota, self.absent, self.connected] {
+                size.wrapping_add(1).put(out);
+            }
+        }
+    }
+
+    #[inline]
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        if !bool::take(from)? {
+            return Ok(Self::AMPLE);
+        }
+        let (standard_messages, standard_bytes) = Field::take(from)?;
+        let mut size = || from.varint().map(|it| it.wrapping_sub(1));
+        Ok(Self {
+            standard_messages,
+            standard_bytes,
+            on_disk: size()?,
+            in_quota: size()?,
+            absent: size()?,
+            connected: size()?,
+        })
+    }
+}
 
 /// Before cluster version 6, the flags were the truth value `drops_oldest_qos0`.
 impl Field for Bounds {
     fn put(&self, out: &mut BytesMut) {
-        (self.messages, self.bytes, self.queues_qos0).put(out);
+        // With a room, the limits are written plus one, like its sizes.
+        let shift = u32::from(self.room.is_some());
+        let messages = self.messages.wrapping_add(shift);
+        (
+            messages,
+            self.bytes.wrapping_add(shift.into()),
+            self.queues_qos0,
+        )
+            .put(out);
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         put_byte(
             out,
             flag(self.drops_oldest_qos0, DROPS_OLDEST_QOS0)
                 | flag(self.drops_held, DROPS_HELD)
                 | flag(self.now_ms.is_some(), HAS_TIME)
-                | flag(self.long_from.is_some(), HAS_LONG_FROM),
+                | flag(self.long_from.is_some(), HAS_LONG_FROM)
+                | flag(self.room.is_some(), HAS_ROOM),
         );
         if let Some(now_ms) = self.now_ms {
             now_ms.put(out);
@@ -133,17 +176,21 @@ impl Field for Bounds {
         if let Some(long_from) = self.long_from {
             long_from.put(out);
         }
+        if let Some(room) = &self.room {
+            room.put(out);
+        }
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
-        let (messages, bytes, queues_qos0) = Field::take(from)?;
+        let (messages, bytes, queues_qos0): (u32, u64, bool) = Field::take(from)?;
         let flags = from.u8()?;
-        if flags & !(DROPS_OLDEST_QOS0 | DROPS_HELD | HAS_TIME | HAS_LONG_FROM) != 0 {
+        if flags & !(DROPS_OLDEST_QOS0 | DROPS_HELD | HAS_TIME | HAS_LONG_FROM | HAS_ROOM) != 0 {
             return Err(RecordError::Invalid("flags"));
         }
+        let has_room = flags & HAS_ROOM != 0;
         Ok(Self {
-            messages,
-            bytes,
+            messages: messages.wrapping_sub(has_room.into()),
+            bytes: bytes.wrapping_sub(has_room.into()),
             queues_qos0,
             drops_oldest_qos0: flags & DROPS_OLDEST_QOS0 != 0,
             drops_held: flags & DROPS_HELD != 0,
@@ -151,6 +198,7 @@ impl Field for Bounds {
             long_from: (flags & HAS_LONG_FROM != 0)
                 .then(|| u32::take(from))
                 .transpose()?,
+            room: has_room.then(|| Room::take(from)).transpose()?,
         })
     }
 }

@@ -113,7 +113,7 @@ in_order! {
     Leave { outcomes, recall_from, ends_session; failure }
     EarlierLoan { number, packet_id, is_received }
     LoanPush { partition, to, epoch, loans, has_backlog }
-    GroupInsert { message, key, hash, is_beyond_quota }
+    GroupInsert { message, key, hash, is_beyond_quota; room }
     GroupSize { waiting, lent, withheld, set_aside, bytes, oldest_ms }
     PartitionState { head, size, seats, due_ms, set_aside_end, extension }
     SeatState { row, loans }

@@ -66,6 +66,11 @@ fn any_bounds() -> impl Strategy<Value = Bounds> {
             drops_held: messages.is_multiple_of(2),
             now_ms: bytes.checked_mul(2),
             long_from: messages.checked_mul(2),
+            room: match messages % 3 {
+                0 => None,
+                1 => Some(crate::store::Room::AMPLE),
+                _ => Some(crate::store::Room::AMPLE.below(bytes)),
+            },
         }
     })
 }

@@ -77,7 +77,7 @@ impl Field for Returns {
     }
 }
 
-/// A command with safeguards has a further byte, and then the fields that a report or a leave has gained.
+/// A command with safeguards has a further byte, and then the fields that its action has gained.
 impl Field for GroupCommand {
     fn put(&self, out: &mut BytesMut) {
         self.key.put(out);
@@ -94,6 +94,7 @@ impl Field for GroupCommand {
                 leave.outcomes.refused.put(out);
                 leave.failure.put(out);
             }
+            Action::Insert(insert) => insert.room.iter().for_each(|room| room.put(out)),
             _ => {}
         }
     }
@@ -112,6 +113,7 @@ impl Field for GroupCommand {
             Action::Leave { leave, .. } => {
                 (leave.outcomes.refused, leave.failure) = Field::take(from)?
             }
+            Action::Insert(insert) if !from.is_at_end() => insert.room = Some(Field::take(from)?),
             _ => {}
         }
         Ok(command)
