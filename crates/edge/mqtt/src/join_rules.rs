@@ -81,6 +81,24 @@ impl JoinRules {
             .cloned()
     }
 
+    /// The tenants that have rules, each with a number that increases when one of them changes.
+    pub fn tenants(&self) -> Vec<(TenantName, u64)> {
+        let state = self.0.state.read();
+        let tenants = state.tenants.iter();
+        Vec::from_iter(tenants.map(|(name, (_, changed))| (name.clone(), *changed)))
+    }
+
+    /// The groups of a tenant that have a rule.
+    pub fn groups(&self, tenant: &TenantName) -> Vec<TopicFilter> {
+        let state = self.0.state.read();
+        let filters = state
+            .tenants
+            .get(tenant)
+            .into_iter()
+            .flat_map(|it| it.0.keys());
+        Vec::from_iter(filters.filter_map(|it| TopicFilter::new(it.as_str().into()).ok()))
+    }
+
     pub(crate) fn version(&self) -> u64 {
         self.0.version.load(Ordering::Acquire)
     }
@@ -102,3 +120,6 @@ impl JoinRules {
 pub(crate) fn refused_by_join_rule(filter: &TopicFilter) -> String {
     format!("{filter}: the group's join rule does not admit this client, or needs a higher QoS")
 }
+
+/// Why a subscription with QoS 0 to a declared group is refused.
+pub(crate) const NEEDS_QOS: &str = "the members of a declared group must subscribe with QoS 1 or 2";

@@ -16,6 +16,7 @@ use bifrust_registry::{NodeLease, Quota, Registry};
 use bifrust_retain::Retain;
 use bifrust_session_dict::Dict;
 use bifrust_usage::{Exceeded, Level, Usage};
+use tokio::sync::oneshot;
 
 use crate::chain::{Grant, NO_RULE, RoleVerdict};
 use crate::diagnosis::Diagnosis;
@@ -192,6 +193,27 @@ impl Services {
         };
         let rule = self.join_rules.of(&client.tenant, filter);
         rule.is_none_or(|rule| rule.admits(client.user.as_deref(), has_role, qos))
+    }
+
+    /// Whether a subscription has a QoS that its group accepts. A member with QoS 0 acknowledges nothing, so it could
+    /// empty the queue of a declared group.
+    pub(crate) fn has_qos_for_group(
+        &self,
+        tenant: TenantNumber,
+        filter: &TopicFilter,
+        qos: Qos,
+    ) -> Answer<Access> {
+        if qos > Qos::AtMostOnce || !filter.is_shared() {
+            return Answer::Now(Ok(true));
+        }
+        let (tell, mut told) = oneshot::channel();
+        let done = move |is_declared: bool| drop(tell.send(Ok(!is_declared)));
+        self.dist.find_declared(tenant, filter, Box::new(done));
+        match told.try_recv() {
+            Ok(access) => Answer::Now(access),
+            // A member that passes for lack of an answer still gets no loan.
+            Err(_) => Answer::Later(Box::pin(async move { told.await.unwrap_or(Ok(true)) })),
+        }
     }
 
     /// [`Self::may_join`] for a connected client.

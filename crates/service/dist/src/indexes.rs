@@ -21,7 +21,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use crate::route_index::{Change, LeasedPage, Progress, RouteIndex, Span, Steps, Stop, Ticket};
-use crate::schema::route_value::RouteValue;
+use crate::schema::route_value::Wanted;
 
 #[cfg(test)]
 mod tests;
@@ -140,7 +140,7 @@ impl Indexes {
         &self,
         tenant: TenantNumber,
         key: &[u8],
-        value: RouteValue,
+        value: Wanted,
         now_ms: u64,
     ) -> Option<bool> {
         let tenants = self.tenants.pin();

@@ -69,8 +69,8 @@ pub use recent::Recent;
 pub use route_calls::RouteCalls;
 pub use route_index::Steps;
 pub use share::{
-    Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Order, Pick, Picks,
-    QueueRoute, Readiness, StoredPick, Taken, hash_publisher,
+    Exclusion, Group, KeyedPicks, LiveMember, Load, Member, MemberId, OnlineGuard, Order, Pick,
+    Picks, QueueRoute, Readiness, StoredPick, Taken, hash_publisher,
 };
 
 /// The name of the gauge of tenants whose routes do not fit into the node's memory.

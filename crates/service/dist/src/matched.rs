@@ -39,7 +39,7 @@ pub struct Matched {
     pub live: SmallVec<LiveTarget, 1>,
     /// Persistent sessions, each listed once.
     pub inboxes: Vec<InboxTarget>,
-    /// Groups of shared subscriptions. One member of each gets the message.
+    /// Groups of shared subscriptions. One member of each gets the message. Those of operators are the first.
     pub groups: Vec<Group>,
     /// The leases under which a cached match was read, usually one or two.
     pub(crate) leases: Box<[Arc<Lease>]>,
@@ -149,9 +149,27 @@ impl Matched {
             + groups.sum::<usize>()
     }
 
-    /// Picks a member of each of the first `groups_max` groups.
+    /// The groups that get a message: those that do not count, and `groups_max` others.
+    pub(crate) fn served_groups(&self, groups_max: usize) -> &[Group] {
+        if self.groups.len() <= groups_max {
+            return &self.groups;
+        }
+        let free = self
+            .groups
+            .iter()
+            .take_while(|it| !it.counts_for_fanout())
+            .count();
+        &self.groups[..self.groups.len().min(free + groups_max)]
+    }
+
+    /// The groups that get no message, because `groups_max` others do. The groups of operators do not count.
+    pub fn groups_left_out(&self, groups_max: usize) -> &[Group] {
+        &self.groups[self.served_groups(groups_max).len()..]
+    }
+
+    /// Picks a member of each group that is not [left out](Self::groups_left_out).
     pub fn pick_members(&self, message: &Message, seed: u64, groups_max: usize) -> Picks {
-        let groups = self.groups.iter().take(groups_max).enumerate();
+        let groups = self.served_groups(groups_max).iter().enumerate();
         groups
             .filter_map(|(at, group)| {
                 let member = group.choose(message, seed ^ at as u64, |_| true)?;

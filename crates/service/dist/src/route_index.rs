@@ -29,7 +29,7 @@ use bytes::Bytes;
 use crate::leases::Lease;
 use crate::schema::live_route::LiveRoute;
 use crate::schema::route_key;
-use crate::schema::route_value::RouteValue;
+use crate::schema::route_value::{RouteValue, Wanted};
 
 mod block;
 mod blocks;
@@ -311,7 +311,7 @@ impl RouteIndex {
     }
 
     /// Whether the route with this key has this value. `None` if no span with a lease at this time has the key.
-    pub(crate) fn contains(&self, key: &[u8], value: RouteValue, now_ms: u64) -> Option<bool> {
+    pub(crate) fn contains(&self, key: &[u8], value: Wanted, now_ms: u64) -> Option<bool> {
         let span = self.leased_span_at(without_tenant(key), now_ms)?;
         span.note_use();
         Some(span.contains(key, value))

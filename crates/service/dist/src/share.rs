@@ -26,7 +26,7 @@ use self::group_set::GroupSet;
 use crate::Matched;
 
 pub(crate) use load::Loads;
-pub use load::{Load, OnlineGuard, Readiness};
+pub use load::{Exclusion, Load, OnlineGuard, Readiness};
 pub use pick::hash_publisher;
 pub use queue::{Order, QueueRoute};
 pub use stored::{KeyedPicks, StoredPick};
@@ -158,6 +158,37 @@ impl Group {
         self.has_persistent_member || self.queue.is_some()
     }
 
+    /// Whether an operator has declared the group.
+    pub(crate) fn is_declared(&self) -> bool {
+        self.queue.is_some_and(|it| !it.is_automatic())
+    }
+
+    /// Whether the group counts against `MaxGroupFanout`. Otherwise any reader could push out an operator's group.
+    pub(crate) fn counts_for_fanout(&self) -> bool {
+        !self.queue.is_some_and(QueueRoute::is_by_operator)
+    }
+
+    /// Whether the member is absent, and the group's join rule would not admit it.
+    pub fn excludes(&self, member: &Member) -> bool {
+        member.load.readiness_in(self.set).is_none()
+            && member.load.is_excluded(&self.filter, member.options.qos)
+    }
+
+    /// Orders the groups of a match, so that `MaxGroupFanout` leaves out those first that were promised least.
+    pub(crate) fn precedence(&self) -> u8 {
+        match self.queue {
+            Some(queue) => u8::from(!queue.is_by_operator()),
+            None if self
+                .members
+                .iter()
+                .any(|it| it.options.qos > Qos::AtMostOnce) =>
+            {
+                2
+            }
+            None => 3,
+        }
+    }
+
     /// Chooses the receiver of a message: a partition of the queue, or else a member as in [`Self::pick`]. The queue
     /// gets a message of QoS 0 only if no member does, and counts it as dropped.
     pub fn choose(
@@ -166,7 +197,10 @@ impl Group {
         seed: u64,
         may: impl Fn(&Member) -> bool,
     ) -> Option<usize> {
-        let member = || self.pick((hash_publisher(&message.publisher), message.qos), seed, may);
+        let member = || {
+            let may = |it: &Member| self.queue.is_none_or(|queue| queue.admits(it)) && may(it);
+            self.pick((hash_publisher(&message.publisher), message.qos), seed, may)
+        };
         let Some(queue) = self.queue else {
             return member();
         };

@@ -78,7 +78,7 @@ pub struct Declaration {
 pub struct GroupOptions {
     /// Whether a full queue drops its oldest waiting message instead of the new one.
     pub drops_oldest: bool,
-    /// Whether the queue lends no messages.
+    /// Whether the members get no messages.
     pub is_paused: bool,
     /// Whether a message that a member answers with an error is set aside instead of deleted.
     pub sets_aside_refused: bool,
@@ -91,6 +91,9 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
+    /// The time limit of a new declaration that names none.
+    pub const ACK_TIMEOUT_SECONDS_DEFAULT: u32 = 30 * 60;
+
     /// A group without any of these options.
     pub const NONE: Self = Self {
         drops_oldest: false,
@@ -167,7 +170,10 @@ impl Declaration {
     }
 
     pub(crate) fn route(&self) -> QueueRoute {
-        QueueRoute::new(self.partitions, self.order).automatic(self.is_automatic)
+        QueueRoute::new(self.partitions, self.order)
+            .automatic(self.is_automatic)
+            .paused(self.options.is_paused)
+            .refusing(self.is_automatic && self.refuses_publishers)
     }
 
     /// The limits of one partition: messages and bytes.

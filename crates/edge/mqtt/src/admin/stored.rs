@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::totals::when_known;
 use crate::client::subscribe::add::refusal_of;
 use crate::exports::Activity;
-use crate::join_rules::refused_by_join_rule;
+use crate::join_rules::{NEEDS_QOS, refused_by_join_rule};
 use crate::mailbox::Then;
 use crate::operator::{BY_OPERATOR, SubscriptionChange, SubscriptionOutcome};
 use crate::services::Services;
@@ -69,6 +69,15 @@ async fn subscribe_stored(
             &client,
             refused_by_join_rule(&filter),
         );
+        return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
+    }
+    let has_qos = match services.has_qos_for_group(tenant.number, &filter, options.qos) {
+        Answer::Now(access) => access,
+        Answer::Later(access) => access.await,
+    };
+    if matches!(has_qos, Ok(false)) {
+        let detail = format!("{filter}: {NEEDS_QOS}");
+        emit(services, EventKind::SubActionDisallow, &client, detail);
         return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
     }
     if !permits(services, tenant, &client, action).await {

@@ -124,6 +124,7 @@ impl Client<'_, Connected> {
             Completion::Chained(answer) => self.chain_answered(*answer)?,
 
             Completion::FilterAccess(at, access) => self.filter_access(at, access)?,
+            Completion::FilterQos(at, access) => self.filter_qos(at, &access)?,
             Completion::FilterReviewed(subscription, access) => {
                 self.filters_reviewed(vec![(subscription, access)])?
             }

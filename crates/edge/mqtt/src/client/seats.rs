@@ -219,6 +219,10 @@ impl Client<'_, Connected> {
             (Some(seats), Err(_)) => seats.lookup_failed(filter),
             (None, _) => {}
         }
+        let lacks_qos = self.state.seats().is_some_and(|it| it.lacks_qos(filter));
+        if lacks_qos && !self.state.is_dormant(filter) {
+            self.review_groups()?;
+        }
         self.mark_dirty();
         self.acknowledge_if_withdrawn()
     }

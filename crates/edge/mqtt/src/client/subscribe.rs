@@ -15,13 +15,13 @@ pub(super) mod review;
 use bifrust_inbox::InboxError;
 use bifrust_model::{EventKind, Qos, TenantNumber, TopicFilter};
 use bifrust_mqtt_codec::{PacketId, ReasonCode};
-use bifrust_plugin_api::{Access, Action, Answer};
+use bifrust_plugin_api::{Access, Action, Answer, Later};
 
 use super::{Client, Connected, explain};
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::context::scheduler::FILTER_WORK;
-use crate::join_rules::refused_by_join_rule;
+use crate::join_rules::{NEEDS_QOS, refused_by_join_rule};
 use crate::mailbox::backlogs::Work;
 use crate::mailbox::{Completion, Then};
 use crate::refusals::Sender;
@@ -79,10 +79,12 @@ impl Client<'_, Connected> {
         mut items: Vec<Item>,
     ) -> Result<(), Ending> {
         self.cx.work += FILTER_WORK * items.len() as u64;
+        let mut later_groups = Vec::new();
         if operation == Operation::Subscribe {
-            items
-                .iter_mut()
-                .for_each(|item| self.check_join_rule(&asker, item));
+            for (at, item) in items.iter_mut().enumerate() {
+                self.check_join_rule(&asker, item);
+                later_groups.extend(self.check_qos(&asker, item).map(|answer| (at, answer)));
+            }
         }
         let (mut known, mut later) = (Vec::new(), Vec::new());
         for (at, item) in items.iter().enumerate() {
@@ -100,7 +102,7 @@ impl Client<'_, Connected> {
             asker,
             operation,
             items,
-            waiting: later.len(),
+            waiting: later.len() + later_groups.len(),
             is_delayed: false,
             awaits_seats: false,
             first_open: 0,
@@ -114,12 +116,17 @@ impl Client<'_, Connected> {
         for (at, access) in known {
             self.decide_filter(at, access);
         }
-        if later.is_empty() {
+        if later.is_empty() && later_groups.is_empty() {
             self.permitted_filters()?;
         }
         for (at, answer) in later {
             self.cx.ask(self.id, answer, move |access| {
                 Completion::FilterAccess(at, access)
+            });
+        }
+        for (at, answer) in later_groups {
+            self.cx.ask(self.id, answer, move |access| {
+                Completion::FilterQos(at, access)
             });
         }
         Ok(())
@@ -143,8 +150,49 @@ impl Client<'_, Connected> {
         *item = Item::refused(ReasonCode::NOT_AUTHORIZED);
     }
 
+    /// Refuses a subscription with QoS 0 to a declared group, or returns the answer that is still to come.
+    fn check_qos(&self, asker: &Asker, item: &mut Item) -> Option<Later<Access>> {
+        let (services, tenant) = (&self.cx.edge.services, self.state.tenant.number);
+        match services.has_qos_for_group(tenant, item.undecided()?, item.options.qos) {
+            Answer::Later(answer) => return Some(answer),
+            Answer::Now(Ok(false)) => self.refuse_qos(asker, item),
+            Answer::Now(_) => {}
+        }
+        None
+    }
+
+    fn refuse_qos(&self, asker: &Asker, item: &mut Item) {
+        let code = ReasonCode::NOT_AUTHORIZED;
+        let filter = std::mem::replace(item, Item::refused(code)).filter;
+        let Some(filter) = filter.filter(|_| !matches!(asker, Asker::Waking { .. })) else {
+            return;
+        };
+        self.emit(EventKind::SubActionDisallow, |event| {
+            event.detail(format!("{filter}: {NEEDS_QOS}"))
+        });
+        let sender = Sender::of(&self.state.client);
+        (self.cx.edge.refusals).filter(self.cx.now_ms, sender, filter.as_str(), code, NEEDS_QOS);
+    }
+
+    pub(super) fn filter_qos(&mut self, at: usize, access: &Access) -> Result<(), Ending> {
+        if matches!(access, Ok(false))
+            && let Some(mut request) = self.state.filter_request.take()
+        {
+            let FilterRequest { asker, items, .. } = &mut *request;
+            if let Some(item) = items.get_mut(at) {
+                self.refuse_qos(asker, item);
+            }
+            self.state.filter_request = Some(request);
+        }
+        self.count_answer()
+    }
+
     pub(super) fn filter_access(&mut self, at: usize, access: Access) -> Result<(), Ending> {
         self.decide_filter(at, access);
+        self.count_answer()
+    }
+
+    fn count_answer(&mut self) -> Result<(), Ending> {
         let Some(request) = self.filter_request() else {
             return Ok(());
         };

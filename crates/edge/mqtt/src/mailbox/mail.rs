@@ -133,6 +133,8 @@ pub(crate) enum Completion {
     /// Whether a filter of a SUBSCRIBE or UNSUBSCRIBE is permitted. The number is its index in the
     /// packet.
     FilterAccess(usize, Access),
+    /// Whether the group of such a filter accepts its QoS.
+    FilterQos(usize, Access),
 
     /// For a QoS 0 message: its publisher, whose connection may have ended, its topic, and whether it cleared the retained
     /// message.

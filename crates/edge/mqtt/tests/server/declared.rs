@@ -442,13 +442,12 @@ fn a_full_group_refuses_publishers_until_it_has_room() {
 }
 
 #[test]
-fn messages_of_qos_0_bypass_the_queue_and_a_member_with_qos_0_empties_it() {
+fn messages_of_qos_0_bypass_the_queue() {
     let node = declared(GROUP, DECLARATION);
     let mut publisher = node.client("p");
     publish(&mut publisher, "t", Qos::AtMostOnce, 500..=500);
     publish(&mut publisher, "t", Qos::AtLeastOnce, 1..=300);
-    let mut member = Member::connect(&node, clean("m", 0));
-    member.client.subscribe(GROUP, Qos::AtMostOnce);
+    let mut member = Member::join(&node, clean("m", 0), GROUP);
     work(&node, &mut [&mut member]);
     node.stall_disk(true);
     publish(&mut publisher, "t", Qos::AtMostOnce, 301..=301);

@@ -151,7 +151,7 @@ impl Dist {
             return Picks::new();
         }
         let max = publication.tenant.settings.load().max_group_fanout as usize;
-        let left_out = matched.groups.len().saturating_sub(max);
+        let left_out = matched.groups_left_out(max).len();
         self.0.groups_left_out.add(left_out as u64);
         self.0.dropped.add(left_out as u64);
         if let Some(observe) = self.0.left_out_observer.get().filter(|_| left_out > 0) {
@@ -193,10 +193,9 @@ impl Inner {
             group
         };
         let groups = found.into_iter().map(of_routes);
+        let mut groups =
+            Vec::from_iter(groups.filter(|it| !it.members.is_empty() || it.is_declared()));
+        groups.sort_by_cached_key(Group::precedence);
         groups
-            .filter(|group| {
-                !group.members.is_empty() || group.queue.is_some_and(|it| !it.is_automatic())
-            })
-            .collect()
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bifrust_model::{Qos, TenantNumber, Topic, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
+use bifrust_storage::KEY_BYTES_MAX;
 use bytes::Bytes;
 
 use super::pages::Waiter;
@@ -12,9 +13,9 @@ use super::{Dist, Inner};
 use crate::cache::{Filled, Next};
 use crate::route_index::{Progress, Stop, without_tenant};
 use crate::schema::route_key::{self, ReceiverKey};
-use crate::schema::route_value::RouteValue;
+use crate::schema::route_value::{RouteValue, Wanted};
 use crate::store::Targets;
-use crate::{MatchError, Matched, Publication, Receiver, Steps, Then};
+use crate::{MatchError, Matched, Publication, QueueRoute, Receiver, Steps, Then};
 
 impl Dist {
     /// The topic's match for a message of this QoS, if this node can tell it from memory. Call this after the message was
@@ -137,6 +138,21 @@ impl Dist {
         let Some((key, value)) = durable_route(tenant, filter, receiver) else {
             return done(false);
         };
+        self.find(tenant, key, value, done);
+    }
+
+    /// Finds out whether the group of this filter is declared. Like [`Self::find_route`], this answers at once from memory
+    /// if it can, and with false if a read fails.
+    pub fn find_declared(&self, tenant: TenantNumber, filter: &TopicFilter, done: Then<bool>) {
+        let key = route_key::encode(tenant, filter, &ReceiverKey::Queue);
+        if key.len() > KEY_BYTES_MAX {
+            return done(false);
+        }
+        let declared = Wanted::Options(|it| !QueueRoute::from_options(it).is_automatic());
+        self.find(tenant, key, declared, done);
+    }
+
+    fn find(&self, tenant: TenantNumber, key: Bytes, value: Wanted, done: Then<bool>) {
         match self.0.route_in_memory(tenant, &key, value) {
             Some(is_there) => done(is_there),
             None => {
@@ -160,7 +176,7 @@ impl Dist {
 }
 
 impl Inner {
-    fn route_in_memory(&self, tenant: TenantNumber, key: &[u8], value: RouteValue) -> Option<bool> {
+    fn route_in_memory(&self, tenant: TenantNumber, key: &[u8], value: Wanted) -> Option<bool> {
         self.holding.note_use(tenant);
         let now_ms = self.holding.now_ms(Qos::AtLeastOnce);
         self.indexes.contains(tenant, key, value, now_ms)
@@ -220,12 +236,12 @@ fn durable_route(
     tenant: TenantNumber,
     filter: &TopicFilter,
     receiver: &Receiver,
-) -> Option<(Bytes, RouteValue)> {
+) -> Option<(Bytes, Wanted)> {
     let options = match receiver {
         Receiver::Inbox { options, .. } => *options,
         Receiver::Queue { route, .. } => route.to_options(),
         Receiver::Live { .. } | Receiver::Member { .. } => return None,
     };
     let key = route_key::encode(tenant, filter, &ReceiverKey::of(receiver));
-    Some((key, RouteValue::Options(options)))
+    Some((key, Wanted::Value(RouteValue::Options(options))))
 }

@@ -20,7 +20,7 @@ use super::walks::Walk;
 use crate::indexes::{Held, Read};
 use crate::leases::Lease;
 use crate::route_index::{End, Keeping, LeasedPage, Span, Steps, common, without_tenant};
-use crate::schema::route_value::RouteValue;
+use crate::schema::route_value::Wanted;
 use crate::store::{Answer, Page, PageQuery, Query};
 use crate::{MatchError, Then};
 
@@ -48,7 +48,7 @@ const WAITERS_MAX: usize = 65_536;
 pub(super) enum Waiter {
     Walk(Box<Walk>),
     /// Asks whether the route with this key has this value.
-    Route(Bytes, RouteValue, Then<bool>),
+    Route(Bytes, Wanted, Then<bool>),
 }
 
 /// The reads of pages that are under way.

@@ -10,7 +10,7 @@ use super::block::Route;
 use super::blocks::{ALLOCATION_BYTES, Blocks};
 use super::{Change, parts};
 use crate::leases::Lease;
-use crate::schema::route_value::RouteValue;
+use crate::schema::route_value::{RouteValue, Wanted};
 
 /// A key without its tenant, before which a span ends. `None`: the span has the tenant's last key.
 pub(crate) type End = Option<Box<[u8]>>;
@@ -76,8 +76,11 @@ impl Span {
     }
 
     /// Whether the route with this key exists, and has this value.
-    pub(crate) fn contains(&self, key: &[u8], value: RouteValue) -> bool {
-        parts(key).is_ok_and(|(levels, end)| self.routes.get(levels, end) == Some(value.pack()))
+    pub(crate) fn contains(&self, key: &[u8], value: Wanted) -> bool {
+        let found = parts(key)
+            .ok()
+            .and_then(|(levels, end)| self.routes.get(levels, end));
+        found.is_some_and(|it| value.accepts(it))
     }
 
     pub(super) fn put(&mut self, change: &Change) -> Result<(), RecordError> {

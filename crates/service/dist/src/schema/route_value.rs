@@ -47,6 +47,23 @@ impl RouteValue {
     }
 }
 
+/// What a search for one route accepts as its value.
+#[derive(Clone, Copy)]
+pub(crate) enum Wanted {
+    Value(RouteValue),
+    Options(fn(&SubscriptionOptions) -> bool),
+}
+
+impl Wanted {
+    /// `packed` is the result of [`RouteValue::pack`].
+    pub(crate) fn accepts(self, packed: u64) -> bool {
+        match self {
+            Self::Value(value) => value.pack() == packed,
+            Self::Options(accepts) => unpack_options(packed).is_ok_and(|it| accepts(&it)),
+        }
+    }
+}
+
 /// Encodes options as a number, which is small for options without an identifier. Answers to other
 /// nodes contain this number, so its format must not change.
 fn pack_options(options: &SubscriptionOptions) -> u64 {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use ahash::RandomState;
-use bifrust_model::{NodeRef, TenantNumber, TopicFilter};
+use bifrust_model::{NodeRef, Qos, TenantNumber, TopicFilter};
 use hashbrown::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -58,7 +58,8 @@ pub struct Load {
     readiness: AtomicU8,
     /// [`Status::dormant`].
     dormant: AtomicU64,
-
+    /// The subscriptions of its [`Exclusion`]s.
+    excluded: Mutex<Vec<(TopicFilter, Qos)>>,
     /// Whether it is a live member on another node. If it is not online, that node is out of reach.
     pub(super) is_remote: bool,
 }
@@ -101,6 +102,20 @@ impl Load {
         self.readiness().filter(|_| !dormant.contains(group))
     }
 
+    pub(super) fn is_excluded(&self, filter: &TopicFilter, qos: Qos) -> bool {
+        let excluded = self.excluded.lock();
+        excluded.iter().any(|it| it.0 == *filter && it.1 == qos)
+    }
+
+    /// Keeps this node from giving the member messages for this subscription while the member is absent.
+    pub fn exclude(self: Arc<Self>, filter: TopicFilter, qos: Qos) -> Exclusion {
+        self.excluded.lock().push((filter.clone(), qos));
+        Exclusion {
+            load: self,
+            subscription: (filter, qos),
+        }
+    }
+
     fn set_status(&self, Status { readiness, dormant }: Status) {
         self.dormant.store(dormant.0, Ordering::Relaxed);
         self.readiness.store(readiness as u8, Ordering::Relaxed);
@@ -113,6 +128,22 @@ impl Load {
         let _ = self
             .waiting
             .try_update(order, order, |waiting| waiting.checked_add(1));
+    }
+}
+
+/// The result of [`Load::exclude`], which holds until this value is dropped.
+#[derive(Debug)]
+pub struct Exclusion {
+    load: Arc<Load>,
+    subscription: (TopicFilter, Qos),
+}
+
+impl Drop for Exclusion {
+    fn drop(&mut self) {
+        let mut excluded = self.load.excluded.lock();
+        if let Some(at) = excluded.iter().position(|it| *it == self.subscription) {
+            excluded.swap_remove(at);
+        }
     }
 }
 

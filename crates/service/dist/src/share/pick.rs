@@ -24,6 +24,8 @@ enum Rank {
     AbsentWithoutRoom,
     /// A live member whose node is out of reach.
     Unreachable,
+    /// See [`Group::excludes`]. Such a member is picked only so that the message is counted as dropped.
+    Excluded,
 }
 
 const BEST: Rank = Rank::Connected(Readiness::Ready);
@@ -64,10 +66,18 @@ impl Group {
             let is_online = |member: &Member| member.load.readiness_in(self.set).is_some();
             let can_wait = |member: &Member| matches!(member.id, MemberId::Inbox { .. });
             return (self.weightiest(publisher, |it| is_online(it) && may(it)))
-                .or_else(|| self.weightiest(publisher, |it| can_wait(it) && may(it)))
-                .or_else(|| self.weightiest(publisher, |it| it.load.is_remote && may(it)));
+                .or_else(|| {
+                    self.weightiest(publisher, |it| {
+                        can_wait(it) && !self.excludes(it) && may(it)
+                    })
+                })
+                .or_else(|| self.weightiest(publisher, |it| it.load.is_remote && may(it)))
+                .or_else(|| self.weightiest(publisher, |it| can_wait(it) && may(it)));
         }
-        let rank = |member: &Member| member.rank(self.set, qos).filter(|_| may(member));
+        let rank = |member: &Member| match member.rank(self.set, qos).filter(|_| may(member))? {
+            Rank::Absent | Rank::AbsentWithoutRoom if self.excludes(member) => Some(Rank::Excluded),
+            rank => Some(rank),
+        };
         self.less_busy(seed, |it| rank(it) == Some(BEST))
             .or_else(|| {
                 let ranks = self.members.iter().enumerate();

@@ -50,6 +50,8 @@ pub struct QueueRoute {
     partitions: u8,
     order: u8,
     is_automatic: bool,
+    is_paused: bool,
+    refuses_publishers: bool,
 }
 
 impl QueueRoute {
@@ -62,6 +64,8 @@ impl QueueRoute {
             partitions: partitions.clamp(1, Self::PARTITIONS_MAX),
             order: order.number(),
             is_automatic: false,
+            is_paused: false,
+            refuses_publishers: false,
         }
     }
 
@@ -77,6 +81,32 @@ impl QueueRoute {
     /// See [`Self::automatic`].
     pub fn is_automatic(self) -> bool {
         self.is_automatic
+    }
+
+    /// Marks the queue of a paused group, whose members get no message of QoS 0 either.
+    #[must_use]
+    pub fn paused(self, is_paused: bool) -> Self {
+        Self { is_paused, ..self }
+    }
+
+    /// Marks a queue that refuses publishers when it is full.
+    #[must_use]
+    pub fn refusing(self, refuses_publishers: bool) -> Self {
+        Self {
+            refuses_publishers,
+            ..self
+        }
+    }
+
+    /// Whether an operator has asked for the queue: by a declaration, or by a member's session that refuses publishers.
+    pub(super) fn is_by_operator(self) -> bool {
+        !self.is_automatic || self.refuses_publishers
+    }
+
+    /// Whether a message that bypasses the queue may go to this member.
+    pub(super) fn admits(self, member: &Member) -> bool {
+        // The subscription with QoS 0 of a member that is absent, or has not heard of the declaration yet, keeps its route.
+        self.is_automatic || !self.is_paused && member.options.qos > Qos::AtMostOnce
     }
 
     pub(crate) fn has_partition(self, number: u8) -> bool {
@@ -95,7 +125,7 @@ impl QueueRoute {
                 self.partitions,
                 self.order,
                 self.is_automatic.into(),
-                0,
+                u8::from(self.is_paused) | u8::from(self.refuses_publishers) << 1,
             ])),
             ..SubscriptionOptions::default()
         }
@@ -103,10 +133,12 @@ impl QueueRoute {
 
     /// Decodes the result of [`Self::to_options`].
     pub(crate) fn from_options(options: &SubscriptionOptions) -> Self {
-        let [partitions, order, is_automatic, _] =
+        let [partitions, order, is_automatic, flags] =
             options.id.map_or(0, NonZeroU32::get).to_le_bytes();
         Self::new(partitions, Order::of_number(order).unwrap_or_default())
             .automatic(is_automatic != 0)
+            .paused(flags & 1 != 0)
+            .refusing(flags & 2 != 0)
     }
 
     /// The partition for a message. In a declared queue without an order, the seed decides.

@@ -197,7 +197,7 @@ impl KeyedPicks {
         self
     }
 
-    /// Picks a member of each of the first `groups_max` groups that has no pick yet. Picks from
+    /// Picks a member of each group that `groups_max` does not leave out, and that has no pick yet. Picks from
     /// earlier matches of this publish remain. Returns whether there are new picks, which have to
     /// be stored before the message is delivered. A stored pick cannot change, so it avoids nodes that are not `is_live`.
     pub fn extend(
@@ -214,8 +214,8 @@ impl KeyedPicks {
         };
 
         let known = self.stored.len();
-        let groups = merged.groups.iter().enumerate();
-        for (at, group) in groups.take(groups_max).skip(first) {
+        let groups = merged.served_groups(groups_max).iter().enumerate();
+        for (at, group) in groups.skip(first) {
             let resumed = self.resumed.iter().find(|old| old.filter == group.filter);
             let member = match resumed.map(|old| &old.member) {
                 // The earlier connection sends the message to this live session, also if it gives the

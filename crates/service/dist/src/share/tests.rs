@@ -389,3 +389,46 @@ fn a_repeated_publish_goes_to_its_stored_partition_although_the_group_has_grown_
         assert_eq!(matched.picked(picks[0]).unwrap().1.id, MemberId::Queue(3));
     }
 }
+
+#[test]
+fn the_groups_of_operators_do_not_count_against_the_fanout() {
+    let other = || Bed::new("$share/other/#", &[(true, false)]).group;
+    let mut refusing = other();
+    let route = QueueRoute::new(1, Order::None)
+        .automatic(true)
+        .refusing(true);
+    refusing.queue = Some(QueueRoute::from_options(&route.to_options()));
+    let groups = [declared(1, Order::None), refusing];
+    let all = matched([groups, [other(), other()]].concat());
+    let message = message_of("p", "t");
+    for (max, served) in [(0, 2), (1, 3), (2, 4), (9, 4)] {
+        assert_eq!(all.pick_members(&message, 1, max).len(), served);
+        assert_eq!(all.groups_left_out(max).len(), 4 - served);
+        let mut keyed = KeyedPicks::default();
+        keyed.extend(&all, &message, 1, max, |_| true);
+        assert_eq!(keyed.stored().len(), served);
+    }
+}
+
+#[test]
+fn an_absent_member_is_the_last_choice_while_it_is_excluded() {
+    for filter in ["$share/g/#", "$oshare/g/#"] {
+        let group = Bed::new(filter, &[(true, false), (true, false)]).group;
+        let picked = || {
+            let picks = (0..64).map(|n| group.pick((n, Qos::AtMostOnce), n, |_| true).unwrap());
+            Vec::from_iter(picks.collect::<std::collections::BTreeSet<_>>())
+        };
+        let exclude = |at: usize, qos| {
+            group.members[at]
+                .load
+                .clone()
+                .exclude(group.filter.clone(), qos)
+        };
+        let _earlier_subscription = exclude(1, Qos::AtLeastOnce);
+        let (replaced, exclusion) = (exclude(0, Qos::AtMostOnce), exclude(0, Qos::AtMostOnce));
+        drop(replaced);
+        assert_eq!(picked(), [1]);
+        drop(exclusion);
+        assert_eq!(picked(), [0, 1]);
+    }
+}

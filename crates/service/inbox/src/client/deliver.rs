@@ -178,7 +178,12 @@ impl Inbox {
                 incarnation,
             } = &member.id
             {
-                sorting.sort(client, *incarnation, &[member.options], Some(group));
+                let qos = publication.message.qos.min(member.options.qos);
+                if qos == Qos::AtMostOnce && group.excludes(member) {
+                    sorting.offline += 1;
+                } else {
+                    sorting.sort(client, *incarnation, &[member.options], Some(group));
+                }
             } else if let MemberId::Queue(number) = member.id {
                 sorting.sort_for_queue(group, number);
             }

@@ -135,9 +135,9 @@ impl<P: WithSession> Client<'_, P> {
         matched.pick_members(&publication.message, seed, max)
     }
 
-    /// Counts and reports the matching groups beyond the first `max`, which do not get a message.
+    /// Counts and reports the matching groups beyond `max`, which do not get a message.
     fn leave_out_groups(&mut self, topic: &bifrust_model::Topic, matched: &Matched, max: usize) {
-        let left_out = matched.groups.len().saturating_sub(max);
+        let left_out = matched.groups_left_out(max).len();
         if left_out == 0 {
             return;
         }

@@ -12,6 +12,7 @@ use bifrust_plugin_api::{Access, Action, Answer, AuthError, Review};
 
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
+use crate::join_rules::NEEDS_QOS;
 use crate::mailbox::Completion;
 use crate::session::grant::JudgedBy;
 use crate::session::recheck::Recheck;
@@ -195,10 +196,31 @@ impl Client<'_, Connected> {
         {
             return Answer::Now(Ok(false));
         }
-        self.cx
-            .edge
-            .services
-            .session_access(self.state, Action::Subscribe { filter, qos })
+        let (services, tenant) = (&self.cx.edge.services, self.state.tenant.number);
+        let access = || services.session_access(self.state, Action::Subscribe { filter, qos });
+        match services.has_qos_for_group(tenant, &subscription.filter, qos) {
+            Answer::Now(Ok(true)) => access(),
+            refused @ Answer::Now(_) => refused,
+            Answer::Later(has_qos) => {
+                let access = access();
+                Answer::Later(Box::pin(async move {
+                    match (has_qos.await, access) {
+                        (Ok(false), _) => Ok(false),
+                        (_, Answer::Now(access)) => access,
+                        (_, Answer::Later(access)) => access.await,
+                    }
+                }))
+            }
+        }
+    }
+
+    /// Judges the subscriptions again, because the client is in a declared group with QoS 0.
+    pub(crate) fn review_groups(&mut self) -> Result<(), Ending> {
+        if self.state.persistent.is_none() {
+            return self.review_transient().map(drop);
+        }
+        self.review_stored();
+        Ok(())
     }
 
     pub(crate) fn filters_reviewed(
@@ -258,8 +280,12 @@ impl Client<'_, Connected> {
         }
         for Subscription { filter, .. } in &refused {
             if !self.state.is_dormant(filter) {
+                let lacks_qos = self.state.seats().is_some_and(|it| it.lacks_qos(filter));
                 self.emit(EventKind::SubActionDisallow, |event| {
-                    event.detail(format!("{filter} is no longer allowed"))
+                    event.detail(match lacks_qos {
+                        true => format!("{filter} is no longer allowed: {NEEDS_QOS}"),
+                        false => format!("{filter} is no longer allowed"),
+                    })
                 });
             }
             if let Some(scans) = &mut self.state.scans {

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use bifrust_inbox::GroupOptions;
 use bifrust_model::TopicFilter;
 
 use super::Seats;
 use crate::diagnosis::ShownWait;
 
-/// A member counts as stalled after this many seconds, unless its group has a longer time limit.
+/// A member counts as stalled after this many seconds, unless an operator has chosen a longer time limit.
 const STALLED_AFTER_SECONDS: u64 = 60;
 
 #[derive(Debug, Default)]
@@ -87,7 +88,11 @@ impl Seats {
                 0
             };
             let (seconds, limit) = (clock.ms / 1_000, u64::from(group.ack_timeout_seconds));
-            let stalled_from = STALLED_AFTER_SECONDS.max(limit);
+            let stalled_from = match group.ack_timeout_seconds {
+                // The default says nothing about the length of the group's jobs.
+                GroupOptions::ACK_TIMEOUT_SECONDS_DEFAULT => STALLED_AFTER_SECONDS,
+                _ => STALLED_AFTER_SECONDS.max(limit),
+            };
             clock
                 .shown
                 .get_or_insert_with(|| show(filter))

@@ -2,7 +2,7 @@
 
 use bifrust_dist::Order;
 use bifrust_inbox::{Backlog, FoundQueue, PartitionKey};
-use bifrust_model::{SubscriptionOptions, TenantNumber, TopicFilter};
+use bifrust_model::{Qos, SubscriptionOptions, TenantNumber, TopicFilter};
 
 use super::clock::Clock;
 use super::{Seat, SeatId, Seats};
@@ -43,6 +43,13 @@ impl Group {
     /// The options with which the session gets messages, if it gets any.
     pub(super) fn delivery(&self) -> Option<SubscriptionOptions> {
         self.options.or_else(|| self.backlog.map(|it| it.options))
+    }
+
+    /// Whether the group is declared, and the subscription has QoS 0.
+    pub(super) fn lacks_qos(&self) -> bool {
+        !self.is_automatic
+            && self.partitions > 0
+            && self.options.is_some_and(|it| it.qos == Qos::AtMostOnce)
     }
 }
 
@@ -125,6 +132,11 @@ impl Seats {
     /// The groups that the session is in, or has left lately.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &TopicFilter> {
         self.groups.keys()
+    }
+
+    /// See [`Group::lacks_qos`].
+    pub(crate) fn lacks_qos(&self, filter: &TopicFilter) -> bool {
+        self.groups.get(filter).is_some_and(Group::lacks_qos)
     }
 
     /// Whether loans of earlier connections may still be unknown.

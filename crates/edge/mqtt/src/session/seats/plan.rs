@@ -275,9 +275,9 @@ impl Seats {
         // During a fetch, the end of the own queue is a guess that can be too high.
         let own_end = seat.own_end.min(capacity.own_unsent.end);
         let is_next = !group.follows_own_queue || capacity.own_unsent.start >= own_end;
-        let options = group
-            .delivery()
-            .filter(|_| !group.withdraws && !(capacity.is_dormant)(&seat.key.filter));
+        let options = group.delivery().filter(|_| {
+            !group.withdraws && !group.lacks_qos() && !(capacity.is_dormant)(&seat.key.filter)
+        });
         let share = self.share_of(seat);
         let is_ready = options.is_some() && !self.is_resuming() && !seat.repeats_loans();
         let has_credit = is_ready && is_next && !seat.is_paused && seat.recall_from.is_none();

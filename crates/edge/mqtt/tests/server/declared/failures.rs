@@ -100,6 +100,38 @@ fn a_member_that_acknowledges_nothing_is_named_after_a_minute_also_in_an_undecla
 }
 
 #[test]
+fn with_the_default_time_limit_a_hung_member_is_named_after_a_minute_and_loses_its_messages_after_thirty()
+ {
+    let options = GroupOptions {
+        ack_timeout_seconds: GroupOptions::ACK_TIMEOUT_SECONDS_DEFAULT,
+        ..GroupOptions::NONE
+    };
+    let node = declared(
+        GROUP,
+        Declaration {
+            options,
+            ..DECLARATION
+        },
+    );
+    let mut hung = Member::join(&node, clean("hung", 0), GROUP);
+    publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=3);
+    node.pass(63_000);
+    let diagnosis = &node.services.diagnosis;
+    assert_eq!(
+        diagnosis.member_waits(|_, _, is_stalled| is_stalled).len(),
+        1
+    );
+    node.pass(28 * 60_000);
+    assert_eq!(hang(&mut hung.client), (3, None));
+    node.pass(60_000);
+    assert_eq!(
+        hang(&mut hung.client).1,
+        Some(Some(ReasonCode::QUOTA_EXCEEDED))
+    );
+    assert_eq!(size(&node, GROUP).waiting, 3);
+}
+
+#[test]
 fn the_other_member_gets_the_topics_of_a_hung_one_in_order_although_it_reconnects_at_once() {
     // The number of messages and the kind of member are independent, so only one kind gets many messages.
     for ((version, is_persistent), burst) in KINDS.into_iter().zip([10, 2, 2, 2]) {

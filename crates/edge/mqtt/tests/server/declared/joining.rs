@@ -1,5 +1,6 @@
 //! Rules that say who may join a group.
 
+use bifrust_model::EventKind;
 use bifrust_mqtt::JoinRule;
 
 use super::*;
@@ -96,4 +97,69 @@ fn a_backlog_that_a_rule_has_withheld_arrives_when_the_rule_is_removed() {
     node.pass(2_000);
     work(&node, &mut [&mut member]);
     assert_each_once([&member], 10);
+}
+
+#[test]
+fn a_declared_group_refuses_a_subscription_with_qos_0_without_any_rule() {
+    // A publish brings the tenant's routes into memory. Without one, the SUBSCRIBE has to read them.
+    for ((version, is_persistent), messages) in KINDS.into_iter().flat_map(|it| [(it, 0), (it, 5)])
+    {
+        let node = declared(GROUP, DECLARATION);
+        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=messages);
+        let (mut reader, _) = node.connect(connect_with(version, "reader", is_persistent));
+        assert!(reader.subscribe(GROUP, Qos::AtMostOnce).is_error());
+        assert_eq!(size(&node, GROUP).waiting, u64::from(messages));
+        assert_eq!(node.count(EventKind::SubActionDisallow), 1);
+        assert!(
+            !reader
+                .subscribe("$share/other/#", Qos::AtMostOnce)
+                .is_error()
+        );
+    }
+}
+
+#[test]
+fn a_member_with_qos_0_gets_nothing_once_its_group_is_declared_until_it_subscribes_with_qos_1() {
+    for (version, is_persistent) in KINDS {
+        let node = declared("$share/other/x", DECLARATION);
+        let mut member = Member::connect(&node, connect_with(version, "m", is_persistent));
+        member.client.subscribe(GROUP, Qos::AtMostOnce);
+        declare(&node, GROUP, DECLARATION);
+        let mut publisher = node.client("p");
+        publisher.publish("t", Qos::AtMostOnce, 0, "99");
+        publish(&mut publisher, "t", Qos::AtLeastOnce, 1..=10);
+        node.pass(130_000);
+        work(&node, &mut [&mut member]);
+        assert!(member.got.is_empty());
+        assert_eq!(node.count(EventKind::SubActionDisallow), 1);
+        assert!(!member.client.subscribe(GROUP, Qos::AtLeastOnce).is_error());
+        work(&node, &mut [&mut member]);
+        assert_each_once([&member], 10);
+    }
+}
+
+#[test]
+fn a_paused_group_delivers_no_message_of_qos_0() {
+    for (version, is_persistent) in KINDS {
+        let node = declared(GROUP, DECLARATION);
+        let mut member = Member::join(&node, connect_with(version, "m", is_persistent), GROUP);
+        let mut publisher = node.client("p");
+        for (is_paused, number) in [(false, 1), (true, 2), (false, 3)] {
+            let options = GroupOptions {
+                is_paused,
+                ..GroupOptions::NONE
+            };
+            declare(
+                &node,
+                GROUP,
+                Declaration {
+                    options,
+                    ..DECLARATION
+                },
+            );
+            publish(&mut publisher, "t", Qos::AtMostOnce, number..=number);
+            work(&node, &mut [&mut member]);
+        }
+        assert_eq!(member.got, [1, 3]);
+    }
 }
