@@ -42,6 +42,7 @@ const WATCHERS: [u8; 4] = [5, 6, 9, 10];
 pub(crate) struct Client {
     id: u8,
     link: Option<Link>,
+    /// Whether the broker has confirmed the session: with Session Present, or by answering a request that changes it.
     pub(crate) has_session: bool,
     /// Whether its session has subscribed to wills.
     watches: bool,

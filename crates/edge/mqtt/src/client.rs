@@ -42,6 +42,7 @@ mod quotas;
 mod rates;
 mod seats;
 pub(crate) mod subscribe;
+mod telling;
 mod timers;
 
 use crate::connection::closing::{Closing, Leaving};

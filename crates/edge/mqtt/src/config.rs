@@ -210,7 +210,7 @@ pub struct Config {
     pub tcp_keep_alive: Option<TcpKeepAlive>,
     /// Whether TCP keep-alive goes on probing a client for as long as its MQTT keep alive allows it to be silent.
     pub prolongs_probes: bool,
-    /// Maximum time from the TCP connection to CONNACK, 1 to 300 s. Lower values close slow links,
+    /// Maximum time that a client may take for its CONNECT and AUTH, 1 to 300 s. Lower values close slow links,
     /// higher ones keep half-open connections longer.
     pub connect_timeout: Duration,
     /// Maximum time that an acknowledgement may wait for stores that make no progress. Then the connection is

@@ -23,6 +23,7 @@ pub(crate) mod request;
 pub(crate) mod scans;
 pub(crate) mod seats;
 pub(crate) mod share;
+pub(crate) mod untold;
 pub(crate) mod window;
 
 use std::sync::Arc;

@@ -245,6 +245,10 @@ impl ServerEnd {
         }
     }
 
+    pub(crate) fn is_reset(&self) -> bool {
+        self.pipe.state.lock().is_reset
+    }
+
     pub(crate) fn output_limit(&self) -> Option<usize> {
         self.pipe.state.lock().is_limited.then_some(STEP_MIN.into())
     }

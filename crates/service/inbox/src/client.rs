@@ -405,16 +405,9 @@ impl Inbox {
         command: Command,
         done: Then<Result<(), InboxError>>,
     ) {
-        let replied = move |result: Result<Reply, ExecuteError>| {
-            done(match result {
-                Ok(Reply::Done) => Ok(()),
-                Ok(reply) => Err(refusal(&reply)),
-                Err(error) => Err(error.into()),
-            });
-        };
         let key = Prefix::new(session);
         let (lane, key) = (session.tenant, key.as_bytes());
-        (self.inner.client).execute_within(wait, lane, key, command, Box::new(replied));
+        (self.inner.client).execute_within(wait, lane, key, command, expecting_done(done));
     }
 
     /// Executes a durable command for one session.
@@ -433,6 +426,17 @@ impl Inbox {
 /// Whether a client has a stored session or a will. True if the rows cannot be read: the claimant then sends a query.
 fn may_have_rows(read: Option<&dyn Read>, session: &SessionKey) -> bool {
     read.is_none_or(|read| crate::store::has_rows(read, session).unwrap_or(true))
+}
+
+/// Takes the result of a command whose only good reply is `Done`.
+fn expecting_done(done: Then<Result<(), InboxError>>) -> Then<Result<Reply, ExecuteError>> {
+    Box::new(move |result| {
+        done(match result {
+            Ok(Reply::Done) => Ok(()),
+            Ok(reply) => Err(refusal(&reply)),
+            Err(error) => Err(error.into()),
+        });
+    })
 }
 
 /// The error for a reply that refuses a command.

@@ -29,13 +29,17 @@ pub struct Open {
     pub will: Option<Will>,
     /// Identifies the certificates that authenticated the connection, so that a revocation can find the session.
     pub certificates: Vec<u128>,
+    /// Whether a new session is [untold](Opened::is_untold). Needs the client's address, and cluster version 8.
+    pub begins_untold: bool,
 }
 
 /// The session for a CONNECT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// Whether an existing session was resumed: the Session Present flag.
+    /// Whether an existing session was resumed.
     pub session_present: bool,
+    /// Whether the client has yet to learn that the session is new. Call [`crate::Inbox::told`] when it has got CONNACK.
+    pub is_untold: bool,
     /// The connection's number. It increases with each connection of the session.
     pub epoch: u64,
     /// The session's number. Each session of a client has a different one.
@@ -63,6 +67,14 @@ pub struct Opened {
     pub next_seq: u64,
     /// Position after the last entry in the queue.
     pub queue_end: u64,
+}
+
+impl Opened {
+    /// The Session Present flag of CONNACK. A client that trusts the flag would never subscribe in a session whose first
+    /// CONNACK it has missed.
+    pub fn is_present_for_client(&self) -> bool {
+        self.session_present && !self.is_untold
+    }
 }
 
 /// Marks a subscription as dormant, and counts how often connections have found it forbidden.

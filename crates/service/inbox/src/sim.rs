@@ -115,6 +115,7 @@ pub fn attach(client: u8, stamp: Hlc) -> Bytes {
         will: None,
         certificates: Default::default(),
         address: None,
+        begins_untold: false,
     };
     Command::Attach(Box::new(attach)).encode()
 }

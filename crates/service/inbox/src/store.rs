@@ -67,7 +67,7 @@ pub(crate) use command::{
     ConfirmRoutes, Detach, End, EndRetained, Expire, Extend, Forget, Hold, InboundContent,
     IndexQueue, Insert, InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge,
     Reconcile, ReleaseInbound, ReleaseWill, Reply, SetDormant, SetLimits, Settle, SettleMode,
-    StorePicks, Subscribe, Sweep, Target, Tidy, Unsubscribe, WillFate, WillSent,
+    StorePicks, Subscribe, Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
@@ -303,6 +303,7 @@ impl Coprocessor for Store {
                 AttachMode::Resume => take_over::resume(heads, rows, *command, effects),
                 AttachMode::Repeat => take_over::repeat(heads, rows, *command, effects),
             },
+            Command::Told(command) => attach::told(heads, rows, &command),
             Command::Detach(command) => detach::apply(heads, rows, &command, effects),
             Command::Subscribe(command) => {
                 let head =

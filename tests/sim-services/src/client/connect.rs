@@ -103,7 +103,7 @@ impl Brokers {
             // A new session uses the packet identifiers of a lost one again (MQTT-3.2.2-5).
             found.received.clear();
         }
-        found.has_session = !is_transient(client);
+        found.has_session = session_present;
         found.absence.accepted_since = link.since;
         if is_settled(world, link.since)
             && let Some(older) = self.connections.served_before(client, link.number)

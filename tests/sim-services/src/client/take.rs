@@ -23,6 +23,8 @@ impl Brokers {
             return Ok(());
         };
         world.report(format!("client {client} gets {packet:?}"));
+        found.has_session |= matches!(packet, ToClient::Suback(true) | ToClient::Pubrec(_))
+            && !crate::brokers::is_transient(client);
         match packet {
             ToClient::Connack { session_present } => {
                 self.connected(world, client, link, session_present)?;

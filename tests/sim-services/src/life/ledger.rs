@@ -59,7 +59,7 @@ struct Message {
 struct Session {
     expiry: Duration,
     away_since: Option<Duration>,
-    /// Whether a CONNACK has shown that the session exists.
+    /// Whether Session Present or a SUBACK has shown that the session exists.
     is_stored: bool,
     /// The topics that the session may be subscribed to, and whether it certainly is.
     topics: BTreeMap<u8, bool>,
@@ -169,7 +169,7 @@ impl Ledger {
 
     pub(super) fn accept(&mut self, client: Client, is_present: bool) -> Result<(), Broken> {
         let session = self.sessions.entry(client).or_default();
-        if std::mem::replace(&mut session.is_stored, true) && !is_present {
+        if std::mem::replace(&mut session.is_stored, is_present) && !is_present {
             return Err((
                 "sessions last until they expire",
                 format!("{client} has lost its session"),
@@ -215,11 +215,9 @@ impl Ledger {
 
     /// A client gets a SUBACK that grants the subscription.
     pub(super) fn grant(&mut self, client: Client, topic: u8) {
-        self.sessions
-            .entry(client)
-            .or_default()
-            .topics
-            .insert(topic, true);
+        let session = self.sessions.entry(client).or_default();
+        session.is_stored = true;
+        session.topics.insert(topic, true);
     }
 
     pub(super) fn unsubscribe(&mut self, client: Client, topic: u8) {

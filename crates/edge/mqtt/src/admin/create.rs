@@ -90,6 +90,7 @@ pub async fn create_session(
         window: 1,
         will: None,
         certificates: Vec::new(),
+        begins_untold: false,
     };
     let stored = store(services, &open).await;
     services.dict.release(&key, owner);

@@ -128,6 +128,9 @@ impl Client<'_, Phase> {
     /// The first half of closing a connection that is not closed yet. Returns the session, if there is one: its messages
     /// of groups have to go to other members before [`Client::finish_close`].
     pub(crate) fn begin_close(&mut self, ending: &Ending) -> Option<Box<Session>> {
+        if let Some(mut client) = self.in_phase::<Connected>() {
+            client.tell_at_end();
+        }
         let closing = Box::new(Closing {
             close_code: ending.close_code(),
             ..Closing::default()

@@ -27,10 +27,10 @@ use bytestring::ByteString;
 use super::Client;
 use super::memory::lend_for_waiting;
 use crate::chain::Grant;
-use crate::connection::connecting::{Accepted, ConnectStep, Connecting, Identity};
+use crate::connection::connecting::{Accepted, BrokerTime, ConnectStep, Connecting, Identity};
 use crate::connection::ending::Ending;
 use crate::connection::{Pause, Phase};
-use crate::context::timer::Timer;
+use crate::context::timer::{STEP_MS, Timer};
 use crate::convert::model_protocol;
 use crate::edge::late_answer;
 use crate::mailbox::Completion;
@@ -39,6 +39,9 @@ use crate::session::grant::JudgedBy;
 use grant::objection;
 use opened::takes_connack;
 use refuse::Refused;
+
+/// Milliseconds after which a CONNECT is refused although none of its steps has reached its own time limit.
+const ANSWER_MAX_MS: u64 = 60_000;
 
 impl Client<'_, Phase> {
     pub(super) fn handle_connect(&mut self, frame: Frame, body: &[u8]) -> Result<(), Ending> {
@@ -152,6 +155,7 @@ impl Client<'_, Phase> {
             is_kicked: false,
             is_without_rows: false,
             awaited: None,
+            broker_time: BrokerTime::since(self.cx.now_ms),
             judged_by: JudgedBy::new(edge.services.auth.version()),
         });
         self.connection.pause(Pause::Connect, self.cx.now_ms);
@@ -194,22 +198,23 @@ impl Client<'_, Connecting> {
         self.cx.ask(self.id, later, wrap);
     }
 
-    /// Closes a connection without CONNACK when `connect_timeout` has passed. The client gets a
-    /// reason only if the broker caused the delay.
+    /// Closes a connection without CONNACK when the client has taken `connect_timeout`. The broker's own time extends that
+    /// limit.
     pub(super) fn check_connect(&mut self) -> Result<(), Ending> {
-        if (self.state.exchange.as_ref()).is_none_or(|exchange| !exchange.waits_for_client()) {
-            let limit_ms = self.cx.edge.config.connect_timeout.as_millis();
-            let begun_ms =
-                (self.cx.now_ms).saturating_sub(u64::try_from(limit_ms).unwrap_or(u64::MAX));
-            let stood_still_ms = self.cx.standstill.since(begun_ms);
-            if stood_still_ms > 0 {
-                let due_ms = self.cx.now_ms + stood_still_ms;
-                self.cx.wheel.arm(due_ms, self.id, Timer::Connect);
-                return Ok(());
+        let now_ms = self.cx.now_ms;
+        let granted_ms = self.state.broker_time.grant(now_ms);
+        match self.state.broker_time.running_since() {
+            Some(since_ms)
+                if now_ms >= since_ms + self.cx.standstill.since(since_ms) + ANSWER_MAX_MS =>
+            {
+                return Err(self.refuse_late());
             }
-            return Err(self.refuse_late());
+            None if granted_ms == 0 => return Err(timeout()),
+            Some(_) | None => {}
         }
-        Err(timeout())
+        let due_ms = now_ms + granted_ms.max(STEP_MS);
+        self.cx.wheel.arm(due_ms, self.id, Timer::Connect);
+        Ok(())
     }
 
     fn refuse_late(&mut self) -> Ending {
@@ -228,7 +233,6 @@ impl Client<'_, Connecting> {
         let granted = match answer {
             Ok(Ok(granted)) => granted,
             Ok(Err(refusal)) => return Err(self.refuse(&judge::refusal(refusal))),
-            // This time limit can end just before the timer of the CONNECT, and must give the same answer.
             Err(error) if error == late_answer() => return Err(self.refuse_late()),
             Err(error) => return Err(self.refuse(&judge::auth_error(&error))),
         };

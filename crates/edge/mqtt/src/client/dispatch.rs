@@ -123,6 +123,7 @@ impl Client<'_, Connected> {
             Completion::Exchanged(answer) => self.exchanged(*answer, None)?,
             Completion::Chained(answer) => self.chain_answered(*answer)?,
 
+            Completion::Told(result) => self.told(result)?,
             Completion::FilterAccess(at, access) => self.filter_access(at, access)?,
             Completion::FilterQos(at, access) => self.filter_qos(at, &access)?,
             Completion::FilterReviewed(subscription, access) => {

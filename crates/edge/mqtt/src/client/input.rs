@@ -125,6 +125,11 @@ impl Client<'_, Phase> {
         if transport.unwritten() > 0 {
             self.mark_dirty();
         }
+        if n > 0
+            && let Some(mut client) = self.in_phase::<Connected>()
+        {
+            client.tell_by_input();
+        }
         self.cx.metrics.bytes_received(n);
         self.connection.intake.bytes += n as u32;
         self.cx.usage_counters.get(counter).traffic.bytes_in += n as u64;

@@ -39,7 +39,55 @@ pub(crate) struct Connecting {
     pub(crate) is_without_rows: bool,
     /// Dropping this cancels the check of the credentials.
     pub(crate) awaited: Option<oneshot::Sender<()>>,
+    pub(crate) broker_time: BrokerTime,
     pub(crate) step: ConnectStep,
+}
+
+/// The time that the broker takes for a CONNECT, which does not count against the client's time limit. All times are
+/// milliseconds of the shard's clock.
+pub(crate) struct BrokerTime {
+    /// When the broker got the client's latest packet; `None` while it waits for the next one.
+    since_ms: Option<u64>,
+    /// The broker's time for earlier packets.
+    earlier_ms: u64,
+    /// The time by which the client's limit has been extended.
+    granted_ms: u64,
+}
+
+impl BrokerTime {
+    pub(crate) fn since(now_ms: u64) -> Self {
+        Self {
+            since_ms: Some(now_ms),
+            earlier_ms: 0,
+            granted_ms: 0,
+        }
+    }
+
+    /// The client has sent a packet that the broker has to answer.
+    pub(crate) fn start(&mut self, now_ms: u64) {
+        self.since_ms.get_or_insert(now_ms);
+    }
+
+    /// The broker has answered, and waits for the client.
+    pub(crate) fn stop(&mut self, now_ms: u64) {
+        self.earlier_ms = self.total_ms(now_ms);
+        self.since_ms = None;
+    }
+
+    /// When the broker got the packet that it has yet to answer.
+    pub(crate) fn running_since(&self) -> Option<u64> {
+        self.since_ms
+    }
+
+    /// The time that the broker has taken since the last call.
+    pub(crate) fn grant(&mut self, now_ms: u64) -> u64 {
+        let total_ms = self.total_ms(now_ms);
+        total_ms.saturating_sub(std::mem::replace(&mut self.granted_ms, total_ms))
+    }
+
+    fn total_ms(&self, now_ms: u64) -> u64 {
+        self.earlier_ms + self.since_ms.map_or(0, |it| now_ms.saturating_sub(it))
+    }
 }
 
 impl Connecting {
@@ -184,4 +232,20 @@ pub(crate) struct Identity {
     pub(crate) granted: Granted,
     /// Set if the connection has permissions of its own.
     pub(crate) grant: Option<Grant>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_of_the_broker_is_granted_once_and_that_of_the_client_never() {
+        let mut time = BrokerTime::since(1_000);
+        assert_eq!(time.grant(1_400), 400);
+        time.stop(1_500);
+        time.start(5_000);
+        time.stop(5_020);
+        assert_eq!(time.grant(9_000), 120);
+        assert_eq!((time.grant(9_120), time.running_since()), (0, None));
+    }
 }

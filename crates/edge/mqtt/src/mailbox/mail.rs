@@ -125,6 +125,8 @@ pub(crate) enum Completion {
     Tenant(Result<Arc<Tenant>, RegistryError>),
     Claimed(Claim),
     Attached(Box<Result<Opened, InboxError>>),
+    /// It is stored that the client knows of its new session.
+    Told(Result<(), InboxError>),
     Detached(Result<(), InboxError>),
     /// The will with this epoch has been sent. Without an epoch: the mail that waited at the connect is delivered.
     HoldEnded(TenantNumber, Option<u64>),

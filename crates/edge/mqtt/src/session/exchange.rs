@@ -45,11 +45,6 @@ impl Exchange {
         &self.method
     }
 
-    /// Whether the broker waits for the client's answer to a challenge.
-    pub(crate) fn waits_for_client(&self) -> bool {
-        self.awaited == Awaited::Client
-    }
-
     /// The authentication data for CONNACK.
     pub(crate) fn data(&self) -> Option<&Bytes> {
         self.data.as_ref()

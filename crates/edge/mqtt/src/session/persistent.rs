@@ -17,6 +17,7 @@ use bifrust_model::Hlc;
 use super::charge::{LARGE_BYTES, Loan};
 use super::confirmed::Confirmed;
 use super::recheck::Recheck;
+use super::untold::Untold;
 use super::window::Window;
 use loaded::Loaded;
 use passing::Passing;
@@ -78,6 +79,8 @@ pub(crate) struct Persistent {
     pub(crate) chain: Option<CommandChain>,
     /// Empty once this connection has begun to change a subscription.
     pub(crate) confirmed: Confirmed,
+    /// Set until the client is known to have got a CONNACK with Session Present 0.
+    pub(crate) untold: Option<Untold>,
     /// Set while entries are checked against changed rules.
     pub(crate) recheck: Option<Box<Recheck>>,
     /// The cluster's time when the subscriptions were judged under the present rules, in milliseconds.
@@ -133,6 +136,7 @@ impl Persistent {
             incarnation,
             chain: None,
             confirmed: Confirmed::default(),
+            untold: None,
             recheck: None,
             judged_ms: 0,
             passing: None,

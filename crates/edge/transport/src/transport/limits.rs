@@ -24,6 +24,17 @@ impl Transport {
         Buffers::of(self.socket()?.stream())
     }
 
+    /// Whether the peer has reset the connection. It has then discarded what it had not read.
+    pub fn is_reset(&self) -> bool {
+        #[cfg(feature = "testing")]
+        if let Kind::Memory(pipe) = &self.kind {
+            return pipe.is_reset();
+        }
+        // The error of a reset is reported only once, but the socket stays without a peer.
+        self.socket()
+            .is_some_and(|socket| socket.stream().peer_addr().is_err())
+    }
+
     /// The most bytes that one write takes, if the output is limited.
     pub fn output_limit(&self) -> Option<usize> {
         #[cfg(feature = "testing")]

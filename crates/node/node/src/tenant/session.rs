@@ -221,6 +221,7 @@ impl Restoring {
             window: saved.window,
             will: None,
             certificates: saved.certificates,
+            begins_untold: false,
         };
         let attach =
             |open: &Open| insist(TRY_FOR, |done| services.inbox.attach(open.clone(), done));

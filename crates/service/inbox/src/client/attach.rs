@@ -8,7 +8,7 @@ use bifrust_model::{Hlc, SessionKey, Subscription, TopicFilter};
 use bifrust_planted::{planted, ranges::Fault};
 use bifrust_session_dict::ConnectionRef;
 
-use super::{CLIENT_BYTES_MAX, Inbox, refusal};
+use super::{CLIENT_BYTES_MAX, Inbox, expecting_done, refusal};
 use crate::schema::Prefix;
 use crate::store::{self, Answer, Attached, Command, Ownership, Query, Reply, WillFate};
 use crate::{
@@ -96,6 +96,7 @@ impl Inbox {
         let epoch = self.hub().clock.stamp().0;
         Opened {
             session_present: false,
+            is_untold: false,
             epoch,
             incarnation: epoch,
             earlier_wills: Vec::new(),
@@ -142,6 +143,7 @@ impl Inbox {
             will: request.will,
             certificates: store::AtEnd(request.certificates),
             address: request.client.peer,
+            begins_untold: request.begins_untold && request.client.peer.is_some(),
         }));
         let inbox = self.clone();
         let lane = session.clone();
@@ -199,6 +201,17 @@ impl Inbox {
             self.hub().online.attach_transient(session, attached.epoch);
         }
         done(Ok(opened(attached, Held::default())));
+    }
+
+    /// Records that the client of an [untold](Opened::is_untold) session has got this connection's CONNACK.
+    pub fn told(&self, session: &SessionRef, done: Then<Result<(), InboxError>>) {
+        let key = session.key();
+        let command = Command::Told(store::Told {
+            session: key.clone(),
+            epoch: session.epoch,
+        });
+        // A failure ends the connection, so this waits for a busy range as long as the SUBSCRIBE behind it.
+        self.execute_change(&key, command, expecting_done(done));
     }
 
     /// Starts to send the wills of earlier connections, and adds them to what `done` gets.
@@ -410,6 +423,7 @@ fn opened(attached: Attached, held: Held) -> Opened {
     let inbound = attached.inbound.into_iter();
     Opened {
         session_present: attached.session_present,
+        is_untold: attached.is_untold,
         epoch: attached.epoch,
         incarnation,
         earlier_wills: Vec::new(),

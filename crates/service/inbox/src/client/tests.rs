@@ -398,6 +398,7 @@ impl Bed {
             window: 10,
             will: None,
             certificates: Vec::new(),
+            begins_untold: false,
         }
     }
 

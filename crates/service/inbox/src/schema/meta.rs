@@ -35,6 +35,8 @@ pub(crate) struct Meta {
     pub(crate) attached_at: Hlc,
     /// Whether the latest connect resumed the session.
     pub(crate) was_resumed: bool,
+    /// Whether the client may not know that the session is new. Each CONNACK has Session Present 0 until it does.
+    pub(crate) is_untold: bool,
     /// How long the session outlives its connection, in seconds. `u32::MAX` means that it never
     /// expires.
     pub(crate) expiry_seconds: u32,
@@ -94,6 +96,8 @@ struct MetaRecord {
     /// The address, followed by the ended connection if there is one. Empty without both.
     #[prost(bytes = "bytes", tag = "17")]
     connections: Bytes,
+    #[prost(bool, tag = "18")]
+    is_untold: bool,
 }
 
 impl Meta {
@@ -106,6 +110,7 @@ impl Meta {
             node: Some(node_record(self.node)),
             attached_at: self.attached_at.0,
             was_resumed: self.was_resumed,
+            is_untold: self.is_untold,
             expiry_seconds: self.expiry_seconds,
             expires_ms: self.expires_ms,
             window: self.window.into(),
@@ -151,6 +156,7 @@ impl Meta {
             node: node_from_record(node)?,
             attached_at: Hlc(record.attached_at),
             was_resumed: record.was_resumed,
+            is_untold: record.is_untold,
             expiry_seconds: record.expiry_seconds,
             expires_ms: record.expires_ms,
             window: u16::try_from(record.window).map_err(|_| RecordError::Invalid("window"))?,
@@ -219,6 +225,7 @@ mod tests {
                 node,
                 attached_at: Hlc(numbers[3]),
                 was_resumed: flags[1],
+                is_untold: slot.is_multiple_of(2),
                 expiry_seconds,
                 expires_ms,
                 window,

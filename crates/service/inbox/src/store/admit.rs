@@ -63,6 +63,7 @@ pub(super) fn frees_space(command: &Command) -> bool {
         | Command::MarkSeated(_)
         | Command::MarkMember(_)
         | Command::Extend(_)
+        | Command::Told(_)
         | Command::Tidy(_) => true,
     }
 }

@@ -4,7 +4,7 @@ use bifrust_kv::Rows;
 use bifrust_model::Hlc;
 use bifrust_planted::{planted, ranges::Fault};
 
-use super::command::{Attach, Attached};
+use super::command::{Attach, Attached, Told};
 use super::end::end;
 use super::head::Head;
 use super::heads::Heads;
@@ -145,6 +145,17 @@ pub(super) fn stores_anew(heads: &mut Heads, rows: &Rows<'_>, command: &Attach) 
     }
 }
 
+/// From now on, the client's connections get Session Present.
+pub(super) fn told(heads: &mut Heads, rows: &mut Rows<'_>, command: &Told) -> Reply {
+    let Some(head) = heads.owned(rows, &command.session, command.epoch) else {
+        return Reply::Fenced;
+    };
+    if std::mem::take(&mut head.meta.is_untold) {
+        head.write_meta(rows);
+    }
+    Reply::Done
+}
+
 /// A transient session has no rows, except for its will.
 fn transient(rows: &mut Rows<'_>, prefix: &Prefix, command: Attach) -> Reply {
     let epoch = command.stamp.0;
@@ -153,6 +164,7 @@ fn transient(rows: &mut Rows<'_>, prefix: &Prefix, command: Attach) -> Reply {
     }
     Reply::Attached(Attached {
         session_present: false,
+        is_untold: false,
         epoch,
         incarnation: epoch,
         is_durable: false,
@@ -174,6 +186,7 @@ fn begin(prefix: Prefix, command: &Attach, incarnation: u64) -> Head {
         node: command.owner.node,
         attached_at: command.stamp,
         was_resumed: false,
+        is_untold: command.begins_untold,
         expiry_seconds: command.expiry_seconds,
         expires_ms: None,
         window: command.window,
@@ -296,6 +309,7 @@ fn attached(head: &Head) -> Attached {
     let inbound = head.inbound.iter();
     Attached {
         session_present: head.meta.was_resumed,
+        is_untold: head.meta.is_untold,
         epoch: head.meta.epoch,
         incarnation: head.meta.incarnation,
         is_durable: true,

@@ -49,6 +49,7 @@ pub(crate) enum Command {
     MarkSeated(MarkSeated),
     MarkMember(MarkMember),
     Extend(Extend),
+    Told(Told),
 }
 
 /// Gives a session to a connection.
@@ -66,6 +67,15 @@ pub(crate) struct Attach {
     pub(crate) certificates: AtEnd<Vec<u128>>,
     /// The client's address. `None` if no client connects, and in old log entries.
     pub(crate) address: Option<SocketAddr>,
+    /// Whether a new session waits for [`Told`]. False without an address, and in old log entries.
+    pub(crate) begins_untold: bool,
+}
+
+/// Records that the client of this connection has got its CONNACK, and so knows that the session is new.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Told {
+    pub(crate) session: SessionKey,
+    pub(crate) epoch: u64,
 }
 
 /// What an [`Attach`] does besides giving the session to the connection.
@@ -576,6 +586,8 @@ impl Reply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Attached {
     pub(crate) session_present: bool,
+    /// Whether the session waits for [`Told`].
+    pub(crate) is_untold: bool,
     pub(crate) epoch: u64,
     pub(crate) incarnation: u64,
     pub(crate) is_durable: bool,

@@ -112,6 +112,7 @@ pub(super) fn attach_at(ms: u64) -> Attach {
         will: None,
         certificates: AtEnd::default(),
         address: None,
+        begins_untold: false,
     }
 }
 

@@ -120,6 +120,8 @@ impl Client<'_, Connecting> {
             window: accepted.window,
             will,
             certificates,
+            begins_untold: self.cx.edge.services.registry.cluster_version()
+                >= bifrust_versions::UNTOLD_SESSIONS,
         };
         self.state.go_to(ConnectStep::Attaching);
         let is_without_rows = self.state.is_without_rows;
@@ -159,7 +161,7 @@ impl Client<'_, Connecting> {
 }
 
 impl Client<'_, Closing> {
-    /// Leaves the session of a connection that ended before CONNACK was sent.
+    /// Leaves the session of a connection that ended before CONNACK was sent. A session that it has begun ends.
     pub(crate) fn give_back(&mut self, opened: Option<Opened>) {
         let Some((key, tenant)) = self.state.attaching.take() else {
             return;
@@ -174,7 +176,7 @@ impl Client<'_, Closing> {
         };
         let detach = Detach {
             cause: Cause::Normal,
-            expiry_seconds: None,
+            expiry_seconds: (!opened.session_present).then_some(0),
             sent_before: opened.next_seq,
             routed: Vec::new(),
             report: EndReason::ConnectionLost.into(),

@@ -48,6 +48,7 @@ impl Client<'_, Connecting> {
             Ok(Ok(Exchanged::Challenge { data, state })) => {
                 let packet = exchange.challenge(data, state);
                 self.send_packet_within(&packet, self.state.client_packet_max());
+                self.state.broker_time.stop(self.cx.now_ms);
                 self.resume(Pause::Connect);
                 Ok(())
             }
@@ -73,6 +74,7 @@ impl Client<'_, Connecting> {
                     && exchange.awaited == Awaited::Client =>
             {
                 let data = data_of(exchange, &auth)?;
+                self.state.broker_time.start(self.cx.now_ms);
                 self.connection.pause(Pause::Connect, self.cx.now_ms);
                 self.step_exchange(data)
             }

@@ -50,7 +50,7 @@ impl Client<'_, Phase> {
         };
         let waited_ms = connecting.waited_ms(self.cx.edge.services.clock.boot_ms());
         self.cx.metrics.logins.note_wait(waited_ms);
-        let mut connack = connack(connecting, &accepted, opened.session_present);
+        let mut connack = connack(connecting, &accepted, opened.is_present_for_client());
         let records_origin = self
             .cx
             .edge
@@ -118,6 +118,10 @@ impl Client<'_, Connected> {
             acls.note_login(&accepted.client);
         }
         self.count_for_user();
+        if opened.is_untold {
+            self.begin_telling();
+        }
+        let is_present_for_client = opened.is_present_for_client();
         self.hold_for_wills(opened.earlier_wills);
         self.send_packet(&Packet::Connack(connack));
         self.load_dormant(&opened.subscriptions);
@@ -136,7 +140,7 @@ impl Client<'_, Connected> {
             spans.end_connect(self.id, ReasonCode::SUCCESS, || Some(client.clone()));
         }
         if self.cx.observers.is_tracing() {
-            self.trace_connected(opened.session_present);
+            self.trace_connected(is_present_for_client);
         }
         if !opened.session_present {
             self.cx

@@ -282,3 +282,32 @@ fn a_session_remembers_how_its_last_connection_ended() {
     })));
     assert_eq!(last_end(&bed), Some((40, 45, reason, address(40))));
 }
+
+#[test]
+fn a_session_stays_untold_until_its_present_connection_reports_otherwise() {
+    let mut bed = Bed::new(Store::default());
+    let connect = |ms, clean_start| {
+        Command::Attach(Box::new(Attach {
+            address: Some(([192, 0, 2, 1], 1).into()),
+            begins_untold: true,
+            clean_start,
+            ..attach_at(ms)
+        }))
+    };
+    let told = |epoch| {
+        let session = session();
+        Command::Told(Told { session, epoch })
+    };
+    let first = attached(bed.apply(connect(10, false)));
+    assert!(first.is_untold && !first.session_present);
+    let second = attached(bed.apply(connect(20, false)));
+    assert!(second.is_untold && second.session_present);
+    assert_eq!(bed.apply(told(first.epoch)).0, Reply::Fenced);
+    let third = attached(bed.apply(connect(30, false)));
+    assert!(third.is_untold);
+    for _ in 0..2 {
+        assert_eq!(bed.apply(told(third.epoch)).0, Reply::Done);
+    }
+    assert!(!attached(bed.apply(connect(40, false))).is_untold);
+    assert!(attached(bed.apply(connect(50, true))).is_untold);
+}

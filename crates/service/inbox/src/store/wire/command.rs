@@ -17,7 +17,7 @@ use crate::store::command::{
     End, EndRetained, Expire, Extend, Forget, Hold, InboundContent, IndexQueue, Insert,
     InsertMoved, InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge, Reconcile,
     ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep,
-    Target, Tidy, Unsubscribe, WillFate, WillSent,
+    Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
 };
 use crate::{DormantMark, EndReport, SessionLimits};
 
@@ -93,6 +93,7 @@ in_order! {
     Extend { session, incarnation, expiry_seconds }
     End { session, epoch, stamp }
     WillSent { session, epoch }
+    Told { session, epoch }
     ClaimWill { session, epoch, node, ended; is_lasting }
     ReleaseWill { session, stamp, user, away }
     Sweep { session, incarnation, filters, limit; resumes }
@@ -203,8 +204,8 @@ impl Field for Bounds {
     }
 }
 
-/// The address comes last and is left out if there is none, as before cluster version 5. The kind of the command stands for
-/// the mode.
+/// The address is left out if there is none, as before cluster version 5, and the flag behind it if it is false, as before
+/// version 8. The kind of the command stands for the mode.
 impl Field for Attach {
     fn put(&self, out: &mut BytesMut) {
         self.session.put(out);
@@ -220,6 +221,9 @@ impl Field for Attach {
         }
         self.certificates.0.put(out);
         put_address(out, self.address);
+        if self.begins_untold {
+            self.begins_untold.put(out);
+        }
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
@@ -239,6 +243,7 @@ impl Field for Attach {
             } else {
                 take_address(from)?
             },
+            begins_untold: !from.is_at_end() && bool::take(from)?,
         })
     }
 }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
-use crate::schema::Reader;
+use crate::schema::{Reader, put_byte};
 use crate::store::command::{Attached, Reply, Sessions};
 use crate::{EarlierWill, Subscribed};
 
@@ -72,9 +72,48 @@ fn take_full_members(from: &mut Reader) -> Result<Reply, RecordError> {
 
 in_order! {
     EarlierWill { epoch, topic }
-    Attached {
-        session_present, epoch, incarnation, is_durable, inbound, released, first_seq, next_seq,
-        sent_before, floor
+}
+
+const SESSION_PRESENT: u8 = 1;
+const IS_UNTOLD: u8 = 1 << 1;
+
+/// Before cluster version 8, the flags were the truth value `session_present`.
+impl Field for Attached {
+    fn put(&self, out: &mut BytesMut) {
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        put_byte(
+            out,
+            flag(self.session_present, SESSION_PRESENT) | flag(self.is_untold, IS_UNTOLD),
+        );
+        self.epoch.put(out);
+        self.incarnation.put(out);
+        self.is_durable.put(out);
+        self.inbound.put(out);
+        self.released.put(out);
+        self.first_seq.put(out);
+        self.next_seq.put(out);
+        self.sent_before.put(out);
+        self.floor.put(out);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        let flags = from.u8()?;
+        if flags & !(SESSION_PRESENT | IS_UNTOLD) != 0 {
+            return Err(RecordError::Invalid("flags"));
+        }
+        Ok(Self {
+            session_present: flags & SESSION_PRESENT != 0,
+            is_untold: flags & IS_UNTOLD != 0,
+            epoch: Field::take(from)?,
+            incarnation: Field::take(from)?,
+            is_durable: Field::take(from)?,
+            inbound: Field::take(from)?,
+            released: Field::take(from)?,
+            first_seq: Field::take(from)?,
+            next_seq: Field::take(from)?,
+            sent_before: Field::take(from)?,
+            floor: Field::take(from)?,
+        })
     }
 }
 
@@ -88,12 +127,13 @@ mod tests {
     fn any_attached() -> impl Strategy<Value = Attached> {
         (
             any::<[u64; 6]>(),
-            any::<[bool; 2]>(),
+            any::<[bool; 3]>(),
             any::<Vec<(u16, u64, bool)>>(),
             any::<Vec<u64>>(),
         )
             .prop_map(|(numbers, flags, inbound, released)| Attached {
                 session_present: flags[0],
+                is_untold: flags[2],
                 epoch: numbers[0],
                 incarnation: numbers[1],
                 is_durable: flags[1],

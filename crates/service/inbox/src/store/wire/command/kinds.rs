@@ -10,6 +10,7 @@
 //! | 4 | 22 to 26 |
 //! | 5 | 27 to 31 |
 //! | 6 | 32 to 43 |
+//! | 8 | from 44 |
 //!
 //! Only old log entries have the numbers 9, 13, 29 and 31.
 
@@ -76,6 +77,7 @@ impl Field for Command {
             Self::MarkSeated(it) => put(out, 40, it),
             Self::Extend(it) => put(out, 41, it),
             Self::MarkMember(it) => put(out, 42, it),
+            Self::Told(it) => put(out, 44, it),
         }
     }
 
@@ -142,6 +144,7 @@ impl Field for Command {
             40 => Self::MarkSeated(Field::take(from)?),
             41 => Self::Extend(Field::take(from)?),
             42 => Self::MarkMember(Field::take(from)?),
+            44 => Self::Told(Field::take(from)?),
             _ => return Err(RecordError::Invalid("kind of command")),
         })
     }

@@ -51,6 +51,7 @@ fn any_attach() -> impl Strategy<Value = Command> {
                     will,
                     certificates: crate::store::AtEnd(vec![id; usize::from(shorts[0] % 3)]),
                     address,
+                    begins_untold: address.is_some() && shorts[1].is_multiple_of(2),
                 }))
             },
         )

@@ -58,6 +58,7 @@ fn each_mode_of_an_attach_keeps_its_number() {
             will: None,
             certificates: Default::default(),
             address: None,
+            begins_untold: false,
         };
         let fields = [
             SESSION,
@@ -202,6 +203,7 @@ fn commands_with_one_number_keep_it() {
         (40, "MarkSeated", &[SESSION, &[3, 1, b'f', 1]]),
         (41, "Extend", &[SESSION, &[3, 60]]),
         (42, "MarkMember", &[SESSION, &[3, 1, b'f']]),
+        (44, "Told", &[SESSION, &[3]]),
     ];
     for (kind, name, fields) in all {
         let bytes = entry(*kind, fields);
