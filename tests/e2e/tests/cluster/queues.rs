@@ -1,3 +1,5 @@
 //! Nothing that was acknowledged is dropped while the disk has room. Each test runs on one node and on three.
 
 use crate::sizes::start;
+
+mod transient;

@@ -354,7 +354,7 @@ fn a_full_member_is_passed_over() {
         (0..5).for_each(|number| publish(&mut writer, number));
         let dropped = "bifrust_messages_dropped_total{reason=\"full\"}";
         let before = broker.metric(dropped);
-        publish(&mut writer, 99); // no member has room: the message is dropped, and no member is disconnected
+        writer.send_publish(&Publish::new("full", "99")); // The drop of a QoS 0 message disconnects no member.
         broker.wait_metric(dropped, before + 1.0); // before a member has room again
         let mut only = [full];
         assert_eq!(drain(&mut only, in_flight + 5)[0].len(), in_flight + 5);

@@ -26,6 +26,7 @@ use bytestring::ByteString;
 use super::{Client, Connected, Next};
 use crate::connection::Pause;
 use crate::connection::ending::{Ending, protocol_error};
+use crate::context::Context;
 use crate::convert::model_qos;
 use crate::origin;
 use crate::publication::DURABLE_MAX;
@@ -206,7 +207,7 @@ impl Client<'_, Connected> {
             let (user, random) = (self.state.client.user.as_deref(), self.cx.rng.u64(..));
             origin::record(&mut publication.message, user, clock.wall_ms(), random);
         }
-        if !is_asked && is_unkeepable(&publication.message, token) {
+        if !is_asked && is_too_large(self.cx, &publication.message, token) {
             self.refuse_durable(token, packet_id, &publication.message);
             return None;
         }
@@ -272,10 +273,12 @@ impl Client<'_, Connected> {
     }
 }
 
-/// Whether the message needs a retained copy that is larger than the store accepts.
-fn is_unkeepable(message: &Message, token: Option<u64>) -> bool {
-    let is_kept = message.retain && !message.payload.is_empty();
-    is_kept && token.is_some() && message.weight() > DURABLE_MAX
+/// Whether a message of QoS 1 or 2 is too large for its retained copy, or for the links between the nodes of a cluster.
+#[inline]
+fn is_too_large(cx: &Context, message: &Message, token: Option<u64>) -> bool {
+    token.is_some()
+        && message.weight() > DURABLE_MAX
+        && (message.retain && !message.payload.is_empty() || cx.edge.services.others.is_some())
 }
 
 /// Reserves the place of the acknowledgement; `None` for QoS 0.

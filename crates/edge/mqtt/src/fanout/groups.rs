@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use bifrust_dist::{
-    LiveMember, MatchError, Matched, MemberId, Pick, Picks, Publication, PublishError,
+    Group, LiveMember, MatchError, Matched, MemberId, Pick, Picks, Publication, PublishError,
 };
 use bifrust_inbox::GroupNews;
-use bifrust_model::Qos;
+use bifrust_model::{EventKind, Qos};
 
 use super::Fanout;
 use crate::client::Connected;
@@ -20,7 +20,7 @@ use crate::others::Elsewhere;
 use crate::session::Session;
 use crate::session::orphan::Orphan;
 use crate::session::queue::Body;
-use crate::session::share::Shared;
+use crate::session::share::{Notice, Shared};
 
 /// Maximum number of members that a message is offered to once one of them had no room, and otherwise. When a group
 /// shrinks, a message can pass many members that are leaving.
@@ -241,12 +241,52 @@ impl Fanout<'_> {
         let Some(shared) = self.wait_for_member(shared) else {
             return;
         };
-        if shared.found_full {
+        if !shared.found_full {
             self.cx
-                .drop_shared(&shared, Drop::Full, "no member has room")
+                .drop_shared(&shared, Drop::Memberless, "no other member is left");
+        } else if let Some(fullest) = group.and_then(|group| self.member_to_tell(group, &shared)) {
+            self.offer_last(fullest, shared);
         } else {
             self.cx
-                .drop_shared(&shared, Drop::Memberless, "no other member is left")
+                .drop_shared(&shared, Drop::Full, "no member has room");
+        }
+    }
+
+    /// The fullest of the members that have passed a message on. `None` if no member has to learn of its drop.
+    fn member_to_tell(&self, group: &Group, shared: &Shared) -> Option<LiveMember> {
+        if shared.notice == Notice::Given || shared.publication.message.qos == Qos::AtMostOnce {
+            return None;
+        }
+        // A member that has also returned the last offer is avoided twice. One that was not reached may have the message.
+        let may_tell = |live: &LiveMember| {
+            shared.avoid.iter().filter(|it| *it == live).count() == 1
+                && (shared.unreached.is_none() || live.node == self.cx.edge.services.node)
+        };
+        let fullest = group.fullest(|member| {
+            member.options.qos > Qos::AtMostOnce
+                && matches!(&member.id, MemberId::Live(live) if may_tell(live))
+        })?;
+        match fullest.id {
+            MemberId::Live(live) => Some(live),
+            MemberId::Inbox { .. } | MemberId::Queue(_) => None,
+        }
+    }
+
+    /// Offers a message again to a member that had no room. If it still has none, it is disconnected like any other
+    /// transient session whose queue overflows.
+    #[cold]
+    fn offer_last(&mut self, to: LiveMember, mut shared: Shared) {
+        shared.notice = Notice::Due;
+        if shared.publication.key.is_some() {
+            // The member's shard remembers the key, and would ignore the message as a repetition.
+            Arc::make_mut(&mut shared.publication).key = None;
+        }
+        if to.node != self.cx.edge.services.node {
+            self.cx.pass_to_node(to, &shared);
+        } else if to.shard == self.cx.shard {
+            self.deliver_shared(id_of(to), shared);
+        } else {
+            (self.cx.edge.mailboxes).post(usize::from(to.shard), Handoff::mail(to, shared));
         }
     }
 
@@ -299,6 +339,10 @@ impl Fanout<'_> {
         if session.persistent.is_some() {
             return;
         }
+        let notice = match ending.event {
+            EventKind::Overflowed => Notice::Given,
+            _ => Notice::Owed,
+        };
         for (qos, shared) in shares.take_out() {
             match qos {
                 Qos::ExactlyOnce => {
@@ -308,12 +352,14 @@ impl Fanout<'_> {
                         "its member's session has ended",
                     );
                 }
-                _ => self.pass_on(self.cx.member(id), shared),
+                _ => self.pass_on(self.cx.member(id), Shared { notice, ..shared }),
             }
         }
         while let Some(item) = session.queue.pop() {
             match item.body {
-                Body::Shared(shared) => self.pass_on(self.cx.member(id), *shared),
+                Body::Shared(shared) => {
+                    self.pass_on(self.cx.member(id), Shared { notice, ..*shared })
+                }
                 _ => self.cx.drop_unsent(&session.client, &item),
             }
         }

@@ -2,7 +2,7 @@
 //! member of a group have a parcel of their own, which begins with a byte that no publish begins with:
 //!
 //! ```text
-//! MEMBER u8 | found_full u8 | length u32 | the member, then those that could not take them | publishes
+//! MEMBER u8 | flags u8 | length u32 | the member, then those that could not take them | publishes
 //! ```
 
 use std::sync::Arc;
@@ -15,10 +15,15 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::handover::Handover;
 use crate::mailbox::{Handoff, Mail, Mailboxes};
-use crate::session::share::Shared;
+use crate::session::share::{Notice, Shared};
 
 /// First byte of a parcel for a member of a group.
 const MEMBER: u8 = 0x81;
+
+/// The flags of such a parcel. Release 0.5.0 knows only the first, and takes any other byte for no flag.
+const FOUND_FULL: u8 = 1;
+const NOTICE_DUE: u8 = 1 << 1;
+const NOTICE_GIVEN: u8 = 1 << 2;
 
 /// Size in bytes from which a parcel for a member takes no more messages.
 const MEMBER_BYTES: usize = 16 << 10;
@@ -93,7 +98,12 @@ fn member_parcel(carried: &[Handover], bytes: usize) -> Parcel {
     let members = StoredPick::encode(&members);
     let mut head = BytesMut::with_capacity(6 + members.len() + bytes);
     head.put_u8(MEMBER);
-    head.put_u8(shared.found_full.into());
+    let notice = match shared.notice {
+        Notice::Owed => 0,
+        Notice::Due => NOTICE_DUE,
+        Notice::Given => NOTICE_GIVEN,
+    };
+    head.put_u8(notice | if shared.found_full { FOUND_FULL } else { 0 });
     head.put_u32_le(u32::try_from(members.len()).unwrap_or(u32::MAX));
     head.put_slice(&members);
     let mut writer = Writer::behind(shared.publication.tenant.number, head);
@@ -116,7 +126,12 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Vec
         return None;
     }
     let is_member = body.get_u8() == MEMBER;
-    let found_full = body.get_u8() == 1;
+    let flags = body.get_u8();
+    let notice = match flags & !FOUND_FULL {
+        NOTICE_DUE => Notice::Due,
+        NOTICE_GIVEN => Notice::Given,
+        _ => Notice::Owed,
+    };
     let length = body.get_u32_le() as usize;
     if !is_member || length > body.len() {
         return None;
@@ -132,7 +147,8 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Vec
     let shared = |publish: Result<Publish, _>| {
         Some(Shared {
             avoid: members.clone(),
-            found_full,
+            found_full: flags & FOUND_FULL != 0,
+            notice,
             ..Shared::new(&publication_of(tenant, publish.ok()?), &filter)
         })
     };

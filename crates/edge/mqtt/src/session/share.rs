@@ -17,6 +17,17 @@ const OUT_KEPT: usize = 64;
 /// acknowledges promptly would lose messages because other clients of its tenant stall.
 const BYTES_ASSURED: u64 = 64 << 10;
 
+/// Whether a member learns that its group has no room for a message of QoS 1 or 2 (guarantee C1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Notice {
+    /// A member without room passes the message on.
+    Owed,
+    /// All members have passed it on. One that still has no room drops it, and is disconnected.
+    Due,
+    /// Its last member was disconnected for a full queue. Otherwise one backlog would disconnect all other members too.
+    Given,
+}
+
 /// A message for one member of a group.
 #[derive(Clone, Debug)]
 pub(crate) struct Shared {
@@ -27,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) avoid: Vec<LiveMember>,
     /// Whether one of them had no room.
     pub(crate) found_full: bool,
+    pub(crate) notice: Notice,
     /// The last of them whose node did not answer.
     pub(crate) unreached: Option<Box<LiveMember>>,
     /// Whether it has QoS 2 and that member may have it, so that no other one should get it.
@@ -41,6 +53,7 @@ impl Shared {
             filter: filter.clone(),
             avoid: Vec::new(),
             found_full: false,
+            notice: Notice::Owed,
             unreached: None,
             is_in_doubt: false,
         }

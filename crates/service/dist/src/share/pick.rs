@@ -97,6 +97,16 @@ impl Group {
         self.members.get(self.less_busy(seed, is_ready)?)
     }
 
+    /// The connected member that is furthest behind among those that `may` accepts. Of a member on another node, only the
+    /// readiness is known here.
+    pub fn fullest(&self, may: impl Fn(&Member) -> bool) -> Option<&Member> {
+        let members = self.members.iter().filter(|it| may(it));
+        members
+            .filter_map(|it| Some(((it.load.readiness_in(self.set)?, it.load.known()), it)))
+            .max_by_key(|(backlog, _)| *backlog)
+            .map(|(_, member)| member)
+    }
+
     /// Rendezvous hashing: when a member joins or leaves, publishers of the other members keep
     /// theirs.
     fn weightiest(&self, publisher: u64, may: impl Fn(&Member) -> bool) -> Option<usize> {

@@ -271,6 +271,18 @@ impl KeyedPicks {
         regrouped(matched, groups)
     }
 
+    /// The groups whose stored pick is a live session that is not among the [targets](Self::targets), each with the node of
+    /// that session. Only the earlier connection can have sent the message to these groups.
+    pub fn unreached(&self) -> impl Iterator<Item = (&TopicFilter, NodeRef)> {
+        let is_target = move |filter: &TopicFilter| {
+            let picks = self.picks.iter();
+            let mut picked = picks.filter_map(|pick| self.matched.as_ref()?.picked(*pick));
+            picked.any(|(group, _)| group.filter == *filter)
+        };
+        let unreached = (self.resumed.iter()).filter(move |old| !is_target(&old.filter));
+        unreached.filter_map(|old| Some((&old.filter, old.member.node()?)))
+    }
+
     /// Delivers only to the first `count` of the [targets](Self::targets), because the others could not be stored.
     pub fn keep_targets(&mut self, count: usize) {
         self.picks.truncate(count);

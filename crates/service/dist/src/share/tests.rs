@@ -227,6 +227,7 @@ fn a_retry_goes_to_the_node_of_a_live_member_that_has_left_only_if_that_remember
             })
         );
         assert_eq!(ids(&picks), expected);
+        assert_eq!(picks.unreached().count(), usize::from(!remembers));
     }
 }
 

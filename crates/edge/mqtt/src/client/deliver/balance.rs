@@ -8,7 +8,7 @@ use crate::client::{Client, Connected};
 use crate::context::timer::Timer;
 use crate::mailbox::Handoff;
 use crate::session::balance::LOOK_MS;
-use crate::session::share::Shared;
+use crate::session::share::{Notice, Shared};
 
 impl Client<'_, Connected> {
     /// Sets the timer for the next look at a member, and offers its surplus to others. To be called after each flush.
@@ -84,6 +84,7 @@ impl Client<'_, Connected> {
         }
         for mut shared in taken {
             shared.avoid.clear();
+            shared.notice = Notice::Owed;
             (self.cx.edge.mailboxes).post(self.cx.shard.into(), Handoff::refused(own, shared));
         }
     }

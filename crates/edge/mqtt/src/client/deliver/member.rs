@@ -3,11 +3,11 @@
 use super::write::packet_id_of;
 use crate::client::{Client, Connected};
 use crate::session::queue::{Body, Outgoing};
-use crate::session::share::Shared;
+use crate::session::share::{Notice, Shared};
 
 impl Client<'_, Connected> {
     /// Delivers a message of a group that has not expired. Returns the message if the member has
-    /// left the group, may not receive the message or has no room.
+    /// left the group, may not receive the message, or has no room and is not the last to be asked.
     pub(crate) fn offer_shared(
         &mut self,
         mut shared: Shared,
@@ -48,7 +48,9 @@ impl Client<'_, Connected> {
             .queues
             .room(shared.publication.tenant.number)
             .charge(message);
-        if !(self.state.queue).takes(weight, &charge, &self.state.tenant.settings.load()) {
+        if !(self.state.queue).takes(weight, &charge, &self.state.tenant.settings.load())
+            && shared.notice != Notice::Due
+        {
             shared.found_full = true;
             return Some(shared);
         }

@@ -15,6 +15,7 @@ use crate::mailbox::{Completion, PublishStep};
 use crate::metrics::Drop;
 use crate::session::inbound::Stage;
 use crate::session::orphan::Orphan;
+use crate::session::share::Shared;
 
 impl<P: WithSession> Client<'_, P> {
     /// Chooses group members for a publish with a routing key, and stores new choices.
@@ -33,8 +34,21 @@ impl<P: WithSession> Client<'_, P> {
         };
 
         let picks = waiting.picks.get_or_insert_default();
+        let is_first_match = picks.targets().is_none();
         let before = picks.targets().map_or(0, |(_, picks)| picks.len());
         let is_new = picks.extend(matched, &waiting.publication.message, seed, max, is_live);
+        if is_first_match {
+            // An earlier connection to this very process has sent the message, or reported its drop.
+            let in_doubt = picks
+                .unreached()
+                .filter(|(_, node)| services.others.is_some() || *node != services.node);
+            for (filter, _) in in_doubt {
+                let shared = Shared::new(&Arc::new(waiting.publication.clone()), filter);
+                let why =
+                    "the session of the chosen member has ended, and may not have got the message";
+                self.cx.drop_shared(&shared, Drop::Unfinished, why);
+            }
+        }
         waiting.matched = picks.targets().map(|(matched, _)| matched.clone());
         let (Some(key), Some(reference), true) = (waiting.publication.key, reference, is_new)
         else {

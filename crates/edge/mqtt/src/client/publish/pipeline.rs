@@ -13,7 +13,7 @@ use bifrust_retain::{Retain, RetainError};
 
 use super::refuse::Refusal;
 use super::route::{Route, may_route};
-use super::{PIPELINE_MAX, is_unkeepable};
+use super::{PIPELINE_MAX, is_too_large};
 use crate::client::{Client, Next, WithSession};
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
@@ -165,9 +165,10 @@ impl<P: WithSession> Client<'_, P> {
         let bypass = self.state.tenant.settings.load().by_pass_perm_check_error;
         let is_granted = self.is_granted(access, bypass);
         let waiting = self.state.inbound.get(number);
-        let is_unkeepable = waiting
-            .is_some_and(|waiting| is_unkeepable(&waiting.publication.message, waiting.token));
-        if is_granted && !is_unkeepable {
+        let is_oversize = waiting.is_some_and(|waiting| {
+            is_too_large(self.cx, &waiting.publication.message, waiting.token)
+        });
+        if is_granted && !is_oversize {
             self.prepare(number);
             return Ok(());
         }

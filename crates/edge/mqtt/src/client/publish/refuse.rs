@@ -45,7 +45,7 @@ impl Refusal {
         }
     }
 
-    /// The message is larger than the durable stores accept.
+    /// The message is larger than the durable stores or the links between nodes accept.
     pub(super) fn too_large(topic: Topic) -> Self {
         // PUBACK has no reason "packet too large". "Quota exceeded" is the closest one.
         Self::new(
@@ -141,7 +141,7 @@ impl<P: WithSession> Client<'_, P> {
         self.answer(token, reason);
     }
 
-    /// Refuses a message that is too large for its durable receivers. No subscriber gets it.
+    /// Refuses a message that is too large to be stored or sent to another node. No subscriber gets it.
     pub(super) fn refuse_durable(&mut self, token: Option<u64>, packet_id: u16, message: &Message) {
         let refusal = Refusal::too_large(message.topic.clone());
         if let Err(ending) = self.refuse_publish(token, packet_id, message.qos, refusal) {
