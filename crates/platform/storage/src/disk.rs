@@ -12,7 +12,7 @@ use std::{
     time::Instant,
 };
 
-use fjall::{Database, PersistMode, SeqNo};
+use fjall::{AbstractTree as _, Database, PersistMode, SeqNo};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Engine, Keyspace, Op, Read, StorageError, SyncMode, WriteBatch, engine::check_limits};
@@ -44,7 +44,7 @@ pub(crate) mod damage_tests;
 
 use checksums::Suspicion;
 pub(crate) use checksums::request_check;
-use compactions::{Compactions, Turns};
+use compactions::{Compactions, Leftovers, Turns};
 pub(crate) use convert::{announce_start, note_start};
 use detached::Pins;
 use journal::JournalSync;
@@ -114,6 +114,8 @@ struct Table {
     seals: Mutex<Seals>,
     /// Is told of each flush.
     turns: Arc<Turns>,
+    /// Runs each compaction that writes tables.
+    leftovers: Arc<Leftovers>,
     /// Whether two levels may be merged as a whole, which writes tables of 64 MB. The leveled strategy could never compact
     /// such tables in a keyspace of small ones, and the long keys of a scanned keyspace would need too much memory.
     may_merge_levels: bool,
@@ -137,6 +139,12 @@ struct Table {
 impl Table {
     fn found_tidy(&self) -> MutexGuard<'_, Option<(Fingerprint, Policy)>> {
         self.found_tidy.lock()
+    }
+
+    /// The current tables of the engine, the upper levels first. Their files stay while they are held.
+    fn files(&self) -> Vec<lsm_tree::Table> {
+        let version = self.rows.tree.current_version();
+        version.iter_tables().cloned().collect()
     }
 }
 
@@ -302,6 +310,7 @@ impl Engine for Disk {
 
     fn note_spare_bytes(&self, bytes: u64) {
         self.compactions.note_spare_bytes(bytes);
+        self.reclaiming.note_spare_bytes(bytes);
     }
 
     fn stop_compactions(&self) {

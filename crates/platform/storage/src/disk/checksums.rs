@@ -142,8 +142,16 @@ pub(super) fn check_table_lists(folder: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The file `current` has the number of the list, u64, and its xxh3, u128. The engine syncs a new
-/// list before it replaces that file atomically, so no crash makes them differ.
+/// The number and the xxh3 of the list of tables that a start would read. The file `current` has both.
+pub(super) fn current_list(keyspace: &Path) -> io::Result<Option<(u64, u128)>> {
+    let current = read_if_present(&keyspace.join("current"))?.unwrap_or_default();
+    Ok(current.split_first_chunk().and_then(|(number, rest)| {
+        let checksum = u128::from_le_bytes(*rest.first_chunk()?);
+        Some((u64::from_le_bytes(*number), checksum))
+    }))
+}
+
+/// The engine syncs a new list before it replaces the file `current` atomically, so no crash makes them differ.
 fn is_list_damaged(keyspace: &Path) -> io::Result<bool> {
     let tables = match Numbered::tables(keyspace).numbers() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -152,13 +160,12 @@ fn is_list_damaged(keyspace: &Path) -> io::Result<bool> {
     if tables.is_empty() {
         return Ok(false); // a crash may have interrupted the creation of the keyspace
     }
-    let current = read_if_present(&keyspace.join("current"))?.unwrap_or_default();
-    let Some((number, expected)) = current.split_first_chunk() else {
+    let Some((number, expected)) = current_list(keyspace)? else {
         return Ok(true);
     };
-    match checksum(&keyspace.join(format!("v{}", u64::from_le_bytes(*number)))) {
+    match checksum(&keyspace.join(format!("v{number}"))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        found => Ok(!expected.starts_with(&found?.to_le_bytes())),
+        found => Ok(found? != expected),
     }
 }
 

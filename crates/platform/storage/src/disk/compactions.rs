@@ -10,7 +10,9 @@
 //! Flushes go on during a long compaction, and the engine halts writes when 30 of them wait. Another thread therefore
 //! merges [whole levels](stack) above the running compaction. A whole level has no gap that a table could be moved into.
 
+mod leftovers;
 mod leveled;
+mod reserve;
 mod stack;
 mod turns;
 
@@ -24,6 +26,8 @@ use bifrust_threads::{Stop, Thread};
 use fjall::{AbstractTree as _, Database, SeqNo};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
+pub(super) use self::leftovers::Leftovers;
+pub(super) use self::reserve::reserve_in;
 pub(super) use self::stack::SCANNED_FLUSHES_MIN;
 use self::stack::{Flushes, Step};
 pub(super) use self::turns::Turns;
@@ -91,6 +95,7 @@ struct Tree {
     table_bytes: u64,
     may_merge_levels: bool,
     scans: Arc<AtomicU64>,
+    leftovers: Arc<Leftovers>,
 }
 
 impl Compactions {
@@ -106,6 +111,7 @@ impl Compactions {
             table_bytes: convert::leveled_table_bytes(&table.rows),
             may_merge_levels: table.may_merge_levels,
             scans: table.scans.clone(),
+            leftovers: table.leftovers.clone(),
         });
         let scheduler = Arc::new(Scheduler {
             db: db.clone(),
@@ -159,15 +165,15 @@ impl Scheduler {
             let tree = &self.trees[turn.keyspace];
             let compact = || {
                 let replaced = tree.replaced_by(turn.task);
-                self.trickle
-                    .while_compacting(|| self.compact(tree, turn.task))?;
+                let task = || self.compact(tree, turn.task);
+                (self.trickle).while_compacting(|| tree.leftovers.run(&tree.rows, task))?;
                 drop(turn);
                 reclaim::delete_slowly(&self.db, &tree.rows, replaced, || {
                     let mut versions = tree.rows.tree.get_version_history_lock();
                     versions.maintenance(tree.rows.path(), snapshots::watermark(&self.db))
                 })
             };
-            // Damaged tables can make the engine panic. A repetition would only leave more unfinished tables.
+            // Damaged tables can make the engine panic. A repetition would fail again.
             match catch_unwind(AssertUnwindSafe(compact)) {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => self.suspicion.fail(error.into()),
@@ -282,11 +288,11 @@ impl Disk {
         result
     }
 
-    /// Rewrites all tables of a keyspace at once. Its flushes wait meanwhile.
-    pub(super) fn major_compact(&self, table: &Table) -> lsm_tree::Result<()> {
+    /// Rewrites all tables of a keyspace at once. Its flushes wait meanwhile. Returns whether the disk had room.
+    pub(super) fn major_compact(&self, table: &Table) -> lsm_tree::Result<bool> {
         // By default the new tables would have 64 MB, and the index of a table is in memory while the table is written.
         let compact = || (table.rows.tree).major_compact(table.table_bytes, self.watermark());
-        self.compact_in_turn(table, 0, compact)
+        self.compact_in_turn(table, 0, || table.leftovers.run(&table.rows, compact))
     }
 }
 

@@ -42,10 +42,18 @@ struct Indexed {
 impl Garbage {
     /// Estimates the garbage, if compactions can drop the old versions below `horizon`.
     pub(super) fn estimate(keyspace: &Table, horizon: SeqNo) -> lsm_tree::Result<Self> {
+        Self::of(keyspace, &keyspace.files(), horizon, |_| ())
+    }
+
+    /// The same for some `tables` of a keyspace. `on_free` gets the table of each picked byte that can be freed.
+    pub(super) fn of(
+        keyspace: &Table,
+        tables: &[lsm_tree::Table],
+        horizon: SeqNo,
+        mut on_free: impl FnMut(&lsm_tree::Table),
+    ) -> lsm_tree::Result<Self> {
         let (rows, first_unpinned) = (&keyspace.rows, keyspace.pins.first_unpinned());
-        // The version keeps the files of its tables.
-        let version = rows.tree.current_version();
-        let total: u64 = version.iter_tables().map(|it| it.metadata.file_size).sum();
+        let total: u64 = tables.iter().map(|it| it.metadata.file_size).sum();
         let share = total / SAMPLES;
         let mut garbage = Self {
             total,
@@ -54,7 +62,7 @@ impl Garbage {
         let picked = |n| n * share + share * (n * JITTER % JITTER_STEPS) / JITTER_STEPS;
         let mut picked = (0..SAMPLES).map(picked).peekable();
         let mut end = 0;
-        for table in version.iter_tables() {
+        for table in tables {
             let start = end;
             end += table.metadata.file_size;
             if picked.peek().is_none_or(|at| *at >= end) {
@@ -72,6 +80,7 @@ impl Garbage {
                 }
                 if last_row.seqno < horizon && table.id() >= first_unpinned {
                     garbage.free += share;
+                    on_free(table);
                 } else {
                     garbage.held += share;
                 }

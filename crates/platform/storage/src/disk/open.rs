@@ -148,6 +148,7 @@ impl Table {
             rows,
             tombstones,
             turns: turns.clone(),
+            leftovers: Arc::default(),
             may_merge_levels: config.messages.contains(&keyspace) && !is_counted,
             scans: Arc::default(),
             sealed_bytes: AtomicU64::new(0),
@@ -188,7 +189,9 @@ fn try_open_database(
     config: &FjallConfig,
 ) -> fjall::Result<(Database, OpenedTables)> {
     convert::update_options(path)?;
+    let reserve = compactions::reserve_in(path);
     let db = Database::builder(path)
+        .with_compaction_filter_factories(Arc::new(move |_: &str| Some(reserve.clone())))
         .cache_size(config.cache_bytes)
         // The buffer of the journal is written in `sync`, not after each batch.
         .manual_journal_persist(true)

@@ -7,8 +7,9 @@
 //!
 //! A pass does these steps for all keyspaces, as far as the [`Policy`] finds them worthwhile. They
 //! need temporary space, and a flush that runs out of space is fatal. So each step runs only if its
-//! whole output fits.
+//! whole output fits. A keyspace that is too large for a compaction is freed [table by table](eviction).
 
+mod eviction;
 mod levels;
 mod policy;
 mod schedule;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use std::{iter, thread};
 
 use fjall::{AbstractTree as _, SeqNo};
-use lsm_tree::Guard as _;
+use lsm_tree::{InternalValue, merge::Merger};
 
 pub(super) use self::{policy::Policy, schedule::Schedule};
 use super::{
@@ -56,10 +57,12 @@ const DELETED_BYTES_PER_MS: u64 = 2 << 20;
 pub(super) type Fingerprint = (Option<SeqNo>, u64);
 
 /// Whether a pass may find something to do. Reads no files.
-fn has_work(disk: &Disk, policy: Policy, flush_gaps: &[Duration]) -> bool {
+fn has_work(disk: &Disk, room: u64, policy: Policy, flush_gaps: &[Duration]) -> bool {
     let has_old_tables = |table: &Table| table.rows.tree.version_free_list_len() > 0;
     let may_shrink = |(table, gap): (&Table, &Duration)| {
-        has_old_tables(table) || may_have_garbage(table, policy, *gap)
+        has_old_tables(table)
+            || eviction::suits(table, room)
+            || may_have_garbage(table, policy, *gap)
     };
     // If the size of the journals is unknown, the pass reports the error.
     disk.tables.all.iter().zip(flush_gaps).any(may_shrink)
@@ -83,7 +86,6 @@ pub(super) fn reclaim(
         disk,
         policy,
         room,
-        is_read,
         horizon: if is_read { disk.watermark() } else { visible },
     };
     pass.free_journals()?;
@@ -94,6 +96,9 @@ pub(super) fn reclaim(
     for (table, flush_gap) in disk.tables.all.iter().zip(flush_gaps) {
         if may_have_garbage(table, policy, flush_gap) {
             pass.compact(table, flush_gap)?;
+        }
+        if eviction::suits(table, room) {
+            pass.evict(table)?;
         }
     }
     drop_old_tables(disk)
@@ -124,8 +129,6 @@ struct Pass<'a> {
     policy: Policy,
     /// Bytes that are left for temporary files. Replaced files may exist until the pass ends.
     room: u64,
-    /// Whether a read was open at the start, which may need old versions.
-    is_read: bool,
     /// Compactions drop the old versions below this sequence number.
     horizon: SeqNo,
 }
@@ -182,7 +185,9 @@ impl Pass<'_> {
         } else {
             return Ok(());
         };
-        compact(self.disk, table)?;
+        if !compact(self.disk, table)? {
+            return Ok(());
+        }
         let after = rows.disk_space();
         self.room = self.room.saturating_sub(after);
         if self.policy == Policy::NearlyFull {
@@ -218,7 +223,8 @@ impl Pass<'_> {
             ),
         };
         Ok(table.rows.disk_space().saturating_sub(freed) <= bound
-            || !self.is_read && is_promising && live_fits(&table.rows, bound)?)
+            || is_promising
+                && copy_fits(&table.rows, self.disk.watermark(), bound).map_err(tree_error)?)
     }
 
     /// Flushes a memtable if its table fits. Returns whether its rows are in tables now.
@@ -259,13 +265,14 @@ fn await_compactions(disk: &Disk, compacted_bytes: u64) {
     }
 }
 
-/// Rewrites all tables of a keyspace at once, and deletes the old ones.
-fn major_compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
-    let version = table.rows.tree.current_version();
-    let replaced = version.iter_tables().cloned().collect();
-    drop(version);
-    disk.major_compact(table).map_err(tree_error)?;
-    delete_replaced(disk, table, replaced)
+/// Rewrites all tables of a keyspace at once, and deletes the old ones. Returns whether the disk had room.
+fn major_compact(disk: &Disk, table: &Table) -> Result<bool, StorageError> {
+    let replaced = table.files();
+    let has_run = disk.major_compact(table).map_err(tree_error)?;
+    if has_run {
+        delete_replaced(disk, table, replaced)?;
+    }
+    Ok(has_run)
 }
 
 /// Deletes the tables that a compaction has replaced.
@@ -350,25 +357,48 @@ fn flushed_bytes(rows: &fjall::Keyspace, watermark: SeqNo) -> u64 {
         // Versions of a key follow each other, the newest first.
         let is_old = last.as_ref() == Some(&entry.key.user_key);
         if !is_old || entry.key.seqno >= watermark {
-            bytes += (entry.key.user_key.len() + entry.value.len()) as u64 + ROW_BYTES;
+            bytes += entry_bytes(&entry);
         }
         last = Some(entry.key.user_key);
     }
     bytes
 }
 
-/// Whether the remaining rows need at most `bound` bytes. Stops reading above that.
-fn live_fits(rows: &fjall::Keyspace, bound: u64) -> Result<bool, StorageError> {
-    let mut bytes = 0_u64;
-    // Unlike `rows.iter()`, this opens no snapshot of the engine.
-    for guard in rows.tree.iter(SeqNo::MAX, None) {
-        let (key, value) = guard.into_inner().map_err(tree_error)?;
-        bytes += key.len() as u64 + value.len() as u64 + ROW_BYTES;
+/// Whether a compaction of all tables would write at most `bound` bytes. Stops reading above that.
+///
+/// The current rows would not tell: a compaction also copies the rows whose tombstones are still in a memtable, and the
+/// old versions from the `watermark` on.
+fn copy_fits(rows: &fjall::Keyspace, watermark: SeqNo, bound: u64) -> lsm_tree::Result<bool> {
+    let version = rows.tree.current_version();
+    let runs = version.iter_levels().flat_map(|level| level.iter());
+    let runs: Vec<_> = runs.map(|run| run.iter().flat_map(entries)).collect();
+    let (mut bytes, mut last) = (0_u64, None);
+    for entry in Merger::new(runs) {
+        let entry = entry?;
+        // Versions of a key follow each other, the newest first.
+        let is_current = last.as_ref() != Some(&entry.key.user_key) && !entry.is_tombstone();
+        if is_current || entry.key.seqno >= watermark {
+            bytes += entry_bytes(&entry);
+        }
         if bytes > bound {
             return Ok(false);
         }
+        last = Some(entry.key.user_key);
     }
     Ok(true)
+}
+
+/// Reads a table without using the cache.
+fn entries(table: &lsm_tree::Table) -> Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>>> {
+    match table.scan() {
+        Ok(entries) => Box::new(entries),
+        Err(error) => Box::new(iter::once(Err(error))),
+    }
+}
+
+/// Upper estimate of the bytes that an entry needs in a table.
+fn entry_bytes(entry: &InternalValue) -> u64 {
+    (entry.key.user_key.len() + entry.value.len()) as u64 + ROW_BYTES
 }
 
 fn tree_error(error: lsm_tree::Error) -> StorageError {

@@ -41,8 +41,17 @@ impl Snapshots {
 
     /// Writes a batch. After an error or a panic the engine refuses all writes, and readers keep the earlier rows.
     pub(super) fn commit(&self, batch: OwnedWriteBatch) -> fjall::Result<()> {
+        self.commit_with(|| Ok(batch))
+    }
+
+    /// Writes a batch that depends on the current rows. No other batch is written between `batch` and its write.
+    pub(super) fn commit_with(
+        &self,
+        batch: impl FnOnce() -> fjall::Result<OwnedWriteBatch>,
+    ) -> fjall::Result<()> {
         let before_write = || self.before_write.write();
         let _one_at_a_time = self.writing.lock();
+        let batch = batch()?;
         before_write().get_or_insert_with(|| self.db.snapshot());
         batch.commit()?;
         *before_write() = None;

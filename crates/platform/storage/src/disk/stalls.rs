@@ -22,7 +22,7 @@ pub(super) const WHOLE_LEVELS_FROM: usize = 14;
 const TABLES_PER_FLUSH: usize = 8;
 
 /// Waiting flushes from which writes are delayed.
-const DELAY_FROM: usize = 20;
+pub(super) const DELAY_FROM: usize = 20;
 
 /// Delay for a memtable of writes, for each waiting flush from [`DELAY_FROM`] on. The last ten memtables before the halt
 /// thus take 220 s.

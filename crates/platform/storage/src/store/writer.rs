@@ -202,7 +202,8 @@ impl Writer {
         if !admits {
             self.reclaim(now, space.free / RECLAIM_SHARE);
         } else if !self.is_maintaining() && self.inner.engine.needs_tidying(now) {
-            let room = space.free - floor;
+            // Just above the floor, the spare space alone would be too small to free any.
+            let room = spare.max(floor / RECLAIM_SHARE);
             self.start_maintenance("storage-tidy", move |engine| engine.tidy(room, now));
         }
     }

@@ -34,30 +34,38 @@ pub(super) fn tombstone_bytes(table: &Table) -> u64 {
     bytes.sum()
 }
 
-/// Merges all tables into the last level, where tombstones are dropped.
-pub(super) fn compact(disk: &Disk, table: &Table) -> Result<(), StorageError> {
+/// Merges all tables into the last level, where tombstones are dropped. Returns whether the disk had room.
+pub(super) fn compact(disk: &Disk, table: &Table) -> Result<bool, StorageError> {
     for upper in 0..LAST {
         let replaced = disk.compact_in_turn(table, upper, || step(disk, table, upper))?;
+        let Some(replaced) = replaced else {
+            return Ok(false);
+        };
         delete_replaced(disk, table, replaced)?;
     }
-    Ok(())
+    Ok(true)
 }
 
-/// Empties a level into the next one. Returns the tables that were replaced.
-fn step(disk: &Disk, table: &Table, upper: u8) -> Result<Vec<lsm_tree::Table>, StorageError> {
+/// Empties a level into the next one. Returns the tables that were replaced, or `None` if the disk had no room.
+fn step(
+    disk: &Disk,
+    table: &Table,
+    upper: u8,
+) -> Result<Option<Vec<lsm_tree::Table>>, StorageError> {
     let (tree, lower) = (&table.rows.tree, upper + 1);
     let (emptied, below) = (tables_of(table, upper), tables_of(table, lower));
     // The last level is rewritten in any case, because it may have tombstones and old versions itself.
     if emptied.is_empty() && (lower < LAST || below.is_empty()) {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
     // A move joins all runs of a level into one, and level 0 has several.
     if upper > 0 && lower < LAST && below.is_empty() {
         (tree.compact(Arc::new(MoveDown(upper, lower)), 0)).map_err(tree_error)?;
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
-    (tree.compact(Arc::new(PullDown(upper, lower)), disk.watermark())).map_err(tree_error)?;
-    Ok([emptied, below].concat())
+    let merge = || tree.compact(Arc::new(PullDown(upper, lower)), disk.watermark());
+    let has_run = (table.leftovers.run(&table.rows, merge)).map_err(tree_error)?;
+    Ok(has_run.then(|| [emptied, below].concat()))
 }
 
 fn tables_of(table: &Table, level: u8) -> Vec<lsm_tree::Table> {

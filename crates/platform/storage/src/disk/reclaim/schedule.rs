@@ -25,6 +25,8 @@ pub(in crate::disk) struct Schedule {
     written: AtomicU64,
     /// Whether the current period had a write of a large copy.
     is_copying: AtomicBool,
+    /// Free bytes of the disk above the floor at which writes stop.
+    spare_bytes: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -66,6 +68,7 @@ impl Schedule {
         Self {
             written: AtomicU64::new(0),
             is_copying: AtomicBool::new(false),
+            spare_bytes: AtomicU64::new(u64::MAX),
             state: Mutex::new(State {
                 period_began: now,
                 paused_until: now,
@@ -84,6 +87,10 @@ impl Schedule {
         self.written.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    pub(in crate::disk) fn note_spare_bytes(&self, bytes: u64) {
+        self.spare_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Begins the next period if it is time. Returns whether a pass is due.
     pub(in crate::disk) fn is_due(&self, disk: &Disk, now: Instant) -> bool {
         let mut state = self.state();
@@ -97,7 +104,8 @@ impl Schedule {
                 is_copying: self.is_copying.swap(false, Ordering::Relaxed),
                 is_paused: now < state.paused_until,
             };
-            state.due = has_work(disk, policy, &state.flush_gaps).then_some(policy);
+            let room = self.spare_bytes.load(Ordering::Relaxed) / 2;
+            state.due = has_work(disk, room, policy, &state.flush_gaps).then_some(policy);
         }
         state.due.is_some()
     }

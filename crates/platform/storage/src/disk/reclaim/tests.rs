@@ -1,4 +1,5 @@
 mod by_level;
+mod tight;
 
 use std::{
     fs,
