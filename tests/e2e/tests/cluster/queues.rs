@@ -2,4 +2,5 @@
 
 use crate::sizes::start;
 
+mod packet_ids;
 mod transient;

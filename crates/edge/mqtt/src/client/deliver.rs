@@ -3,6 +3,7 @@
 mod balance;
 mod deferral;
 mod held;
+mod ids;
 mod loans;
 mod member;
 mod outflow;

@@ -90,6 +90,8 @@ pub(crate) struct Persistent {
     read_ahead: Option<Box<ReadAhead>>,
     /// The entry that waited for its packet identifier when the timer for that was set.
     pub(crate) blocked: Option<NonZeroU64>,
+    /// One of the newest finished entries. The client has passed over older ones that are still in flight.
+    pub(crate) finished: u64,
     ready: VecDeque<Delivery>,
     loan: Loaded,
     /// Sequence number of the first entry when the connection began.
@@ -142,6 +144,7 @@ impl Persistent {
             passing: None,
             read_ahead: None,
             blocked: None,
+            finished: 0,
             ready: VecDeque::new(),
             loan: Loaded::new(loan),
             first: next,
@@ -461,6 +464,9 @@ impl Persistent {
 
     /// Records that the results of a call are durable.
     pub(crate) fn settled(&mut self, results: &[Settle]) {
+        if let Some(Settle::Done(seq)) = results.last() {
+            self.finished = self.finished.max(*seq);
+        }
         self.held = 0;
         self.settle_calls -= 1;
         let count = u16::try_from(results.len()).unwrap_or(u16::MAX);

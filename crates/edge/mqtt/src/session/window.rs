@@ -2,6 +2,9 @@
 //!
 //! The packet identifier of a message follows from its sequence number, `(seq - 1) % 65535 + 1`. So
 //! the identifiers of a persistent session survive restarts without being stored.
+//!
+//! In a long queue, an entry can need the identifier of a message that the client has passed over. An entry of QoS 1 is
+//! then in flight under a [stand-in](stand_in) for its number.
 
 use bifrust_model::Qos;
 use bifrust_planted::{planted, ranges::Fault};
@@ -13,6 +16,26 @@ const SPAN: u64 = 65_535;
 
 /// Number of finished messages behind an unfinished one that are kept in any case.
 const FINISHED_KEPT: usize = 64;
+
+/// All stand-ins are above this number, and all sequence numbers far below it.
+const STAND_INS: u64 = SPAN << 47;
+
+/// Maximum number of stand-ins in flight, because each one costs [`Window::find`] a search.
+const STAND_INS_MAX: usize = 16;
+
+/// A number that has the packet identifier `id`, and tells the entry `seq` for which it stands.
+pub(crate) fn stand_in(seq: u64, id: u16) -> u64 {
+    STAND_INS + seq * SPAN + u64::from(id)
+}
+
+/// The sequence number of the message that is in flight under this number.
+#[inline]
+fn seq_of(number: u64) -> u64 {
+    match number.checked_sub(STAND_INS + 1) {
+        Some(above) => above / SPAN,
+        None => number,
+    }
+}
 
 /// The packet identifier for a sequence number.
 pub(crate) fn packet_id(seq: u64) -> u16 {
@@ -107,6 +130,24 @@ impl Window {
     /// Whether an unfinished message has this packet identifier.
     pub(crate) fn has_id(&self, id: u16) -> bool {
         self.find(id).is_some()
+    }
+
+    /// Whether the message with this identifier waits for the client, and is older than the message `seq`.
+    pub(crate) fn awaits_before(&self, id: u16, seq: u64) -> bool {
+        self.find(id).is_some_and(|at| {
+            let (number, progress) = self.entries[at];
+            seq_of(number) < seq && !matches!(progress, Progress::Receiving | Progress::Finishing)
+        })
+    }
+
+    /// Whether a further message may be sent under a [stand-in](stand_in).
+    pub(crate) fn takes_stand_in(&self) -> bool {
+        self.entries.len() - self.first_stand_in() < STAND_INS_MAX
+    }
+
+    fn first_stand_in(&self) -> usize {
+        self.entries
+            .partition_point(|(number, _)| *number <= STAND_INS)
     }
 
     /// The packet identifiers of the unfinished messages.
@@ -246,7 +287,7 @@ impl Window {
         match *progress {
             found if found == from => {
                 *progress = to;
-                Ok(Some(*seq))
+                Ok(Some(seq_of(*seq)))
             }
             // A repeated acknowledgement.
             Progress::Finishing | Progress::Free => Ok(None),
@@ -257,7 +298,7 @@ impl Window {
     /// Frees the place and identifier of a finished message.
     pub(crate) fn done(&mut self, seq: u64) {
         let Some(at) = self.position(seq) else {
-            return;
+            return self.finish_stand_in(seq);
         };
         if self.entries[at].1 != Progress::Free {
             self.entries[at].1 = Progress::Free;
@@ -267,6 +308,15 @@ impl Window {
         if self.entries.len() > 2 * self.in_flight as usize + FINISHED_KEPT {
             self.entries
                 .retain(|(_, progress)| *progress != Progress::Free);
+        }
+    }
+
+    /// Removes the stand-in at once, because all later messages would have to be sorted in before it.
+    fn finish_stand_in(&mut self, seq: u64) {
+        let mut stand_ins = self.first_stand_in()..self.entries.len();
+        if let Some(at) = stand_ins.find(|at| seq_of(self.entries[*at].0) == seq) {
+            self.entries.remove(at);
+            self.in_flight -= 1;
         }
     }
 
@@ -389,6 +439,33 @@ mod tests {
         window.sent(2 * SPAN + 1, Qos::AtLeastOnce);
         assert!(window.lacks_id(1), "a held entry is sent after later ones");
         assert_eq!(window.puback(2), Ok(Some(2)));
+    }
+
+    #[test]
+    fn a_stand_in_gives_a_message_another_identifier() {
+        let mut window = Window::new(100);
+        window.sent(1, Qos::AtLeastOnce);
+        assert!(window.awaits_before(1, 2) && !window.awaits_before(1, 1));
+        for id in [2, 40_000, u16::MAX] {
+            let number = stand_in(SPAN + 1, id);
+            assert!(packet_id(number) == id && window.has_room(number));
+            window.sent(number, Qos::AtLeastOnce);
+            assert!(window.lacks_id(SPAN + u64::from(id)));
+            window.sent(SPAN + 3, Qos::AtLeastOnce);
+            assert_eq!(window.puback(id), Ok(Some(SPAN + 1)));
+            assert_eq!(window.puback(3), Ok(Some(SPAN + 3)));
+            window.done(SPAN + 1);
+            assert!(window.in_flight() == 2 && !window.has_id(id));
+            assert_eq!(window.puback(1), Ok(Some(1)));
+            [1, SPAN + 3].into_iter().for_each(|seq| window.done(seq));
+            assert_eq!(window.len(), 0);
+            window.sent(1, Qos::AtLeastOnce);
+        }
+        for id in (2..).take(STAND_INS_MAX) {
+            assert!(window.takes_stand_in());
+            window.sent(stand_in(SPAN + u64::from(id), id), Qos::AtLeastOnce);
+        }
+        assert!(!window.takes_stand_in());
     }
 
     #[test]

@@ -1,8 +1,6 @@
 //! Persistent sessions: sends messages from their queues, and stores what the client has
 //! acknowledged.
 
-use std::num::NonZeroU64;
-
 use std::sync::Arc;
 
 use bifrust_inbox::{Delivery, Fetched, InboxError, PageLimit, Settle, Source};
@@ -26,9 +24,6 @@ use crate::session::window::{Pubrec, packet_id};
 
 /// Milliseconds until a refused call to the inbox service is repeated.
 const RETRY_MS: u64 = 500;
-
-/// Milliseconds that an entry waits for the packet identifier of an unacknowledged one.
-const BLOCKED_MS: u64 = 60_000;
 
 impl Client<'_, Connected> {
     /// Takes new entries of the session's queue that became durable while the client is connected.
@@ -144,96 +139,36 @@ impl Client<'_, Connected> {
                 persistent.pass();
                 continue;
             }
-            let (seq, window) = (front.seq, &self.state.window);
-            if persistent.has_passed_id_of(front) {
+            let (seq, qos) = (front.seq, front.qos);
+            if persistent.has_passed_id_of(seq, qos) {
                 // The passed entry may have expired or been dropped, which only the queue can tell.
                 if persistent.note_reread(Some(seq)) {
                     return self.rewind();
                 }
                 return self.wait_for_id(seq);
             }
-            if front.qos > Qos::AtMostOnce && !window.has_room(seq) {
-                if window.lacks_id(seq) {
-                    self.wait_for_id(seq);
-                }
+            if is_full {
                 return;
             }
-            let needs_id = front.qos > Qos::AtMostOnce;
-            if is_full || needs_id && self.waits_for_loans(seq) {
+            let Some(number) = self.number_in_flight(seq, qos) else {
                 return;
-            }
+            };
             let Some(delivery) = self.persistent().and_then(Persistent::pop) else {
                 return;
             };
             self.cx.work += DELIVERY_WORK;
             if verdict == Verdict::Send {
-                self.write_entry(&delivery);
+                self.write_entry(&delivery, number);
             } else {
                 self.report_forbidden(&delivery.message, delivery.qos);
-                self.skip(&delivery, true);
+                self.skip(&delivery, number, true);
             }
         }
     }
 
-    /// Whether the loans of groups have the place or the packet identifier that an entry needs.
-    #[inline]
-    fn waits_for_loans(&mut self, seq: u64) -> bool {
-        let must_wait = !self.state.loans_leave_room(seq, 1);
-        if let Some(seats) = self.state.seats_mut().filter(|_| must_wait) {
-            seats.vacate(packet_id(seq));
-            if seats.has_flight(packet_id(seq)) {
-                self.wait_for_id(seq);
-            }
-        }
-        must_wait
-    }
-
-    fn wait_for_id(&mut self, seq: u64) {
-        if let Some(persistent) = self.persistent().filter(|it| it.blocked.is_none()) {
-            persistent.blocked = NonZeroU64::new(seq);
-            self.cx
-                .wheel
-                .arm(self.cx.now_ms + BLOCKED_MS, self.id, Timer::Blocked);
-        }
-    }
-
-    /// Ends a connection whose next entry still waits for its packet identifier, which only happens in a long queue.
-    /// The next connection gets the unacknowledged message again. An entry that waits for a passed one is checked again.
-    pub(crate) fn check_blocked(&mut self) -> Result<(), Ending> {
-        let next = self
-            .state
-            .persistent
-            .as_ref()
-            .map(|it| packet_id(it.first_unsent()));
-        let is_lent = self
-            .state
-            .seats()
-            .zip(next)
-            .is_some_and(|(seats, id)| seats.has_flight(id));
-        if let Some(persistent) = &mut self.state.persistent
-            && let Some(seq) = persistent.blocked.take().map(NonZeroU64::get)
-            && persistent.first_unsent() == seq
-            && (is_lent || self.state.window.lacks_id(seq))
-        {
-            let id = packet_id(seq);
-            let why = format!(
-                "the client has not acknowledged packet {id}, whose identifier is needed again"
-            );
-            return Err(Ending::of(
-                EventKind::Overflowed,
-                ReasonCode::QUOTA_EXCEEDED,
-                why,
-            ));
-        }
-        if let Some(persistent) = self.persistent() {
-            persistent.note_reread(None);
-        }
-        self.mark_dirty();
-        Ok(())
-    }
-
-    fn write_entry(&mut self, delivery: &Delivery) {
-        if self.pass_over(delivery) {
+    /// Sends an entry, which has this number in the window.
+    fn write_entry(&mut self, delivery: &Delivery, number: u64) {
+        if self.pass_over(delivery, number) {
             return;
         }
         if !delivery.possibly_sent
@@ -242,11 +177,11 @@ impl Client<'_, Connected> {
         {
             // As in `skip`. The inbox service counts the drop, because it may have deleted the entry already.
             if delivery.qos > Qos::AtMostOnce {
-                self.state.window.sent(delivery.seq, delivery.qos);
+                self.state.window.sent(number, delivery.qos);
             }
             return persistent.settle(Settle::Expired(delivery.seq));
         }
-        let id = packet_id_of(delivery.qos, delivery.seq);
+        let id = packet_id_of(delivery.qos, number);
         let written = self.write_stored(
             &delivery.message,
             delivery.qos,
@@ -257,7 +192,7 @@ impl Client<'_, Connected> {
         );
         self.drop_if_oversize(written, &delivery.message, delivery.qos);
         if written.is_ok() && delivery.qos != Qos::AtMostOnce {
-            self.state.window.sent(delivery.seq, delivery.qos);
+            self.state.window.sent(number, delivery.qos);
         } else if let Some(persistent) = &mut self.state.persistent {
             // The message was written at QoS 0, has expired or is too large for the client: it is
             // finished.
@@ -266,22 +201,22 @@ impl Client<'_, Connected> {
     }
 
     /// Skips a retained message that a newer one has overtaken, and a message that the client may not receive.
-    fn pass_over(&mut self, delivery: &Delivery) -> bool {
+    fn pass_over(&mut self, delivery: &Delivery, number: u64) -> bool {
         let is_withheld = self.withholds(&delivery.message);
         let scans = self.state.scans.as_ref();
         if !is_withheld && !scans.is_some_and(|scans| scans.passes_over(delivery)) {
             return false;
         }
-        self.skip(delivery, is_withheld);
+        self.skip(delivery, number, is_withheld);
         true
     }
 
     /// Finishes an entry that is not sent.
-    fn skip(&mut self, delivery: &Delivery, is_forbidden: bool) {
+    fn skip(&mut self, delivery: &Delivery, number: u64, is_forbidden: bool) {
         if delivery.qos > Qos::AtMostOnce {
             // It stays in the window until this is stored: after a crash, the first unsettled
             // entries count as sent.
-            self.state.window.sent(delivery.seq, delivery.qos);
+            self.state.window.sent(number, delivery.qos);
         }
         // The client may hold its identifier, and would take a later message for a duplicate. PUBREL frees it.
         let needs_release =

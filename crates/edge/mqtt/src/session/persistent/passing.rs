@@ -94,16 +94,14 @@ impl Persistent {
         }
     }
 
-    /// Whether an entry has to wait because a passed one has its packet identifier. A client keeps the identifier of a
+    /// Whether the entry `seq` has to wait because a passed one has its packet identifier. A client keeps the identifier of a
     /// QoS 2 message across connections, so it could take either message for a repetition of the other.
-    pub(crate) fn has_passed_id_of(&self, delivery: &Delivery) -> bool {
+    pub(crate) fn has_passed_id_of(&self, seq: u64, qos: Qos) -> bool {
         let passed = self.passing.as_ref().and_then(|it| {
-            let passed = it.ids.get(&packet_id(delivery.seq)).copied();
-            passed.max(it.skipped.qos_with_id_of(delivery.seq))
+            let passed = it.ids.get(&packet_id(seq)).copied();
+            passed.max(it.skipped.qos_with_id_of(seq))
         });
-        passed.is_some_and(|qos| {
-            delivery.qos > Qos::AtMostOnce && delivery.qos.max(qos) == Qos::ExactlyOnce
-        })
+        passed.is_some_and(|passed| qos > Qos::AtMostOnce && qos.max(passed) == Qos::ExactlyOnce)
     }
 
     /// Records the entry for which the passed ones are read again. Returns false if it was already recorded.

@@ -216,7 +216,10 @@ fn skipped_entries_keep_their_packet_identifiers_until_a_rewind() {
         assert!(!is_rewound || session.rewind());
         session.take_skipped(&skipped);
         session.take_fetched(Vec::new(), 100, true, KeepsUp);
-        assert_eq!(session.has_passed_id_of(&delivery(65_538)), !is_rewound);
+        assert_eq!(
+            session.has_passed_id_of(65_538, delivery(65_538).qos),
+            !is_rewound
+        );
     }
     assert_eq!(session.start_fetch(KeepsUp).unwrap().from, 1);
     assert!(!session.start_skipping());
