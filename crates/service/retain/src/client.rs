@@ -78,7 +78,7 @@ impl Retain {
         provider: Arc<dyn Quotas>,
         meters: &dyn Meters,
     ) -> Result<Self, OpenError> {
-        let gate = quotas::Gate::new(usage, provider);
+        let gate = quotas::Gate::new(usage, provider, node.fullest_disk());
         let retain = Self::open_unswept(node, registry, Some(gate), meters)?;
         (retain.0.sweeper)
             .start(Arc::downgrade(&retain.0), node.clock().clone())

@@ -41,7 +41,7 @@ pub fn open_counted(
     registry: Registry,
     usage: Option<Usage>,
 ) -> Result<Retain, OpenError> {
-    let gate = usage.map(|usage| Gate::new(usage, Arc::new(Unlimited)));
+    let gate = usage.map(|usage| Gate::new(usage, Arc::new(Unlimited), node.fullest_disk()));
     Retain::open_unswept(node, registry, gate, &NoMeters)
 }
 

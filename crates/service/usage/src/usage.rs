@@ -74,10 +74,18 @@ impl fmt::Debug for Notices {
     }
 }
 
-/// A quota refused or delayed something.
+/// A limit on what a tenant uses refused or delayed something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the tenant has reached its quota {0}")]
-pub struct Exceeded(Quota);
+pub enum Exceeded {
+    /// One of its quotas. [`Usage::exceeded`] counts this.
+    #[error("the tenant has reached its quota {0}")]
+    Quota(Quota),
+    /// The free space of the disk.
+    #[error(
+        "the tenant stores more than the disk has free; empty its queues, delete retained messages, or enlarge the disk"
+    )]
+    Disk,
+}
 
 impl Usage {
     /// No accounts yet. The registry has the limits.
@@ -183,7 +191,7 @@ impl Usage {
     /// Counts that a quota refused or delayed something. The caller reports the result as an event.
     pub fn exceeded(&self, quota: Quota) -> Exceeded {
         self.0.exceeded[quota as usize].add(1);
-        Exceeded(quota)
+        Exceeded::Quota(quota)
     }
 
     pub(crate) fn name(&self, tenant: TenantNumber) -> Option<TenantName> {

@@ -168,7 +168,8 @@ impl Client<'_, Closing> {
         self.cx.post_all_outgoing();
         let detach = Detach {
             cause: self.cause_for_will(&session, cause),
-            expiry_seconds,
+            // A new session of MQTT 3 was stored with the longer expiry of a resumed one.
+            expiry_seconds: expiry_seconds.or(Some(session.expiry_seconds).filter(|it| *it > 0)),
             sent_before: session
                 .persistent
                 .as_ref()

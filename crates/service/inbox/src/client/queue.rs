@@ -283,7 +283,8 @@ impl Inbox {
             .iter()
             .map(|(_, it)| crate::schema::message_len(it))
             .max();
-        let bounds = self.hub().bounds(&session.tenant);
+        // Retained messages can wait, so a subscriber of millions gets them into its queue only as it takes them out.
+        let bounds = self.hub().bounds(&session.tenant).for_qos0();
         let command = Command::InsertRetained(store::InsertRetained {
             session: key.clone(),
             epoch: session.epoch,

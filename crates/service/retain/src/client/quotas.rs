@@ -1,4 +1,4 @@
-//! Stores the messages of tenants that have a limit of retained topics or bytes.
+//! Stores the messages of tenants that have a limit of retained topics or bytes, or that crowd the disk.
 //!
 //! A message is stored at once if it would fit as a new topic, beside all that are under way. Otherwise the topic's
 //! present message is read, because replacing it may need no room. A tenant's messages keep their order meanwhile.
@@ -11,7 +11,8 @@ use bifrust_kv::Ack;
 use bifrust_model::{Hlc, Message, Tenant, TenantNumber, TopicFilter};
 use bifrust_plugin_api::{Quotas, Resource};
 use bifrust_registry::{Limits, Quota};
-use bifrust_usage::{Account, Level, NoRoom, Reservation, Usage};
+use bifrust_storage::HeadroomGauge;
+use bifrust_usage::{Account, Exceeded, Level, NoRoom, Reservation, Usage};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Retain;
@@ -32,6 +33,7 @@ type Done = Then<Result<Option<Hlc>, RetainError>>;
 pub(crate) struct Gate {
     pub(super) usage: Usage,
     provider: Arc<dyn Quotas>,
+    fullest_disk: Arc<HeadroomGauge>,
     lines: Mutex<HashMap<TenantNumber, Line>>,
 }
 
@@ -73,11 +75,16 @@ enum Step {
 }
 
 impl Gate {
-    pub(crate) fn new(usage: Usage, provider: Arc<dyn Quotas>) -> Self {
+    pub(crate) fn new(
+        usage: Usage,
+        provider: Arc<dyn Quotas>,
+        fullest_disk: Arc<HeadroomGauge>,
+    ) -> Self {
         let lines = Mutex::default();
         Self {
             usage,
             provider,
+            fullest_disk,
             lines,
         }
     }
@@ -85,7 +92,9 @@ impl Gate {
     /// The tenant's limits, if they concern stored retained messages.
     pub(super) fn limits(&self, tenant: &Tenant) -> Option<Arc<Limits>> {
         let limits = self.usage.limits(tenant.number);
-        if !self.provider.has(tenant, Resource::TotalRetainTopics) {
+        if !self.provider.has(tenant, Resource::TotalRetainTopics)
+            || self.crowds_disk(tenant.number)
+        {
             // A limit of 0 still lets the tenant replace and clear its messages.
             let mut limits = limits.unwrap_or_default();
             Arc::make_mut(&mut limits).set(Quota::TotalRetainTopics, Some(0));
@@ -94,6 +103,22 @@ impl Gate {
         let limits = limits?;
         let is_limited = QUOTAS.iter().any(|(quota, _)| limits.get(*quota).is_some());
         is_limited.then_some(limits)
+    }
+
+    /// Whether the tenant stores more than a tight disk has free.
+    fn crowds_disk(&self, tenant: TenantNumber) -> bool {
+        self.fullest_disk.if_crowded().is_some_and(|disk| {
+            let (queued, retained) = self.usage.stored_bytes(tenant);
+            disk.is_crowded_by(queued.saturating_add(retained))
+        })
+    }
+
+    /// Counts a refusal, and names its cause.
+    fn exceeded(&self, tenant: TenantNumber, quota: Quota) -> Exceeded {
+        match quota {
+            Quota::TotalRetainTopics if self.crowds_disk(tenant) => Exceeded::Disk,
+            _ => self.usage.exceeded(quota),
+        }
     }
 
     /// Takes the next step of a busy line. Without one, the line is no longer busy.
@@ -214,7 +239,7 @@ impl Retain {
             match step {
                 Step::Store(first, reserved) => self.store_reserved(first, reserved),
                 Step::Refuse(first, quota) => {
-                    (first.done)(Err(RetainError::Quota(gate.usage.exceeded(quota))));
+                    (first.done)(Err(RetainError::Quota(gate.exceeded(tenant, quota))));
                 }
                 Step::AwaitTotals(account) => self.await_totals(tenant, &account),
                 Step::Read(first, is_certain) => {

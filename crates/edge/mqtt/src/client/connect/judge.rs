@@ -320,7 +320,9 @@ pub(super) fn session_expiry(connect: &Connect, settings: &Settings) -> u32 {
         Version::V5 => connect.properties.session_expiry.unwrap_or(0),
         // Clean Session of v3 means both: start a new session, and delete it at the end.
         Version::V31 | Version::V311 if connect.clean_start => 0,
-        Version::V31 | Version::V311 => settings.v3_session_expiry(false),
+        // Whether the session is new is known only once it is stored. A new one gets its shorter expiry when the
+        // connection ends, so the failure of a node shortens no session.
+        Version::V31 | Version::V311 => settings.v3_session_expiry(true),
     };
     settings.clamp_session_expiry(asked)
 }

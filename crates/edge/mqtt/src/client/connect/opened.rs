@@ -48,6 +48,10 @@ impl Client<'_, Phase> {
         let ConnectStep::Attaching(mut accepted) = connecting.take_step() else {
             return Ok(());
         };
+        let is_new_of_v3 = connecting.connect.version != Version::V5 && !opened.session_present;
+        if is_new_of_v3 && accepted.expiry_seconds > 0 {
+            accepted.expiry_seconds = accepted.settings.v3_session_expiry(false);
+        }
         let waited_ms = connecting.waited_ms(self.cx.edge.services.clock.boot_ms());
         self.cx.metrics.logins.note_wait(waited_ms);
         let mut connack = connack(connecting, &accepted, opened.is_present_for_client());
