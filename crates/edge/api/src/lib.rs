@@ -44,7 +44,7 @@ pub use bifrust_management::backup::BackupSlot;
 pub use bifrust_management::backup::intake::{IntakeError, IntakeSlot, TenantIntake};
 pub use bifrust_management::backup::schedule::{BackupSchedule, Scheduler};
 pub use bifrust_management::broker::{Broker, BrokerSlot, Handles, TestAuth};
-pub use bifrust_management::clients::serve_client_requests;
+pub use bifrust_management::clients::{AbsentMembers, serve_client_requests};
 pub use bifrust_management::cluster::checks::serve_checks;
 pub use bifrust_management::cluster::health_watch::HealthWatch;
 pub use bifrust_management::cluster::moves::serve_moves;

@@ -5,6 +5,7 @@
 //! persistent sessions with their subscriptions and queues  <- the inbox service
 //! ```
 
+mod absent_members;
 mod act;
 mod ask;
 mod busiest;
@@ -19,6 +20,7 @@ mod session;
 mod subscribers;
 mod time;
 
+pub use self::absent_members::AbsentMembers;
 pub use self::act::{disconnect_all, end_idle_sessions, end_refused_sessions};
 pub use self::ask::{ask, read};
 pub use self::busiest::busiest_clients;

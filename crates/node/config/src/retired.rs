@@ -40,7 +40,10 @@ pub(crate) const TABLE: &[Retired] = &[
 ];
 
 /// The retired flags, each with its command.
-pub const RETIRED_FLAGS: &[(&str, &str)] = &[("init", "deny-without-rules")];
+pub const RETIRED_FLAGS: &[(&str, &str)] = &[
+    ("group declare", "set-aside-refused"),
+    ("init", "deny-without-rules"),
+];
 
 /// The path, the value and the step of each retired key. The registry needs the retired settings too, so `bifrust-model`
 /// has their rows.

@@ -34,7 +34,7 @@ export default function (shared) {
   it("shows the backlog, the members and a refused message, and requeues that message", async () => {
     const { cluster, tab } = shared;
     await cluster.api("POST", "/v1/tenants", { name: "shop" });
-    const options = ["--partitions", "4", "--keep", "1h", "--set-aside-refused", "--max-deliveries", "3"];
+    const options = ["--partitions", "4", "--keep", "1h", "--anyone", "--max-deliveries", "3"];
     cluster.cli("group", "declare", FILTER, "--tenant", "shop", ...options);
     let refuses = true;
     const customHandleAcks = (topic, payload, packet, answer) => answer(refuses && topic === "orders/bad" ? 0x99 : 0);

@@ -49,7 +49,7 @@ A value is never rounded: `500ms` is an error for a key that counts seconds. Key
 const CONFIG_TAIL: &str = "
 ## Retired keys
 
-A retired key changes nothing. A config that has one still loads if the value describes what the broker always does. With another value, the node does not start. The same values hold for a retired setting in the API and in state files; a stored tenant or plan may have either. Keep `auth.deny_without_rules` until the [upgrade](../operating/upgrades.md) from 0.5.0 has ended. `bifrust init` ignores the flag `--deny-without-rules`.
+A retired key changes nothing. A config that has one still loads if the value describes what the broker always does. With another value, the node does not start. The same values hold for a retired setting in the API and in state files; a stored tenant or plan may have either. Keep `auth.deny_without_rules` until the [upgrade](../operating/upgrades.md) from 0.5.0 has ended. `bifrust init` ignores the flag `--deny-without-rules`, and `bifrust group declare` the flag `--set-aside-refused`.
 
 | Key | Value that loads | Upgrade step for another value |
 |---|---|---|

@@ -72,7 +72,7 @@ function limitsCard({ declared, declaration: it, history, join_rule: rule }) {
       Order: it.order,
       "In flight": !!it.max_inflight && `at most ${count(it.max_inflight)} for each member`,
       "Set aside": !!it.max_deliveries && `after ${count(it.max_deliveries)} failed deliveries`,
-      "Refused messages": it.set_aside_refused ? "are set aside" : "are deleted",
+      "Refused messages": declared ? "are set aside" : "are deleted",
       "Time limit": !!it.ack_timeout_seconds && duration(Number(it.ack_timeout_seconds)),
       Keeps: history ? `${duration(Number(it.keep_seconds))}, up to ${bytes(history.max_bytes)}` : "no history",
       History: history && [

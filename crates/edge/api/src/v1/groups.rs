@@ -1,9 +1,11 @@
 //! The queues of groups, and their declarations.
 
 mod history;
+pub(super) mod joining;
 mod messages;
 mod showing;
 
+use axum::extract::State;
 use axum::http::StatusCode;
 use bifrust_formats::paging::Paging;
 use bifrust_inbox::{Declaration, GroupOptions};
@@ -19,7 +21,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use crate::extract::{Json, OfTenant, Path, Query, Running};
-use crate::handler::{Routes, routes};
+use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
 use crate::types::{Group, GroupBacklog, GroupFields, Page, Role};
 
@@ -108,7 +110,8 @@ async fn get_group(
 
 /// Declare a group, or change its declaration
 ///
-/// From the answer on, the group keeps all matching messages of QoS 1 and 2, even while it has no member.
+/// From the answer on, the group keeps all matching messages of QoS 1 and 2, even while it has no member. A new
+/// declaration needs a join rule with users or roles, or the field `anyone`. Members must subscribe with QoS 1 or 2.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/groups/{filter}", tag = "subscriptions",
     security(("key" = ["operator"])), params(Named), request_body = GroupFields,
     responses(
@@ -117,6 +120,7 @@ async fn get_group(
         (status = 404, description = "The tenant does not exist"),
         (status = 409, description = "The order or the partitions cannot change in this way")))]
 async fn declare_group(
+    State(api): State<ApiState>,
     Running(broker): Running,
     caller: Caller,
     OfTenant(tenant): OfTenant,
@@ -158,7 +162,11 @@ async fn declare_group(
     }
     check_partitions(others.iter().map(|it| &it.declaration).chain([&new]))
         .map_err(Problem::conflict)?;
-    let warnings = groups::shrink_warnings(&broker, tenant.number, &filter, &new).await?;
+    let is_new = before.is_none_or(|it| it.is_automatic);
+    let must_say = is_new && !api.access.is_dev;
+    let of_rule = joining::check(&broker, (&tenant.name, &filter), &fields, must_say).await?;
+    let mut warnings = groups::shrink_warnings(&broker, tenant.number, &filter, &new).await?;
+    warnings.extend(of_rule);
     call(&filter, |done| {
         broker
             .services
@@ -166,10 +174,10 @@ async fn declare_group(
             .declare_group(tenant.number, filter.clone(), new, done)
     })
     .await?;
-    let status = if before.is_some_and(|it| !it.is_automatic) {
-        StatusCode::OK
-    } else {
+    let status = if is_new {
         StatusCode::CREATED
+    } else {
+        StatusCode::OK
     };
     let group = showing::details(&broker, tenant.number, &filter).await?;
     Ok((status, Json(Group { warnings, ..group })))
@@ -177,7 +185,7 @@ async fn declare_group(
 
 /// Stop a declared group from giving out messages
 ///
-/// Its queue goes on storing messages, and members can finish those that they have. Messages of QoS 0 bypass the queue.
+/// Its queue goes on storing messages, and members can finish those that they have. Messages of QoS 0 are dropped and counted.
 #[utoipa::path(post, path = "/v1/tenants/{tenant}/groups/{filter}/pause", tag = "subscriptions", security(("key" = ["operator"])),
     params(Named), responses((status = 200, description = "The group is paused", body = Group),
         (status = 404, description = "The group has no queue"), (status = 409, description = "The group is not declared")))]

@@ -116,7 +116,7 @@ async fn diff_state(
     let _permit = permit().await?;
     let Body(body) = Body::from_request(request, &api).await?;
     let pruning = options.pruning()?;
-    let planned = plan(&broker, body, pruning).await?;
+    let planned = plan(&broker, body, pruning, api.access.is_dev).await?;
     let (planned, effect) = with_effect(&broker, planned, pruning).await?;
     differences(&broker, planned, effect).await
 }
@@ -153,7 +153,7 @@ async fn apply_state(
     let (_permit, registry) = (permit().await?, &broker.services.registry);
     let Body(body) = Body::from_request(request, &api).await?;
     let pruning = options.pruning()?;
-    let (mut planned, mut effect) = (plan(&broker, body, pruning).await?, None);
+    let (mut planned, mut effect) = (plan(&broker, body, pruning, api.access.is_dev).await?, None);
     if pruning == Pruning::DeletesData {
         (planned, effect) = with_effect(&broker, planned, pruning).await?;
     }
@@ -246,7 +246,12 @@ fn follow_hashes(registry: &Registry, changes: &mut [Change]) -> bool {
 }
 
 /// The changes that make the registry and the groups as the document says.
-async fn plan(broker: &Broker, body: Bytes, pruning: Pruning) -> Result<Planned, Problem> {
+async fn plan(
+    broker: &Broker,
+    body: Bytes,
+    pruning: Pruning,
+    is_dev: bool,
+) -> Result<Planned, Problem> {
     let (registry, objects) = (broker.services.registry.clone(), broker.objects.clone());
     registry::catch_up(&registry).await?;
     let prunes = pruning != Pruning::Off;
@@ -267,6 +272,10 @@ async fn plan(broker: &Broker, body: Bytes, pruning: Pruning) -> Result<Planned,
     };
     let groups = aside(move || groups::changes(&state, declared, prunes)).await?;
     let groups = groups.map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
+    if !is_dev {
+        groups::check_joining(&groups, &changes, &broker.services.registry)
+            .map_err(|mistake| Problem::invalid(source.locate(&mistake)))?;
+    }
     let (groups, kept) = groups::weigh(broker, groups, pruning).await?;
     lacking.kept.extend(groups::keep(&kept, &mut changes));
     lacking.count_data(broker, &changes).await;

@@ -17,7 +17,7 @@ pub enum GroupOrder {
 }
 
 /// The declaration of a group. In a request, a field that is left out keeps its value. A response has all fields,
-/// except for those from `drop_oldest` on that are turned off.
+/// except for `anyone`, and for `drop_oldest` and the history if they are turned off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields, expecting = "the table of a group")]
 pub struct GroupFields {
@@ -51,11 +51,12 @@ pub struct GroupFields {
     /// While the queue is full, drop its oldest waiting message instead of the new one. Excludes `refuse_publishers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drop_oldest: Option<bool>,
-    /// Set a message aside, instead of deleting it, if a member answers it with a reason code of 0x80 or above, or has it
-    /// with QoS 2 when its session ends.
+    /// Retired. A declared group always sets a refused message aside, so only true is accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(deprecated)]
     pub set_aside_refused: Option<bool>,
     /// Disconnect a member that leaves its oldest message unacknowledged for this long, in seconds or with a unit. 0: never.
+    /// Default: 30 minutes.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "ack_timeout"
@@ -74,6 +75,10 @@ pub struct GroupFields {
     )]
     #[schema(value_type = WrittenLimit, example = 1_073_741_824)]
     pub keep_bytes: Option<u64>,
+    /// Whether every client that may read the topics may join on purpose. A new declaration needs this, or a join rule
+    /// with users or roles, unless the node runs with `--dev`. It removes no join rule.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub anyone: bool,
 }
 
 fn size<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
@@ -129,7 +134,7 @@ pub struct Group {
     pub connected_members: u64,
     /// The connected members, and absent ones that may still have messages. Empty in a list of groups.
     pub members: Vec<GroupMember>,
-    /// Whether the queue lends no messages until it is resumed.
+    /// Whether the members get no messages until the group is resumed.
     pub paused: bool,
     /// The used share of the limits of the fullest partition.
     pub fill_percent: u64,

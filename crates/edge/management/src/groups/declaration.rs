@@ -138,12 +138,11 @@ pub fn declaration_of(
         options: GroupOptions {
             drops_oldest: fields.drop_oldest.unwrap_or(base.options.drops_oldest),
             is_paused: base.options.is_paused,
-            sets_aside_refused: fields
-                .set_aside_refused
-                .unwrap_or(base.options.sets_aside_refused),
+            sets_aside_refused: true,
             ack_timeout_seconds: fields
                 .ack_timeout_seconds
-                .unwrap_or(base.options.ack_timeout_seconds),
+                .or_else(|| before.and_then(ack_timeout_of))
+                .unwrap_or(GroupOptions::ACK_TIMEOUT_SECONDS_DEFAULT),
             keep_seconds: fields.keep_seconds.unwrap_or(base.options.keep_seconds),
             keep_bytes: fields.keep_bytes.unwrap_or(base.options.keep_bytes),
         },
@@ -151,6 +150,13 @@ pub fn declaration_of(
     if new.options.drops_oldest && new.refuses_publishers {
         return Err(
             "drop_oldest and refuse_publishers exclude each other; turn one of them off".to_owned(),
+        );
+    }
+    if fields.set_aside_refused == Some(false) {
+        return Err(
+            "set_aside_refused is retired: a declared group always sets a refused message aside; remove this field, and \
+             delete such messages with `bifrust group purge --set-aside`"
+                .to_owned(),
         );
     }
     if new.options.keep_bytes > LIMIT_MAX {
@@ -176,6 +182,11 @@ pub fn declaration_of(
         );
     }
     Ok(new)
+}
+
+/// `None` for an automatic queue, whose time limit no operator has chosen.
+fn ack_timeout_of(declaration: &Declaration) -> Option<u32> {
+    (!declaration.is_automatic).then_some(declaration.options.ack_timeout_seconds)
 }
 
 /// A warning for each limit of `new` that is below the limit of the present queue, or below what that queue holds.
@@ -256,7 +267,7 @@ pub fn check_partitions<'a>(groups: impl Iterator<Item = &'a Declaration>) -> Re
     Ok(())
 }
 
-/// The fields of a declaration. Options that are off are left out.
+/// The fields of a declaration. Options that are off by default are left out while they are off.
 pub fn fields_of(declaration: &Declaration) -> GroupFields {
     let options = declaration.options;
     GroupFields {
@@ -272,9 +283,10 @@ pub fn fields_of(declaration: &Declaration) -> GroupFields {
         max_inflight: Some(declaration.max_inflight.unwrap_or(0)),
         max_deliveries: Some(declaration.max_returns.map_or(0, |it| it.saturating_add(1))),
         drop_oldest: options.drops_oldest.then_some(true),
-        set_aside_refused: options.sets_aside_refused.then_some(true),
-        ack_timeout_seconds: Some(options.ack_timeout_seconds).filter(|it| *it > 0),
+        set_aside_refused: None,
+        ack_timeout_seconds: ack_timeout_of(declaration),
         keep_seconds: Some(options.keep_seconds).filter(|it| *it > 0),
         keep_bytes: Some(options.keep_bytes).filter(|it| *it > 0),
+        anyone: false,
     }
 }

@@ -77,11 +77,26 @@ impl Arguments {
 /// Accepts the retired flags without showing them.
 fn with_retired_flags(mut program: clap::Command) -> clap::Command {
     for &(command, flag) in bifrust_node::config::RETIRED_FLAGS {
+        let only_on = |value: &str| match value {
+            "true" => Ok(true),
+            _ => Err("this flag is retired, and cannot be turned off; leave it out"),
+        };
         let flag = clap::Arg::new(flag).long(flag).hide(true);
-        program =
-            program.mut_subcommand(command, |it| it.arg(flag.action(clap::ArgAction::SetTrue)));
+        let flag = flag
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true");
+        program = with_flag(program, command, flag.value_parser(only_on));
     }
     program
+}
+
+/// Adds a flag to the subcommand whose words are `path`.
+fn with_flag(command: clap::Command, path: &str, flag: clap::Arg) -> clap::Command {
+    match path.split_once(' ') {
+        Some((name, rest)) => command.mut_subcommand(name, |it| with_flag(it, rest, flag)),
+        None => command.mut_subcommand(path, |it| it.arg(flag)),
+    }
 }
 
 fn with_tasks(program: clap::Command) -> clap::Command {
@@ -113,6 +128,16 @@ fn with_tasks(program: clap::Command) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_retired_flag_cannot_be_turned_off() {
+        for (end, is_accepted) in [("", true), ("=true", true), ("=false", false)] {
+            let flag = format!("--set-aside-refused{end}");
+            let line = ["bifrust", "group", "declare", &flag, "$share/g/t"];
+            let parsed = with_retired_flags(Arguments::command()).try_get_matches_from(line);
+            assert_eq!(parsed.is_ok(), is_accepted, "{flag}");
+        }
+    }
 
     #[test]
     fn a_retired_flag_is_accepted_and_not_shown() {

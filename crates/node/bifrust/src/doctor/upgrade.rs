@@ -1,5 +1,6 @@
 //! Asks a running node of release 0.5.0 what an upgrade to this program would refuse or close.
 
+mod groups;
 mod identity;
 mod ids;
 mod rights;
@@ -24,7 +25,7 @@ const UPGRADED: [u64; 2] = [0, 6];
 
 type Check = fn(&Old<'_>, &mut Vec<Found>) -> anyhow::Result<()>;
 
-const CHECKS: &[Check] = &[identity::check, rights::check, ids::check];
+const CHECKS: &[Check] = &[identity::check, rights::check, ids::check, groups::check];
 
 /// What the old cluster has.
 struct Old<'a> {

@@ -19,8 +19,8 @@ use crate::escape::printable;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  bifrust group declare '$share/workers/jobs/#' --max-deliveries 5 --ack-timeout 5m --keep 24h --tenant acme
-  bifrust group allow '$share/workers/jobs/#' --user worker --min-qos 1 --tenant acme
+  bifrust group declare '$share/workers/jobs/#' --user worker --max-deliveries 5 --keep 24h --tenant acme
+  bifrust group allow '$share/workers/jobs/#' --role workers --tenant acme
   bifrust group list --tenant acme
   bifrust group show '$share/workers/jobs/#' --tenant acme
   bifrust group set-aside '$share/workers/jobs/#' --tenant acme
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
 enum Command {
     /// Give a group a queue that keeps messages even without members, or change its declaration
     ///
-    /// In a group that is declared already, what you leave out keeps its value.
+    /// In a group that is declared already, what you leave out keeps its value. Members must subscribe with QoS 1 or 2.
     Declare {
         #[command(flatten)]
         group: Named,
@@ -126,6 +126,17 @@ impl Groups<'_> {
         confirm.ask(&printable(&question(&self.get(group)?)))
     }
 
+    fn declare(&self, group: &Named, flags: &declaring::Flags) -> anyhow::Result<()> {
+        let (path, fields) = (self.path(group, ""), flags.fields()?);
+        // First, so that no other client can take a message of the new queue.
+        let has_stored_rule = self.admit(group, &flags.user, &flags.role)?;
+        let declared = self.client.send(Method::PUT, &path, &[], &fields);
+        if declared.is_err() && has_stored_rule {
+            eprintln!("the rule for who may join is stored; `bifrust group allow` changes it");
+        }
+        showing::show(self.output, &declared?)
+    }
+
     fn set_paused(&self, group: &Named, verb: &str) -> anyhow::Result<()> {
         let answer: Answer<Group> = self.client.send(
             Method::POST,
@@ -182,12 +193,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         output,
     };
     match &arguments.command {
-        Command::Declare { group, flags } => showing::show(
-            output,
-            &groups
-                .client
-                .send(Method::PUT, &groups.path(group, ""), &[], &flags.fields()?)?,
-        ),
+        Command::Declare { group, flags } => groups.declare(group, flags),
         Command::List => groups.list(),
         Command::Show(group) => {
             showing::show(output, &groups.client.get(&groups.path(group, ""), &[])?)

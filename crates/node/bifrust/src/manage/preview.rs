@@ -84,7 +84,7 @@ pub(super) fn show(effect: &RightsEffect) {
     warn(effect);
 }
 
-fn warn(effect: &RightsEffect) {
+pub(super) fn warn(effect: &RightsEffect) {
     for warning in &effect.warnings {
         eprintln!("warning: {}", printable(warning));
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_api::{FigureSources, HealthWatch, LastHour};
+use bifrust_api::{AbsentMembers, FigureSources, HealthWatch, LastHour};
 use bifrust_cluster::Cluster;
 use bifrust_config::internal;
 use bifrust_mqtt::Services;
@@ -65,6 +65,11 @@ pub(super) fn start(
         quiet_for: Timing::of_process().quiet_after_deletion,
     };
     background.spawn("deletions", deletions.run());
+    let absent_members = AbsentMembers {
+        services: services.clone(),
+        passwords: node.passwords(),
+    };
+    background.spawn("absent-members", absent_members.run());
     background.spawn(
         "kept-sessions",
         registry::forget_ended_sessions(services.registry.clone(), services.inbox.clone()),

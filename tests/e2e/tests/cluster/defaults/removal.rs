@@ -283,7 +283,7 @@ fn pruning_keeps_bans_groups_and_sessions(nodes: usize) {
     let (broker, api) = start(Broker::builder().strict(), nodes);
     let pruned = format!("[tenants.acme.users.app]\n{}", user_fields());
     let reverted = format!("{pruned}[tenants.acme.users.pump]\n{}", user_fields());
-    let groups = "[tenants.acme.groups.'$share/busy/jobs']\n[tenants.acme.groups.'$share/idle/none']\n\
+    let groups = "[tenants.acme.groups.'$share/busy/jobs']\n[tenants.acme.groups.'$share/idle/none']\nanyone = true\n\
                   [tenants.acme.join_rules.'$share/busy/jobs']\nusers = ['worker']\n";
     run(&api, PRUNE, &format!("{reverted}{groups}"));
     run(&api, "ban set stolen --tenant acme --client-id stolen", "");

@@ -164,7 +164,7 @@ pub(super) fn of(entry: &Happening) -> Option<&'static str> {
             .is_some_and(|it| it.contains("answered with a reason code"))
     {
         return Some(
-            "Check the receiver's log. With `bifrust group declare --set-aside-refused`, a group keeps such messages.",
+            "Check the receiver's log. A group that is declared with `bifrust group declare` keeps such messages.",
         );
     }
     if entry
@@ -267,6 +267,9 @@ pub(super) fn of_event(
             "Correct the topic or filter. The settings MaxTopicLength, MaxTopicLevels and MaxTopicLevelLength limit it."
         }
         Kind::SubActionDisallow if has_ended => SUBSCRIPTION_ENDED,
+        Kind::SubActionDisallow if says("declared group") => {
+            "Subscribe with QoS 1. A member with QoS 0 would take messages without acknowledging them."
+        }
         Kind::SubActionDisallow if says("join rule") => {
             "`bifrust group rules` shows who may join, and `bifrust group allow` changes that."
         }

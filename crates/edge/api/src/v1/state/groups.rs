@@ -10,12 +10,13 @@ use bifrust_management::groups::{
     self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
 };
 use bifrust_model::{TenantName, TenantNumber, TopicFilter};
-use bifrust_registry::{Change, Kind, Target};
+use bifrust_registry::{Change, Kind, Registry, Target};
 use serde_json::{Value, json};
 
 use super::pruning::Pruning;
 use crate::problem::Problem;
 use crate::types::{Difference, FieldDifference, GroupFields};
+use crate::v1::groups::joining::names_members;
 
 /// The declarations of each tenant's groups.
 pub(super) type Declarations = BTreeMap<TenantName, BTreeMap<TopicFilter, Declaration>>;
@@ -28,6 +29,8 @@ pub(super) struct GroupChange {
     after: Option<Declaration>,
     /// What `after` would be without pruning.
     unpruned: Option<Declaration>,
+    /// See [`GroupFields::anyone`].
+    anyone: bool,
     warnings: Vec<String>,
 }
 
@@ -46,10 +49,19 @@ pub(super) async fn read(broker: &Broker) -> Result<Declarations, Problem> {
 pub(super) fn add_to(state: &mut DeclaredState, all: &Declarations) {
     for (name, tenant) in &mut state.tenants.0 {
         let own = all.get(&name.0).into_iter().flatten();
-        tenant.groups.0.extend(
-            own.filter(|(_, it)| !it.is_automatic)
-                .map(|(filter, it)| (filter.to_string(), fields_of(it))),
-        );
+        for (filter, declaration) in own.filter(|(_, it)| !it.is_automatic) {
+            let rule = tenant.join_rules.0.get(filter.as_str());
+            let has = |list: &str| {
+                rule.and_then(|it| it.get(list))
+                    .is_some_and(Value::is_array)
+            };
+            // Without this field, the document could not create the group in another cluster.
+            let fields = GroupFields {
+                anyone: !has("users") && !has("roles"),
+                ..fields_of(declaration)
+            };
+            tenant.groups.0.insert(filter.to_string(), fields);
+        }
     }
 }
 
@@ -93,6 +105,7 @@ pub(super) fn changes(
                     before: before.filter(|it| !it.is_automatic),
                     after: Some(after),
                     unpruned: changed(&filter, fields, before.as_ref(), false).ok(),
+                    anyone: fields.anyone,
                     filter,
                     warnings: Vec::new(),
                 });
@@ -110,11 +123,39 @@ pub(super) fn changes(
                     before: Some(before),
                     after: None,
                     unpruned: None,
+                    anyone: false,
                     warnings: Vec::new(),
                 }),
         );
     }
     Ok(changes)
+}
+
+/// Fails for a new group of which neither the document nor the registry says who may join. `changes` are the document's.
+pub(super) fn check_joining(
+    groups: &[GroupChange],
+    changes: &[Change],
+    registry: &Registry,
+) -> Result<(), Mistake> {
+    let rules = changes.iter().filter(|it| it.target.kind == Kind::JoinRule);
+    let rules = BTreeMap::from_iter(rules.map(|it| (&it.target, &it.after)));
+    let lacks_rule = |group: &&GroupChange| {
+        let target = group.join_rule();
+        let rule = rules
+            .get(&target)
+            .map_or_else(|| registry.get(&target), |it| (*it).clone());
+        !names_members(&target, rule.as_ref())
+    };
+    let mut new = groups.iter().filter(|it| it.before.is_none() && !it.anyone);
+    let Some(GroupChange { tenant, filter, .. }) = new.find(lacks_rule) else {
+        return Ok(());
+    };
+    Err(Mistake {
+        path: ["tenants", tenant.as_str(), "groups", filter.as_str()].map(str::to_owned).into(),
+        message: "is new and does not say who may join, although a member takes its messages; add users or roles under \
+                  join_rules with the same filter, or anyone = true"
+            .to_owned(),
+    })
 }
 
 /// Adds warnings about the messages that the changes cost. Returns the changes to make, and the deletions to leave out.

@@ -7,6 +7,15 @@ use crate::manage::{bytes, seconds};
 
 #[derive(Args, Debug)]
 pub(super) struct Flags {
+    /// A user that may join; repeat the flag for each. A new group needs --user, --role or --anyone, except with --dev
+    #[arg(long, value_name = "NAME")]
+    pub(super) user: Vec<String>,
+    /// A topic role whose clients may join; repeat the flag for each
+    #[arg(long, value_name = "NAME")]
+    pub(super) role: Vec<String>,
+    /// Let every client join whose topic rules allow the filter
+    #[arg(long, conflicts_with_all = ["user", "role"])]
+    anyone: bool,
     /// Messages that the queue holds [default: 1000000]
     #[arg(long, value_name = "N")]
     max_messages: Option<u64>,
@@ -31,10 +40,7 @@ pub(super) struct Flags {
     /// Set a QoS 1 message aside once this many members have failed on it, the last with no other message; 0 means never [default: 0]
     #[arg(long, value_name = "N")]
     max_deliveries: Option<u32>,
-    /// Set a message aside, instead of deleting it, if a member answers with a reason code of 0x80 or above; =false turns this off
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    set_aside_refused: Option<bool>,
-    /// Disconnect a member that leaves its oldest message unacknowledged for this long, such as 5m; 0 means never [default: 0]
+    /// Disconnect a member that leaves its oldest message unacknowledged for this long, such as 5m; 0 means never [default: 30m]
     #[arg(long, value_name = "TIME", value_parser = seconds::<u32>)]
     ack_timeout: Option<u32>,
     /// Keep finished and purged messages for a rewind, such as 24h, beginning with the next message; 0 deletes the history [default: 0]
@@ -56,10 +62,11 @@ impl Flags {
             max_inflight: self.max_inflight,
             max_deliveries: self.max_deliveries,
             drop_oldest: self.drop_oldest,
-            set_aside_refused: self.set_aside_refused,
+            set_aside_refused: None,
             ack_timeout_seconds: self.ack_timeout,
             keep_seconds: self.keep,
             keep_bytes: self.keep_bytes,
+            anyone: self.anyone,
         })
     }
 }

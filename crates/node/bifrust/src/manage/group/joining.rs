@@ -1,6 +1,6 @@
 //! `bifrust group allow` and `bifrust group rules`.
 
-use bifrust_api::types::{JoinRule, TenantObject};
+use bifrust_api::types::{JoinRule, RightsEffect, TenantObject};
 use clap::{ArgGroup, Args};
 use hyper::Method;
 use serde_json::json;
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{Groups, Named};
 use crate::escape::printable;
 use crate::manage::output::Column;
-use crate::manage::preview::Preview;
+use crate::manage::preview::{self, Preview};
 use crate::manage::{Answer, Unread, columns, segment};
 
 const RULES: &[Column<TenantObject>] = columns!(|it: TenantObject|
@@ -79,9 +79,47 @@ impl Groups<'_> {
         )
     }
 
+    fn rule_path(&self, group: &Named) -> String {
+        format!(
+            "tenants/{}/join-rules/{}",
+            self.tenant,
+            segment(&group.filter)
+        )
+    }
+
+    /// Stores the users and roles of `group declare`. Returns whether there are any.
+    pub(super) fn admit(
+        &self,
+        group: &Named,
+        users: &[String],
+        roles: &[String],
+    ) -> anyhow::Result<bool> {
+        let [users, roles] = [users, roles].map(|it| (!it.is_empty()).then(|| it.to_vec()));
+        if users.is_none() && roles.is_none() {
+            return Ok(false);
+        }
+        let (path, rule) = (
+            self.rule_path(group),
+            JoinRule {
+                users,
+                roles,
+                min_qos: None,
+            },
+        );
+        let effect: anyhow::Result<Answer<RightsEffect>> =
+            self.client
+                .send(Method::POST, &format!("{path}/preview"), &[], &rule);
+        // The change itself gets the same error.
+        if let Ok(effect) = effect {
+            preview::warn(&effect);
+        }
+        let _: Unread = self.client.send(Method::PUT, &path, &[], &rule)?;
+        Ok(true)
+    }
+
     pub(super) fn allow(&self, allow: &Allow) -> anyhow::Result<()> {
         let (filter, client) = (&allow.group.filter, &self.client);
-        let path = format!("tenants/{}/join-rules/{}", self.tenant, segment(filter));
+        let path = self.rule_path(&allow.group);
         let list = |names: &[String], is_emptied: bool| {
             (is_emptied || !names.is_empty()).then(|| names.to_vec())
         };
