@@ -21,9 +21,11 @@ use crate::wire::Connect;
 mod binary;
 mod cli;
 mod process;
+mod small_disk;
 mod spread;
 mod start_limit;
 
+use small_disk::SmallDisk;
 use spread::SkewedClock;
 
 pub use binary::{bifrust, previous_release};
@@ -55,6 +57,7 @@ pub struct Builder {
     executable: Option<PathBuf>,
     data: Option<PathBuf>,
     disk: Option<Arc<LossyDisk>>,
+    small_disk_bytes: Option<u64>,
     namespace: Option<String>,
     /// Namespaces and addresses of the hosts on which its nodes run.
     hosts: Vec<(String, IpAddr)>,
@@ -164,6 +167,13 @@ impl Builder {
         self
     }
 
+    /// Gives each node a disk of this size, which takes as much memory as it holds. This needs root.
+    #[must_use]
+    pub fn small_disk(mut self, bytes: u64) -> Self {
+        self.small_disk_bytes = Some(bytes);
+        self
+    }
+
     /// Runs the broker on the host of a [`crate::network::Network`] with this namespace.
     #[must_use]
     pub fn within(mut self, namespace: &str) -> Self {
@@ -242,16 +252,16 @@ impl Builder {
 
     fn prepare_one(self) -> Broker {
         let home = TempDir::with_prefix("bifrust-e2e-").expect("a folder for the broker");
-        let data = self
-            .data
-            .clone()
-            .unwrap_or_else(|| home.path().join("data"));
+        let small_disk = self.small_disk_bytes.map(SmallDisk::new);
+        let parent = small_disk.as_ref().map_or(home.path(), SmallDisk::path);
+        let data = self.data.clone().unwrap_or_else(|| parent.join("data"));
         if let Some(config) = self.config_text() {
             fs::write(home.path().join("bifrust.toml"), config).expect("the config is written");
         }
         Broker {
             builder: self,
             home,
+            _small_disk: small_disk,
             data,
             child: None,
             is_avoided: false,
@@ -283,6 +293,7 @@ pub struct Addresses {
 pub struct Broker {
     builder: Builder,
     home: TempDir,
+    _small_disk: Option<SmallDisk>,
     data: PathBuf,
     child: Option<Child>,
     /// Whether no connection is opened to it.
@@ -447,6 +458,12 @@ impl Broker {
     /// The data folder.
     pub fn data(&self) -> &Path {
         &self.data
+    }
+
+    /// The free bytes on the disk of the data folder.
+    pub fn free_disk_bytes(&self) -> u64 {
+        let disk = rustix::fs::statvfs(&self.data).expect("the data folder exists");
+        disk.f_bavail * disk.f_frsize
     }
 
     /// A temporary folder that is removed with the broker.
