@@ -29,7 +29,6 @@ x-environment: &environment
   BIFRUST__API__HOSTS: node1,node2,node3
   # Without it, nobody can read /metrics.
   BIFRUST__API__METRICS_TOKEN: ${BIFRUST_METRICS_TOKEN:-}
-  BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE: "true"
   BIFRUST__CLUSTER__BIND: 0.0.0.0:8092
   BIFRUST__CLUSTER__KEY: ${BIFRUST_CLUSTER_KEY:-}
   BIFRUST__CLUSTER__SEEDS: node1:8092,node2:8092,node3:8092

@@ -94,9 +94,6 @@ drain:
   # for this time, plus 20, before each quarter of its pods.
   timeoutSeconds: 120
 
-# Sets listen.close_when_unavailable, so that all client libraries reconnect after a drain or an outage.
-closeWhenUnavailable: true
-
 # The text of bifrust.toml: docs/reference/config.md. The chart overrides the data folder, the addresses of [listen] and [api],
 # api.hosts, api.metrics_token_file, limits.stop_seconds, and bind, advertise, seeds, expect and key_file of [cluster].
 # Set roles above, not here.

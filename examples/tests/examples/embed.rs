@@ -86,8 +86,7 @@ fn embed_with(
         file: Some(("bifrust.toml".into(), config.to_owned())),
         ..Sources::default()
     };
-    let mut config = sources.load().unwrap().config;
-    config.closes_when_unavailable = false; // The tests read the reason codes of temporary refusals.
+    let config = sources.load().unwrap().config;
     let node = supply(Builder::new(config)).start()?;
     Ok(Embedded {
         address: node.address(Transport::Tcp).unwrap(),

@@ -240,8 +240,6 @@ pub struct Config {
     /// Turns off what trades latency for CPU time: passes of broadcasts, pauses of busy workers, acknowledgements that
     /// wait for others, and workers that run several shards.
     pub is_low_latency: bool,
-    /// Whether a refusal that passes by itself closes the connection without CONNACK.
-    pub closes_when_unavailable: bool,
 }
 
 impl Default for Config {
@@ -261,7 +259,6 @@ impl Default for Config {
             max_queue_bytes: 128 << 20,
             max_result_bytes: 16 << 20,
             is_low_latency: false,
-            closes_when_unavailable: false,
         }
     }
 }

@@ -1,38 +1,10 @@
-//! Tells operators when a client meets a behaviour that MQTT allows, but that stops some clients which work with Mosquitto.
-//! Each has a setting, which an upgrade leaves off, because other clients may rely on the earlier behaviour.
+//! Finds and explains control characters. MQTT allows them, but they stop some clients which work with Mosquitto.
 
 use bifrust_mqtt_codec::{ForwardProperties, ForwardProperty};
 
-/// A case in which a setting that is off would have made a difference.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Hint {
-    /// A CONNECT got a CONNACK for a refusal that passes by itself.
-    PassingRefusal,
-    /// A message with a control character was accepted.
-    ControlCharacter,
-    /// A message was sent with several subscription identifiers.
-    SeveralIdentifiers,
-}
-
-impl Hint {
-    /// What has happened, and which setting changes that.
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::PassingRefusal => {
-                "the node sent a CONNACK for a refusal that passes by itself, after which MQTT.js never reconnects; \
-                 with listen.close_when_unavailable = true, the node closes such connections instead"
-            }
-            Self::ControlCharacter => {
-                "the client has sent a control character in a topic, a property or its name, which disconnects \
-                 subscribers with Paho Java or libmosquitto again and again; the setting RefuseControlCharacters refuses it"
-            }
-            Self::SeveralIdentifiers => {
-                "the client got one message with several subscription identifiers, which Node-RED ignores; with the \
-                 setting CopyPerSubscriptionId, it gets a copy for each identifier"
-            }
-        }
-    }
-}
+/// What an operator is told when a tenant without `RefuseControlCharacters` accepts one.
+pub const CONTROL_CHARACTER_HINT: &str = "the client has sent a control character in a topic, a property or its name, which \
+    disconnects subscribers with Paho Java or libmosquitto again and again; the setting RefuseControlCharacters refuses it";
 
 /// The first control character in the texts of encoded forwarded properties.
 pub(crate) fn control_character_in(properties: &[u8]) -> Option<char> {

@@ -94,7 +94,7 @@ pub use exports::{
     Span, SpanSink, TraceParent,
 };
 pub use habits::{Habits, foreign_filter, foreign_topic};
-pub use hints::Hint;
+pub use hints::CONTROL_CHARACTER_HINT;
 pub use hosts::{GrantedHosts, HostTenants};
 pub use join_rules::{JoinRule, JoinRules};
 pub use mailbox::Mailboxes;

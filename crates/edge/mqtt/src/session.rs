@@ -10,6 +10,7 @@ pub(crate) mod dormancy;
 pub(crate) mod exchange;
 mod fifo;
 pub(crate) mod filters;
+pub(crate) mod flight_limit;
 pub(crate) mod grant;
 pub(crate) mod inbound;
 pub(crate) mod known_topics;
@@ -74,8 +75,8 @@ pub(crate) struct Session {
     pub(crate) has_acl: bool,
     /// The tenant's setting `MessageOrigin`.
     pub(crate) records_origin: bool,
-    /// A bit for each [`Hint`](crate::Hint) that was reported.
-    pub(crate) hints: u8,
+    /// Whether an accepted control character was reported.
+    pub(crate) has_hint: bool,
     /// Whether the inbox service must be informed when the session's connection ends.
     pub(crate) has_rows: bool,
     pub(crate) has_will: bool,
@@ -259,20 +260,6 @@ impl Session {
         self.window.in_flight().saturating_sub(held)
     }
 
-    /// Whether retained messages, or messages of a stored queue, wait to be sent.
-    #[inline]
-    pub(crate) fn has_stored_backlog(&self) -> bool {
-        let has_own = match &self.persistent {
-            Some(persistent) => persistent.unsent() > 0,
-            None => {
-                (self.queue.front()).is_some_and(|it| matches!(it.body, queue::Body::Stored(_)))
-            }
-        };
-        has_own
-            || self.scans.is_some()
-            || (self.seats()).is_some_and(|seats| seats.next_with_unsent(None).is_some())
-    }
-
     /// The messages that the client has not finished.
     pub(crate) fn backlog(&self) -> Backlog {
         Backlog {
@@ -314,12 +301,10 @@ impl Session {
         Some(&mut self.shares.as_mut()?.seats)
     }
 
-    /// How many more messages the client's Receive Maximum allows.
+    /// How many more messages the window takes.
     pub(crate) fn free_places(&self) -> u32 {
         let lent = self.seats().map_or(0, Seats::in_flight);
-        self.window
-            .limit()
-            .saturating_sub(self.window.in_flight() + lent)
+        u32::from(self.window.limit.get()).saturating_sub(self.window.in_flight() + lent)
     }
 
     /// The free places that the session's own messages may take.

@@ -88,7 +88,8 @@ pub(crate) struct Target {
     /// If so, the options for the session's own messages, from its other subscriptions; `None` if it has no others.
     pub(crate) own: Option<Box<Self>>,
     pub(crate) ids: Option<Arc<[u32]>>,
-    /// For the setting `CopyPerSubscriptionId`: the options of each copy, if there would be several.
+    /// The options of each copy, if there are several. Node-RED ignores a message with several subscription identifiers,
+    /// so each identifier gets a copy.
     #[expect(clippy::box_collection, reason = "one pointer in each cached match")]
     pub(crate) copies: Option<Box<Vec<Self>>>,
 }

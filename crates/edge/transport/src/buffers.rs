@@ -8,6 +8,10 @@ pub use bifrust_os::{Buffers, bytes_of_process, limit_unsent};
 use bifrust_os::{Direction, unlock_buffer};
 use socket2::SockRef;
 
+/// The unsent bytes from which a socket counts as full. The kernel would take megabytes, which keep the next packet from a slow
+/// client for minutes. A listener sets this limit, and its sockets inherit it.
+pub const SHORT_QUEUE_BYTES: u32 = 128 << 10;
+
 /// Bytes of output that a closed socket may leave to the kernel, such as a last packet that is still in flight.
 const LEFT_BEHIND_MAX: usize = 4 << 10;
 

@@ -41,6 +41,11 @@ impl Readiness {
         (self.is_readable, self.is_ended) = (true, true);
     }
 
+    /// Lets the next write ask the kernel, although no report has arrived.
+    pub(crate) fn assume_writable(&self) {
+        self.is_writable.set(true);
+    }
+
     /// Whether a read may find bytes, or the end of the stream.
     #[inline]
     pub fn is_readable(&self) -> bool {

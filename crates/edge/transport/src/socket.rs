@@ -7,7 +7,7 @@ use std::net::{Shutdown, TcpStream};
 use bifrust_os::EventFlags;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::buffers::{self, Buffers, limit_unsent};
+use crate::buffers::{self, Buffers, SHORT_QUEUE_BYTES, limit_unsent};
 use crate::epoll::{Epoll, Source};
 use crate::out::{SLICES, Sink};
 use crate::readiness::Readiness;
@@ -29,9 +29,6 @@ const STEP_PART: usize = 4;
 /// kernels would fix the buffer at a smaller size.
 const ADJUSTED_LOG2: u8 = 19;
 
-/// The unsent bytes from which a socket with a [short queue](Socket::shorten_queue) counts as full.
-const SHORT_QUEUE_BYTES: u32 = 128 << 10;
-
 pub(crate) struct Socket {
     stream: TcpStream,
     pub(crate) readiness: Readiness,
@@ -43,7 +40,8 @@ pub(crate) struct Socket {
     step: Cell<u16>,
     /// The size of the limited send buffer, as a power of two; 0 unless the output is limited.
     size_log2: Cell<u8>,
-    has_short_queue: Cell<bool>,
+    /// Whether the socket takes more than [`SHORT_QUEUE_BYTES`].
+    has_long_queue: Cell<bool>,
 }
 
 impl Socket {
@@ -57,7 +55,7 @@ impl Socket {
             worker: epoll.worker(),
             step: Cell::new(0),
             size_log2: Cell::new(0),
-            has_short_queue: Cell::new(false),
+            has_long_queue: Cell::new(false),
         })
     }
 
@@ -133,31 +131,34 @@ impl Socket {
         }
     }
 
-    /// Keeps the unsent bytes in the socket far below the megabytes that it would take, or ends that limit.
-    ///
-    /// A socket that already holds much gets no limit. It would refuse all writes for minutes, and its slow client would
-    /// seem to have stopped reading.
-    pub(crate) fn shorten_queue(&self, is_short: bool) {
-        let holds_much = |buffers: Buffers| buffers.output > 2 * SHORT_QUEUE_BYTES as usize;
-        if self.has_short_queue() == is_short
-            || is_short && Buffers::of(&self.stream).is_some_and(holds_much)
-        {
-            return;
+    /// Lets the socket take as many unsent bytes as the kernel allows. Returns whether a write may find new room.
+    pub(crate) fn lengthen_queue(&self) -> bool {
+        if self.output_limit().is_some() || self.has_long_queue.replace(true) {
+            return false;
         }
-        self.has_short_queue.set(is_short);
-        if self.output_limit().is_none() {
+        self.update_unsent_limit();
+        self.readiness.assume_writable();
+        true
+    }
+
+    /// Ends that, unless the socket holds much. It would refuse all writes for minutes, and its slow client would seem to
+    /// have stopped reading.
+    pub(crate) fn shorten_queue(&self) {
+        let holds_much = |buffers: Buffers| buffers.output > 2 * SHORT_QUEUE_BYTES as usize;
+        if !Buffers::of(&self.stream).is_some_and(holds_much) {
+            self.has_long_queue.set(false);
             self.update_unsent_limit();
         }
     }
 
     #[inline]
-    pub(crate) fn has_short_queue(&self) -> bool {
-        self.has_short_queue.get()
+    pub(crate) fn has_long_queue(&self) -> bool {
+        self.has_long_queue.get()
     }
 
     fn update_unsent_limit(&self) {
         let bytes = match self.step.get() {
-            0 if self.has_short_queue.get() => SHORT_QUEUE_BYTES,
+            0 if !self.has_long_queue() => SHORT_QUEUE_BYTES,
             // The kernel reports room below half of this limit.
             step => 2 * u32::from(step),
         };
@@ -241,6 +242,7 @@ mod tests {
 
     fn connected() -> (Socket, TcpStream, Epoll) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        limit_unsent(&listener, SHORT_QUEUE_BYTES);
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let stream = listener.accept().unwrap().0;
         stream.set_nonblocking(true).unwrap();
@@ -273,21 +275,27 @@ mod tests {
     }
 
     #[test]
-    fn a_short_queue_outlasts_a_limit_and_ends_on_request() {
-        let (socket, _peer, _epoll) = connected();
-        let held_when_full = || {
+    fn a_short_queue_is_inherited_outlasts_a_limit_and_ends_on_request() {
+        let held_when_full = |socket: &Socket| {
             while socket.press(&[0; 1 << 16]).is_ok() {}
             Buffers::of(socket.stream()).unwrap().output
         };
+        let (socket, _peer, _epoll) = connected();
+        assert!((128 << 10..384 << 10).contains(&held_when_full(&socket)));
+
+        let (socket, _peer, _epoll) = connected();
+        assert!(socket.lengthen_queue());
+        socket.shorten_queue();
         socket.limit_output(Some(4 << 20));
-        socket.shorten_queue(true);
-        assert!(held_when_full() < 128 << 10);
+        assert!(!socket.lengthen_queue());
+        assert!(held_when_full(&socket) < 128 << 10);
         socket.limit_output(None);
-        assert!((128 << 10..384 << 10).contains(&held_when_full()));
-        socket.shorten_queue(false);
-        assert!(held_when_full() > 384 << 10);
-        socket.shorten_queue(true);
-        assert!(!socket.has_short_queue());
+        assert!((128 << 10..384 << 10).contains(&held_when_full(&socket)));
+        fill(&socket);
+        assert!(socket.lengthen_queue() && !socket.lengthen_queue());
+        assert!(fill(&socket) > 0 && held_when_full(&socket) > 384 << 10);
+        socket.shorten_queue();
+        assert!(socket.has_long_queue());
     }
 
     #[test]
@@ -302,6 +310,7 @@ mod tests {
         await_room(&mut socket, &epoll);
         fill(&socket);
         socket.limit_output(None);
+        socket.lengthen_queue();
         await_room(&mut socket, &epoll);
         fill(&socket);
         assert!(Buffers::of(socket.stream()).unwrap().output > 256 << 10);

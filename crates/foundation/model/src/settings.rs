@@ -174,8 +174,6 @@ impl Settings {
         self.bind_client_ids |= other.bind_client_ids;
         self.session_inbox_size = self.session_inbox_size.or(other.session_inbox_size);
         self.session_inbox_bytes = self.session_inbox_bytes.or(other.session_inbox_bytes);
-        self.limit_group_inflight |= other.limit_group_inflight;
-        self.refuse_control_characters |= other.refuse_control_characters;
         for (own, other) in [
             (&mut self.max_user_connections, other.max_user_connections),
             (
@@ -339,8 +337,6 @@ mod tests {
     fn of_two_safeguards_the_stricter_one_applies() {
         let strict = Settings::default().with(|it| {
             it.bind_client_ids = true;
-            it.limit_group_inflight = true;
-            it.refuse_control_characters = true;
             it.max_user_connections = Some(1);
             it.max_queued_expiry_seconds = Some(2);
             it.max_retained_expiry_seconds = Some(3);

@@ -120,7 +120,6 @@ impl Assembly<'_> {
             advertised,
             tcp_keep_alive: tcp_keep_alive(values),
             has_own_probes: values.under("limits.tcp_keep_alive_").next().is_some(),
-            closes_when_unavailable: values.switch_or(keys::LISTEN_CLOSE_WHEN_UNAVAILABLE, is_dev),
             api: api_address(values),
             api_tenant_address: values.address_if_given(keys::API_TENANT_ADDRESS),
             localhost: self.localhost(),

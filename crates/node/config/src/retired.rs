@@ -37,6 +37,12 @@ pub(crate) const TABLE: &[Retired] = &[
         value: true,
         step: "a client may use only the topics that a rule allows; give rules to the users that `bifrust doctor` names",
     },
+    Retired {
+        key: "listen.close_when_unavailable",
+        value: true,
+        step: "a refusal that passes by itself closes the connection without CONNACK; let clients connect again after a \
+               closed connection",
+    },
 ];
 
 /// The retired flags, each with its command.
@@ -144,11 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn the_switches_for_clients_without_rules_load_only_if_they_are_on() {
+    fn the_switches_for_what_the_broker_always_does_load_only_if_they_are_on() {
         for (section, key) in [
             ("auth", "deny_without_rules"),
             ("settings", "DenyUnnamedDirection"),
             ("tenants.acme.settings", "DenyUnnamedDirection"),
+            ("listen", "close_when_unavailable"),
+            ("settings", "CopyPerSubscriptionId"),
+            ("settings", "LimitGroupInflight"),
         ] {
             let loaded = load(&format!("[{section}]\n{key} = true"), None).unwrap();
             assert_eq!(loaded.config.auth.had_deny_without_rules, section == "auth");

@@ -157,15 +157,10 @@ fn nothing_said_gives_the_defaults() {
 }
 
 #[test]
-fn development_mode_behaves_like_mosquitto() {
-    for is_dev in [false, true] {
-        let mut sources = Sources::default();
-        sources.flags.is_dev = is_dev;
-        let config = sources.load().unwrap().config;
-        assert_eq!(config.closes_when_unavailable, is_dev);
-        assert_eq!(config.settings.refuse_control_characters, is_dev);
-        assert_eq!(config.settings.copy_per_subscription_id, is_dev);
-    }
+fn development_mode_has_the_settings_of_production() {
+    let mut sources = Sources::default();
+    sources.flags.is_dev = true;
+    assert_eq!(sources.load().unwrap().config.settings, Settings::default());
 }
 
 #[test]

@@ -35,8 +35,6 @@ pub struct Config {
     pub tcp_keep_alive: Option<TcpKeepAlive>,
     /// Whether any of the keys `limits.tcp_keep_alive_*` is set.
     pub(crate) has_own_probes: bool,
-    /// `listen.close_when_unavailable`: a client that is refused for a temporary reason gets no CONNACK.
-    pub closes_when_unavailable: bool,
     /// Address of the HTTP port; `None` for no HTTP port.
     pub api: Option<SocketAddr>,
     /// Address of a second HTTP port, only for tenants.

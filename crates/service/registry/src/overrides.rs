@@ -243,8 +243,8 @@ mod tests {
 
     #[test]
     fn a_new_row_has_the_version_of_the_coming_release() {
-        // Release 0.5.0 has cluster version 7 and 60 settings, of which one is retired.
-        let (released, new) = SettingRow::all().split_at(59);
+        // Release 0.5.0 has cluster version 7 and 60 settings, of which three are retired.
+        let (released, new) = SettingRow::all().split_at(57);
         assert!(released.iter().all(|row| row.version <= 7));
         for row in new {
             let versions = 8..=bifrust_versions::CURRENT;

@@ -114,9 +114,6 @@
             - {name: BIFRUST__API__PUBLIC_METRICS, value: "true"}
             {{- end }}
             {{- end }}
-            {{- if and .Values.closeWhenUnavailable (not (regexMatch "^0\\.[1-4]\\." (toString .Values.image.tag))) }}
-            - {name: BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE, value: "true"}
-            {{- end }}
             - {name: BIFRUST__CLUSTER__BIND, value: "{{ $any }}:8092"}
             # The kubelet writes the pod's name and address into its hosts file.
             - {name: BIFRUST__CLUSTER__ADVERTISE, value: "$(POD_NAME):8092"}

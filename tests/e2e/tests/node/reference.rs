@@ -55,7 +55,10 @@ A retired key changes nothing. A config that has one still loads if the value de
 |---|---|---|
 | `api.legacy_routes` | `false` | /cluster, /backup and /restore no longer answer without a key; use the commands of this release, or the routes under /v1 with an API key |
 | `auth.deny_without_rules` | `true` | a client may use only the topics that a rule allows; give rules to the users that `bifrust doctor` names |
+| `listen.close_when_unavailable` | `true` | a refusal that passes by itself closes the connection without CONNACK; let clients connect again after a closed connection |
 | `settings.DenyUnnamedDirection` | `true` | a direction without topic rules allows no topic; give rules for both directions to the clients that need them |
+| `settings.LimitGroupInflight` | `true` | MaxInflight limits every client without Receive Maximum; let a member that needs more messages at once send a Receive Maximum |
+| `settings.CopyPerSubscriptionId` | `true` | each subscription identifier gets its own copy of a message; give overlapping subscriptions the same identifier, or none, if the client needs one copy |
 ";
 
 const METRICS_HEAD: &str = "\

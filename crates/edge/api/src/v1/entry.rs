@@ -64,14 +64,7 @@ pub(super) fn trouble_of(
 /// What the entries of one cause have in common.
 pub(super) fn cause_of(entry: &Happening) -> impl Ord + use<> {
     let (step, event) = (entry.step.clone(), entry.event.clone());
-    let hint = entry.detail.clone().filter(|_| step == "hint");
-    (
-        step,
-        event,
-        entry.reason_code,
-        entry.drop_reason.clone(),
-        hint,
-    )
+    (step, event, entry.reason_code, entry.drop_reason.clone())
 }
 
 /// Milliseconds since 1970 in the form of RFC 3339, always with the same length.
@@ -106,6 +99,6 @@ fn name(step: Step) -> &'static str {
         Step::Denied => "denied",
         Step::Dropped => "dropped",
         Step::Problem => "problem",
-        Step::Hint(_) => "hint",
+        Step::Hint => "hint",
     }
 }

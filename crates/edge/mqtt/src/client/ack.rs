@@ -130,6 +130,7 @@ impl Client<'_, Connected> {
 
     #[inline]
     fn observe_confirmation(&mut self, qos: Qos, ack: &Ack) {
+        self.state.window.limit.answer();
         if self.state.has_delivery_events {
             self.report_acknowledged(DeliveryStep::confirmed(qos), ack);
         }

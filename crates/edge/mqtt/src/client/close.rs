@@ -139,10 +139,6 @@ impl Client<'_, Phase> {
         self.connection.tail = BytesMut::new();
         self.connection.is_held = false;
         self.connection.pauses = Pauses::default();
-        if let Some(transport) = &self.connection.transport {
-            // The socket may have room for the rest of a large message, and for the DISCONNECT behind it.
-            transport.shorten_queue(false);
-        }
         tracing::debug!(
             peer = ?self.connection.peer(), event = %ending.event, detail = %ending.detail, "connection ends"
         );

@@ -339,6 +339,7 @@ impl Client<'_, Connecting> {
             expiry_seconds: judge::session_expiry(connect, &settings),
             keep_alive: judge::keep_alive(connect, &settings),
             window: judge::window(connect, &settings),
+            has_receive_maximum: connect.properties.receive_maximum.is_some(),
             has_will: connect.will.as_deref().is_some_and(judge::is_will_kept),
             will_delay: connect.will.as_deref().map_or(0, |will| will.delay),
             tenant,

@@ -7,6 +7,7 @@ mod ids;
 mod loans;
 mod member;
 mod outflow;
+mod pacing;
 mod persistent;
 mod queue;
 mod recheck;
@@ -47,17 +48,9 @@ impl Client<'_, Connected> {
             return;
         }
         match &target.copies {
-            Some(copies) if self.gets_copy_per_id() => {
-                self.deliver_copies(publication, copies, templates);
-            }
-            _ => self.deliver_unless_own(publication, target, templates),
+            Some(copies) => self.deliver_copies(publication, copies, templates),
+            None => self.deliver_unless_own(publication, target, templates),
         }
-    }
-
-    #[cold]
-    fn gets_copy_per_id(&self) -> bool {
-        let registry = &self.cx.edge.services.registry;
-        registry.setting(self.state.tenant.number, |it| it.copy_per_subscription_id)
     }
 
     #[cold]
@@ -201,7 +194,6 @@ impl Client<'_, Connected> {
             }
             None => {
                 let ids = target.ids.as_deref().unwrap_or_default();
-                self.note_identifiers(ids, message);
                 let head = head(message, version, qos, retain, expiry, ids);
                 write_publish(self.connection, self.state, head, message, false, id)
             }

@@ -17,8 +17,6 @@ use crate::metrics::{Drop, Dropped};
 use crate::reports::{is_trouble, subject};
 use crate::services::Services;
 
-use crate::hints::Hint;
-
 /// Emits events. Those about the trouble of a known client also go into the node's history.
 pub(super) struct Reporter<'a> {
     pub(super) services: &'a Services,
@@ -81,13 +79,11 @@ impl<P: WithSession> Client<'_, P> {
         self.report().emit(kind, None, more);
     }
 
-    /// Reports a hint, once for each connection.
+    /// Reports an accepted control character, once for each connection.
     #[cold]
-    pub(crate) fn hint(&mut self, hint: Hint, topic: &str) {
-        let bit = 1 << hint as u8;
-        if self.state.hints & bit == 0 {
-            self.state.hints |= bit;
-            self.cx.hint(hint, &self.state.client, Some(topic));
+    pub(crate) fn hint(&mut self, topic: &str) {
+        if !std::mem::replace(&mut self.state.has_hint, true) {
+            self.cx.hint(&self.state.client, Some(topic));
         }
     }
 

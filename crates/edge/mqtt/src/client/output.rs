@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 
 use bifrust_model::{EventKind, Qos};
 use bifrust_mqtt_codec::{Packet, ReasonCode, encode_within};
-use bifrust_transport::Out;
+use bifrust_transport::{Out, Transport};
 
 use super::{Client, Connected, PhaseType};
 use crate::connection::closing::{Closing, LAST_READ_MS, LINGER_MS};
@@ -296,6 +296,7 @@ impl Client<'_, Connected> {
             self.flush_open(Self::fill)
         };
         if is_open {
+            self.follow_pace();
             self.count_unwritten();
             self.pump_persistent();
             self.pump_seats();
@@ -314,6 +315,13 @@ impl Client<'_, Closing> {
     pub(super) fn flush_connection(&mut self) {
         match self.write_output(|_| {}) {
             Ok(true) if self.connection.pending() == 0 => self.say_no_more(),
+            // The socket may have room for the rest of a large message, and for the DISCONNECT behind it.
+            Ok(true)
+                if (self.connection.transport.as_ref()).is_some_and(Transport::lengthen_queue) =>
+            {
+                self.connection.is_write_blocked = false;
+                self.flush_connection();
+            }
             Ok(_) => {}
             Err(_) => self.leave_socket(),
         }

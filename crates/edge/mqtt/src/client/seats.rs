@@ -50,20 +50,6 @@ impl Client<'_, Connected> {
         let tenant = &self.state.tenant;
         let members = &mut self.cx.agenda.members;
         let filter = members.enter(tenant.number, filter, self.id.slot);
-        if self.connection.is_v5()
-            && self.state.window.limit() == u32::from(u16::MAX)
-            && self
-                .cx
-                .edge
-                .services
-                .registry
-                .setting(tenant.number, |it| it.limit_group_inflight)
-        {
-            let limit = tenant.settings.load().max_inflight;
-            self.state
-                .window
-                .set_limit(u16::try_from(limit).unwrap_or(u16::MAX));
-        }
         if let Some(seats) = self.state.seats_mut() {
             seats.subscribe(&filter, options);
             self.mark_dirty();
@@ -127,6 +113,7 @@ impl Client<'_, Connected> {
         };
         let requests = shares.seats.plan(&Capacity {
             room,
+            window: self.state.window.limit.get(),
             own_ids: OwnIds {
                 window: &self.state.window,
                 unsent: own_unsent,
@@ -210,7 +197,7 @@ impl Client<'_, Connected> {
         filter: &TopicFilter,
         result: Result<Option<FoundQueue>, InboxError>,
     ) -> Result<(), Ending> {
-        let (tenant, window) = (self.state.tenant.number, self.state.window.limit() as u16);
+        let (tenant, window) = (self.state.tenant.number, self.state.window.limit.max());
         match (self.state.seats_mut(), result) {
             (_, Err(InboxError::Fenced | InboxError::OtherUser)) => {
                 return Err(Ending::taken_over());

@@ -52,6 +52,7 @@ impl Client<'_, Connected> {
             Timer::Repeat => self.check_reading()?,
             Timer::Deferral => self.check_deferral(),
             Timer::Balance => self.look_at_member(),
+            Timer::Window => self.look_at_window(),
             Timer::Seats => self.tick_seats(),
             Timer::MemberWait => self.check_member_waits()?,
             Timer::Dormancy => self.check_dormancy()?,

@@ -182,7 +182,9 @@ pub(crate) struct Accepted {
     pub(crate) counted: Option<CountedConnection>,
     pub(crate) expiry_seconds: u32,
     pub(crate) keep_alive: u16,
+    /// The most messages in flight to the client.
     pub(crate) window: u16,
+    pub(crate) has_receive_maximum: bool,
     pub(crate) has_will: bool,
     /// The Will Delay Interval in seconds.
     pub(crate) will_delay: u32,

@@ -10,7 +10,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use super::Context;
 use crate::connection::ending::Ending;
 use crate::diagnosis::{Entry, Step, Subject};
-use crate::hints::Hint;
+use crate::hints::CONTROL_CHARACTER_HINT;
 use crate::metrics::Drop;
 use crate::refusals::Sender;
 use crate::reports::{EXPIRED, UNSENT, dropped_kind, subject};
@@ -32,17 +32,17 @@ impl Context {
         });
     }
 
-    /// Puts a hint into the log and into the history.
+    /// Puts an accepted control character into the log and into the history.
     #[cold]
-    pub(crate) fn hint(&self, hint: Hint, client: &ClientInfo, topic: Option<&str>) {
+    pub(crate) fn hint(&self, client: &ClientInfo, topic: Option<&str>) {
         let entry = Entry {
             topic: topic.map(str::to_owned),
-            detail: hint.text().to_owned(),
-            ..Entry::of_client(Step::Hint(hint), client)
+            detail: CONTROL_CHARACTER_HINT.to_owned(),
+            ..Entry::of_client(Step::Hint, client)
         };
         self.edge.services.diagnosis.record(&client.tenant, entry);
         let (sender, topic) = (Sender::of(client), topic.unwrap_or_default());
-        (self.edge.refusals).advise(self.now_ms, sender, topic, hint.text());
+        (self.edge.refusals).advise(self.now_ms, sender, topic, CONTROL_CHARACTER_HINT);
     }
 
     pub(crate) fn drop_shared(&mut self, shared: &Shared, reason: Drop, detail: &str) {

@@ -50,6 +50,8 @@ pub(crate) enum Timer {
     Deferral,
     /// Looks whether a member of a group keeps up.
     Balance,
+    /// Adapts the number of messages in flight to the pace of the client.
+    Window,
     /// Ends the waits of the seats in groups' queues.
     Seats,
     /// Measures for how long a member has left the messages of its groups unacknowledged.

@@ -45,8 +45,8 @@ pub enum Step {
     Dropped,
     /// Other trouble, which the event names.
     Problem,
-    /// A setting that is off would have made a difference.
-    Hint(crate::Hint),
+    /// A control character was accepted, because `RefuseControlCharacters` is off.
+    Hint,
 }
 
 impl Step {

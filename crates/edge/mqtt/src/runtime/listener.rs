@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bifrust_model::{Event, EventKind};
+use bifrust_transport::buffers::{SHORT_QUEUE_BYTES, limit_unsent};
 use bifrust_transport::{Refused, Stream, canonical};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -62,6 +63,7 @@ fn bind(address: SocketAddr, keep_alive: Option<TcpKeepAlive>) -> io::Result<Tcp
     }
     // Accepted sockets inherit these options.
     socket.set_tcp_nodelay(true)?;
+    limit_unsent(&socket, SHORT_QUEUE_BYTES);
     if bifrust_os::INHERITS_KEEP_ALIVE {
         set_keep_alive(&socket, keep_alive)?;
     }

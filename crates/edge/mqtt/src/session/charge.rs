@@ -207,6 +207,12 @@ impl Room {
             && self.used() > self.fair_share() / 4 * quarters
     }
 
+    /// Whether the owner's messages should leave their queues if they can, before the pool runs out.
+    #[inline]
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.is_above(2)
+    }
+
     /// Whether the owner gets no more memory.
     pub(crate) fn is_full(&self) -> bool {
         self.is_above(4)
@@ -259,6 +265,12 @@ impl QueuedPayloads {
 }
 
 impl Charge {
+    /// See [`Room::is_scarce`].
+    #[inline]
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.0.room.is_scarce()
+    }
+
     /// Whether a queue that already holds `queued` bytes cannot take this message.
     pub(crate) fn is_too_much(&self, queued: u64) -> bool {
         self.0.room.is_full_for(queued)

@@ -13,8 +13,8 @@ type Entry = (TopicFilter, SubscriptionOptions);
 /// Optimised for sessions with one or a few filters.
 #[derive(Debug)]
 pub(crate) enum Filters {
-    /// Sorted.
-    Few(Vec<Entry>),
+    /// Sorted. A `Vec` would take 8 bytes more in every connection.
+    Few(Box<[Entry]>),
     Many(Box<HashMap<TopicFilter, SubscriptionOptions, RandomState>>),
 }
 
@@ -27,7 +27,7 @@ pub(crate) enum Added {
 
 impl Default for Filters {
     fn default() -> Self {
-        Self::Few(Vec::new())
+        Self::Few(Box::default())
     }
 }
 
@@ -50,16 +50,15 @@ impl Filters {
         if let Self::Few(few) = self
             && few.len() >= FEW_MAX
         {
-            *self = Self::Many(Box::new(few.drain(..).collect()));
+            *self = Self::Many(Box::new(std::mem::take(few).into_iter().collect()));
         }
         match self {
             Self::Few(few) => {
-                if few.is_empty() {
-                    // Many sessions have a single filter.
-                    few.reserve_exact(1);
-                }
-                let at = few.partition_point(|(held, _)| held < filter);
-                few.insert(at, (filter.clone(), options));
+                let mut list = std::mem::take(few).into_vec();
+                list.reserve_exact(1);
+                let at = list.partition_point(|(held, _)| held < filter);
+                list.insert(at, (filter.clone(), options));
+                *few = list.into();
             }
             Self::Many(many) => {
                 many.insert(filter.clone(), options);
@@ -93,7 +92,9 @@ impl Filters {
         match self {
             Self::Few(few) => match few.binary_search_by(|(held, _)| held.cmp(filter)) {
                 Ok(at) => {
-                    few.remove(at);
+                    let mut list = std::mem::take(few).into_vec();
+                    list.remove(at);
+                    *few = list.into();
                     true
                 }
                 Err(_) => false,

@@ -415,7 +415,7 @@ impl Persistent {
                     <= settings.memory_queue_bytes()
         };
         (1..=in_flight as usize).contains(&self.gathered.len())
-            && in_flight <= (window.limit() / 4).max(1)
+            && in_flight <= u32::from(window.limit.get() / 4).max(1)
             && window.has_room(self.next)
             && window.oldest() >= Some(self.slight_from)
             && self.gathered.iter().all(|it| matches!(it, Settle::Done(_)))
@@ -450,7 +450,8 @@ impl Persistent {
         self.stored_results >= STREAM_RESULTS
             && self.settle_calls < SETTLE_CALLS_MAX
             && self.gathered.len()
-                >= (window.limit() as usize / usize::from(SETTLE_CALLS_MAX)).max(HELD_MAX as usize)
+                >= (usize::from(window.limit.get()) / usize::from(SETTLE_CALLS_MAX))
+                    .max(HELD_MAX as usize)
             && !self
                 .gathered
                 .iter()

@@ -109,7 +109,7 @@ impl Queue {
         let weight = item.body.weight() as u64;
         let mut has_dropped = false;
         loop {
-            let has_room = self.has_room(weight, settings);
+            let has_room = self.has_room(1, weight, settings);
             if self.takes(weight, &charge, settings) {
                 break;
             }
@@ -229,11 +229,12 @@ impl Queue {
 
     /// Whether the session's limits and the shard's memory leave room.
     pub(crate) fn takes(&self, weight: u64, charge: &Charge, settings: &Settings) -> bool {
-        self.has_room(weight, settings) && !charge.is_too_much(self.bytes())
+        self.has_room(1, weight, settings) && !charge.is_too_much(self.bytes())
     }
 
-    fn has_room(&self, weight: u64, settings: &Settings) -> bool {
-        self.len() < settings.memory_queue_messages() as usize
+    /// Whether the session's limits leave room for `count` messages that have this weight together.
+    pub(crate) fn has_room(&self, count: usize, weight: u64, settings: &Settings) -> bool {
+        self.len() + count <= settings.memory_queue_messages() as usize
             && self.bytes() + weight <= settings.memory_queue_bytes()
     }
 

@@ -19,6 +19,7 @@ use bifrust_model::{Qos, SubscriptionOptions, TopicFilter};
 
 pub(crate) use clock::Overdue;
 pub(crate) use flights::Acknowledgement;
+pub(crate) use groups::MEMBER_WINDOW;
 pub(crate) use ids::OwnIds;
 pub(crate) use plan::{Capacity, Request};
 pub(crate) use seat::SeatId;
@@ -51,6 +52,8 @@ pub(crate) struct Seats {
     flights: hashbrown::HashMap<u16, Flight, ahash::RandomState>,
     /// Number of those that count against the client's Receive Maximum.
     in_flight: u32,
+    /// See [`Capacity::window`]. No seat offers more.
+    window: u16,
     /// Number of loans that were sent, which wraps around.
     sent: u32,
     /// Whether the client has answered any loan.
@@ -129,6 +132,7 @@ impl Seats {
             next_seat: SeatId::default(),
             flights: hashbrown::HashMap::default(),
             in_flight: 0,
+            window: u16::MAX,
             sent: 0,
             has_acknowledged: false,
             has_had_suspect: false,

@@ -10,6 +10,7 @@ use bifrust_model::Qos;
 use bifrust_planted::{planted, ranges::Fault};
 
 use super::fifo::Fifo;
+use super::flight_limit::FlightLimit;
 
 /// Number of packet identifiers.
 const SPAN: u64 = 65_535;
@@ -65,7 +66,7 @@ enum Progress {
 pub(crate) struct Window {
     entries: Fifo<(u64, Progress)>,
     in_flight: u32,
-    limit: u16,
+    pub(crate) limit: FlightLimit,
     /// The packet identifier of the message whose acknowledgement is timed; 0 for none.
     timed: u16,
 }
@@ -93,18 +94,13 @@ impl Window {
         self.entries.len()
     }
 
-    pub(crate) fn new(limit: u16) -> Self {
+    pub(crate) fn new(limit: FlightLimit) -> Self {
         Self {
             entries: Fifo::default(),
             in_flight: 0,
             limit,
             timed: 0,
         }
-    }
-
-    /// Messages beyond a lowered limit stay in flight.
-    pub(crate) fn set_limit(&mut self, limit: u16) {
-        self.limit = limit;
     }
 
     /// Whether a message with this sequence number may be sent now.
@@ -118,13 +114,13 @@ impl Window {
         let end = seq + count as u64;
         let is_one_round = (self.entries.front().zip(self.entries.back()))
             .is_none_or(|((first, _), (last, _))| *last < seq && end - *first <= SPAN);
-        self.in_flight as usize + count <= self.limit.into()
+        self.in_flight as usize + count <= self.limit.get().into()
             && (is_one_round || (seq..end).all(|seq| self.find(packet_id(seq)).is_none()))
     }
 
     /// Whether a message has to wait only because an unfinished one has its packet identifier.
     pub(crate) fn lacks_id(&self, seq: u64) -> bool {
-        self.in_flight < self.limit() && !self.has_room(seq)
+        self.in_flight < u32::from(self.limit.get()) && !self.has_room(seq)
     }
 
     /// Whether an unfinished message has this packet identifier.
@@ -164,9 +160,10 @@ impl Window {
         self.in_flight
     }
 
-    /// The client's Receive Maximum.
-    pub(crate) fn limit(&self) -> u32 {
-        self.limit.into()
+    /// Whether the oldest message waits for its answer to be stored.
+    pub(crate) fn is_storing(&self) -> bool {
+        let oldest = self.entries.front();
+        matches!(oldest, Some((_, Progress::Receiving | Progress::Finishing)))
     }
 
     /// The sequence number of the oldest unfinished message.
@@ -232,6 +229,7 @@ impl Window {
         let is_oldest = matches!(self.entries.front(), Some((seq, Progress::AwaitPuback)) if packet_id(*seq) == id && self.timed != id);
         if is_oldest {
             self.in_flight -= 1;
+            self.limit.answer();
             self.entries.pop_front();
             self.drop_finished();
         }
@@ -359,6 +357,10 @@ impl Window {
 mod tests {
     use super::*;
 
+    fn fixed(limit: u16) -> Window {
+        Window::new(FlightLimit::fixed(limit))
+    }
+
     #[test]
     fn identifiers_follow_the_numbers_and_skip_zero() {
         assert_eq!(packet_id(1), 1);
@@ -368,7 +370,7 @@ mod tests {
 
     #[test]
     fn a_place_is_free_only_once_the_message_is_done() {
-        let mut window = Window::new(1);
+        let mut window = fixed(1);
         window.sent(7, Qos::AtLeastOnce);
         assert!(!window.has_room(8));
         assert_eq!(window.puback(7), Ok(Some(7)));
@@ -380,7 +382,7 @@ mod tests {
 
     #[test]
     fn only_the_oldest_message_of_qos_1_finishes_in_one_step() {
-        let mut window = Window::new(4);
+        let mut window = fixed(4);
         (1..=3).for_each(|seq| window.sent(seq, Qos::AtLeastOnce));
         window.sent(4, Qos::ExactlyOnce);
         assert!(!window.finish_oldest(2) && !window.finish_oldest(0));
@@ -394,7 +396,7 @@ mod tests {
 
     #[test]
     fn exactly_once_takes_its_three_steps() {
-        let mut window = Window::new(10);
+        let mut window = fixed(10);
         window.sent(1, Qos::ExactlyOnce);
         assert_eq!(window.puback(1), Err(WrongAck));
         assert_eq!(window.pubrec(1), Ok(Pubrec::New(1)));
@@ -409,7 +411,7 @@ mod tests {
 
     #[test]
     fn answers_out_of_order_and_gaps_find_their_message() {
-        let mut window = Window::new(100);
+        let mut window = fixed(100);
         window.released(11);
         for seq in [10, 12, 20] {
             window.sent(seq, Qos::AtLeastOnce);
@@ -427,7 +429,7 @@ mod tests {
 
     #[test]
     fn an_unfinished_message_blocks_only_its_own_identifier() {
-        let mut window = Window::new(3);
+        let mut window = fixed(3);
         window.sent(2, Qos::AtLeastOnce);
         for seq in (3..200).chain(65_500..65_600).filter(|seq| *seq != 65_537) {
             assert!(window.has_room(seq));
@@ -443,7 +445,7 @@ mod tests {
 
     #[test]
     fn a_stand_in_gives_a_message_another_identifier() {
-        let mut window = Window::new(100);
+        let mut window = fixed(100);
         window.sent(1, Qos::AtLeastOnce);
         assert!(window.awaits_before(1, 2) && !window.awaits_before(1, 1));
         for id in [2, 40_000, u16::MAX] {
@@ -470,7 +472,7 @@ mod tests {
 
     #[test]
     fn an_identifier_in_use_is_not_given_again() {
-        let mut window = Window::new(u16::MAX);
+        let mut window = fixed(u16::MAX);
         window.sent(1, Qos::ExactlyOnce);
         assert!(window.has_room(65_535));
         assert!(!window.has_room(65_536), "identifier 1 is still out");

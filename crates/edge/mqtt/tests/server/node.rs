@@ -448,10 +448,10 @@ impl Node {
         self
     }
 
-    /// Turns on a setting of the tenant.
-    pub(crate) fn with_switch(self, name: &str) -> Self {
+    /// Turns a setting of the tenant on or off.
+    pub(crate) fn with_switch(self, name: &str, is_on: bool) -> Self {
         let mut state = bifrust_registry::TenantState::default();
-        state.settings.set(name, &true.into()).unwrap();
+        state.settings.set(name, &is_on.into()).unwrap();
         bifrust_registry::sim::set_state(&self.services.registry, &self.tenant, state);
         self
     }

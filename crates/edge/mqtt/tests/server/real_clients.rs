@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use bifrust_model::{EventKind, Settings};
-use bifrust_mqtt::{Audience, Config, Hint, Step};
+use bifrust_mqtt::{Audience, Step};
 use bifrust_mqtt_codec::{
     Connect, ForwardProperty, Packet, Publish, Qos, ReasonCode, SubscriptionOptions, Version,
 };
@@ -15,15 +15,10 @@ use crate::node::{Client, Node, Setup, TICK_MS};
 const QOS_0: Qos = Qos::AtMostOnce;
 const QOS_1: Qos = Qos::AtLeastOnce;
 
-fn hints(node: &Node) -> Vec<Hint> {
+fn has_hint(node: &Node) -> bool {
     let diagnosis = &node.services.diagnosis;
     let causes = diagnosis.causes(&node.tenant.name, Audience::Operator, 1);
-    let steps = causes.into_iter().map(|it| it.examples[0].last.step);
-    let hint = |step| match step {
-        Step::Hint(hint) => Some(hint),
-        _ => None,
-    };
-    steps.filter_map(hint).collect()
+    (causes.iter()).any(|it| it.examples[0].last.step == Step::Hint)
 }
 
 /// A client with a transient or a persistent session.
@@ -47,41 +42,32 @@ fn take(client: &mut Client, count: usize) -> Vec<Publish> {
 }
 
 #[test]
-fn a_refusal_that_passes_gets_no_connack_if_the_node_is_set_so() {
-    for closes_when_unavailable in [false, true] {
-        let config = Config {
-            closes_when_unavailable,
-            ..Config::default()
-        };
-        let node = Node::with(config, 0);
-        let answer = |connect| match node.begin(connect).try_read() {
-            Some(Packet::Connack(connack)) => Some(connack.reason),
-            _ => None,
-        };
-        let unavailable = (!closes_when_unavailable).then_some(ReasonCode::SERVER_UNAVAILABLE);
-        node.drain.set_announcing(true);
-        node.drain.begin(NonZeroU32::MAX);
-        let mut connected = node.client("connected");
-        node.pass(2 * TICK_MS);
-        connected.expect_nothing();
+fn a_refusal_that_passes_gets_no_connack() {
+    let node = Node::start();
+    let answer = |connect| match node.begin(connect).try_read() {
+        Some(Packet::Connack(connack)) => Some(connack.reason),
+        _ => None,
+    };
+    node.drain.set_announcing(true);
+    node.drain.begin(NonZeroU32::MAX);
+    let mut connected = node.client("connected");
+    node.pass(2 * TICK_MS);
+    connected.expect_nothing();
 
-        node.drain.set_announcing(false);
-        node.pass(2 * TICK_MS);
-        assert!(connected.read_end().is_some(), "it gets its DISCONNECT");
-        assert_eq!(answer(Connect::new(Version::V5, "drained")), unavailable);
-        assert_eq!(node.count(EventKind::ServerRedirected), 2);
-        let too_long = Connect::new(Version::V5, "c".repeat(2_000));
-        assert_eq!(
-            answer(too_long),
-            Some(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID)
-        );
+    node.drain.set_announcing(false);
+    node.pass(2 * TICK_MS);
+    assert!(connected.read_end().is_some(), "it gets its DISCONNECT");
+    assert_eq!(answer(Connect::new(Version::V5, "drained")), None);
+    assert_eq!(node.count(EventKind::ServerRedirected), 2);
+    let too_long = Connect::new(Version::V5, "c".repeat(2_000));
+    assert_eq!(
+        answer(too_long),
+        Some(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID)
+    );
 
-        node.drain.end();
-        node.cut_off();
-        assert_eq!(answer(Connect::new(Version::V5, "cut off")), unavailable);
-        let expected = unavailable.map(|_| Hint::PassingRefusal);
-        assert_eq!(hints(&node), Vec::from_iter(expected));
-    }
+    node.drain.end();
+    node.cut_off();
+    assert_eq!(answer(Connect::new(Version::V5, "cut off")), None);
 }
 
 fn with_property(property: ForwardProperty<'_>) -> Publish {
@@ -92,8 +78,8 @@ fn with_property(property: ForwardProperty<'_>) -> Publish {
 }
 
 #[test]
-fn control_characters_are_refused_at_the_publisher_once_the_setting_is_on() {
-    let node = Node::start();
+fn control_characters_are_refused_at_the_publisher_unless_the_tenant_opts_out() {
+    let node = Node::start().with_switch("RefuseControlCharacters", false);
     let (mut subscriber, mut publisher) = (node.client("subscriber"), node.client("publisher"));
     subscriber.subscribe("#", QOS_0);
     let in_property = ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR;
@@ -134,9 +120,9 @@ fn control_characters_are_refused_at_the_publisher_once_the_setting_is_on() {
         assert_eq!(answer(message), ReasonCode::SUCCESS);
         take(&mut subscriber, 1);
     }
-    assert_eq!(hints(&node), [Hint::ControlCharacter]);
+    assert!(has_hint(&node));
 
-    let node = node.with_switch("RefuseControlCharacters");
+    let node = node.with_settings(&[]);
     for (message, reason) in &messages {
         assert_eq!(answer(message), *reason, "{message:?}");
     }
@@ -158,11 +144,8 @@ fn control_characters_are_refused_at_the_publisher_once_the_setting_is_on() {
 
 #[test]
 fn each_subscription_identifier_gets_a_copy_with_its_own_qos() {
-    for (is_on, is_persistent) in [(false, false), (false, true), (true, false), (true, true)] {
-        let node = match is_on {
-            true => Node::start().with_switch("CopyPerSubscriptionId"),
-            false => Node::start(),
-        };
+    for is_persistent in [false, true] {
+        let node = Node::start();
         let mut subscriber = session(&node, "subscriber", is_persistent);
         for (filter, qos, id) in [
             ("home/lamp", QOS_1, Some(1)),
@@ -176,10 +159,7 @@ fn each_subscription_identifier_gets_a_copy_with_its_own_qos() {
         }
         node.client("publisher")
             .publish_acked("home/lamp", QOS_1, 1, "on");
-        let expected = match is_on {
-            true => vec![(vec![], QOS_1), (vec![1], QOS_1), (vec![2], QOS_0)],
-            false => vec![(vec![1, 2, 2], QOS_1)],
-        };
+        let expected = [(vec![], QOS_1), (vec![1], QOS_1), (vec![2], QOS_0)];
         let copy = |it: Publish| {
             let mut ids = it.properties.subscription_ids.to_vec();
             ids.sort_unstable();
@@ -190,8 +170,6 @@ fn each_subscription_identifier_gets_a_copy_with_its_own_qos() {
         copies.sort();
         assert_eq!(copies, expected);
         subscriber.expect_nothing();
-        let hint = (!is_on).then_some(Hint::SeveralIdentifiers);
-        assert_eq!(hints(&node), Vec::from_iter(hint));
     }
 }
 

@@ -56,18 +56,23 @@ impl Transport {
         }
     }
 
-    /// Keeps the output that the network does not take yet at about 128 KiB, so that the next packet follows soon. Unlike
-    /// [`limit_output`](Self::limit_output), this costs no system call for each write.
-    pub fn shorten_queue(&self, is_short: bool) {
+    /// Lets the socket take more than [`SHORT_QUEUE_BYTES`](buffers::SHORT_QUEUE_BYTES). Returns whether a write may find
+    /// new room.
+    pub fn lengthen_queue(&self) -> bool {
+        self.socket().is_some_and(Socket::lengthen_queue)
+    }
+
+    /// Ends [that](Self::lengthen_queue), unless the socket still holds much.
+    pub fn shorten_queue(&self) {
         if let Some(socket) = self.socket() {
-            socket.shorten_queue(is_short);
+            socket.shorten_queue();
         }
     }
 
-    /// Whether [that limit](Self::shorten_queue) is in force.
+    /// Whether the queue is [lengthened](Self::lengthen_queue).
     #[inline]
-    pub fn has_short_queue(&self) -> bool {
-        self.socket().is_some_and(Socket::has_short_queue)
+    pub fn has_long_queue(&self) -> bool {
+        self.socket().is_some_and(Socket::has_long_queue)
     }
 
     /// Sets the time between unanswered probes of TCP keep-alive, and their number. `None` turns the probes off.

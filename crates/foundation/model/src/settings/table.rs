@@ -80,8 +80,9 @@ settings! {
     1 "OutBoundBandWidth" out_bound_band_width: u64 = 0, 0..=1 << 40;
     /// QoS 1 and 2 publishes that a client may have in flight.
     1 "ReceivingMaximum" receiving_maximum: u32 = 1000, 1..=65_535;
-    /// Messages in flight to a v3 client; v5 clients set their own limit.
-    1 "MaxInflight" max_inflight: u32 = 128, 1..=65_535;
+    /// The most messages in flight to a client without Receive Maximum. Below this bound, their number follows the client's
+    /// pace.
+    1 "MaxInflight" max_inflight: u32 = 65_535, 1..=65_535;
     /// Accepted and ignored: nothing is resent on a live connection.
     1 "MaxResendTimes" max_resend_times: u32 = 3;
     /// Accepted and ignored: nothing is resent on a live connection.
@@ -156,9 +157,6 @@ settings! {
     /// After a user's login, replace its imported password hash with argon2id if that hash is quick to crack. Turn it off
     /// only for a large fleet with long random passwords, whose logins argon2id would slow down.
     5 "ReplaceWeakHashes" replace_weak_hashes: bool = true;
-    /// MaxInflight also limits an MQTT 5 client without Receive Maximum once it joins a shared subscription, so that one
-    /// member cannot take all jobs.
-    6 "LimitGroupInflight" limit_group_inflight: bool = false;
     /// A client's id must be its user name, or its user name with a slash and any further text.
     6 "BindClientIds" bind_client_ids: bool = false;
     // Longer beats would save little more, and would lengthen the time in which acknowledgements are not stored.
@@ -185,14 +183,25 @@ settings! {
     6 "MaxRetainedExpirySeconds" max_retained_expiry_seconds: Option<u32> = None, 1..=u32::MAX as u64;
     /// Refuse topics, wills, properties, client ids and user names with control characters or Unicode non-characters, which
     /// disconnect some subscribers.
-    7 "RefuseControlCharacters" refuse_control_characters: bool = false;
-    /// If several subscriptions of a session match, send a copy for each subscription identifier, instead of one message
-    /// with all identifiers.
-    7 "CopyPerSubscriptionId" copy_per_subscription_id: bool = false;
+    7 "RefuseControlCharacters" refuse_control_characters: bool = true;
 }
 
-pub(super) const RETIRED: &[RetiredSetting] = &[RetiredSetting {
-    name: "DenyUnnamedDirection",
-    value: true,
-    step: "a direction without topic rules allows no topic; give rules for both directions to the clients that need them",
-}];
+pub(super) const RETIRED: &[RetiredSetting] = &[
+    RetiredSetting {
+        name: "DenyUnnamedDirection",
+        value: true,
+        step: "a direction without topic rules allows no topic; give rules for both directions to the clients that need them",
+    },
+    RetiredSetting {
+        name: "LimitGroupInflight",
+        value: true,
+        step: "MaxInflight limits every client without Receive Maximum; let a member that needs more messages at once send a \
+               Receive Maximum",
+    },
+    RetiredSetting {
+        name: "CopyPerSubscriptionId",
+        value: true,
+        step: "each subscription identifier gets its own copy of a message; give overlapping subscriptions the same \
+               identifier, or none, if the client needs one copy",
+    },
+];

@@ -34,8 +34,7 @@ struct Writer<'a> {
 pub(super) fn convert(conf: &Conf, listeners: &[Listener<'_>], report: &mut Report) -> String {
     let text = format!(
         "# Written by `bifrust import mosquitto`. `bifrust config keys` lists all keys.\n\n\
-         [auth]\nfile = \"{USERS_NAME}\"\n\n# The listeners are at the end of this file.\n{NO_DEFAULT_LISTENERS}\
-         # Like Mosquitto: no CONNACK while the node cannot serve a client.\nclose_when_unavailable = true\n"
+         [auth]\nfile = \"{USERS_NAME}\"\n\n# The listeners are at the end of this file.\n{NO_DEFAULT_LISTENERS}"
     );
     let mut writer = Writer {
         text,
@@ -46,9 +45,7 @@ pub(super) fn convert(conf: &Conf, listeners: &[Listener<'_>], report: &mut Repo
     writer.text.push_str(
         "\n[settings]\n# Like Mosquitto: keep the connection after a forbidden publish, and accept any payload and long topics.\n\
          ForbiddenPublishV3 = \"ack\"\nPayloadFormatValidationEnabled = false\n\
-         MaxTopicLength = 16384\nMaxTopicLevelLength = 16384\n\
-         # Like Mosquitto: refuse control characters, and send a copy for each subscription identifier.\n\
-         RefuseControlCharacters = true\nCopyPerSubscriptionId = true\n",
+         MaxTopicLength = 16384\nMaxTopicLevelLength = 16384\n",
     );
     writer.packet_size(conf.version);
     writer.sessions();
@@ -217,8 +214,8 @@ impl Writer<'_> {
             .map(|line| line.limit().unwrap_or(65_535));
         if let Some((in_flight, line)) = in_flight.zip(global.get("max_inflight_messages")) {
             self.set("MaxInflight", in_flight);
-            let message = "applies only to MQTT 3; clients of MQTT 5 get as many messages as their Receive Maximum allows, \
-                           and may send as many as settings.ReceivingMaximum says";
+            let message = "applies only to clients without Receive Maximum; the others get as many messages as it allows, \
+                           and all may send as many as settings.ReceivingMaximum says";
             line.report(self.report, Level::Differs, message);
         }
         // Mosquitto does not count the messages in flight as queued.

@@ -12,10 +12,6 @@ use super::{Arguments, CLUSTER_KEY, Node, USERS};
 const SETTINGS: &str = r#"
 # These settings apply to every tenant. The values in comments are the defaults.
 [settings]
-# Refuse messages with control characters, which would disconnect some subscribers again and again.
-RefuseControlCharacters = true
-# Send a copy of a message for each subscription identifier, which Node-RED needs.
-CopyPerSubscriptionId = true
 # The largest MQTT packet.
 # MaxUserPayloadBytes = "1MB"
 # How long a persistent session waits for its client at most, and how much its queue holds.
@@ -67,8 +63,6 @@ cert = {cert}
 key = {key}
 # Each client needs a user name and a password.
 auth = ["password"]
-# Close without CONNACK while the node cannot serve a client. Some libraries never try again after a CONNACK that refuses them.
-close_when_unavailable = true
 {advertise}
 [auth]
 # This file has the first user, who may use all topics of its tenant. `bifrust user add` adds users to a running broker.

@@ -10,11 +10,7 @@ use crate::values::Value;
 impl Assembly<'_> {
     /// The settings of all tenants, and those of the tenants that have their own.
     pub(super) fn all_settings(&mut self) -> (Settings, HashMap<TenantName, Settings>) {
-        let mut defaults = Settings::default();
-        // Development mode stands in for Mosquitto.
-        defaults.refuse_control_characters = self.is_dev();
-        defaults.copy_per_subscription_id = self.is_dev();
-        let all = self.settings("settings.", defaults);
+        let all = self.settings("settings.", Settings::default());
         // A tenant's name may contain dots; it ends where its settings begin.
         let names: BTreeSet<&str> = (self.values.under("tenants."))
             .filter_map(|(rest, _)| Some(rest.rsplit_once(".settings.")?.0))

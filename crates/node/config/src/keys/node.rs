@@ -20,9 +20,6 @@ keys! {
     LISTEN_WS = "listen.ws", AddressOrOff, "MQTT over WebSocket; a node of a cluster must set it";
     LISTEN_TLS = "listen.tls", AddressOrOff, "MQTT over TLS; off if left out", default("\"off\"");
     LISTEN_WSS = "listen.wss", AddressOrOff, "MQTT over WebSocket over TLS; off if left out", default("\"off\"");
-    LISTEN_CLOSE_WHEN_UNAVAILABLE = "listen.close_when_unavailable", Switch,
-        "whether a refusal that passes by itself, as in a drain, closes the connection without CONNACK, so that all client libraries try again",
-        default("false; true with --dev");
 }
 
 keys! {

@@ -12,7 +12,7 @@ use super::published;
 
 /// Under this name, nodes publish their fingerprints. A release that computes them in another way takes another name, so
 /// that nodes report no false difference during an upgrade.
-const ROW: &str = "files-2";
+const ROW: &str = "files-3";
 
 /// The fingerprint of the chains has a row of its own.
 const CHAINS_ROW: &str = "chains";

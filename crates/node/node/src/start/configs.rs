@@ -161,7 +161,6 @@ pub(super) fn mqtt_config(
         max_queue_bytes: size(config.memory.queues),
         max_result_bytes: size(config.memory.results),
         is_low_latency: config.limits.is_low_latency,
-        closes_when_unavailable: config.closes_when_unavailable,
         ..bifrust_mqtt::Config::default()
     }
 }

@@ -420,13 +420,11 @@ impl<'a> Sorting<'a> {
         }
     }
 
-    /// Handles a session with several matching subscriptions, which may get a copy for each subscription identifier.
+    /// Handles a session with several matching subscriptions, which gets a copy for each subscription identifier.
     #[inline(never)]
     fn sort_overlapping(&mut self, target: &InboxTarget) {
-        let (tenants, tenant) = (&self.inbox.hub().tenants, self.publication.tenant.number);
         let (client, all) = (&target.client, &target.subscriptions);
-        let copies = SubscriptionOptions::by_identifier(all.iter());
-        match copies.filter(|_| tenants.sends_copy_per_id(tenant)) {
+        match SubscriptionOptions::by_identifier(all.iter()) {
             Some(copies) => {
                 (copies.iter()).for_each(|it| self.sort(client, target.incarnation, it, None))
             }

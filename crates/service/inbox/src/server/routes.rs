@@ -117,11 +117,6 @@ pub(crate) trait Tenants: Send + Sync {
     fn cluster_version(&self) -> u16 {
         bifrust_versions::CURRENT
     }
-
-    /// The tenant's setting `CopyPerSubscriptionId`.
-    fn sends_copy_per_id(&self, _tenant: TenantNumber) -> bool {
-        false
-    }
 }
 
 impl Tenants for Registry {
@@ -135,10 +130,6 @@ impl Tenants for Registry {
 
     fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {
         Self::queued_expiry(self, tenant, asked)
-    }
-
-    fn sends_copy_per_id(&self, tenant: TenantNumber) -> bool {
-        self.setting(tenant, |it| it.copy_per_subscription_id)
     }
 }
 

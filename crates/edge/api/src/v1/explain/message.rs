@@ -9,7 +9,7 @@ use bifrust_management::broker::Broker;
 use bifrust_management::clients::{Found, Target, wall_ms_of};
 use bifrust_management::parse::{client_id, qos_of};
 use bifrust_model::{ClientId, ClientInfo, Protocol, Qos, Settings, Tenant, Topic};
-use bifrust_mqtt::{Draft, Hint, Unpublished, foreign_filter, foreign_topic};
+use bifrust_mqtt::{CONTROL_CHARACTER_HINT, Draft, Unpublished, foreign_filter, foreign_topic};
 use bifrust_plugin_api::{Action, Answer};
 use futures_util::future::join;
 use serde::Deserialize;
@@ -145,10 +145,7 @@ impl Way<'_> {
                     ),
                     false => (
                         Level::Warning,
-                        format!(
-                            "If a client publishes this, {}.",
-                            Hint::ControlCharacter.text()
-                        ),
+                        format!("If a client publishes this, {CONTROL_CHARACTER_HINT}."),
                     ),
                 };
             let advice = "Remove the character in the publisher. It is often the CR at the end of an AT command.";

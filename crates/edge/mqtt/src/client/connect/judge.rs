@@ -15,7 +15,7 @@ use super::refuse::Refused;
 use crate::context::Context;
 use crate::convert::model_qos;
 use crate::habits::Habits;
-use crate::hints::{Hint, control_character_in, refusal_of};
+use crate::hints::{control_character_in, refusal_of};
 use crate::publication::{DURABLE_MAX, is_bridge_state, is_reserved};
 use crate::services::Services;
 
@@ -208,11 +208,7 @@ pub(super) fn control_characters(
     if registry.setting(tenant.number, |it| it.refuse_control_characters) {
         return Err(Refused::new(reason, event, refusal_of(place, character)));
     }
-    cx.hint(
-        Hint::ControlCharacter,
-        client,
-        will.map(|will| &*will.topic),
-    );
+    cx.hint(client, will.map(|will| &*will.topic));
     Ok(())
 }
 
@@ -347,14 +343,10 @@ pub(super) fn keep_alive(connect: &Connect, settings: &Settings) -> u16 {
 
 /// Maximum number of QoS 1 and 2 messages in flight to the client.
 pub(super) fn window(connect: &Connect, settings: &Settings) -> u16 {
-    match connect.version {
-        Version::V5 => connect
-            .properties
-            .receive_maximum
-            .filter(|_| !planted(Fault::WindowIgnored))
-            .map_or(u16::MAX, NonZeroU16::get),
-        Version::V31 | Version::V311 => u16::try_from(settings.max_inflight).unwrap_or(u16::MAX),
-    }
+    let of_tenant = u16::try_from(settings.max_inflight).unwrap_or(u16::MAX);
+    (connect.properties.receive_maximum)
+        .filter(|_| !planted(Fault::WindowIgnored))
+        .map_or(of_tenant, NonZeroU16::get)
 }
 
 pub(super) fn refusal(refusal: Refusal) -> Refused {

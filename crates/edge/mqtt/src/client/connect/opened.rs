@@ -24,6 +24,7 @@ use crate::session::Session;
 use crate::session::charge::Loan;
 use crate::session::confirmed::Confirmed;
 use crate::session::filters::Filters;
+use crate::session::flight_limit::FlightLimit;
 use crate::session::grant::{Authenticated, JudgedBy};
 use crate::session::inbound::Inbound;
 use crate::session::known_topics::KnownTopics;
@@ -205,7 +206,10 @@ fn session(
     for id in &opened.inbound {
         inbound.resume(id.packet_id, id.is_routed);
     }
-    let mut window = Window::new(accepted.window);
+    let mut window = Window::new(match accepted.has_receive_maximum {
+        true => FlightLimit::fixed(accepted.window),
+        false => FlightLimit::following(accepted.window),
+    });
     for seq in &opened.released {
         window.released(*seq);
     }
@@ -251,7 +255,7 @@ fn session(
         is_v3_bridge: false,
         has_acl: false,
         records_origin: false,
-        hints: 0,
+        has_hint: false,
         may_set_expiry: false,
     }
 }

@@ -18,7 +18,6 @@ use crate::convert::model_protocol;
 use crate::diagnosis::{Entry, Step};
 use crate::exports::Activity;
 use crate::habits::without_sdk_parts;
-use crate::hints::Hint;
 use crate::refusals::Sender;
 use crate::services::Services;
 
@@ -158,7 +157,8 @@ impl Client<'_, Phase> {
 
 impl<P: PhaseType> Client<'_, P> {
     fn send_refusal(&mut self, refused: &Refused, packet_max: u32) {
-        if refused.is_passing && self.cx.edge.config.closes_when_unavailable {
+        // MQTT.js gives up after any CONNACK that refuses it, but connects again after a closed connection.
+        if refused.is_passing {
             return;
         }
         let mut connack = Connack::refusal(refused.reason);
@@ -229,12 +229,6 @@ impl<P: PhaseType> Client<'_, P> {
         {
             let advice = "the user name has the form of an SDK of AWS or Azure; set sdk_user_names = true for the listener";
             edge.refusals.advise(now_ms, sender, "", advice);
-        }
-        if refused.is_passing
-            && !edge.config.closes_when_unavailable
-            && let Some(client) = applicant.info()
-        {
-            self.cx.hint(Hint::PassingRefusal, &client, None);
         }
         Ending::refused(refused.event, refused.detail.clone())
     }

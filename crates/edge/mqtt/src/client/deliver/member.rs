@@ -48,9 +48,13 @@ impl Client<'_, Connected> {
             .queues
             .room(shared.publication.tenant.number)
             .charge(message);
-        if !(self.state.queue).takes(weight, &charge, &self.state.tenant.settings.load())
-            && shared.notice != Notice::Due
-        {
+        let settings = self.state.tenant.settings.load();
+        let mut has_room = self.state.queue.takes(weight, &charge, &settings);
+        if !has_room {
+            self.make_way(message, qos);
+            has_room = self.state.queue.takes(weight, &charge, &settings);
+        }
+        if !has_room && shared.notice != Notice::Due {
             shared.found_full = true;
             return Some(shared);
         }

@@ -45,6 +45,9 @@ impl Client<'_, Connected> {
         {
             self.flush_connection();
         }
+        if self.connection.is_write_blocked {
+            self.make_way_for_push(&deliveries);
+        }
         let (pace, asker) = (self.connection.pace(self.state), self.asker());
         let has_late = self.recheck_late(&deliveries);
         let is_deferring = self.state.queue.is_deferring();

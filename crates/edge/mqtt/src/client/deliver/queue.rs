@@ -1,6 +1,6 @@
 //! The queue of messages that wait in memory for room in the window or in the socket.
 
-use bifrust_model::{Event, EventKind, Qos, Topic};
+use bifrust_model::{Event, EventKind, Qos, Settings, Topic};
 use bifrust_mqtt_codec::ReasonCode;
 use smallvec::SmallVec;
 
@@ -37,17 +37,29 @@ impl Client<'_, Connected> {
                 return true;
             }
         }
-        self.append(item, charge)
+        let settings = self.state.tenant.settings.load();
+        let weight = item.body.weight() as u64;
+        let is_short = !self.state.queue.has_room(1, weight, &settings) || charge.is_scarce();
+        // Pushed messages may still have to be checked against new rules, so their push has made way before them.
+        if is_short && !matches!(item.body, Body::Stored(_)) {
+            self.make_way(&item.body, item.qos);
+            if self.state.queue.is_idle()
+                && let Some(seq) = self.free_seq(item.qos)
+                && self.has_memory_for(&item.body)
+            {
+                self.send(seq, item);
+                return true;
+            }
+        }
+        self.append(item, charge, &settings)
     }
 
-    fn append(&mut self, item: Outgoing, charge: Charge) -> bool {
-        let settings = self.state.tenant.settings.load();
+    fn append(&mut self, item: Outgoing, charge: Charge, settings: &Settings) -> bool {
         let qos = item.qos;
         let topic = item.body.topic.clone();
         let mut oldest: SmallVec<Topic, 1> = SmallVec::new();
         let removed = |item: Outgoing| oldest.push(item.body.topic.clone());
-        let offered = self.state.queue.offer(item, charge, &settings, removed);
-        drop(settings);
+        let offered = self.state.queue.offer(item, charge, settings, removed);
         for topic in oldest {
             let describe = |event: Event| event.topic(&topic).detail(OLDEST_REMOVED);
             self.emit_drop(EventKind::Qos0Dropped, Drop::Full, describe);
@@ -79,26 +91,6 @@ impl Client<'_, Connected> {
         self.fill_loans();
         self.fill_queue();
         self.fill_persistent();
-        self.size_socket_queue();
-    }
-
-    /// Stored messages can wait in their store. In the socket, megabytes of them would keep PINGRESP and PUBACK from a slow
-    /// client for minutes. Live messages keep the whole socket, which absorbs their bursts.
-    #[inline]
-    fn size_socket_queue(&self) {
-        let is_full = !self.connection.has_room();
-        let Some(transport) = &self.connection.transport else {
-            return;
-        };
-        if !is_full && !transport.has_short_queue() {
-            return;
-        }
-        let (state, has_backlog) = (&*self.state, self.state.has_stored_backlog());
-        if !has_backlog && (self.connection.out.is_empty() || state.queue.ready() > 0) {
-            transport.shorten_queue(false);
-        } else if is_full && (has_backlog || state.persistent.is_some() && state.in_flight() > 0) {
-            transport.shorten_queue(true);
-        }
     }
 
     fn fill_queue(&mut self) {
@@ -141,7 +133,8 @@ impl Client<'_, Connected> {
             Some(seq) => self.send(seq, item),
             None => {
                 let charge = (self.cx.memory).charge_stored(self.state.tenant.number, &item.body);
-                if self.append(item, charge) {
+                let settings = self.state.tenant.settings.load();
+                if self.append(item, charge, &settings) {
                     self.state.queue.advance_newest();
                 }
             }

@@ -5,9 +5,7 @@ use bifrust_mqtt_codec::PacketId;
 
 use crate::client::{Client, Connected};
 use crate::connection::encode::{Unsent, head, write_publish};
-use crate::hints::Hint;
 use crate::metrics::Drop;
-use crate::origin;
 use crate::reports::EXPIRED;
 use crate::session::share::Shared;
 use crate::session::window::packet_id;
@@ -56,7 +54,6 @@ impl Client<'_, Connected> {
         if self.withholds(message) {
             return Err(Unsent::Withheld);
         }
-        self.note_identifiers(ids, message);
         self.lend_buffer();
         let version = self.connection.version;
         let head = head(message, version, qos, retain, expiry, ids);
@@ -73,20 +70,6 @@ impl Client<'_, Connected> {
             }
         }
         written
-    }
-
-    /// Gives a hint if a message goes out with several subscription identifiers.
-    #[inline]
-    pub(super) fn note_identifiers(&mut self, ids: &[u32], message: &Message) {
-        if ids.len() > 1
-            && ids
-                .iter()
-                .filter_map(|it| origin::identifier(*it))
-                .nth(1)
-                .is_some()
-        {
-            self.hint(Hint::SeveralIdentifiers, message.topic.as_str());
-        }
     }
 
     /// Reports the message as dropped if it was too large to be written.

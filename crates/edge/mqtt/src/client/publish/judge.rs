@@ -11,7 +11,7 @@ use crate::client::{Client, Connected};
 use crate::connection::ending::{Ending, protocol_error};
 use crate::convert::model_qos;
 use crate::habits::foreign_topic;
-use crate::hints::{Hint, control_character_in, refusal_of};
+use crate::hints::{control_character_in, refusal_of};
 use crate::mailbox::{Completion, PublishStep};
 use crate::publication::{is_bridge_state, is_reserved};
 use crate::refusals::{Sender, short};
@@ -115,7 +115,7 @@ impl Client<'_, Connected> {
         };
         let registry = &self.cx.edge.services.registry;
         if !registry.setting(self.state.tenant.number, |it| it.refuse_control_characters) {
-            self.hint(Hint::ControlCharacter, topic.as_str());
+            self.hint(topic.as_str());
             return None;
         }
         Some(Refusal {

@@ -6,6 +6,7 @@ use bifrust_model::{ClientId, Hlc, Message, Qos, Tenant, TenantName, TenantNumbe
 use super::Pace::{KeepsUp, Lags};
 use super::*;
 use crate::session::charge::Room;
+use crate::session::flight_limit::FlightLimit;
 
 pub(super) fn delivery(seq: u64) -> Delivery {
     let message = Message {
@@ -52,7 +53,8 @@ pub(super) fn lent(next: u64, room: &Room) -> Persistent {
 #[test]
 fn acknowledgements_wait_only_while_their_messages_take_little_of_the_window_and_the_queue() {
     let held = |receive_max, (size, bytes), change_third: fn(&mut Delivery)| {
-        let (mut persistent, mut window) = (persistent(1), Window::new(receive_max));
+        let (mut persistent, mut window) =
+            (persistent(1), Window::new(FlightLimit::fixed(receive_max)));
         let settings = bifrust_model::Settings::default().with(|it| {
             it.session_inbox_size = Some(size);
             it.session_inbox_bytes = Some(bytes);
@@ -170,7 +172,7 @@ fn where_room_is_short_only_a_client_that_keeps_up_has_messages_ready() {
 
 #[test]
 fn settles_gather_while_one_call_is_out() {
-    let (mut persistent, window) = (persistent(1), Window::new(100));
+    let (mut persistent, window) = (persistent(1), Window::new(FlightLimit::fixed(100)));
     persistent.settle(Settle::Done(1));
     let first = persistent.start_settle(&window).unwrap();
     (2..=100).for_each(|seq| persistent.settle(Settle::Done(seq)));
@@ -185,7 +187,7 @@ fn settles_gather_while_one_call_is_out() {
 #[test]
 fn a_stream_overlaps_large_calls_without_pubrec() {
     let calls = |results: u64, settle: fn(u64) -> Settle| {
-        let (mut persistent, window) = (persistent(1), Window::new(800));
+        let (mut persistent, window) = (persistent(1), Window::new(FlightLimit::fixed(800)));
         persistent.stored_results = STREAM_RESULTS;
         for seq in 1..=results {
             persistent.settle(settle(seq));

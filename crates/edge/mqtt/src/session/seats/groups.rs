@@ -9,7 +9,7 @@ use super::{Seat, SeatId, Seats};
 
 /// The window of a member that has no Receive Maximum in a declared group without `max_inflight`. Such a member would take
 /// the whole backlog, and leave nothing to members that join later.
-const WINDOW_DEFAULT: u16 = 128;
+pub(crate) const MEMBER_WINDOW: u16 = 128;
 
 /// A shared subscription of the session, or one that has ended and still has loans.
 #[derive(Debug, Default)]
@@ -139,6 +139,12 @@ impl Seats {
         self.groups.get(filter).is_some_and(Group::lacks_qos)
     }
 
+    /// The most messages in flight that one of the declared groups allows; 0 without such a group.
+    pub(crate) fn widest_declared(&self) -> u16 {
+        let declared = (self.groups.values()).filter(|it| it.partitions > 0 && !it.is_automatic);
+        declared.map(|it| it.window).max().unwrap_or(0)
+    }
+
     /// Whether loans of earlier connections may still be unknown.
     pub(crate) fn is_resuming(&self) -> bool {
         !self.resuming.is_empty()
@@ -158,7 +164,7 @@ impl Seats {
         self.unknown.extend(self.groups.keys().cloned());
     }
 
-    /// Takes a group's declaration. `window` is the client's Receive Maximum.
+    /// Takes a group's declaration. `window` is the most messages that the client may have in flight.
     pub(crate) fn take_declaration(
         &mut self,
         (tenant, filter): (TenantNumber, &TopicFilter),
@@ -187,7 +193,7 @@ impl Seats {
         group.partitions = found.map_or(0, |it| it.partitions);
         // Consumers of a group that is not declared may acknowledge in large batches.
         let default = if window == u16::MAX && !group.is_automatic {
-            WINDOW_DEFAULT
+            MEMBER_WINDOW
         } else {
             window
         };

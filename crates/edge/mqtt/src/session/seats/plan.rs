@@ -30,6 +30,8 @@ const LOOKUPS_MAX: usize = 16;
 pub(crate) struct Capacity<'a> {
     /// Free places in the client's window; 0 while its socket is full.
     pub(crate) room: u32,
+    /// All places of that window at the moment.
+    pub(crate) window: u16,
     pub(crate) own_ids: OwnIds<'a>,
     /// The unsent entries of the session's own queue; empty for a transient session.
     pub(crate) own_unsent: Range<u64>,
@@ -66,6 +68,7 @@ impl Seats {
     /// The requests that are due. They count as under way from now on.
     pub(crate) fn plan(&mut self, capacity: &Capacity<'_>) -> Vec<Request> {
         let mut requests = Vec::new();
+        self.window = capacity.window;
         if self.is_retrying {
             return requests;
         }
@@ -131,7 +134,7 @@ impl Seats {
             } else {
                 group.partitions.max(1)
             };
-            group.window.div_ceil(partitions.into())
+            group.window.div_ceil(partitions.into()).min(self.window)
         });
         share.min((CREDIT_MAX / self.seats.len().max(2)).max(1) as u16)
     }

@@ -154,11 +154,11 @@ fn a_setting_is_turned_on_by_the_tenant_or_its_plan() {
     let registry = open(&node);
     let tenant = find(&registry, "a").unwrap().name.clone();
     let mut on = Overrides::default();
-    on.set("LimitGroupInflight", &true.into()).unwrap();
+    on.set("BindClientIds", &true.into()).unwrap();
     let (mut given, mut chosen) = (TenantState::default(), TenantState::default());
     let (mut plan, mut adjustable) = (crate::Plan::default(), crate::Plan::default());
     (given.settings, chosen.chosen, plan.settings) = (on.clone(), on.clone(), on);
-    adjustable.adjustable = [("LimitGroupInflight".into(), crate::Adjustable::Freely)].into();
+    adjustable.adjustable = [("BindClientIds".into(), crate::Adjustable::Freely)].into();
     for (target, item, is_on) in [
         (Target::tenant(&tenant), Item::Tenant(given), true),
         (Target::tenant(&tenant), Item::Tenant(chosen), false),
@@ -167,13 +167,9 @@ fn a_setting_is_turned_on_by_the_tenant_or_its_plan() {
     ] {
         set(&registry, target, Some(item)).unwrap();
         let settings = registry.settings_by_name(&tenant);
-        assert_eq!(settings.limit_group_inflight, is_on);
+        assert_eq!(settings.bind_client_ids, is_on);
     }
-    assert!(
-        registry
-            .settings_by_name(&name("later"))
-            .limit_group_inflight
-    );
+    assert!(registry.settings_by_name(&name("later")).bind_client_ids);
     node.stop();
 }
 
