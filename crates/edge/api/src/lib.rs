@@ -50,7 +50,9 @@ pub use bifrust_management::cluster::health_watch::HealthWatch;
 pub use bifrust_management::cluster::moves::serve_moves;
 pub use bifrust_management::cluster::notices::FileCertificate;
 pub use bifrust_management::cluster::readiness::{Health, Readiness};
-pub use bifrust_management::cluster::recovery::{RecoveringNode, serve_recovery};
+pub use bifrust_management::cluster::recovery::{
+    RecoveringNode, halt_for_loss, serve_accepted_losses, serve_recovery,
+};
 pub use bifrust_management::cluster::replicas::{Lacking, Replicas};
 pub use bifrust_management::cluster::service_shares::{publish_service_shares, service_word};
 pub use bifrust_management::cluster::slot::{ClusterSlot, Drains};

@@ -7,6 +7,7 @@
 //! session-dict --claims----> the node that leads the session's range --kicks--> channel --> connection
 //! ```
 
+mod accepted_loss;
 mod catch_up;
 mod checks;
 mod clock_rounds;
@@ -53,6 +54,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::cluster::{Ended, WhenEnded};
 
+pub(crate) use accepted_loss::{announce_loss, is_loss_announced, withdraw_loss};
 pub(crate) use checks::Checks;
 pub(crate) use data::{Data, NO_DATA, SERVICES, StartWait, wait_for_cluster, wait_for_ranges};
 pub(crate) use drain::{Drainer, Offer};

@@ -14,6 +14,7 @@
 //!
 //! Both operations work on a node that still waits in its start.
 
+mod accepted_loss;
 mod report;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use bifrust_model::NodeId;
 use bifrust_registry::Registry;
 use serde::{Deserialize, Serialize};
 
+pub use self::accepted_loss::{halt_for_loss, serve_accepted_losses};
 use self::report::{Finding, recovery_of};
 use crate::cluster::survey::AskRanges;
 use crate::error::{Error, ErrorKind};

@@ -140,11 +140,18 @@ impl Rollbacks {
     }
 
     /// Blocks until no rollback waits for its reconciliation. Until then, messages could be acknowledged that miss a
-    /// subscriber.
-    pub(crate) fn wait_until_reconciled(&self, operators: &ClusterSlot) -> Result<(), StartError> {
+    /// subscriber. `is_announced` tells whether another node has a rollback that it has yet to record.
+    pub(crate) fn wait_until_reconciled(
+        &self,
+        operators: &ClusterSlot,
+        is_announced: impl Fn() -> bool,
+    ) -> Result<(), StartError> {
         let mut said = Instant::now();
         loop {
+            // Asked first, because that node records its rollback before it withdraws the announcement.
+            let is_announced = is_announced();
             let reason = match wait(|done| self.registry.rollback(done)) {
+                Some(_) if is_announced => "another node is starting with --accept-data-loss",
                 Some(rollback) if rollback.is_none_or(|it| it.is_overdue) => break,
                 Some(_) => WAITING,
                 None => "the tenant registry does not answer",

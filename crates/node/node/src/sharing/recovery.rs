@@ -1,4 +1,4 @@
-//! Halts this node before ranges are recovered, and restarts it afterwards: what it has in memory may follow from writes
+//! Halts this node before ranges go back, and restarts it afterwards: what it has in memory may follow from writes
 //! that are lost.
 //!
 //! All nodes restart at once, so the cluster forgets that the lost nodes were evicted. Each node keeps their ids in a
@@ -29,7 +29,7 @@ const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
 /// One id in hex on each line. Only a hint, so it is not synced.
 const LOST_FILE: &str = "lost-nodes";
 
-/// This node's part in `bifrust cluster recover`.
+/// This node's part in `bifrust cluster recover`, and in another node's start with `--accept-data-loss`.
 pub(crate) struct Recovering {
     pub(crate) reach: Arc<Reach>,
     pub(crate) mailboxes: Arc<Mailboxes>,
@@ -43,8 +43,8 @@ impl RecoveringNode for Recovering {
     async fn halt(&self) {
         if self.reach.halt() {
             tracing::warn!(
-                "this node serves no clients until it has restarted, because `bifrust cluster recover` is about to recover \
-                 ranges"
+                "this node serves no clients until it has restarted, because `bifrust cluster recover` or a node with \
+                 --accept-data-loss is about to take ranges back"
             );
             tokio::spawn(supervised("halt", restart_at_last(self.when_ended.clone())));
             // Wills wait for the reconciliation, also those of the clients that are closed now.
@@ -70,7 +70,7 @@ async fn restart_at_last(when_ended: Arc<WhenEnded>) {
 }
 
 async fn restart(when_ended: Arc<WhenEnded>, file: PathBuf, lost: Vec<NodeId>) {
-    tracing::warn!("this node has to restart, to finish `bifrust cluster recover`");
+    tracing::warn!("this node has to restart, to read the ranges that may have gone back");
     let lines: Vec<_> = lost.iter().map(NodeId::to_string).collect();
     let saved = tokio::task::spawn_blocking(move || {
         bifrust_storage::write_private(&file, lines.join("\n"))

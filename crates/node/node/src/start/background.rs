@@ -46,7 +46,7 @@ pub(super) fn start(
     } else {
         lists(config, services).start(&background, true)?;
     }
-    reconcile_rollbacks(node, storage, services, &background)?;
+    reconcile_rollbacks(node, config, storage, connected, &background)?;
     // Only now, because wills need complete routes. Marks the sessions of the previous run as disconnected, before any
     // client connects.
     services.inbox.start();
@@ -223,26 +223,36 @@ fn serve_recovery(
     ranges: &bifrust_kv::Node,
     cluster: &Cluster,
 ) {
-    let Some(others) = &connected.others else {
+    let Some(recovering) = recovering(node, config, connected) else {
         return;
-    };
-    let recovering = sharing::Recovering {
-        reach: others.reach(),
-        mailboxes: connected.mailboxes.clone(),
-        inbox: connected.services.inbox.clone(),
-        when_ended: node.when_ended.clone(),
-        folder: config.data.clone(),
     };
     let (nodes, registry) = (&connected.nodes, connected.services.registry.clone());
     bifrust_api::serve_recovery(nodes, ranges.clone(), registry, cluster.clone(), recovering);
 }
 
+/// `None` without a cluster.
+fn recovering(
+    node: &RunningNode,
+    config: &Config,
+    connected: &Connected,
+) -> Option<sharing::Recovering> {
+    Some(sharing::Recovering {
+        reach: connected.others.as_ref()?.reach(),
+        mailboxes: connected.mailboxes.clone(),
+        inbox: connected.services.inbox.clone(),
+        when_ended: node.when_ended.clone(),
+        folder: config.data.clone(),
+    })
+}
+
 fn reconcile_rollbacks(
     node: &RunningNode,
+    config: &Config,
     storage: &Storage,
-    services: &Services,
+    connected: &Connected,
     background: &Runtime,
 ) -> Result<(), StartError> {
+    let (services, cluster) = (&connected.services, node.part().map(|part| part.cluster()));
     let rollbacks = Rollbacks {
         registry: services.registry.clone(),
         inbox: services.inbox.clone(),
@@ -252,7 +262,15 @@ fn reconcile_rollbacks(
     };
     if storage.store.has_accepted_loss() {
         rollbacks.record_loss(&storage.store)?;
+        if let Some(cluster) = cluster {
+            background.spawn("loss", sharing::withdraw_loss(cluster.clone()));
+        }
     }
-    background.spawn("rollbacks", rollbacks.clone().run(node.part().is_some()));
-    rollbacks.wait_until_reconciled(&node.cluster_slot)
+    // Before the wait, so that this node either sees the loss of another one there, or is asked to halt.
+    if let Some(recovering) = recovering(node, config, connected) {
+        bifrust_api::serve_accepted_losses(&connected.nodes, storage.ranges.clone(), recovering);
+    }
+    background.spawn("rollbacks", rollbacks.clone().run(cluster.is_some()));
+    let is_announced = || cluster.is_some_and(|it| sharing::is_loss_announced(it, storage.this.id));
+    rollbacks.wait_until_reconciled(&node.cluster_slot, is_announced)
 }

@@ -8,9 +8,11 @@ use bifrust_storage::{SetAside, Store};
 use super::configs::kv_config;
 use super::front::Front;
 use super::replication;
+use crate::management::Management;
 use crate::run_mark::RunMark;
-use crate::sharing::{Data, FetchingMark};
-use crate::{Config, RunningNode, StartError, conversion, damage};
+use crate::runtime::Runtime;
+use crate::sharing::{self, Data, FetchingMark};
+use crate::{Config, RunningNode, StartError, conversion, damage, waiting};
 
 /// The node's data.
 pub(super) struct Storage {
@@ -59,6 +61,9 @@ pub(super) fn open(
     node.join(config, this, accepts_loss, &store, &front.meters)?;
     let cluster = node.part().map(|part| part.cluster());
     conversion::before_opening_ranges(&store, cluster, &node.cluster_slot)?;
+    if store.has_accepted_loss() {
+        announce_loss(node, this.id)?;
+    }
     let clock = Clock::new();
     if data.is_some() {
         // Before the timekeeper or a link reads it.
@@ -87,4 +92,22 @@ pub(super) fn open(
         set_aside,
         fetching,
     })
+}
+
+/// Blocks until no other node of the cluster would serve clients with ranges that this node takes back.
+fn announce_loss(node: &RunningNode, this: NodeId) -> Result<(), StartError> {
+    let Some(part) = node.part() else {
+        return Ok(());
+    };
+    let management =
+        Management::start(this, Some(part)).map_err(StartError::service("management"))?;
+    let runtime = Runtime::start("loss").map_err(StartError::service("management"))?;
+    let (cluster, nodes) = (part.cluster().clone(), management.nodes.clone());
+    waiting::answer::<()>(|done| {
+        runtime.spawn("loss", async move {
+            sharing::announce_loss(&cluster, &nodes).await;
+            done(());
+        });
+    });
+    waiting::check()
 }
