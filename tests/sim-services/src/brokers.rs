@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 use crate::absences::LastMessage;
 use crate::client::{BUSY_END, Client};
 use crate::connections::Connections;
-use crate::life::{Consumers, Life, has_consumers, is_life, store_over};
+use crate::life::{
+    Consumers, FullQueues, Life, has_consumers, has_full_queues, is_life, store_over,
+};
 use crate::links::Links;
 use crate::neighbours::DOWN_AFTER;
 use crate::program::Program;
@@ -97,6 +99,8 @@ pub(crate) struct Brokers {
     pub(crate) life: Option<Box<Life>>,
     /// Replaces them in seeds of consumers.
     pub(crate) consumers: Option<Box<Consumers>>,
+    /// Replaces them in seeds of full queues.
+    pub(crate) full_queues: Option<Box<FullQueues>>,
     /// Nanoseconds since the beginning.
     time: Arc<AtomicU64>,
     /// The instant that stands for the beginning.
@@ -123,8 +127,10 @@ impl Brokers {
             last_message: LastMessage::Unsent,
             rollback: Stage::default(),
             roles: Roles::of(seed),
-            life: (is_life(seed) && !has_consumers(seed)).then(|| Box::new(Life::new(seed))),
+            life: (is_life(seed) && !has_consumers(seed) && !has_full_queues(seed))
+                .then(|| Box::new(Life::new(seed))),
             consumers: has_consumers(seed).then(|| Box::new(Consumers::new(seed))),
+            full_queues: has_full_queues(seed).then(|| Box::new(FullQueues::new(seed))),
             time: Arc::default(),
             zero: Instant::now(),
             // The services only ask it whether the disk has room.
@@ -255,6 +261,7 @@ impl Guest for Brokers {
         self.end_process(running.node);
         let shared = self.life.as_ref().map(|life| &life.environment);
         let shared = shared.or_else(|| Some(&self.consumers.as_ref()?.environment));
+        let shared = shared.or_else(|| Some(&self.full_queues.as_ref()?.environment));
         let program = Program::open(
             running,
             self.seed,
@@ -287,6 +294,11 @@ impl Guest for Brokers {
             self.step_life(world)?;
         } else if self.scheduled == 0 && self.consumers.is_some() {
             self.step_consumers(world)?;
+        } else if self.scheduled == 0 && self.full_queues.is_some() {
+            self.schedule_restarts(world);
+            self.schedule_rollback(world);
+            self.check_payloads(world)?;
+            self.step_full_queues(world)?;
         } else if self.scheduled == 0 {
             self.schedule_restarts(world);
             self.schedule_rollback(world);
@@ -356,6 +368,11 @@ impl Guest for Brokers {
         if let Some(consumers) = &self.consumers {
             let seen = consumers.check_end(&self.programs, world)?;
             self.count(|summary| summary.consumers = seen);
+            return Ok(());
+        }
+        if let Some(full_queues) = &self.full_queues {
+            let seen = full_queues.check_end()?;
+            self.count(|summary| summary.full_queues = seen);
             return Ok(());
         }
         for client in &self.clients {

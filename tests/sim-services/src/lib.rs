@@ -46,8 +46,8 @@ pub use bifrust_sim_kv::Plan;
 use bifrust_sim_kv::{Fault, Kind, Operator, Planned, World};
 pub use client::stored::has_stored_changes;
 pub use life::{
-    ConsumerHistogram, ConsumerSummary, FIRST_CONSUMER_SEED, FIRST_LIFE_SEED, LifeHistogram,
-    LifeSummary,
+    ConsumerHistogram, ConsumerSummary, FIRST_CONSUMER_SEED, FIRST_FULL_QUEUE_SEED,
+    FIRST_LIFE_SEED, FullQueueHistogram, FullQueueSummary, LifeHistogram, LifeSummary,
 };
 pub use rollback::goes_back;
 pub use summary::{Histogram, Summary};
@@ -90,11 +90,14 @@ fn has_bursts(seed: u64) -> bool {
 
 /// The plan of a seed: faults as in the simulation of ranges, and some that only services notice.
 pub fn plan(seed: u64) -> Plan {
-    if life::is_life(seed) {
+    if !life::has_all_faults(seed) {
         return life::plan(seed);
     }
     let mut plan = plan_without_rollback(seed);
     rollback::add_to(&mut plan, seed);
+    if life::has_full_queues(seed) {
+        plan.end += life::WAIT_FOR_MISSING;
+    }
     plan
 }
 

@@ -8,9 +8,12 @@
 //! notice it, as if their heartbeats had gone on. `ledger.rs` checks deliveries and drops, and `remains.rs` what is left.
 
 mod consumers;
+mod declaring;
 mod device;
 mod environment;
+mod full_queues;
 mod ledger;
+mod link;
 mod remains;
 mod summary;
 mod tenants;
@@ -31,6 +34,8 @@ use tenants::{TOPICS, User};
 pub use consumers::{ConsumerHistogram, ConsumerSummary, FIRST_CONSUMER_SEED};
 pub(crate) use consumers::{Consumers, FIRST_MISTAKE_SEED, has_consumers, has_mistakes, is_calm};
 pub(crate) use environment::Environment;
+pub use full_queues::{FIRST_FULL_QUEUE_SEED, FullQueueHistogram, FullQueueSummary};
+pub(crate) use full_queues::{FullQueues, RULE, TINY_QUEUE, WAIT_FOR_MISSING, has_full_queues};
 pub(crate) use remains::store_over;
 pub use summary::{LifeHistogram, LifeSummary};
 
@@ -63,9 +68,14 @@ pub(crate) fn is_life(seed: u64) -> bool {
     seed >= FIRST_LIFE_SEED
 }
 
+/// Whether a seed can have each kind of fault, a rollback and an upgrade.
+pub(crate) fn has_all_faults(seed: u64) -> bool {
+    !is_life(seed) || has_full_queues(seed)
+}
+
 /// Whether requests between nodes get lost at random. Each loss delays a jump, so few seeds of ordinary life have them.
 pub(crate) fn has_lost_requests(seed: u64) -> bool {
-    !is_life(seed) || seed % 8 == 6 || has_consumers(seed) && seed % 2 == 1
+    has_all_faults(seed) || seed % 8 == 6 || has_consumers(seed) && seed % 2 == 1
 }
 
 /// The end of the plan is only a limit: a seed ends after its last round.

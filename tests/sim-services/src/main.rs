@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use bifrust_sim::seeds::Seeds;
 use bifrust_sim_services::{
-    ConsumerHistogram, FIRST_CONSUMER_SEED, FIRST_LIFE_SEED, Histogram, LifeHistogram, Violation,
+    ConsumerHistogram, FIRST_CONSUMER_SEED, FIRST_FULL_QUEUE_SEED, FIRST_LIFE_SEED,
+    FullQueueHistogram, Histogram, LifeHistogram, Violation,
 };
 use clap::{Parser, Subcommand};
 
@@ -30,6 +31,9 @@ enum Command {
     /// declared, and from 2,000,000 on members and operators make mistakes.
     #[command(subcommand)]
     Consumers(Seeds),
+    /// Runs seeds with tiny disks, on which queues become full. Their numbers count from 6,000,000,000.
+    #[command(subcommand)]
+    FullQueues(Seeds),
     /// Runs one seed again, with what happened in it.
     Replay {
         /// Which.
@@ -65,7 +69,12 @@ fn main() -> ExitCode {
             Ok::<_, Violation>(())
         }),
         Command::Consumers(seeds) => seeds.run(|seed, seen: &mut ConsumerHistogram| {
+            let seed = seed % (FIRST_FULL_QUEUE_SEED - FIRST_CONSUMER_SEED);
             seen.add(&bifrust_sim_services::run(FIRST_CONSUMER_SEED + seed)?);
+            Ok::<_, Violation>(())
+        }),
+        Command::FullQueues(seeds) => seeds.run(|seed, seen: &mut FullQueueHistogram| {
+            seen.add(&bifrust_sim_services::run(FIRST_FULL_QUEUE_SEED + seed)?);
             Ok::<_, Violation>(())
         }),
         Command::Replay { seed, fault } => {

@@ -98,6 +98,12 @@ impl Neighbours {
         self.zero + self.now()
     }
 
+    /// Gives [`Self::instant`] without a lock.
+    pub(crate) fn time(&self) -> impl Fn() -> Instant + Send + Sync + use<> {
+        let (time, zero) = (self.time.clone(), self.zero);
+        move || zero + Duration::from_nanos(time.load(Ordering::Relaxed))
+    }
+
     /// What this node tells others: of whom it has heard, and that it runs itself.
     pub(crate) fn gossip(&self) -> Members {
         let own = (self.own.id, (self.own.incarnation, self.now()));

@@ -7,7 +7,10 @@ use crate::absences::{has_late_connects, has_lost_push, has_outages, has_standst
 use crate::client::stored::has_stored_changes;
 use crate::fitness::{has_sick_nodes, has_wrong_clock};
 use crate::lapses::has_lapses;
-use crate::life::{FIRST_CONSUMER_SEED, FIRST_MISTAKE_SEED, has_consumers, has_mistakes, is_calm};
+use crate::life::{
+    FIRST_CONSUMER_SEED, FIRST_FULL_QUEUE_SEED, FIRST_MISTAKE_SEED, RULE, has_consumers,
+    has_full_queues, has_mistakes, is_calm,
+};
 use crate::operation::is_operated;
 use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 
@@ -15,6 +18,10 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// times in a seed can outdate it, which only makes the search longer. The command `planted` prints new ones.
 fn finder(fault: Fault) -> (&'static str, u64) {
     match fault {
+        Fault::DropsUnmarked
+        | Fault::MarksUnstored
+        | Fault::MarksClearedEarly
+        | Fault::MembersUnmarked => (RULE, FIRST_FULL_QUEUE_SEED),
         Fault::LanesShared => ("one member for each publisher", FIRST_CONSUMER_SEED + 4),
         Fault::LoanIdsChanged => ("QoS 2 arrives once", FIRST_CONSUMER_SEED + 2),
         Fault::SentLoansReturned => ("QoS 2 reaches one member", FIRST_CONSUMER_SEED + 4),
@@ -82,11 +89,14 @@ pub fn seeds_for(fault: Fault, first: Option<u64>) -> impl Iterator<Item = u64> 
         // Only calm seeds check for idle members.
         Fault::GroupNewsLost => |seed| has_consumers(seed) && is_calm(seed),
         _ if has_mistakes(finder(fault).1) => has_mistakes,
+        _ if has_full_queues(finder(fault).1) => has_full_queues,
         _ => is_narrow,
     };
     let (_, known) = finder(fault);
     let base = if has_mistakes(known) {
         FIRST_MISTAKE_SEED
+    } else if has_full_queues(known) {
+        FIRST_FULL_QUEUE_SEED
     } else if has_consumers(known) {
         FIRST_CONSUMER_SEED
     } else {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bifrust_channel::debts::Debts;
 use bifrust_dist::{Deliverer, Dist};
 use bifrust_inbox::sim::Service;
-use bifrust_inbox::{Inbox, LeaderChange, SessionRanges, WillSender};
+use bifrust_inbox::{Inbox, LeaderChange, QueueStandard, SessionRanges, WillSender};
 use bifrust_kv::fitness::{self, Observed};
 use bifrust_kv::testing::host::Host;
 use bifrust_kv::{Clock, Clocks, OpenError, StoredServices};
@@ -32,7 +32,7 @@ use crate::auth::Provider;
 use crate::brokers::Outbox;
 use crate::debts::Publishers;
 use crate::fitness::{Watch, wall_ahead_ms};
-use crate::life::Environment;
+use crate::life::{Environment, TINY_QUEUE, has_full_queues};
 use crate::links::Message;
 use crate::live::Channels;
 use crate::neighbours::Neighbours;
@@ -129,8 +129,12 @@ impl Program {
             mailboxes: Mailboxes::new(SHARDS),
         });
         let version = crate::upgrade::first_version(seed);
+        let standard = match has_full_queues(seed) {
+            true => TINY_QUEUE,
+            false => QueueStandard::DEFAULT,
+        };
         let seed = rng.u64(..) ^ running.start;
-        let (services, service) = open_services(&host, &ends, seed, version, life)?;
+        let (services, service) = open_services(&host, &ends, seed, version, standard, life)?;
         let late = LateAnswers::default();
         let observers = connect(&services, &ends, &late);
         let (mailboxes, now) = (ends.mailboxes.clone(), ends.neighbours().now());
@@ -265,7 +269,7 @@ fn config() -> Config {
     }
 }
 
-fn inbox_config(seed: u64) -> bifrust_inbox::Config {
+fn inbox_config(seed: u64, standard_queue: QueueStandard) -> bifrust_inbox::Config {
     // The payloads of clients are short. On most nodes they are shared nevertheless, if two sessions get them.
     bifrust_inbox::Config {
         shared_payload_min: if seed.is_multiple_of(4) { 4 << 10 } else { 1 },
@@ -274,6 +278,7 @@ fn inbox_config(seed: u64) -> bifrust_inbox::Config {
         broadcast_window: [1, 2, 16_384, 16_384][(seed / 20 % 4) as usize]
             .try_into()
             .expect("above 0"),
+        standard_queue,
         ..bifrust_inbox::Config::default()
     }
 }
@@ -300,6 +305,7 @@ fn open_services(
     ends: &Arc<Ends>,
     seed: u64,
     version: u16,
+    standard_queue: QueueStandard,
     life: Option<&Arc<Environment>>,
 ) -> Result<(Services, Service), OpenError> {
     let (ranges, running, node) = (host.node(), ends.running, node_ref(ends.running));
@@ -317,14 +323,15 @@ fn open_services(
         Some(life) => (life.auth(provider), life.clone()),
         None => (Arc::new(provider), Arc::new(NoMeters)),
     };
-    let usage = Usage::new(registry.clone(), &NoMeters);
+    let time = ends.neighbours().time();
+    let usage = Usage::over(registry.clone(), &NoMeters, time);
     let counted = life.map(|_| usage.clone());
     let service = Service::open_counted(
         &ranges,
         dist.clone(),
         registry.clone(),
         events.clone(),
-        inbox_config(seed),
+        inbox_config(seed, standard_queue),
         counted.clone(),
         &*meters,
     );

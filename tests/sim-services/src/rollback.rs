@@ -15,7 +15,7 @@ use bifrust_registry::Rollback;
 use bifrust_sim_kv::{Broken, Kind, Plan, Running, World};
 
 use crate::brokers::{Brokers, By, CLIENTS, PERSISTENT};
-use crate::life::is_life;
+use crate::life::has_all_faults;
 use crate::program::Program;
 use crate::record::End;
 use crate::tenants::of_clients;
@@ -31,7 +31,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Whether one range goes back in time: in 16 of 128 seeds. They follow each other, so they have each kind of rare case.
 pub fn goes_back(seed: u64) -> bool {
-    seed / 16 % 8 == 2 && !is_life(seed)
+    seed / 16 % 8 == 2 && has_all_faults(seed)
 }
 
 /// The time from which a seed may have the faults that no plan lists: drains, and nodes that are cut off at a connect.

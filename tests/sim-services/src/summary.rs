@@ -5,7 +5,7 @@ use std::fmt;
 use bifrust_sim::seeds::Seen;
 use bifrust_sim_kv::Report;
 
-use crate::{ConsumerSummary, LifeSummary};
+use crate::{ConsumerSummary, FullQueueSummary, LifeSummary};
 
 /// What happened in one seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,10 +68,14 @@ pub struct Summary {
     pub has_log_on_disk: bool,
     /// Subscriptions that ended because they had been dormant for too long.
     pub ended_dormancies: u64,
+    /// Marked sessions that a broker ended for lack of space.
+    pub ended_marked: u64,
     /// What happened in a seed of ordinary life.
     pub life: LifeSummary,
     /// What happened in a seed of consumers.
     pub consumers: ConsumerSummary,
+    /// What happened in a seed of full queues.
+    pub full_queues: FullQueueSummary,
     /// Terms that had a leader, beyond the first of each range.
     pub leader_changes: u64,
     /// Ranges that split off from others.

@@ -6,7 +6,7 @@ use bifrust_sim_kv::{Running, World};
 use bifrust_versions::{CURRENT, PREVIOUS};
 
 use crate::brokers::Brokers;
-use crate::life::is_life;
+use crate::life::has_all_faults;
 
 /// Nodes store a new version within this number of milliseconds of each other.
 const SPREAD_MS: u64 = 1_000;
@@ -14,7 +14,7 @@ const SPREAD_MS: u64 = 1_000;
 /// The cluster version with which a process starts. Other choices depend on remainders of 2, 3 and 7, so upgrades meet
 /// all of them.
 pub(crate) fn first_version(seed: u64) -> u16 {
-    if seed % 5 == 2 && !is_life(seed) {
+    if seed % 5 == 2 && has_all_faults(seed) {
         PREVIOUS
     } else {
         CURRENT

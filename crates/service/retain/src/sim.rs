@@ -35,7 +35,7 @@ pub fn open(node: &Node, registry: Registry) -> Result<Retain, OpenError> {
     open_counted(node, registry, None)
 }
 
-/// Like [`open`]. With `usage`, a thread counts the rows in the node's store whenever a leadership begins.
+/// Like [`open`]. With `usage`, the rows in the node's store are counted whenever a leadership begins.
 pub fn open_counted(
     node: &Node,
     registry: Registry,

@@ -155,6 +155,9 @@ impl Stored {
     /// This node leads the range from now on.
     pub fn lead(&self, range: RangeId, rows: RangeRows) {
         self.add_uncounted(range, rows);
+        if self.inner.usage.is_simulated() {
+            return self.inner.count_all();
+        }
         let _ranges = self.inner.lock();
         if self.inner.is_counting.swap(true, Ordering::Relaxed) {
             return;

@@ -93,7 +93,8 @@ impl Usage {
         Self::with_time(registry, meters, Time::default())
     }
 
-    /// Like [`Self::new`], but rates are measured by the time that `now` returns.
+    /// Like [`Self::new`], for a simulation, which has to repeat itself: rates are measured by the time that `now` returns,
+    /// and a new leader counts its rows at once instead of on a thread.
     pub fn over(
         registry: Registry,
         meters: &dyn Meters,
@@ -192,6 +193,10 @@ impl Usage {
     pub fn exceeded(&self, quota: Quota) -> Exceeded {
         self.0.exceeded[quota as usize].add(1);
         Exceeded::Quota(quota)
+    }
+
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.0.time.0.is_some()
     }
 
     pub(crate) fn name(&self, tenant: TenantNumber) -> Option<TenantName> {

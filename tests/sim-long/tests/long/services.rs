@@ -8,8 +8,8 @@ use std::process::Command;
 
 use bifrust_sim::seeds::Seen as _;
 use bifrust_sim_services::{
-    ConsumerHistogram, FIRST_CONSUMER_SEED, FIRST_LIFE_SEED, Histogram, LifeHistogram, Summary,
-    goes_back, has_stored_changes, run,
+    ConsumerHistogram, FIRST_CONSUMER_SEED, FIRST_FULL_QUEUE_SEED, FIRST_LIFE_SEED,
+    FullQueueHistogram, Histogram, LifeHistogram, Summary, goes_back, has_stored_changes, run,
 };
 
 /// The tests here run all seeds below this one.
@@ -97,6 +97,17 @@ fn seeds_of_consumers_have_each_scenario_and_find_nothing() {
     assert!(seen.is_telling(), "{seen}");
 }
 
+/// The third seed has an upgrade, and the last one a rollback.
+#[test]
+fn seeds_of_full_queues_have_each_scenario_and_find_nothing() {
+    let summaries = [0, 1, 2, 33].map(|seed| passed(FIRST_FULL_QUEUE_SEED + seed));
+    let mut seen = FullQueueHistogram::default();
+    summaries.iter().for_each(|it| seen.add(it));
+    let [.., upgraded, rolled_back] = summaries;
+    let has_both = upgraded.deliveries_before_upgrade.is_some() && rolled_back.rollbacks > 0;
+    assert!(seen.is_telling() && has_both, "{seen}");
+}
+
 mod full {
     use super::*;
 
@@ -104,6 +115,7 @@ mod full {
     fn a_seed_gives_the_same_bytes_each_time() {
         assert_eq!(passed(1), passed(1));
         assert_eq!(passed(FIRST_LIFE_SEED + 1), passed(FIRST_LIFE_SEED + 1));
+        assert_eq!(passed(FIRST_FULL_QUEUE_SEED), passed(FIRST_FULL_QUEUE_SEED));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Seeds of consumers: workers take messages from two groups while they are deployed anew, stall, and lose
 //! their rights. Three of four seeds also have the faults of simulated ranges. `consumers/record.rs` has the checks.
 
-mod link;
 mod mistakes;
 mod producer;
 mod record;
@@ -11,14 +10,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bifrust_dist::{Order, Then};
-use bifrust_inbox::{Declaration, GroupError, GroupState, Inbox};
-use bifrust_model::{TenantNumber, TopicFilter};
+use bifrust_dist::Order;
+use bifrust_inbox::Declaration;
 use bifrust_sim_kv::{Broken, Kind, Operator, Plan, Running, World};
-use parking_lot::Mutex;
 
-use super::Environment;
-use super::tenants::{self, TENANTS, User};
+use super::declaring::Declaring;
+use super::tenants::{self, User};
+use super::{Environment, FIRST_FULL_QUEUE_SEED};
 use crate::brokers::{Brokers, By};
 use crate::program::Program;
 use mistakes::Mistakes;
@@ -28,7 +26,7 @@ use worker::Worker;
 
 pub use record::{ConsumerHistogram, ConsumerSummary};
 
-/// All seeds from this one on have plans of consumers.
+/// All seeds from this one on have plans of consumers, up to those of [full queues](FIRST_FULL_QUEUE_SEED).
 pub const FIRST_CONSUMER_SEED: u64 = 5_000_000_000;
 
 /// From this seed on, the groups are not declared. Worker 0 then never unsubscribes, so that they keep their queues.
@@ -52,7 +50,7 @@ const STEP: Duration = Duration::from_millis(20);
 const DRAINING: Duration = Duration::from_secs(16);
 
 pub(crate) fn has_consumers(seed: u64) -> bool {
-    seed >= FIRST_CONSUMER_SEED
+    (FIRST_CONSUMER_SEED..FIRST_FULL_QUEUE_SEED).contains(&seed)
 }
 
 pub(crate) fn has_mistakes(seed: u64) -> bool {
@@ -100,53 +98,11 @@ fn declaration(seed: u64, group: u8) -> Declaration {
     }
 }
 
-/// Declares a group. If its members have given it a queue already, the group keeps that queue's order and partitions.
-fn declare(
-    inbox: &Inbox,
-    tenant: TenantNumber,
-    filter: TopicFilter,
-    declaration: Declaration,
-    done: Then<Result<(), GroupError>>,
-) {
-    let (again, name) = (inbox.clone(), filter.clone());
-    let declared = move |result| {
-        if result != Err(GroupError::Conflict) {
-            return done(result);
-        }
-        let (inbox, filter) = (again.clone(), name.clone());
-        let read = move |state: Result<GroupState, _>| match state.map(|it| it.declaration) {
-            Ok(Declaration {
-                order, partitions, ..
-            }) => inbox.declare_group(
-                tenant,
-                filter,
-                Declaration {
-                    order,
-                    partitions,
-                    ..declaration
-                },
-                done,
-            ),
-            Err(error) => done(Err(error)),
-        };
-        again.group(tenant, name, Box::new(read));
-    };
-    inbox.declare_group(tenant, filter, declaration, Box::new(declared));
-}
-
-/// How far the declaration of a group is.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Declaring {
-    Due,
-    Since(Duration),
-    Done,
-}
-
 /// The clients and the operator of a seed.
 pub(crate) struct Consumers {
     seed: u64,
     pub(crate) environment: Arc<Environment>,
-    declaring: [Arc<Mutex<Declaring>>; 2],
+    declaring: [Declaring; 2],
     /// The processes that have the tenants and their settings.
     ready: BTreeSet<Running>,
     producers: Vec<Producer>,
@@ -172,7 +128,7 @@ impl Consumers {
         Self {
             seed,
             environment: Arc::default(),
-            declaring: [(); 2].map(|()| Arc::new(Mutex::new(Declaring::Due))),
+            declaring: Default::default(),
             ready: BTreeSet::new(),
             producers: (0..2).map(Producer::new).collect(),
             workers: (0..WORKERS)
@@ -238,35 +194,9 @@ impl Consumers {
     /// Repeats each declaration until a node has confirmed it. Returns whether all are confirmed.
     fn declare(&self, serving: &[&Program], world: &mut World) -> bool {
         let mut is_done = true;
-        for (group, state) in (0..).zip(&self.declaring) {
-            let known = *state.lock();
-            is_done &= known == Declaring::Done;
-            let is_due = match known {
-                Declaring::Due => true,
-                Declaring::Since(at) => world.now() > at + Duration::from_secs(3),
-                Declaring::Done => false,
-            };
-            let program = world.random().choice(serving).filter(|_| is_due);
-            let Some((program, tenant)) =
-                program.and_then(|it| Some((it, it.registry.known(&TENANTS[0].name())?)))
-            else {
-                continue;
-            };
-            *state.lock() = Declaring::Since(world.now());
-            let state = state.clone();
-            let declared = move |result: Result<(), _>| {
-                if result.is_ok() {
-                    *state.lock() = Declaring::Done;
-                }
-            };
-            let filter = TopicFilter::new(GROUPS[usize::from(group)].into()).expect("a filter");
-            declare(
-                program.inbox(),
-                tenant.number,
-                filter,
-                declaration(self.seed, group),
-                Box::new(declared),
-            );
+        for (group, declaring) in (0..).zip(&self.declaring) {
+            let filter = GROUPS[usize::from(group)];
+            is_done &= declaring.step(filter, declaration(self.seed, group), serving, world);
         }
         is_done
     }

@@ -2,7 +2,6 @@
 
 use std::ops::Bound::{self, Unbounded};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bifrust_sim_kv::{Broken, Kind, World};
 use bifrust_storage::{
@@ -17,27 +16,19 @@ use crate::program::Program;
 /// The nodes that may have a lease on a range of routes. These rows belong to no tenant.
 const ROSTERS: Keyspace = Keyspace("dist_nodes");
 
-/// Maximum real time for the product's thread that counts the rows of a new leader. No tenant has a quota, so the
-/// timing of that thread does not change what happens in a seed.
-const CENSUS_WITHIN: Duration = Duration::from_secs(20);
-
 pub(super) fn check(programs: &[Option<Program>], world: &World) -> Result<(), Broken> {
     for service in [Kind::Inbox, Kind::Dist, Kind::Retain] {
         world.check_replicas(service, |rows| check_rows(service, rows))?;
     }
-    let deadline = Instant::now() + CENSUS_WITHIN;
     for program in programs.iter().flatten() {
         for tenant in &TENANTS {
             let tenant = program
                 .registry
                 .known(&tenant.name())
                 .expect("all nodes are ready");
-            let used = || program.usage.on_this_node(tenant.number);
-            while !used().is_zero() && Instant::now() < deadline {
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            let used = program.usage.on_this_node(tenant.number);
             let node = program.running.node;
-            check_levels(&format!("tenant {} on node {node}", tenant.name), used())?;
+            check_levels(&format!("tenant {} on node {node}", tenant.name), used)?;
         }
     }
     Ok(())

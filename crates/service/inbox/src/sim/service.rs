@@ -20,7 +20,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Opens the sessions. What tenants have stored is not counted, because that needs a thread.
+    /// Opens the sessions. What tenants have stored is not counted.
     pub fn open(
         node: &Node,
         dist: Dist,
@@ -31,7 +31,7 @@ impl Service {
         Self::open_counted(node, dist, registry, events, config, None, &NoMeters)
     }
 
-    /// Like [`Self::open`]. With `usage`, a thread counts the rows in the node's store whenever a leadership begins.
+    /// Like [`Self::open`]. With `usage`, the rows in the node's store are counted whenever a leadership begins.
     pub fn open_counted(
         node: &Node,
         dist: Dist,

@@ -209,3 +209,23 @@ fn rewinds_that_leave_messages_out_are_found() {
 fn rewinds_that_are_carried_out_twice_are_found() {
     assert!(is_found(Fault::RewindsRepeated));
 }
+
+#[test]
+fn drops_that_mark_no_session_are_found() {
+    assert!(is_found(Fault::DropsUnmarked));
+}
+
+#[test]
+fn marks_that_are_not_stored_are_found() {
+    assert!(is_found(Fault::MarksUnstored));
+}
+
+#[test]
+fn marks_that_are_cleared_before_the_client_knows_are_found() {
+    assert!(is_found(Fault::MarksClearedEarly));
+}
+
+#[test]
+fn losses_of_groups_that_mark_no_member_are_found() {
+    assert!(is_found(Fault::MembersUnmarked));
+}

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bifrust_mqtt_codec::{self as codec, Ack, Packet, PacketId, Qos, Version};
 use bifrust_sim_kv::{Broken, World};
 
-use super::link::Link;
 use super::record::Record;
+use crate::life::link::Link;
 use crate::life::tenants::User;
 use crate::packet::{Published, payload};
 use crate::program::Program;

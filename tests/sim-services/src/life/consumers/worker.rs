@@ -10,9 +10,9 @@ use bifrust_mqtt_codec::{
 };
 use bifrust_sim_kv::{Broken, World};
 
-use super::link::Link;
 use super::record::{Record, Session};
 use super::{GROUPS, WORKERS};
+use crate::life::link::Link;
 use crate::life::tenants::User;
 use crate::packet::published;
 use crate::program::Program;

@@ -13,9 +13,9 @@ use bifrust_sim_kv::{Broken, World};
 use super::ACK_TIMEOUT;
 use super::ledger::Ledger;
 use crate::life::consumers::GROUPS;
-use crate::life::consumers::link::Link;
 use crate::life::consumers::record::Record;
 use crate::life::consumers::worker::number_of;
+use crate::life::link::Link;
 use crate::life::tenants::User;
 use crate::program::Program;
 

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use super::ACK_TIMEOUT;
 use super::ledger::{Ledger, Rewind};
 use super::member::{Member, Role};
-use crate::life::consumers::{GROUPS, declare};
+use crate::life::consumers::GROUPS;
+use crate::life::declaring::declare;
 use crate::life::tenants::TENANTS;
 use crate::program::Program;
 

@@ -1,4 +1,4 @@
-//! The connection of a producer or a worker.
+//! The connection of a client that reads its socket at each step.
 
 use std::net::Ipv4Addr;
 
@@ -68,5 +68,10 @@ impl Link {
 
     pub(super) fn close(&self) {
         self.socket.close();
+    }
+
+    /// Breaks the connection. What the client has not read is lost.
+    pub(super) fn reset(&self) {
+        self.socket.reset();
     }
 }
