@@ -187,6 +187,14 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustQueueFilling", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_inbox_room_used_percent{job="mqtt", instance="a"}', values: 0+1x60}
+    promql_expr_test:
+      - {eval_time: 45m, expr: 'ALERTS{alertname="BifrustRoomFilling", alertstate="firing"}', exp_samples: []}
+      - eval_time: 55m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustRoomFilling", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt"}', value: 1}]
   # A change of the leader does not restart the wait.
   - interval: 1m
     input_series:

@@ -127,6 +127,13 @@ groups:
         annotations:
           summary: "Over 1 % of the publishes on {{ $labels.instance }} wait more than 500 ms for their acknowledgement."
           description: Check sync times and CPU of all nodes; add nodes, or set a quota for the tenant that causes the load.
+      - alert: BifrustRoomFilling
+        expr: max by (job) (max_over_time(bifrust_inbox_room_used_percent[2m])) >= 50
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A tenant or a queue of {{ $labels.job }} has used half of what the disk or the quota leaves to it."
+          description: The health names it. Bring the consumer back, end its session, or enlarge the disk or the quota.
       - alert: BifrustQueueFilling
         # A new leader measures its queues only after 15 s.
         expr: max by (job) (max_over_time(bifrust_inbox_long_queue_fill_percent[2m])) >= 75
@@ -134,7 +141,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A long queue of {{ $labels.job }} is at least 75 % full."
-          description: The log of its leader names the client. Bring the consumer back, or raise the limit with `bifrust client limit`.
+          description: The log of its leader names the client. Bring the consumer back, enlarge the disk, or raise a limit that was set with `bifrust client limit`.
       - alert: BifrustQueueExpiring
         expr: max by (job) (max_over_time(bifrust_inbox_long_queue_expiry_percent[2m])) >= 75
         for: 2m
@@ -178,7 +185,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Subscribers of {{ $labels.job }} lose messages, because their queues are full."
-          description: Find the slow or absent clients with `bifrust client list`; speed them up, end their sessions, or raise SessionInboxSize.
+          description: Find the slow or absent clients with `bifrust client list`; speed them up, end their sessions, or give their queues more room.
       - alert: BifrustAuthenticationErrors
         expr: sum by (job, instance) (rate(bifrust_events_total{type=~"AUTH_ERROR|ACCESS_CONTROL_ERROR"}[5m])) > 0
         for: 10m

@@ -288,6 +288,7 @@ impl Inbox {
             hub.timer.add_now(Task::SURVEY);
             hub.timer.add_now(Task::FIND_GROUPS);
         }
+        hub.timer.add_now(Task::WatchRoom);
         hub.timer.start();
     }
 

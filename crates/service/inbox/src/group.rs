@@ -247,7 +247,7 @@ pub struct GroupPartition {
     pub number: u8,
     /// Its messages.
     pub size: GroupSize,
-    /// Its limits: messages and bytes.
+    /// Its limits: messages, and bytes as far as the disk and the quota allow. See [`Declaration::NO_LIMIT`].
     pub limits: (u64, u64),
 }
 
@@ -329,8 +329,10 @@ pub struct MeasuredPartition {
     pub history_bytes: u64,
     /// Number of connected members.
     pub members: u64,
-    /// The used share of its message or byte limit, whichever is higher, in per cent.
+    /// The used share of its limits or of its room, whichever is highest, in per cent.
     pub fill_percent: u64,
+    /// The used share of what the disk and the quota leave to it, in per cent.
+    pub room_percent: u64,
     /// In partition 0 of an automatic queue with messages, how much of its session expiry each member has used at least,
     /// in per cent.
     pub expiry_percent: u64,

@@ -54,7 +54,7 @@ pub use seat::{
     Backlog, Blame, EarlierLoan, Failure, FoundQueue, GroupNews, IdBlock, Leave, Loan, LoanPush,
     Offer, Outcomes, Report, SeatKey, SeatRef, SeatReply, Turn,
 };
-pub use server::{BACKLOG_STEP_MS, BACKLOG_STEPS, FullQueue, OtherNodes, WillClaim};
+pub use server::{BACKLOG_STEP_MS, BACKLOG_STEPS, FullQueue, OtherNodes, RoomWarnings, WillClaim};
 
 pub use session::{
     Cause, Detach, DormantMark, InboundId, ListedSubscription, Open, Opened, SessionRef, Settle,

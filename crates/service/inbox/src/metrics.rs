@@ -33,6 +33,8 @@ pub(crate) struct Metrics {
     pub(crate) long_queue_fill: Gauge,
     /// The highest share of a session expiry that has passed for one of them, in per cent.
     pub(crate) long_queue_expiry: Gauge,
+    /// The highest share of its room that a queue or a tenant has used, in per cent.
+    pub(crate) room_used: Gauge,
     /// Messages refused by full queues or removed from them, by QoS.
     overflowed: [Counter; 3],
     /// Of those, the ones that were refused.
@@ -107,11 +109,15 @@ impl Metrics {
             ),
             long_queue_fill: gauge(
                 "bifrust_inbox_long_queue_fill_percent",
-                "Used share of the message or byte limit of the fullest long queue led by this node.",
+                "Used share of the limits or the room of the fullest long queue led by this node.",
             ),
             long_queue_expiry: gauge(
                 "bifrust_inbox_long_queue_expiry_percent",
                 "Highest share of the session expiry that has passed for a long queue led by this node.",
+            ),
+            room_used: gauge(
+                "bifrust_inbox_room_used_percent",
+                "Highest share of its room on the disk or in the quota that a tenant or queue led by this node has used.",
             ),
             overflowed: [overflowed("0"), overflowed("1"), overflowed("2")],
             refused: dropped("persistent_full"),

@@ -71,6 +71,7 @@ pub(crate) use command::{
 };
 pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
+pub(crate) use listing::LongQueue;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use payloads::check as check_payloads;
 #[cfg(feature = "testing")]

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, RowKey, RowKind, RowName, Snapshot};
-use bifrust_inbox::FullQueue;
-use bifrust_model::{DEFAULT_TENANT, TenantName};
+use bifrust_inbox::{FullQueue, RoomWarnings};
+use bifrust_model::{DEFAULT_TENANT, TenantName, TenantNumber};
 use bifrust_mqtt::Services;
 use bifrust_registry::{Occupancy, Registry};
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,10 @@ pub(crate) struct Notices {
     pub(crate) slow_logins: u64,
     /// Some queues that have dropped or refused messages within the last minute because they were full, in words.
     pub(crate) full_queues: Vec<String>,
+    /// Some tenants and queues that have used half of their room, in words.
+    pub(crate) filling: Vec<String>,
+    /// Some sessions that hold much and were never resumed, in words.
+    pub(crate) never_resumed: Vec<String>,
     /// Some members on this node that hold up their group, in words.
     pub(crate) stalled_members: Vec<String>,
     /// Number of tenants whose routes do not fit into the node's memory.
@@ -161,22 +165,46 @@ impl UnusedSections {
 
 /// The [`Notices::full_queues`] of this node.
 pub(crate) fn full_queues(services: &Services) -> Vec<String> {
-    let named = services
-        .inbox
-        .full_queues()
+    let queues = services.inbox.full_queues().into_iter();
+    queues.filter_map(|it| queue_name(services, it)).collect()
+}
+
+/// The [`Notices::filling`] of this node.
+pub(crate) fn filling(services: &Services) -> Vec<String> {
+    let RoomWarnings {
+        tenants, queues, ..
+    } = services.inbox.room_warnings();
+    let tenant_name = |it| {
+        Some(format!(
+            "the tenant {}",
+            services.registry.by_number(it)?.name
+        ))
+    };
+    let queues = queues.into_iter().filter_map(|it| queue_name(services, it));
+    tenants
         .into_iter()
-        .filter_map(|(tenant, queue)| {
-            let tenant = &services.registry.by_number(tenant)?.name;
-            Some(match queue {
-                FullQueue::Session(client) => {
-                    format!("session {} of the tenant {tenant}", quoted(client.as_str()))
-                }
-                FullQueue::Group(filter) => {
-                    format!("group {} of the tenant {tenant}", quoted(filter.as_str()))
-                }
-            })
-        });
-    named.collect()
+        .filter_map(tenant_name)
+        .chain(queues)
+        .collect()
+}
+
+/// The [`Notices::never_resumed`] of this node.
+pub(crate) fn never_resumed(services: &Services) -> Vec<String> {
+    let sessions = services.inbox.room_warnings().never_resumed.into_iter();
+    let queues = sessions.map(|it| (it.tenant, FullQueue::Session(it.client)));
+    queues.filter_map(|it| queue_name(services, it)).collect()
+}
+
+fn queue_name(services: &Services, (tenant, queue): (TenantNumber, FullQueue)) -> Option<String> {
+    let tenant = &services.registry.by_number(tenant)?.name;
+    Some(match queue {
+        FullQueue::Session(client) => {
+            format!("session {} of the tenant {tenant}", quoted(client.as_str()))
+        }
+        FullQueue::Group(filter) => {
+            format!("group {} of the tenant {tenant}", quoted(filter.as_str()))
+        }
+    })
 }
 
 /// The [`Notices::stalled_members`] of this node.

@@ -87,12 +87,14 @@ impl Inbox {
             filter,
             done,
             move |first, Declared { declaration, .. }, done| {
-                let filter = first.filter.clone();
+                let (filter, outlook) = (first.filter.clone(), groups.hub.outlook(tenant));
                 let read = move |states: Result<Vec<_>, _>| {
                     done(
                         states
                             .map_err(|_| GroupError::Unavailable)
-                            .and_then(|states| combined(filter, states).ok_or(GroupError::NoQueue)),
+                            .and_then(|states| {
+                                combined(filter, states, outlook).ok_or(GroupError::NoQueue)
+                            }),
                     )
                 };
                 groups.states(&first, declaration.partitions, true, Box::new(read));
@@ -162,6 +164,11 @@ impl Inbox {
         self.hub().full_queues()
     }
 
+    /// What uses up its room among the data that this node leads, as it was some seconds ago.
+    pub fn room_warnings(&self) -> crate::RoomWarnings {
+        self.hub().room_watch.warnings.lock().clone()
+    }
+
     /// Reads a group's declaration, and passes it to `then` with the group's first partition.
     pub(super) fn with_group<T: 'static>(
         &self,
@@ -226,14 +233,18 @@ fn completed(done: Then<Result<(), GroupError>>) -> Then<bool> {
     })
 }
 
-fn combined(filter: TopicFilter, partitions: Vec<PartitionState>) -> Option<GroupState> {
+fn combined(
+    filter: TopicFilter,
+    partitions: Vec<PartitionState>,
+    outlook: crate::server::Outlook,
+) -> Option<GroupState> {
     let head = partitions.first()?.head;
     let mut declaration = head.declared.declaration;
     let (mut size, mut members) = (GroupSize::default(), BTreeMap::new());
     let (mut parts, mut history) = (Vec::new(), GroupHistory::default());
     for (number, partition) in (0..).zip(partitions) {
         size.add(&partition.size);
-        parts.push(partition.partition(number));
+        parts.push(partition.partition(number, outlook.bytes_of_full(partition.holding())));
         let own = partition.head.history;
         (history.messages, history.bytes) = (
             history.messages + own.kept.messages,

@@ -40,6 +40,7 @@ pub(crate) struct Hub {
     pub(crate) full_groups: FullGroups,
     pub(crate) watched: Watched,
     pub(crate) overflows: Overflows,
+    pub(crate) room_watch: super::room_watch::RoomWatch,
     /// Says whether the disk is nearly full.
     pub(crate) store: bifrust_storage::Store,
     /// What is left of the fullest disk that stores sessions.
@@ -89,6 +90,7 @@ impl Hub {
             full_groups: Default::default(),
             watched: Default::default(),
             overflows: Default::default(),
+            room_watch: Default::default(),
             store: node.store().clone(),
             fullest_disk: node.fullest_disk(),
             standard_queue: config.standard_queue,

@@ -8,11 +8,12 @@ use bifrust_model::{SessionKey, TenantName};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::room_watch::{OfSessions, greatest};
 use super::{Hub, Outcome, Task, Tasks};
+use crate::QueueSize;
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
-use crate::store::{Answer, Command, IndexQueue, Query, Reply};
-use crate::{QueueSize, SessionLimits};
+use crate::store::{Answer, Command, Holding, IndexQueue, LongQueue, Query, Reply};
 
 /// Milliseconds between two measurements.
 const MEASURE_EVERY_MS: u64 = 15_000;
@@ -68,6 +69,20 @@ struct Measurement {
     fill_percent: u64,
     /// The share of the session expiry that has passed.
     expiry_percent: u64,
+    /// The used share of what the disk and the quota leave to the queue.
+    room_percent: u64,
+    /// The bytes of a queue beyond the standard size whose client has left and never come back.
+    never_resumed_bytes: Option<u64>,
+}
+
+fn of_sessions<'a>(all: impl Iterator<Item = &'a Measurement> + Clone) -> OfSessions {
+    let fullest = all.clone().map(|it| (it.room_percent, it.session.clone()));
+    let never_resumed = all.filter_map(|it| Some((it.never_resumed_bytes?, it.session.clone())));
+    let never_resumed = greatest(never_resumed.collect()).into_iter();
+    OfSessions {
+        fullest: greatest(fullest.collect()),
+        never_resumed: never_resumed.map(|(_, session)| session).collect(),
+    }
 }
 
 impl Hub {
@@ -110,35 +125,36 @@ impl Hub {
         self.timer.add_now(Task::Survey { from, until });
     }
 
-    fn measurement(
-        &self,
-        session: &SessionKey,
-        size: &QueueSize,
-        own: SessionLimits,
-        expiry: Option<(u32, u64)>,
-    ) -> Option<Measurement> {
+    fn measurement(&self, session: &SessionKey, queue: LongQueue) -> Option<Measurement> {
+        let LongQueue {
+            limits: own, size, ..
+        } = queue;
         let tenant = self.tenants.tenant(session.tenant)?;
-        let settings = tenant.settings.load();
-        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
-        let messages = percent(
-            size.messages,
-            own.messages
-                .or(settings.session_inbox_size)
-                .map_or(u64::MAX, u64::from),
-        );
-        let bytes = percent(
-            size.bytes,
-            own.bytes
-                .or(settings.session_inbox_bytes)
-                .unwrap_or(u64::MAX),
-        );
-        let expiry_percent = self.expiry_percent(expiry);
+        let (messages_max, bytes_max) = self.chosen_limits(&tenant.settings.load());
+        let (messages_max, bytes_max) = (own.messages.or(messages_max), own.bytes.or(bytes_max));
+        let percent = |used: u64, limit: Option<u64>| {
+            limit.map_or(0, |it| used.saturating_mul(100) / it.max(1))
+        };
+        let room_percent = self.outlook(session.tenant).queue_percent(Holding {
+            messages: size.messages,
+            bytes: size.bytes,
+            is_connected: queue.is_connected,
+            spares_quota: !own.refuses_publishers && bytes_max.is_none(),
+        });
+        let standard = self.standard_queue;
+        let is_large =
+            size.messages >= u64::from(standard.messages) || size.bytes >= standard.bytes;
+        let is_left = !queue.is_connected && !queue.was_resumed;
         Some(Measurement {
             tenant: tenant.name.clone(),
             session: session.clone(),
-            expiry_percent,
-            age_seconds: self.oldest_age(size).unwrap_or(0),
-            fill_percent: messages.max(bytes),
+            expiry_percent: self.expiry_percent(queue.expiry),
+            age_seconds: self.oldest_age(&size).unwrap_or(0),
+            fill_percent: percent(size.messages, messages_max.map(u64::from))
+                .max(percent(size.bytes, bytes_max))
+                .max(room_percent),
+            room_percent,
+            never_resumed_bytes: (is_large && is_left).then_some(size.bytes),
         })
     }
 }
@@ -205,6 +221,7 @@ impl Tasks {
             metrics.long_queue_fill.set(most(|it| it.fill_percent));
             metrics.long_queue_expiry.set(most(|it| it.expiry_percent));
             hub.long_queues.warn(all.clone());
+            *hub.room_watch.of_sessions.lock() = of_sessions(all.clone());
             metrics.long_queues.set(all.count() as i64);
             // The schedule drops a task that becomes due while it is still running.
             done(Outcome::Done);
@@ -221,9 +238,7 @@ impl Tasks {
         let found = move |answer| {
             let measurement = match answer {
                 Ok(Answer::LongQueue(None)) => return done(None),
-                Ok(Answer::LongQueue(Some((limits, expiry, size)))) => {
-                    hub.measurement(&session, &size, limits, expiry)
-                }
+                Ok(Answer::LongQueue(Some(queue))) => hub.measurement(&session, queue),
                 _ => None,
             };
             hub.watch_queue(session);

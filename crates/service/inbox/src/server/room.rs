@@ -3,6 +3,7 @@
 use bifrust_model::{Settings, Tenant, TenantNumber};
 
 use super::Hub;
+use super::outlook::Outlook;
 use crate::store::{Bounds, Room, TenantUse};
 
 impl Hub {
@@ -37,9 +38,20 @@ impl Hub {
         })
     }
 
+    /// How much the tenant and its queues can still grow.
+    pub(crate) fn outlook(&self, tenant: TenantNumber) -> Outlook {
+        let quota = (self.reporting.usage.as_ref()).and_then(|usage| usage.queue_quota(tenant));
+        Outlook {
+            standard: self.standard_queue,
+            disk: self.fullest_disk.get(),
+            tenant: self.use_of(tenant, quota),
+        }
+    }
+
+    /// Without counts, the tenant may be the owner of all that is stored.
     pub(super) fn use_of(&self, tenant: TenantNumber, quota: Option<u64>) -> TenantUse {
         let usage = self.reporting.usage.as_ref();
-        let (queued, retained) = usage.map_or((0, 0), |usage| usage.stored_bytes(tenant));
+        let (queued, retained) = usage.map_or((u64::MAX, 0), |usage| usage.stored_bytes(tenant));
         TenantUse {
             queued,
             retained,

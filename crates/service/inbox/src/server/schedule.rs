@@ -59,6 +59,8 @@ pub(crate) enum Task {
     Survey { from: Bytes, until: Option<Bytes> },
     /// Set the metrics of long queues.
     MeasureQueues,
+    /// Look for tenants and queues that use up their room.
+    WatchRoom,
     /// Delete expired messages from a queue.
     Purge { session: SessionKey },
     /// Repair the routes of a session, so that they agree with its subscriptions.
@@ -132,6 +134,7 @@ impl Task {
             Self::Scan { .. }
             | Self::Survey { .. }
             | Self::MeasureQueues
+            | Self::WatchRoom
             | Self::FindGroups { .. } => None,
             Self::Lose { session, .. }
             | Self::Expire { session, .. }
@@ -163,6 +166,7 @@ impl Task {
             Self::Scan { .. }
                 | Self::Survey { .. }
                 | Self::MeasureQueues
+                | Self::WatchRoom
                 | Self::ForgetWill { .. }
                 | Self::CallRoutes { .. }
                 | Self::CheckRoom { .. }

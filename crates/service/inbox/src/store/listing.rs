@@ -152,8 +152,17 @@ fn paged_size(
     })
 }
 
-/// The limits of a long queue's session, its expiry in seconds and its end while its client is away, and the queue's size.
-pub(crate) type LongQueue = (SessionLimits, Option<(u32, u64)>, QueueSize);
+/// A long queue and its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LongQueue {
+    pub(crate) limits: SessionLimits,
+    /// While the client is away, the session expiry in seconds and its end.
+    pub(crate) expiry: Option<(u32, u64)>,
+    pub(crate) is_connected: bool,
+    pub(crate) was_resumed: bool,
+    /// Without the tail.
+    pub(crate) size: QueueSize,
+}
 
 pub(super) fn long_queue(
     read: &dyn Read,
@@ -168,11 +177,13 @@ pub(super) fn long_queue(
     };
     let meta = readable(Meta::decode(meta))?;
     let expiry = meta.expires_ms.map(|at_ms| (meta.expiry_seconds, at_ms));
-    Ok(Some((
-        meta.limits,
+    Ok(Some(LongQueue {
+        limits: meta.limits,
         expiry,
-        paged_size(read, &prefix, &totals)?,
-    )))
+        is_connected: meta.owner.is_some(),
+        was_resumed: meta.was_resumed,
+        size: paged_size(read, &prefix, &totals)?,
+    }))
 }
 
 pub(super) fn queue_size(

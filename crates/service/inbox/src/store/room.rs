@@ -38,7 +38,7 @@ pub(crate) struct Room {
 }
 
 /// A queue before it gets a message.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Holding {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
@@ -56,6 +56,12 @@ pub(crate) struct TenantUse {
     pub(crate) retained: u64,
     /// The quota for `queued`.
     pub(crate) quota: Option<u64>,
+}
+
+impl TenantUse {
+    pub(crate) fn bytes(self) -> u64 {
+        self.queued.saturating_add(self.retained)
+    }
 }
 
 impl Room {
@@ -85,7 +91,7 @@ impl Room {
             return room;
         };
         room.on_disk = disk.free;
-        if disk.is_crowded_by(tenant.queued.saturating_add(tenant.retained)) {
+        if disk.is_crowded_by(tenant.bytes()) {
             let is_stopped = disk.is_below(ABSENT_STOP_PART);
             room.absent = if is_stopped { 0 } else { standard.small_bytes };
             if disk.is_below(SCARCE_PART) {

@@ -70,6 +70,16 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
             "full queues have dropped or refused messages in the last minute: {queues}"
         ))
     }));
+    causes.extend(names(all, |it| &it.filling).map(|holders| {
+        Kind::Filling.warning(format!(
+            "these have used at least half of what the disk or the quota leaves to them: {holders}"
+        ))
+    }));
+    causes.extend(names(all, |it| &it.never_resumed).map(|sessions| {
+        Kind::NeverResumed.warning(format!(
+            "sessions hold much, and their clients have never come back: {sessions}"
+        ))
+    }));
     causes.extend(names(all, |it| &it.stalled_members).map(|members| {
     Kind::StalledMember.warning(format!("members hold up their group, because they do not acknowledge their oldest message: {members}"))
 }));

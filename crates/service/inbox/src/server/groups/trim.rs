@@ -22,8 +22,9 @@ const CHECKPOINTS_MAX: usize = 64;
 /// A history that exceeds its limit is cut to this part below the limit, so that not every message causes a trim.
 const SLACK_PART: u64 = 32;
 
-/// Histories shrink from this percentage of the tenant's quota on, so that they take no room from queues.
-const QUOTA_PERCENT: u64 = 90;
+/// Histories shrink from this percentage of the tenant's quota or of its room on the disk on, so that they take no room
+/// from queues.
+const ROOM_PERCENT: u64 = 90;
 
 /// Milliseconds between two trims of a history that is too large.
 const AGAIN_AFTER_MS: u64 = 100;
@@ -67,13 +68,15 @@ impl Hub {
             self.reporting
                 .usage
                 .as_ref()
-                .map_or(0, |it| it.queued_bytes_above(tenant, QUOTA_PERCENT))
+                .map_or(0, |it| it.queued_bytes_above(tenant, ROOM_PERCENT))
         };
         if kept == 0 {
             None
         } else if kept > max {
             Some((kept - max + max / SLACK_PART, HistoryCut::Size))
-        } else if !self.store.admits_writes() {
+        } else if !self.store.admits_writes()
+            || self.outlook(tenant).tenant_percent() >= ROOM_PERCENT
+        {
             Some((kept.div_ceil(2), HistoryCut::Disk))
         } else {
             // Other partitions of the tenant see the same excess, so none of them cuts all of it at once.

@@ -190,7 +190,8 @@ impl Hub {
             .tenant(key.tenant)
             .map(|tenant| tenant.settings.load_full());
         let session_limits = settings.map_or((Some(0), Some(0)), |it| self.chosen_limits(&it));
-        let size = state.size;
+        let (size, outlook) = (state.size, self.outlook(key.tenant));
+        let room_percent = outlook.queue_percent(state.holding());
         let mut watched = self.watched.lock();
         let watch = self.open_watch(&mut watched, key);
         watch.keeps_history = state.head.keeps_history();
@@ -208,7 +209,11 @@ impl Hub {
                 .iter()
                 .filter(|seat| seat.row.offer.is_some())
                 .count() as u64,
-            fill_percent: state.partition(key.number).fill_percent(),
+            fill_percent: state
+                .partition(key.number, None)
+                .fill_percent()
+                .max(room_percent),
+            room_percent,
         });
         let (now_ms, every_ms) = (
             self.clock.now_ms(),

@@ -140,11 +140,28 @@ pub(crate) struct StateExtension {
 }
 
 impl PartitionState {
-    pub(crate) fn partition(&self, number: u8) -> crate::GroupPartition {
+    pub(crate) fn holding(&self) -> crate::store::Holding {
+        let declaration = &self.head.declared.declaration;
+        crate::store::Holding {
+            messages: self.head.messages,
+            bytes: self.head.bytes,
+            is_connected: self.seats.iter().any(|it| it.row.connection.is_some()),
+            spares_quota: !declaration.refuses_publishers && !declaration.has_byte_limit(),
+        }
+    }
+
+    /// `room` are the bytes at which the disk or the quota will make the partition full.
+    pub(crate) fn partition(&self, number: u8, room: Option<u64>) -> crate::GroupPartition {
+        let (limits, none) = (self.head.limits(), crate::Declaration::NO_LIMIT);
+        let (messages, bytes) = self.head.declared.declaration.chosen_limits();
+        let bytes = bytes.map_or(none, |_| limits.1);
         crate::GroupPartition {
             number,
             size: self.size,
-            limits: self.head.limits(),
+            limits: (
+                messages.map_or(none, |_| limits.0),
+                bytes.min(room.unwrap_or(none)),
+            ),
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::schema::{
     Entry, Reader, SessionDeadline, WillDeadline, message_len, put_address, take_address,
 };
 use crate::store::AtEnd;
-use crate::store::Marks;
 use crate::store::old_queues::Survey;
 use crate::store::query::{Answer, Due, RouteChange};
+use crate::store::{LongQueue, Marks};
 use crate::{QueueSize, SessionPage, Skipped, StoredSession};
 
 const VERSION: u8 = 1;
@@ -79,8 +79,8 @@ by_kind! {
         11 => Limits(limits)
         13 => Records(records)
         14 => Survey(survey)
-        15 => LongQueue(queue)
         16 => Group(answer)
+        17 => LongQueue(queue)
     }
     Due, "kind of deadline" {
         1 => Session(deadline)
@@ -96,6 +96,7 @@ in_order! {
     Entry { header, message }
     SessionDeadline { epoch, incarnation, owner, due_ms, is_unrouted, changed_at }
     Survey { long, unindexed, next }
+    LongQueue { limits, expiry, is_connected, was_resumed, size }
     Skipped { count, ids }
 }
 

@@ -25,7 +25,8 @@ impl Wire for Query {
     }
 }
 
-// Number 13 is not reused: a node of release 0.5.0 asks its own ranges with it, and gives up when they have another leader.
+// Numbers 13 and 17 are not reused: a node of release 0.5.0 asks its own ranges with them, and gives up when they have
+// another leader.
 by_kind! {
     Query, "kind of query" {
         1 => Exists(session)
@@ -43,9 +44,9 @@ by_kind! {
         14 => Search { prefix, from, limit, part }
         15 => Records { session, incarnation, after }
         16 => Survey { from, until }
-        17 => LongQueue(session)
         18 => Skipping(page)
         19 => Group(query)
+        20 => LongQueue(session)
     }
 }
 
