@@ -140,6 +140,8 @@ def start_nodes(trial: testbed.Trial) -> restartable.Nodes:
     nodes = restartable.Nodes(trial, config, links | testbed.cloud_disk(trial.folder), patience)
     for tenant in "fleet", "other":
         trial.run("tenant", "create", tenant, *(f"--quota={name}={value}" for name, value in QUOTAS.items()))
+    if trial.options.declared:
+        trial.run("group", "allow", GROUP, "--user", "client", "--tenant", "fleet")
     trial.declare(GROUP, "fleet")
     return nodes
 

@@ -46,6 +46,8 @@ pub struct Matched {
     is_stale: AtomicBool,
     /// Whether the match was used since the cache last considered evicting it.
     was_used: AtomicBool,
+    /// Whether the groups without a queue were told that they are left out.
+    pub(crate) has_left_out: AtomicBool,
 }
 
 impl Matched {
@@ -58,6 +60,7 @@ impl Matched {
             leases: Box::default(),
             is_stale: AtomicBool::new(false),
             was_used: AtomicBool::new(true),
+            has_left_out: AtomicBool::new(false),
         }
     }
 
@@ -163,11 +166,11 @@ impl Matched {
     }
 
     /// The groups that get no message, because `groups_max` others do. The groups of operators do not count.
-    pub fn groups_left_out(&self, groups_max: usize) -> &[Group] {
+    pub(crate) fn groups_left_out(&self, groups_max: usize) -> &[Group] {
         &self.groups[self.served_groups(groups_max).len()..]
     }
 
-    /// Picks a member of each group that is not [left out](Self::groups_left_out).
+    /// Picks a member of each group that `groups_max` does not leave out.
     pub fn pick_members(&self, message: &Message, seed: u64, groups_max: usize) -> Picks {
         let groups = self.served_groups(groups_max).iter().enumerate();
         groups

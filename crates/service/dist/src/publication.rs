@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bifrust_model::{Message, Tenant};
 
-use crate::{Matched, Pick, PublishError, Then};
+use crate::{Group, Matched, Pick, PublishError, Then};
 
 /// Identifies a QoS 2 publish of a persistent session, or a will. A repetition has the same key, so
 /// that receivers accept the message only once.
@@ -83,6 +83,9 @@ pub trait Deliverer: Send + Sync {
     ) {
         self.deliver(publication, matched, picks, done);
     }
+
+    /// Lets the members of these groups learn that they miss a message of QoS 1 or 2, because of `MaxGroupFanout`.
+    fn leave_out(&self, _: &Publication, _: &[Group]) {}
 
     /// Whether messages are accepted at present. If not, do not deliver to sessions of the other
     /// kind either: the publisher will send the refused message again, and they would get it twice.

@@ -2,5 +2,6 @@
 
 use crate::sizes::start;
 
+mod groups;
 mod packet_ids;
 mod transient;

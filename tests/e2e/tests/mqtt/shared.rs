@@ -191,7 +191,8 @@ fn settings_bound_groups() {
         for group in 0..4 {
             members[0].subscribe(&format!("$share/{group}/fanout"), 1);
         }
-        members[1].publish(&Publish::new("fanout", "x").qos(1));
+        // With QoS 1, the group that is left out would lose its member.
+        members[1].send_publish(&Publish::new("fanout", "x"));
         drain(&mut members, 3);
         for (name, member) in ["a", "b", "c"].iter().zip(members) {
             member.disconnect();

@@ -8,6 +8,7 @@ use bifrust_dist::{
 };
 use bifrust_inbox::GroupNews;
 use bifrust_model::{EventKind, Qos};
+use bifrust_mqtt_codec::ReasonCode;
 
 use super::Fanout;
 use crate::client::Connected;
@@ -59,6 +60,9 @@ impl Fanout<'_> {
 
     /// Delivers a message to a member in this shard, or passes it on if the member cannot take it.
     pub(crate) fn deliver_shared(&mut self, to: ConnectionId, shared: Shared) {
+        if shared.notice == Notice::LeftOut {
+            return self.end_left_out(to, &shared);
+        }
         if to.slot == Handoff::NO_SLOT {
             return self.move_shared(shared);
         }
@@ -73,6 +77,24 @@ impl Fanout<'_> {
         }
         if let Some(shared) = self.offer_shared(to, shared) {
             self.pass_on(self.cx.member(to), shared);
+        }
+    }
+
+    /// Disconnects a member whose group has missed a message, like one whose queue has overflowed.
+    #[cold]
+    fn end_left_out(&mut self, member: ConnectionId, shared: &Shared) {
+        if member.slot != Handoff::NO_SLOT
+            && let Some(mut client) = self.client::<Connected>(member)
+        {
+            let why = format!(
+                "the group {} has missed a message, because more groups match its topic than MaxGroupFanout allows",
+                shared.filter
+            );
+            client.close_later(Ending::of(
+                EventKind::Overflowed,
+                ReasonCode::QUOTA_EXCEEDED,
+                why,
+            ));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Deliverer, Matched, MemberId, Pick, Publication, PublishError};
+use bifrust_dist::{Deliverer, Group, Matched, MemberId, Pick, Publication, PublishError};
 use bifrust_inbox::{Delivery, GroupNews, LoanPush, Owner, Push};
 use bifrust_model::{NodeRef, SessionKey, TenantNumber};
 use bifrust_session_dict::{ConnectionRef, Connections};
@@ -128,6 +128,12 @@ impl Deliverer for Mailboxes {
     ) {
         self.deliver_here(None, publication, matched, picks);
         done(Ok(()));
+    }
+
+    fn leave_out(&self, publication: &Publication, groups: &[Group]) {
+        for (to, shared) in Shared::left_out(publication, groups) {
+            self.post(usize::from(to.shard), Handoff::mail(to, shared));
+        }
     }
 
     /// Always true, since each receiver has its own limit.

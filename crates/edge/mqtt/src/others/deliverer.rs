@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bifrust_channel::publishes::Batch;
-use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, share_done};
+use bifrust_dist::{Deliverer, Group, Matched, Pick, Publication, PublishError, share_done};
 use bifrust_model::NodeRef;
 
 use super::handover::Handover;
 use super::parcels::key_of;
 use super::{Elsewhere, OtherNodes, outcome};
-use crate::mailbox::{Mailboxes, Then};
+use crate::mailbox::{Handoff, Mailboxes, Then};
+use crate::session::share::Shared;
 
 /// The live sessions of all nodes.
 pub struct LiveSessions {
@@ -59,6 +60,21 @@ impl Deliverer for LiveSessions {
         self.mailboxes
             .deliver_here(Some(self.node), publication, &here, picks);
         dones.into_iter().for_each(|done| done(Ok(())));
+    }
+
+    fn leave_out(&self, publication: &Publication, groups: &[Group]) {
+        for (to, shared) in Shared::left_out(publication, groups) {
+            if to.node == self.node {
+                (self.mailboxes).post(usize::from(to.shard), Handoff::mail(to, shared));
+            } else {
+                let handover = vec![Handover {
+                    to,
+                    shared,
+                    done: None,
+                }];
+                Handover::send_all(handover, to.node, &*self.others, &self.mailboxes);
+            }
+        }
     }
 
     fn admits(&self) -> bool {

@@ -24,6 +24,7 @@ const MEMBER: u8 = 0x81;
 const FOUND_FULL: u8 = 1;
 const NOTICE_DUE: u8 = 1 << 1;
 const NOTICE_GIVEN: u8 = 1 << 2;
+const NOTICE_LEFT_OUT: u8 = 1 << 3;
 
 /// Size in bytes from which a parcel for a member takes no more messages.
 const MEMBER_BYTES: usize = 16 << 10;
@@ -102,6 +103,7 @@ fn member_parcel(carried: &[Handover], bytes: usize) -> Parcel {
         Notice::Owed => 0,
         Notice::Due => NOTICE_DUE,
         Notice::Given => NOTICE_GIVEN,
+        Notice::LeftOut => NOTICE_LEFT_OUT,
     };
     head.put_u8(notice | if shared.found_full { FOUND_FULL } else { 0 });
     head.put_u32_le(u32::try_from(members.len()).unwrap_or(u32::MAX));
@@ -130,6 +132,7 @@ fn read_member(tenant: &Arc<Tenant>, mut body: Bytes) -> Option<(LiveMember, Vec
     let notice = match flags & !FOUND_FULL {
         NOTICE_DUE => Notice::Due,
         NOTICE_GIVEN => Notice::Given,
+        NOTICE_LEFT_OUT => Notice::LeftOut,
         _ => Notice::Owed,
     };
     let length = body.get_u32_le() as usize;

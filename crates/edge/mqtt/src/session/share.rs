@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bifrust_dist::{LiveMember, OnlineGuard, Publication};
+use bifrust_dist::{Group, LiveMember, MemberId, OnlineGuard, Publication};
 use bifrust_model::{Qos, Tenant, TopicFilter};
 
 use super::balance::{Backlog, Balance};
@@ -26,6 +26,8 @@ pub(crate) enum Notice {
     Due,
     /// Its last member was disconnected for a full queue. Otherwise one backlog would disconnect all other members too.
     Given,
+    /// The group is beyond `MaxGroupFanout`, and the message is already counted as dropped. Its member is disconnected.
+    LeftOut,
 }
 
 /// A message for one member of a group.
@@ -57,6 +59,31 @@ impl Shared {
             unreached: None,
             is_in_doubt: false,
         }
+    }
+
+    /// A [`Notice::LeftOut`] for one connected member with QoS 1 or 2 of each group that has one.
+    pub(crate) fn left_out(publication: &Publication, groups: &[Group]) -> Vec<(LiveMember, Self)> {
+        let publication = Arc::new(Publication {
+            key: None,
+            chain: None,
+            ..publication.clone()
+        });
+        let notice = |group: &Group| {
+            let member =
+                group.fullest(|it| it.options.qos > Qos::AtMostOnce && !it.id.is_durable())?;
+            let MemberId::Live(to) = member.id else {
+                return None;
+            };
+            let notice = Notice::LeftOut;
+            Some((
+                to,
+                Self {
+                    notice,
+                    ..Self::new(&publication, &group.filter)
+                },
+            ))
+        };
+        groups.iter().filter_map(notice).collect()
     }
 }
 

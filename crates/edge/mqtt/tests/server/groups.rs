@@ -1,10 +1,10 @@
-//! Members of a `$share` group that do not keep up.
+//! Members of a `$share` group that do not keep up, or whose group is beyond `MaxGroupFanout`.
 
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 
 use bifrust_model::Settings;
-use bifrust_mqtt_codec::{Connect, Packet, Qos, Version};
+use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
 use crate::client::{ack, numbered, staying};
 use crate::node::{Client, Node};
@@ -116,4 +116,18 @@ fn a_new_member_takes_its_share_of_a_backlog() {
     }
     assert_shared(&[&old, &new], 1_000);
     assert!((400..=600).contains(&new.got.len()), "{}", new.got.len());
+}
+
+#[test]
+fn a_group_beyond_the_fanout_loses_a_member_and_readers_with_qos_0_push_out_no_other_group() {
+    let node = Node::with_one_shard(Settings::default().with(|it| it.max_group_fanout = 1));
+    let mut reader = node.client("reader");
+    reader.subscribe("$share/a/t", Qos::AtMostOnce);
+    let mut served = Member::join(&node, ("served", false), 5, GROUP);
+    let mut left_out = Member::join(&node, ("left-out", false), 5, "$share/z/t");
+    publish(&mut node.client("p"), 1..=3);
+    served.work_for(&node, 1);
+    assert_shared(&[&served], 3);
+    assert_eq!(left_out.client.read_end(), Some(ReasonCode::QUOTA_EXCEEDED));
+    reader.expect_nothing();
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bifrust_model::{TenantNumber, TopicFilter};
+use bifrust_model::{Qos, TenantNumber, TopicFilter};
 use bytes::Bytes;
 
 use super::joining::Joining;
@@ -144,6 +144,27 @@ impl Dist {
         }
     }
 
+    /// Treats the groups beyond `groups_max` as full, so that their members learn of the gap. Returns their number.
+    #[inline]
+    pub fn leave_out(
+        &self,
+        publication: &Publication,
+        matched: &Matched,
+        groups_max: usize,
+    ) -> usize {
+        let groups = matched.groups_left_out(groups_max);
+        if !groups.is_empty() && publication.message.qos > Qos::AtMostOnce {
+            let queues = groups.iter().take_while(|it| it.queue.is_some()).count();
+            let (with_queue, others) = groups.split_at(queues);
+            self.durable().leave_out(publication, with_queue);
+            // Once is enough: the member that is told loses its route, and the next message has a new match.
+            if !matched.has_left_out.swap(true, Ordering::Relaxed) {
+                self.live().leave_out(publication, others);
+            }
+        }
+        groups.len()
+    }
+
     /// Picks a member of each matching group, of as many groups as the tenant's `MaxGroupFanout`
     /// allows.
     pub(super) fn picks(&self, publication: &Publication, matched: &Matched) -> Picks {
@@ -151,7 +172,7 @@ impl Dist {
             return Picks::new();
         }
         let max = publication.tenant.settings.load().max_group_fanout as usize;
-        let left_out = matched.groups_left_out(max).len();
+        let left_out = self.leave_out(publication, matched, max);
         self.0.groups_left_out.add(left_out as u64);
         self.0.dropped.add(left_out as u64);
         if let Some(observe) = self.0.left_out_observer.get().filter(|_| left_out > 0) {

@@ -1,6 +1,7 @@
 //! Upgrades from the program of the previous release, which `./verify upgrade` builds.
 
 mod billing;
+mod declared_groups;
 mod groups;
 mod rights;
 

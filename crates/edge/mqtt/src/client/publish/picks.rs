@@ -77,8 +77,10 @@ impl<P: WithSession> Client<'_, P> {
         if let Some(waiting) = self.state.inbound.get(number)
             && waiting.picks.is_none()
         {
+            let dist = &self.cx.edge.services.dist;
+            let left_out = dist.leave_out(&waiting.publication, matched, max);
             let topic = waiting.publication.message.topic.clone();
-            self.leave_out_groups(&topic, matched, max);
+            self.report_left_out(&topic, left_out, max);
         }
     }
 
@@ -144,14 +146,14 @@ impl<P: WithSession> Client<'_, P> {
             return Picks::new();
         }
         let max = publication.tenant.settings.load().max_group_fanout as usize;
-        self.leave_out_groups(&publication.message.topic, matched, max);
+        let left_out = (self.cx.edge.services.dist).leave_out(publication, matched, max);
+        self.report_left_out(&publication.message.topic, left_out, max);
         let seed = self.cx.next_seed();
         matched.pick_members(&publication.message, seed, max)
     }
 
     /// Counts and reports the matching groups beyond `max`, which do not get a message.
-    fn leave_out_groups(&mut self, topic: &bifrust_model::Topic, matched: &Matched, max: usize) {
-        let left_out = matched.groups_left_out(max).len();
+    fn report_left_out(&mut self, topic: &bifrust_model::Topic, left_out: usize, max: usize) {
         if left_out == 0 {
             return;
         }
