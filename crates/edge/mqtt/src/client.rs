@@ -31,6 +31,7 @@ mod explain;
 pub(crate) mod input;
 pub(crate) mod late;
 mod leave;
+mod loss_mark;
 mod member_waits;
 pub(crate) mod memory;
 mod observe;

@@ -41,6 +41,7 @@ mod primitive;
 mod properties;
 mod publish;
 mod reason;
+pub mod session;
 mod subscribe;
 mod template;
 mod user;

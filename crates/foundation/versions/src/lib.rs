@@ -41,3 +41,6 @@ pub const UNTOLD_SESSIONS: u16 = 8;
 /// Inserts say what the disk and the tenant's quota leave to a queue, and the settings for the size of queues and for the
 /// expiry of MQTT 3 sessions can be `none`.
 pub const ROOM: u16 = 8;
+
+/// A session that loses a message is marked, a session can drop its oldest message, and declarations are upgraded.
+pub const LOSS_MARKS: u16 = 8;

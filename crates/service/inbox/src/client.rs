@@ -13,6 +13,7 @@ mod groups;
 mod inbound;
 mod leader_change;
 mod listing;
+mod loss_marks;
 mod members;
 mod queue;
 mod reconcile;

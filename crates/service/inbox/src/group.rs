@@ -88,6 +88,8 @@ pub struct GroupOptions {
     pub keep_seconds: u32,
     /// Maximum size of the history in bytes. 0: [`Declaration::bytes`].
     pub keep_bytes: u64,
+    /// Whether the group was declared before cluster version 8, and is not [upgraded](Declaration::upgraded) yet.
+    pub has_old_defaults: bool,
 }
 
 impl GroupOptions {
@@ -102,6 +104,7 @@ impl GroupOptions {
         ack_timeout_seconds: 0,
         keep_seconds: 0,
         keep_bytes: 0,
+        has_old_defaults: false,
     };
 }
 
@@ -113,6 +116,35 @@ impl Declaration {
     /// The most bytes that one member adds to the limit of an automatic queue, so that the sum of all fits into its field.
     /// A member without a limit adds this, for messages too.
     pub(crate) const MEMBER_MAX: u64 = 1 << 44;
+
+    /// The default limits of release 0.5.0: messages and bytes.
+    pub const OLD_DEFAULT_LIMITS: (u64, u64) = (1_000_000, 1 << 30);
+
+    /// The declaration without the defaults of release 0.5.0, which dropped messages while the disk had room.
+    #[must_use]
+    pub fn upgraded(self) -> Self {
+        if !self.options.has_old_defaults {
+            return self;
+        }
+        let unless = |limit, default| {
+            if limit == default {
+                Self::NO_LIMIT
+            } else {
+                limit
+            }
+        };
+        Self {
+            messages: unless(self.messages, Self::OLD_DEFAULT_LIMITS.0),
+            bytes: unless(self.bytes, Self::OLD_DEFAULT_LIMITS.1),
+            refuses_publishers: !self.options.drops_oldest,
+            options: GroupOptions {
+                sets_aside_refused: true,
+                has_old_defaults: false,
+                ..self.options
+            },
+            ..self
+        }
+    }
 
     /// The limits that somebody has chosen: messages and bytes.
     pub fn chosen_limits(&self) -> (Option<u64>, Option<u64>) {

@@ -66,6 +66,8 @@ pub(crate) struct Metrics {
     pub(crate) session_ended: Counter,
     /// Queued messages that expired before they were sent.
     pub(crate) expired: Counter,
+    /// Number of sessions that got a mark.
+    pub(crate) marked: Counter,
     /// Number of wills sent.
     pub(crate) wills_sent: Counter,
     /// Failed attempts to send a will. They are repeated.
@@ -153,6 +155,10 @@ impl Metrics {
             by_operator: dropped("removed"),
             session_ended: dropped("session_ended"),
             expired: dropped("expired"),
+            marked: meters.counter(Meter::new(
+                "bifrust_inbox_sessions_marked",
+                "Persistent sessions that have lost messages, and whose clients get Session Present 0.",
+            )),
             wills_sent: meters.counter(Meter::new("bifrust_inbox_wills_sent", "Wills sent.")),
             wills_failed: meters.counter(Meter::new(
                 "bifrust_inbox_wills_failed",

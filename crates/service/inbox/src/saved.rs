@@ -37,6 +37,8 @@ pub struct SavedSession {
     pub certificates: Vec<u128>,
     /// Its latest connection, if that had ended when the backup was taken.
     pub last_end: Option<EndedConnection>,
+    /// Whether its client must get Session Present 0, because the session has lost messages or is new to it.
+    pub is_marked: bool,
     incarnation: u64,
     expiry_seconds: u32,
     expires_ms: Option<u64>,
@@ -53,6 +55,7 @@ impl SavedSession {
         let meta = Meta::decode(value)?;
         Ok(Self {
             client,
+            is_marked: meta.is_untold || meta.marked_ms().is_some(),
             user: meta.user,
             window: meta.window,
             limits: meta.limits,
@@ -170,6 +173,7 @@ mod tests {
             limits: SessionLimits::default(),
             certificates: Vec::new(),
             last_end: None,
+            is_marked: false,
             incarnation: 7,
             expiry_seconds,
             expires_ms,

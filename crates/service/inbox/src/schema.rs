@@ -5,7 +5,7 @@
 //!
 //! | Keyspace | Key after (tenant, client, 0) | Record |
 //! |---|---|---|
-//! | `inbox_meta` | 1 | [`Meta`]: user, connection and expiry of the session, and how its last connection ended |
+//! | `inbox_meta` | 1 | [`Meta`]: user, connection, expiry and [`LossMark`] of the session, and how its last connection ended |
 //! | `inbox_meta` | 2, incarnation | [`Cursor`]: lower bounds for the numbers of queued entries, of the next entry and of the next inbound publish |
 //! | `inbox_meta` | 3, incarnation, seq | PUBREC was received, and the message is deleted |
 //! | `inbox_meta` | 4, incarnation, packet id | [`Inbound`]: a QoS 2 publish from the client, not released yet |
@@ -60,7 +60,7 @@ pub(crate) use key::{
     BODY, DEADLINE, DeadlineKey, HOLDERS, KeyRange, META, PAYLOAD, Prefix, SUB, align_split,
     client_of_meta, number_at_end, parse_deadline, tenant_prefix,
 };
-pub(crate) use meta::Meta;
+pub(crate) use meta::{LossMark, Meta};
 pub(crate) use pages::{Branch, QueuePage, Totals, TreeNode};
 pub(crate) use payload::{
     Holders, decode_holder_keys, decode_payload, encode_holder_keys, encode_payload,

@@ -10,6 +10,7 @@ mod full;
 mod groups;
 mod leads;
 mod long_queues;
+mod loss_marks;
 mod losses;
 mod moves;
 mod online;

@@ -40,6 +40,8 @@ pub struct Opened {
     pub session_present: bool,
     /// Whether the client has yet to learn that the session is new. Call [`crate::Inbox::told`] when it has got CONNACK.
     pub is_untold: bool,
+    /// Whether the session is untold because it has lost messages.
+    pub is_marked: bool,
     /// The connection's number. It increases with each connection of the session.
     pub epoch: u64,
     /// The session's number. Each session of a client has a different one.

@@ -19,6 +19,7 @@ mod index;
 mod insert;
 mod limits;
 mod listing;
+mod loss_mark;
 mod old_queues;
 mod pages;
 mod payloads;
@@ -65,9 +66,9 @@ use crate::{Delivery, EndedConnection};
 pub(crate) use command::{
     AtEnd, Attach, AttachMode, Attached, BeginInbound, Bounds, CheckRoom, ClaimWill, Command,
     ConfirmRoutes, Detach, End, EndRetained, Expire, Extend, Forget, Hold, InboundContent,
-    IndexQueue, Insert, InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge,
-    Reconcile, ReleaseInbound, ReleaseWill, Reply, SetDormant, SetLimits, Settle, SettleMode,
-    StorePicks, Subscribe, Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
+    IndexQueue, Insert, InsertRetained, Keyed, MarkLoss, MarkMember, MarkSeated, PublisherRecord,
+    Purge, Reconcile, ReleaseInbound, ReleaseWill, Reply, SetDormant, SetLimits, Settle,
+    SettleMode, StorePicks, Subscribe, Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use insert::sort_by_key;
 pub(crate) use limits::QUEUE_BYTES_AT_QUOTA;
@@ -125,6 +126,20 @@ pub(crate) enum Effect {
         qos: Qos,
         lost: Overflow,
         topic: Option<Topic>,
+    },
+    /// A session has lost a message without anybody's choice.
+    Marked {
+        session: SessionKey,
+        /// Whether the session had no mark before.
+        is_first: bool,
+        /// Whether its own queue has lacked room.
+        is_full: bool,
+    },
+    /// The connection of a marked session has to end.
+    CloseMarked {
+        session: SessionKey,
+        to: ConnectionRef,
+        epoch: u64,
     },
     /// Expired messages were deleted from a queue.
     Expired {
@@ -195,7 +210,7 @@ pub(crate) enum Effect {
 pub(crate) enum Overflow {
     /// The new one is refused.
     Newest,
-    /// The oldest one of QoS 0 is removed to make room.
+    /// The oldest one, or the oldest one of QoS 0, is removed to make room.
     Oldest,
     /// The oldest one that is held for a dormant subscription is removed to make room.
     Held,
@@ -340,7 +355,8 @@ impl Coprocessor for Store {
             Command::SetLimits(command) => limits::set(heads, rows, &command),
             Command::CheckRoom(command) => limits::check_room(heads, rows, command, effects),
             Command::Purge(command) => purge::apply(heads, rows, &command, effects),
-            Command::SetDormant(command) => dormant::set(heads, rows, &command),
+            Command::SetDormant(command) => dormant::set(heads, rows, &command, effects),
+            Command::MarkLoss(command) => loss_mark::apply(heads, rows, &command, effects),
             Command::Hold(command) => dormant::hold(heads, rows, &command),
             Command::Forget(command) => tidy::forget(rows, &command),
             Command::MarkSeated(command) => subscribe::mark_seated(heads, rows, &command),

@@ -38,6 +38,8 @@ pub struct StoredSession {
     pub address: Option<SocketAddr>,
     /// The latest connection that has ended.
     pub last_end: Option<EndedConnection>,
+    /// When the session has lost the first message of which its client does not know yet, in milliseconds.
+    pub marked_ms: Option<u64>,
 }
 
 impl StoredSession {
@@ -60,6 +62,8 @@ pub struct SessionLimits {
     pub bytes: Option<u64>,
     /// Whether publishers are refused while the queue is full. Otherwise their messages are dropped for this session.
     pub refuses_publishers: bool,
+    /// Whether a full queue drops its oldest message instead of the new one. Needs cluster version 8.
+    pub drops_oldest: bool,
 }
 
 /// Which sessions to list.

@@ -63,6 +63,7 @@ fn checked_limits(
         messages: new.queued_messages,
         bytes: new.queued_bytes,
         refuses_publishers: new.refuse_publishers,
+        drops_oldest: false,
     })
 }
 

@@ -138,6 +138,7 @@ pub fn declaration_of(
         options: GroupOptions {
             drops_oldest: fields.drop_oldest.unwrap_or(base.options.drops_oldest),
             is_paused: base.options.is_paused,
+            has_old_defaults: base.options.has_old_defaults,
             sets_aside_refused: true,
             ack_timeout_seconds: fields
                 .ack_timeout_seconds

@@ -219,6 +219,9 @@ impl Client<'_, Connected> {
         seat: SeatId,
         result: Result<SeatReply, InboxError>,
     ) -> Result<(), Ending> {
+        // No loan is sent while the seats resume, so only exchanges of earlier connections are released then.
+        let is_forgotten = (self.state.persistent.as_ref()).is_some_and(|it| it.forgets_exchanges)
+            && self.state.seats().is_some_and(Seats::is_resuming);
         let reply = result
             .inspect_err(|error| self.report().error(EventKind::InboxTransientError, error))
             .ok();
@@ -227,6 +230,11 @@ impl Client<'_, Connected> {
             .seats_mut()
             .map(|seats| seats.take_reply(seat, reply, self.cx.now_ms))
         {
+            Some(Sequel::Release(ids)) if is_forgotten => {
+                if let Some(seats) = self.state.seats_mut() {
+                    ids.into_iter().for_each(|id| seats.finish(id));
+                }
+            }
             Some(Sequel::Release(ids)) => ids
                 .into_iter()
                 .for_each(|id| self.send_pubrel(id, ReasonCode::SUCCESS)),

@@ -57,6 +57,7 @@ impl Client<'_, Connected> {
             Timer::MemberWait => self.check_member_waits()?,
             Timer::Dormancy => self.check_dormancy()?,
             Timer::Blocked => self.check_blocked()?,
+            Timer::Marked => self.close_if_exchanged()?,
             Timer::Retry => {
                 self.connection.is_retrying = false;
                 self.retry_scans();

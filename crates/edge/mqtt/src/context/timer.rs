@@ -60,6 +60,8 @@ pub(crate) enum Timer {
     Dormancy,
     /// A queued message may have waited too long for its packet identifier.
     Blocked,
+    /// The QoS 2 exchanges of a marked session may be over.
+    Marked,
     /// Repeats the removal of a route; `slot` is the index of the filter.
     Route,
 }

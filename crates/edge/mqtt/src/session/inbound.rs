@@ -210,6 +210,12 @@ impl Inbound {
         seen.copied().unwrap_or(Seen::New)
     }
 
+    /// Whether a QoS 2 publish waits for PUBREC or PUBREL.
+    pub(crate) fn has_open_qos2(&self) -> bool {
+        let mut all = self.ids.iter().flat_map(|ids| ids.values());
+        all.any(|seen| *seen != Seen::Begun)
+    }
+
     /// Marks a QoS 2 identifier as in use.
     pub(crate) fn begin(&mut self, id: u16) {
         self.set(id, Seen::Pending);

@@ -92,6 +92,11 @@ pub(crate) struct Persistent {
     pub(crate) blocked: Option<NonZeroU64>,
     /// One of the newest finished entries. The client has passed over older ones that are still in flight.
     pub(crate) finished: u64,
+    /// Set once the session is marked: when the connection ends at the latest.
+    pub(crate) closes_ms: Option<NonZeroU64>,
+    /// Whether the client has forgotten the QoS 2 exchanges of earlier connections, as MQTT 5 demands after Session
+    /// Present 0. Most libraries keep them with MQTT 3, and deliver such a message only at PUBREL.
+    pub(crate) forgets_exchanges: bool,
     ready: VecDeque<Delivery>,
     loan: Loaded,
     /// Sequence number of the first entry when the connection began.
@@ -145,6 +150,8 @@ impl Persistent {
             read_ahead: None,
             blocked: None,
             finished: 0,
+            closes_ms: None,
+            forgets_exchanges: false,
             ready: VecDeque::new(),
             loan: Loaded::new(loan),
             first: next,

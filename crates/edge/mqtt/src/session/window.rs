@@ -146,6 +146,12 @@ impl Window {
             .partition_point(|(number, _)| *number <= STAND_INS)
     }
 
+    /// Whether the client has yet to complete the exchange of a QoS 2 message.
+    pub(crate) fn has_open_qos2(&self) -> bool {
+        use Progress::{AwaitPubcomp, AwaitPubrec, Receiving};
+        (self.entries.iter()).any(|(_, it)| matches!(it, AwaitPubrec | Receiving | AwaitPubcomp))
+    }
+
     /// The packet identifiers of the unfinished messages.
     pub(crate) fn ids(&self) -> impl Iterator<Item = u16> {
         let unfinished = self

@@ -52,6 +52,7 @@ impl RestoringQueue {
     pub(super) fn continue_with(&mut self, next: &SavedPartition) {
         let is_own = next.key.filter == self.first.filter && next.created == self.saved.created;
         self.source = is_own.then(|| next.clone());
+        self.saved.has_unmarked_losses |= is_own && next.has_unmarked_losses;
     }
 
     pub(super) fn queue(
@@ -71,6 +72,10 @@ impl RestoringQueue {
     }
 
     pub(super) fn complete(self) -> Result<(), IntakeError> {
+        if self.target.is_some() && self.saved.has_unmarked_losses {
+            wait(|done| self.services.inbox.mark_members(&self.first, done))?
+                .map_err(IntakeError::unavailable)?;
+        }
         self.target
             .map_or(Ok(()), |_| self.mark(self.saved.created).map(drop))
     }

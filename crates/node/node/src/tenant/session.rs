@@ -35,6 +35,7 @@ const UNLIMITED: SessionLimits = SessionLimits {
     messages: Some(u32::MAX),
     bytes: Some(u64::MAX),
     refuses_publishers: false,
+    drops_oldest: false,
 };
 
 /// Calls a service and waits for its answer.
@@ -87,6 +88,8 @@ pub(super) struct Restoring {
     /// Position after the last message in the queue.
     queue_end: u64,
     is_queue_full: bool,
+    /// Whether the client has to learn of a loss: one before the backup, or what the restore leaves out.
+    is_marked: bool,
     /// The session expiry and the limits once it is complete.
     expiry_seconds: u32,
     limits: SessionLimits,
@@ -236,6 +239,7 @@ impl Restoring {
             incarnation: opened.incarnation,
             queue_end: opened.queue_end,
             is_queue_full: false,
+            is_marked: saved.is_marked,
             expiry_seconds,
             limits: saved.limits,
             last_end: saved.last_end,
@@ -308,6 +312,7 @@ impl Restoring {
             return Err(self.changed());
         }
         self.is_queue_full = queued.taken < count;
+        self.is_marked |= self.is_queue_full;
         restored.messages += queued.taken as u64;
         restored.messages_left_out += (count - queued.taken) as u64;
         Ok(())
@@ -344,6 +349,7 @@ impl Restoring {
                 .iter()
                 .filter(|one| **one == Subscribed::QuotaExceeded);
             let refused = refused.count();
+            self.is_marked |= refused > 0;
             restored.subscriptions += (results.len() - refused) as u64;
             restored.subscriptions_left_out += refused as u64;
             // The client has received the retained messages, or they are in the queue.
@@ -359,6 +365,12 @@ impl Restoring {
     pub(super) fn complete(&mut self, restored: &mut Restored) -> Result<(), IntakeError> {
         if !self.is_complete {
             self.replace_own_limits(self.limits)?;
+            if self.is_marked {
+                let (inbox, key) = (&self.services.inbox, self.session.key());
+                insist(TRY_FOR, |done| {
+                    inbox.mark_loss(&key, self.incarnation, done)
+                })?;
+            }
             insist(TRY_FOR, |done| {
                 let how = leaving(self.expiry_seconds, self.last_end);
                 self.services.inbox.detach(&self.session, how, done);

@@ -97,6 +97,7 @@ impl Inbox {
         Opened {
             session_present: false,
             is_untold: false,
+            is_marked: false,
             epoch,
             incarnation: epoch,
             earlier_wills: Vec::new(),
@@ -424,6 +425,7 @@ fn opened(attached: Attached, held: Held) -> Opened {
     Opened {
         session_present: attached.session_present,
         is_untold: attached.is_untold,
+        is_marked: attached.is_marked,
         epoch: attached.epoch,
         incarnation,
         earlier_wills: Vec::new(),

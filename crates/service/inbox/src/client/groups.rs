@@ -35,11 +35,17 @@ impl Inbox {
         &self,
         tenant: TenantNumber,
         filter: TopicFilter,
-        declaration: Declaration,
+        mut declaration: Declaration,
         done: Then<Result<(), GroupError>>,
     ) {
         if !fits(&filter, &declaration) {
             return done(Err(GroupError::Invalid));
+        }
+        if self.hub().marks_losses() {
+            declaration = declaration.upgraded();
+        } else {
+            // Nodes of the previous release read only this kind.
+            declaration.options.has_old_defaults = true;
         }
         let (groups, key) = (self.groups(), PartitionKey::first(tenant, filter));
         let (first, stamp) = (key.clone(), self.hub().clock.stamp().0);

@@ -28,6 +28,8 @@ pub struct SavedPartition {
     pub declaration: Declaration,
     /// Equal in all partitions of a group, unless one of them is left from a deleted group.
     pub created: u64,
+    /// Whether the partition has lost messages for which the group's members were not marked yet.
+    pub has_unmarked_losses: bool,
     prefix: GroupPrefix,
     lanes: BTreeMap<u16, LaneRow>,
     /// The entries that are lent or have come back.
@@ -46,12 +48,15 @@ impl SavedPartition {
             return Ok(None);
         }
         let key = GroupPrefix::parse(key).ok_or(RecordError::Invalid("key of a group"))?;
-        let declared = HeadRow::from_row(value)?.declared;
+        let HeadRow {
+            declared, losses, ..
+        } = HeadRow::from_row(value)?;
         Ok((!declared.is_deleted).then(|| Self {
             prefix: GroupPrefix::new(&key),
             key,
             declaration: declared.declaration,
             created: declared.created,
+            has_unmarked_losses: losses.are_unmarked(),
             lanes: BTreeMap::new(),
             open: BTreeSet::new(),
         }))

@@ -1,6 +1,7 @@
 //! The main row of a session: its user, its connection and its expiry.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bifrust_model::record::{self, RecordError};
@@ -56,6 +57,20 @@ pub(crate) struct Meta {
     pub(crate) address: Option<SocketAddr>,
     /// The latest connection that has ended. `None` in old rows.
     pub(crate) last_end: Option<EndedConnection>,
+    pub(crate) loss_mark: LossMark,
+}
+
+/// What a session has lost without anybody's choice. `store/loss_mark.rs` has the rules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LossMark {
+    /// The time of the first loss of which the client may not know, in milliseconds since 1970.
+    pub(crate) since_ms: Option<NonZeroU64>,
+    /// Whether there was a loss after the client's latest connect, whose CONNACK therefore does not report it.
+    pub(crate) is_new: bool,
+    /// Whether the client's latest connection has to end.
+    pub(crate) closes: bool,
+    /// Whether the queue takes no messages until it is below half of its room.
+    pub(crate) is_draining: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -98,6 +113,34 @@ struct MetaRecord {
     connections: Bytes,
     #[prost(bool, tag = "18")]
     is_untold: bool,
+    /// 0 without a mark.
+    #[prost(uint64, tag = "19")]
+    marked_ms: u64,
+    /// The flags of the [`LossMark`].
+    #[prost(uint32, tag = "21")]
+    mark_flags: u32,
+    #[prost(bool, tag = "22")]
+    drops_oldest: bool,
+}
+
+const IS_NEW: u32 = 1;
+const CLOSES: u32 = 1 << 1;
+const IS_DRAINING: u32 = 1 << 2;
+
+impl LossMark {
+    fn flags(self) -> u32 {
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        flag(self.is_new, IS_NEW) | flag(self.closes, CLOSES) | flag(self.is_draining, IS_DRAINING)
+    }
+
+    fn of_record(since_ms: u64, flags: u32) -> Self {
+        Self {
+            since_ms: NonZeroU64::new(since_ms),
+            is_new: flags & IS_NEW != 0,
+            closes: flags & CLOSES != 0,
+            is_draining: flags & IS_DRAINING != 0,
+        }
+    }
 }
 
 impl Meta {
@@ -121,6 +164,9 @@ impl Meta {
             refuses_publishers: self.limits.refuses_publishers,
             certificates: (self.certificates.iter().flat_map(|it| it.to_be_bytes())).collect(),
             connections: self.encode_connections(),
+            marked_ms: self.marked_ms().unwrap_or(0),
+            mark_flags: self.loss_mark.flags(),
+            drops_oldest: self.limits.drops_oldest,
         };
         record::encode(VERSION, &record)
     }
@@ -166,6 +212,7 @@ impl Meta {
                 messages: record.messages_max,
                 bytes: record.bytes_max,
                 refuses_publishers: record.refuses_publishers,
+                drops_oldest: record.drops_oldest,
             },
             certificates: certificates
                 .iter()
@@ -174,7 +221,13 @@ impl Meta {
                 .collect(),
             address: address.transpose()?.flatten(),
             last_end: last_end.transpose()?,
+            loss_mark: LossMark::of_record(record.marked_ms, record.mark_flags),
         })
+    }
+
+    /// See [`LossMark::since_ms`].
+    pub(crate) fn marked_ms(&self) -> Option<u64> {
+        self.loss_mark.since_ms.map(NonZeroU64::get)
     }
 
     /// The record of the latest connection, if that connection ends at `now`.
@@ -231,10 +284,11 @@ mod tests {
                 window,
                 sent_before: numbers[4],
                 has_will: flags[2],
-                limits: SessionLimits { messages: limits.0, bytes: limits.1, refuses_publishers: limits.2 },
+                limits: SessionLimits { messages: limits.0, bytes: limits.1, refuses_publishers: limits.2, drops_oldest: !limits.2 },
                 certificates: vec![id; usize::from(shard % 3)],
                 address,
                 last_end,
+                loss_mark: LossMark::of_record(numbers[5], slot),
             };
             prop_assert_eq!(Meta::decode(meta.encode()).unwrap(), meta);
         }

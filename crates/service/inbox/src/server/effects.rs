@@ -16,6 +16,7 @@ use super::full::FullSessions;
 
 use super::groups::{FullGroups, Lending, Watched};
 use super::long_queues::LongQueues;
+use super::loss_marks::MarkedSessions;
 use super::moves::PassingOn;
 use super::others::{Away, OtherNodes};
 use super::overflows::Overflows;
@@ -40,6 +41,7 @@ pub(crate) struct Hub {
     pub(crate) full_groups: FullGroups,
     pub(crate) watched: Watched,
     pub(crate) overflows: Overflows,
+    pub(crate) marked: MarkedSessions,
     pub(crate) room_watch: super::room_watch::RoomWatch,
     /// Says whether the disk is nearly full.
     pub(crate) store: bifrust_storage::Store,
@@ -90,6 +92,7 @@ impl Hub {
             full_groups: Default::default(),
             watched: Default::default(),
             overflows: Default::default(),
+            marked: Default::default(),
             room_watch: Default::default(),
             store: node.store().clone(),
             fullest_disk: node.fullest_disk(),
@@ -186,6 +189,17 @@ impl Hub {
                     lost,
                     topic,
                 } => self.overflowed(&session, qos, lost, topic),
+                Effect::Marked {
+                    session,
+                    is_first,
+                    is_full,
+                } => self.note_marked(session, is_first, is_full),
+                Effect::CloseMarked { session, to, epoch } if self.is_elsewhere(&to) => {
+                    away.add_close(session, to, epoch);
+                }
+                Effect::CloseMarked { session, to, epoch } => {
+                    self.close_marked(&session, to, epoch);
+                }
                 Effect::Unqueued { tenant, copies } => self.unqueued(tenant, copies),
                 Effect::MemberEnded {
                     member,

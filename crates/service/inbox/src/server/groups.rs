@@ -4,6 +4,7 @@ mod backlog;
 mod effects;
 mod expiry;
 mod full;
+mod losses;
 mod members;
 mod publishers;
 mod review;

@@ -53,6 +53,8 @@ struct Durable {
     /// After a change of the leader: its number. What the old leader has pushed last may be lost, so the queue may
     /// have entries from `durable_next` on.
     may_lack: Option<u64>,
+    /// Whether the connection has to end, because its session was marked.
+    must_close: bool,
 }
 
 /// The state of a session as its connection needs it.
@@ -130,6 +132,7 @@ impl Online {
             sent_before: ownership.sent_before,
             floor: ownership.floor,
             may_lack: None,
+            must_close: false,
         };
         let entry = Entry {
             epoch: ownership.epoch,
@@ -217,6 +220,21 @@ impl Online {
             sent_before: durable.sent_before,
             may_lack: durable.may_lack,
         })
+    }
+
+    /// Records that the connection has to end. Returns whether that is new.
+    pub(crate) fn demand_close(&self, session: &SessionKey, epoch: u64) -> bool {
+        let mut shard = self.shard(named(session));
+        let entry = shard.get_mut(session).filter(|entry| entry.epoch == epoch);
+        let durable = entry.and_then(|entry| entry.durable.as_mut());
+        durable.is_some_and(|it| !std::mem::replace(&mut it.must_close, true))
+    }
+
+    /// See [`Self::demand_close`].
+    pub(crate) fn must_close(&self, session: &SessionKey, epoch: u64) -> bool {
+        let shard = self.shard(named(session));
+        let entry = shard.get(session).filter(|entry| entry.epoch == epoch);
+        (entry.and_then(|entry| entry.durable.as_ref())).is_some_and(|it| it.must_close)
     }
 
     /// Records that the connection may have sent the entries below `seq`.

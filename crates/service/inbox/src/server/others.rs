@@ -47,15 +47,10 @@ impl Away {
         epoch: u64,
         delivery: Delivery,
     ) {
-        let known = self.0.iter().position(|(node, _)| *node == to.node);
-        let at = known.unwrap_or_else(|| {
-            self.0.push((to.node, Vec::new()));
-            self.0.len() - 1
-        });
-        let pushes = &mut self.0[at].1;
+        let pushes = self.for_node(to.node);
         if let Some(last) = pushes
             .last_mut()
-            .filter(|last| last.to == to && last.epoch == epoch)
+            .filter(|last| last.to == to && last.epoch == epoch && !last.deliveries.is_empty())
         {
             return last.deliveries.push(delivery);
         }
@@ -65,6 +60,26 @@ impl Away {
             epoch,
             deliveries: vec![delivery],
         });
+    }
+
+    /// Between nodes, a push without messages says that the connection of a marked session has to end.
+    pub(super) fn add_close(&mut self, session: SessionKey, to: ConnectionRef, epoch: u64) {
+        self.for_node(to.node).push(Pushed {
+            session,
+            to,
+            epoch,
+            deliveries: Vec::new(),
+        });
+    }
+
+    #[inline]
+    fn for_node(&mut self, node: NodeRef) -> &mut Vec<Pushed> {
+        let known = self.0.iter().position(|(other, _)| *other == node);
+        let at = known.unwrap_or_else(|| {
+            self.0.push((node, Vec::new()));
+            self.0.len() - 1
+        });
+        &mut self.0[at].1
     }
 }
 
@@ -154,6 +169,9 @@ impl Hub {
             deliveries,
         } in pushed
         {
+            if deliveries.is_empty() {
+                self.close_marked(&session, to, epoch);
+            }
             for delivery in deliveries {
                 if delivery.seq > 0 {
                     (self.online).note_durable(&session, epoch, delivery.seq + 1);

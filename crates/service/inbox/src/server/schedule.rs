@@ -75,6 +75,12 @@ pub(crate) enum Task {
         session: SessionKey,
         incarnation: u64,
     },
+    /// Ask whether a session that the health names still has its mark.
+    CheckMark { session: SessionKey },
+    /// Mark the persistent members of an automatic queue for what this partition has lost.
+    MarkMembers(PartitionKey),
+    /// Tell partition 0 of an automatic queue that it has not got a message.
+    LeaveOut(PartitionKey),
     /// Tell the queue of a group what a session has to do with the group.
     Enroll {
         session: SessionKey,
@@ -144,11 +150,14 @@ impl Task {
             | Self::Tidy { session, .. }
             | Self::Forget { session, .. }
             | Self::Purge { session }
+            | Self::CheckMark { session }
             | Self::Route { session, .. }
             | Self::CheckRoom { session, .. }
             | Self::Enroll { session, .. } => Some(session.tenant),
             Self::CallRoutes { tenant } => Some(*tenant),
             Self::ReviewGroup(key)
+            | Self::MarkMembers(key)
+            | Self::LeaveOut(key)
             | Self::WatchGroup(key)
             | Self::TendGroup(key)
             | Self::TrimGroup(key)
@@ -173,6 +182,9 @@ impl Task {
                 | Self::Enroll { .. }
                 | Self::ReviewGroup(_)
                 | Self::FindGroups { .. }
+                | Self::CheckMark { .. }
+                | Self::MarkMembers(_)
+                | Self::LeaveOut(_)
                 | Self::WatchGroup(_)
                 | Self::TendGroup(_)
                 | Self::TrimGroup(_)

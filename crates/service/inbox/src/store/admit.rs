@@ -62,6 +62,7 @@ pub(super) fn frees_space(command: &Command) -> bool {
         | Command::Forget(_)
         | Command::MarkSeated(_)
         | Command::MarkMember(_)
+        | Command::MarkLoss(_)
         | Command::Extend(_)
         | Command::Told(_)
         | Command::Tidy(_) => true,

@@ -97,6 +97,10 @@ pub(super) fn apply(
             resume(head, rows, &command, effects);
             let after = Queued::of(head);
             let reply = finish(head, rows, command, effects);
+            if planted(Fault::MarksClearedEarly) && head.meta.loss_mark.since_ms.take().is_some() {
+                head.meta.is_untold = false;
+                head.write_meta(rows);
+            }
             if after != before {
                 heads.change(tenant).queue(before, after);
             }
@@ -151,6 +155,7 @@ pub(super) fn told(heads: &mut Heads, rows: &mut Rows<'_>, command: &Told) -> Re
         return Reply::Fenced;
     };
     if std::mem::take(&mut head.meta.is_untold) {
+        head.clear_reported_loss();
         head.write_meta(rows);
     }
     Reply::Done
@@ -165,6 +170,7 @@ fn transient(rows: &mut Rows<'_>, prefix: &Prefix, command: Attach) -> Reply {
     Reply::Attached(Attached {
         session_present: false,
         is_untold: false,
+        is_marked: false,
         epoch,
         incarnation: epoch,
         is_durable: false,
@@ -196,6 +202,7 @@ fn begin(prefix: Prefix, command: &Attach, incarnation: u64) -> Head {
         certificates: command.certificates.0.clone(),
         address: command.address,
         last_end: None,
+        loss_mark: Default::default(),
     };
     let deadline = SessionDeadline::of(&meta);
     Head::new(prefix, meta, deadline)
@@ -214,6 +221,10 @@ fn end_before(meta: &Meta, command: &Attach) -> Option<EndedConnection> {
 /// Replaces the previous connection by the new one.
 fn resume(head: &mut Head, rows: &mut Rows<'_>, command: &Attach, effects: &mut Vec<Effect>) {
     head.meta.sent_before = head.sent_before(rows);
+    // An operator or a restore has no address, and gets no CONNACK.
+    if command.address.is_some() {
+        head.report_loss(rows);
+    }
     if head.totals().is_some() {
         // A queue that is full of lost messages gets no acknowledgement that would remove them.
         head.remove_lost(rows, u64::MAX);
@@ -310,6 +321,7 @@ fn attached(head: &Head) -> Attached {
     Attached {
         session_present: head.meta.was_resumed,
         is_untold: head.meta.is_untold,
+        is_marked: head.meta.is_untold && head.meta.marked_ms().is_some(),
         epoch: head.meta.epoch,
         incarnation: head.meta.incarnation,
         is_durable: true,

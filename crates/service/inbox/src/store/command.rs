@@ -50,6 +50,7 @@ pub(crate) enum Command {
     MarkMember(MarkMember),
     Extend(Extend),
     Told(Told),
+    MarkLoss(MarkLoss),
 }
 
 /// Gives a session to a connection.
@@ -475,6 +476,17 @@ pub(crate) struct Hold {
     pub(crate) marks: Vec<(u64, bool)>,
 }
 
+/// [Marks](super::loss_mark) a session for a loss outside its own queue.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct MarkLoss {
+    pub(crate) session: SessionKey,
+    pub(crate) incarnation: u64,
+    /// The time of the loss; `None` if the command only concerns earlier losses.
+    pub(crate) lost_ms: Option<u64>,
+    /// Whether a connection has to end whose CONNACK has not reported all losses.
+    pub(crate) closes: bool,
+}
+
 /// Replaces the limits of a session, whether it has a connection or not.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SetLimits {
@@ -588,6 +600,8 @@ pub(crate) struct Attached {
     pub(crate) session_present: bool,
     /// Whether the session waits for [`Told`].
     pub(crate) is_untold: bool,
+    /// Whether it does so because it has lost messages.
+    pub(crate) is_marked: bool,
     pub(crate) epoch: u64,
     pub(crate) incarnation: u64,
     pub(crate) is_durable: bool,

@@ -12,14 +12,19 @@ use bytes::Bytes;
 use super::command::{Hold, SetDormant};
 use super::head::{Head, readable};
 use super::heads::Heads;
-use super::{Reply, subscribe};
+use super::{Effect, Reply, subscribe};
 use crate::schema::{Block, Prefix, SUB, SubscriptionRow};
 
 /// With more subscriptions, an insert does not compare them with its topic, and leaves the mark to the connection.
 /// Commands depend on this number.
 pub(super) const COMPARED_MAX: usize = 256;
 
-pub(super) fn set(heads: &mut Heads, rows: &mut Rows<'_>, command: &SetDormant) -> Reply {
+pub(super) fn set(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: &SetDormant,
+    effects: &mut Vec<Effect>,
+) -> Reply {
     let Some(head) = heads.owned(rows, &command.session, command.epoch) else {
         return Reply::Fenced;
     };
@@ -35,6 +40,10 @@ pub(super) fn set(heads: &mut Heads, rows: &mut Rows<'_>, command: &SetDormant) 
         }
     }
     head.note_subscriptions(rows, change);
+    if change < 0 {
+        head.close_if_lost(rows);
+        head.remind_of_loss(|| command.session.clone(), effects);
+    }
     Reply::Done
 }
 

@@ -69,6 +69,23 @@ impl Head {
         paged.or_else(|| self.tail.oldest_qos0())
     }
 
+    /// Number of the oldest entry that is not one of QoS 2 which may have been sent. The client would keep the packet
+    /// identifier of such an entry, and take a later message for a repetition. A connection may have read any entry.
+    pub(super) fn oldest_droppable(&self, rows: &Rows<'_>) -> Option<u64> {
+        let first_from = |from: u64| {
+            let paged = self.paged_entries(rows, Branch::ANY_QOS, from);
+            let paged = paged.map(|(seq, qos, _)| (seq, qos));
+            let tail = self.tail.entries_from(from).map(|(seq, it)| (seq, it.qos));
+            paged.chain(tail).next()
+        };
+        let (seq, qos) = first_from(self.first_seq())?;
+        if qos < Qos::ExactlyOnce {
+            return Some(seq);
+        }
+        let unsent = first_from(seq.max(self.meta.sent_before));
+        (unsent.filter(|_| self.meta.owner.is_none())).map(|(seq, _)| seq)
+    }
+
     /// Leaves out the next numbers while unfinished entries have their packet identifiers. A new entry with such an
     /// identifier could not be sent before the old entry is finished, and would block all later ones.
     pub(super) fn skip_used_ids(&mut self, rows: &Rows<'_>) {

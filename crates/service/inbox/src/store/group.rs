@@ -18,6 +18,7 @@ mod insert;
 mod lanes;
 mod lend;
 mod loans;
+mod losses;
 mod members;
 mod numbered;
 mod purge;
@@ -45,6 +46,7 @@ pub(crate) use history::{
     Amount, Checkpoint, HistoryHead, KeptPlace, LaneHistory, Position, RewindProgress,
 };
 pub(crate) use import::ImportRow;
+pub(crate) use losses::{LossCount, Losses};
 pub(crate) use query::{
     GroupAnswer, GroupQuery, MemberSession, PartitionState, SeatState, StateExtension, answer,
     count,
@@ -104,7 +106,7 @@ pub(super) fn apply(
     let Some(queue) = queues.find(rows, &key, action.creates_partition()) else {
         return without_partition(&key, action, effects);
     };
-    let before = queue.head.stored();
+    let (before, had_messages) = (queue.head.stored(), queue.head.messages > 0);
     let mut work = Work {
         key: &key,
         queue,
@@ -119,6 +121,10 @@ pub(super) fn apply(
         due_ms: None,
     };
     let reply = work.act(action);
+    // Only an insert knows the room, and none may follow.
+    if had_messages && work.queue.head.messages == 0 {
+        work.end_draining();
+    }
     work.count_history();
     let after = work.queue.head.stored();
     *changed = Some((key.tenant, Change::of_group(before, after)));
@@ -208,6 +214,9 @@ impl Work<'_, '_> {
             Action::Purge(which) => self.purge(which),
             Action::Requeue { from, before } => self.requeue(from..before),
             Action::Forget(records) => self.forget(&records),
+            Action::MembersMarked(count) => self.members_marked(count),
+            Action::Missed => self.note_missed(),
+            Action::Upgrade { stamp } => self.upgrade(stamp),
         };
         self.lend();
         reply

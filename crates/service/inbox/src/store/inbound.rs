@@ -21,8 +21,8 @@ pub(super) fn begin(heads: &mut Heads, rows: &mut Rows<'_>, command: &BeginInbou
     if let Some(content) = command.content
         && let Some(known) = known.filter(|known| known.is_in_doubt)
     {
-        // The client may have released the identifier in the time that a rollback has lost, and use it for another
-        // message now.
+        // The client may have forgotten the identifier after Session Present 0, or released it in the time that a
+        // rollback has lost, and use it for another message now.
         let has_same_content = (known.content_hash).is_none_or(|hash| hash == content.hash);
         if content.is_repeated && has_same_content {
             known.is_in_doubt = false;
@@ -127,5 +127,18 @@ pub(super) fn release(heads: &mut Heads, rows: &mut Rows<'_>, command: &ReleaseI
     Reply::Released {
         incarnation,
         floor: head.floor(),
+    }
+}
+
+impl Head {
+    /// Puts the client's unreleased publishes in doubt. If the client repeats one, it is routed again, because a rollback
+    /// may have taken it from its receivers. Receivers that still have it recognise its generation.
+    pub(super) fn doubt_inbound(&mut self, rows: &mut Rows<'_>) {
+        for (packet_id, inbound) in &mut self.inbound {
+            inbound.is_in_doubt = true;
+            inbound.is_routed = false;
+            let key = self.prefix.inbound(self.meta.incarnation, *packet_id);
+            rows.put(META, key, inbound.encode());
+        }
     }
 }

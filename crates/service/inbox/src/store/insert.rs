@@ -159,6 +159,11 @@ impl<'a> Insertion<'a> {
             }));
             return None;
         };
+        if head.meta.loss_mark.is_draining
+            && !limits::lacks_room(head, &limits::of_session(head, command.bounds))
+        {
+            head.end_draining(rows);
+        }
         let message = (&*command.message, copy.header.qos);
         let mut bounds = limits::for_message(head, command.bounds, message, command.key);
         if std::mem::take(&mut copy.header.has_reserve) {
@@ -170,6 +175,7 @@ impl<'a> Insertion<'a> {
             tenant: command.tenant,
             client,
             bounds,
+            drops_oldest: head.meta.limits.drops_oldest,
             head,
         };
         let before = Queued::of(place.head);
@@ -180,6 +186,7 @@ impl<'a> Insertion<'a> {
         if limits::refuses(place.head, command.bounds) {
             self.refusing.push((client.clone(), copy.incarnation));
         }
+        (place.head).remind_of_loss(|| copy.named.session(), effects);
         self.queued = Some((before, Queued::of(place.head)));
         self.has_used_absent_head = place.head.meta.owner.is_none();
         Some(has_taken)
@@ -266,6 +273,7 @@ pub(super) fn retained(
         tenant: command.session.tenant,
         client: &command.session.client,
         bounds: limits::of_session(head, command.bounds),
+        drops_oldest: false,
         head,
     };
     let (reply, before, after) = place.fill(rows, command.messages, effects);
@@ -299,6 +307,7 @@ pub(super) fn moved(
         tenant: command.session.tenant,
         client: &command.session.client,
         bounds,
+        drops_oldest: false,
         head,
     };
     let (reply, before, after) = place.fill(rows, command.messages, effects);

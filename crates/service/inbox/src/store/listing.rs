@@ -70,6 +70,7 @@ fn session(read: &dyn Read, key: &SessionKey) -> Result<Option<StoredSession>, S
         None => queue_span(read, &prefix, meta.incarnation)?,
     };
     Ok(Some(StoredSession {
+        marked_ms: meta.marked_ms(),
         key: key.clone(),
         user: meta.user,
         incarnation: meta.incarnation,

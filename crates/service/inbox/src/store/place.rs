@@ -12,7 +12,7 @@ use super::purge::Budget;
 use super::queue::Summary;
 use super::taken::Taken;
 use super::usage_counters::Queued;
-use super::{Effect, Overflow, Reply, pages};
+use super::{Effect, Overflow, Reply, limits, pages};
 use crate::Delivery;
 use crate::schema::{BODY, EntryHeader, EntryRow};
 
@@ -35,6 +35,14 @@ pub(super) struct Place<'a> {
     pub(super) head: &'a mut Head,
     pub(super) budget: &'a mut Budget,
     pub(super) bounds: Bounds,
+    /// Whether the oldest entry makes room for a new message of QoS 1 or 2.
+    pub(super) drops_oldest: bool,
+}
+
+/// Whether an entry of this size would exceed a limit that somebody has chosen.
+#[inline]
+fn exceeds(head: &Head, bounds: &Bounds, bytes: usize) -> bool {
+    head.messages() >= bounds.messages || head.bytes().saturating_add(bytes as u64) > bounds.bytes
 }
 
 impl Place<'_> {
@@ -87,6 +95,10 @@ impl Place<'_> {
             self.head.note_progress(rows);
             let topic = Some(message.topic.clone());
             self.overflow(header.qos, Overflow::Newest, topic, effects);
+            if header.qos > Qos::AtMostOnce && !self.is_loss_chosen(len) {
+                let is_held = self.head.is_dormant_topic(rows, &message.topic);
+                self.mark(rows, is_held, effects);
+            }
             return false;
         }
         let has_taken = key.is_some();
@@ -102,6 +114,16 @@ impl Place<'_> {
         }
         self.append(rows, (header, len), values, effects);
         has_taken
+    }
+
+    /// Whether somebody has chosen that the queue, which has no room for an entry of this size, loses a message.
+    fn is_loss_chosen(&self, bytes: usize) -> bool {
+        self.head.meta.limits.drops_oldest || exceeds(self.head, &self.bounds, bytes)
+    }
+
+    fn mark(&mut self, rows: &mut Rows<'_>, is_held: bool, effects: &mut Vec<Effect>) {
+        let (now_ms, session) = (self.bounds.now_ms.unwrap_or(0), self.session());
+        (self.head).mark_full(rows, (now_ms, is_held), session, effects);
     }
 
     /// Writes an entry of this length, for which the queue has room.
@@ -196,7 +218,8 @@ impl Place<'_> {
     }
 
     /// Returns whether the queue has room for an entry. Expired entries make room first, and then held ones. A new QoS 0
-    /// message may also remove old ones, if the tenant allows it. A message that will be held removes only expired entries.
+    /// message may also remove old ones of QoS 0 if the tenant allows it, and another message any old ones if the session
+    /// does. A message that will be held removes only expired entries.
     fn make_room(
         &mut self,
         rows: &mut Rows<'_>,
@@ -205,10 +228,8 @@ impl Place<'_> {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let bounds = self.bounds;
-        let is_full = |head: &Head| {
-            head.messages() >= bounds.messages
-                || head.bytes().saturating_add(bytes as u64) > bounds.bytes
-        };
+        let is_full =
+            |head: &Head| exceeds(head, &bounds, bytes) || limits::lacks_room(head, &bounds);
         if !is_full(self.head) {
             return true;
         }
@@ -218,17 +239,22 @@ impl Place<'_> {
             && !self.head.is_dormant_topic(rows, &values.message.topic);
         let bytes_before = self.head.bytes();
         while may_drop && is_full(self.head) {
+            let has_shrunk = self.head.bytes() + bytes as u64 <= bytes_before;
+            // The queue keeps its size, so that one message does not pay for a room that has shrunk.
+            if has_shrunk && !exceeds(self.head, &bounds, bytes) {
+                return true;
+            }
             if bounds.drops_held
                 && self.budget.is_left()
                 && let Some(seq) = self.head.oldest_held(rows)
             {
-                self.drop_entry(rows, seq, Overflow::Held, values, effects);
-            } else if qos == Qos::AtMostOnce
-                && bounds.drops_oldest_qos0
-                && let Some(seq) = self.head.oldest_qos0(rows)
-            {
+                let is_chosen = self.is_loss_chosen(bytes);
+                let dropped = self.drop_entry(rows, seq, Overflow::Held, values, effects);
+                if dropped > Qos::AtMostOnce && !is_chosen {
+                    self.mark(rows, true, effects);
+                }
+            } else if let Some(seq) = self.oldest_to_drop(rows, qos) {
                 // A queue far above a lowered limit shrinks by a limited step with each new message.
-                let has_shrunk = self.head.bytes() + bytes as u64 <= bytes_before;
                 if bounds.long_from.is_some() && has_shrunk && !self.budget.is_left() {
                     return true;
                 }
@@ -240,6 +266,18 @@ impl Place<'_> {
         !is_full(self.head)
     }
 
+    /// The entry that may make room for a new message of this QoS.
+    fn oldest_to_drop(&mut self, rows: &Rows<'_>, qos: Qos) -> Option<u64> {
+        match qos {
+            Qos::AtMostOnce if self.bounds.drops_oldest_qos0 => self.head.oldest_qos0(rows),
+            Qos::AtLeastOnce | Qos::ExactlyOnce if self.drops_oldest => {
+                self.head.oldest_droppable(rows)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the QoS of the entry.
     fn drop_entry(
         &mut self,
         rows: &mut Rows<'_>,
@@ -247,7 +285,7 @@ impl Place<'_> {
         lost: Overflow,
         values: &mut EntryValues<'_>,
         effects: &mut Vec<Effect>,
-    ) {
+    ) -> Qos {
         let row = self.head.prefix.entry(self.head.meta.incarnation, seq);
         // The row is deleted in any case, so a damaged one must not stop the range.
         let value = rows.get(BODY, &row).unwrap_or_default();
@@ -264,6 +302,7 @@ impl Place<'_> {
             self.head.note_progress(rows);
         }
         self.overflow(qos, lost, topic, effects);
+        qos
     }
 
     fn deliver(

@@ -5,16 +5,14 @@ use bifrust_kv::Rows;
 
 use super::Reply;
 use super::command::Reconcile;
-use super::head::Head;
 use super::heads::Heads;
-use crate::schema::META;
 
 pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Reconcile) -> Reply {
     let Some(head) = heads.get(rows, &command.session) else {
         return Reply::Done;
     };
     if head.rollback() < command.rollback {
-        doubt_inbound(head, rows);
+        head.doubt_inbound(rows);
         head.note_rollback(rows, command.rollback);
     }
     // With the new stamp, the session's subscriptions win over whatever the ranges of routes remember.
@@ -22,15 +20,4 @@ pub(super) fn apply(heads: &mut Heads, rows: &mut Rows<'_>, command: &Reconcile)
     head.deadline.is_unrouted = true;
     head.write_deadline(rows);
     Reply::Done
-}
-
-/// Marks the client's unreleased publishes. If the client repeats one, it is routed again, because its receivers may have
-/// lost it. Receivers that still have it recognise its generation.
-fn doubt_inbound(head: &mut Head, rows: &mut Rows<'_>) {
-    for (packet_id, inbound) in &mut head.inbound {
-        inbound.is_in_doubt = true;
-        inbound.is_routed = false;
-        let key = head.prefix.inbound(head.meta.incarnation, *packet_id);
-        rows.put(META, key, inbound.encode());
-    }
 }

@@ -32,6 +32,11 @@ pub(super) fn apply(
         }));
     }
     let (before, after) = settle(head, rows, command);
+    // Only an insert knows the room, and none may follow.
+    if head.meta.loss_mark.is_draining && head.messages() == 0 {
+        head.end_draining(rows);
+    }
+    head.remind_of_loss(|| command.session.clone(), effects);
     heads.change(command.session.tenant).queue(before, after);
     Reply::Done
 }

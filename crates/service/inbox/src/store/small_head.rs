@@ -6,6 +6,7 @@
 use bifrust_kv::Rows;
 use bifrust_model::{Message, Qos};
 
+use super::Holding;
 use super::command::Bounds;
 use super::head::Head;
 use super::pages::BYTES_PER_ENTRY;
@@ -50,6 +51,7 @@ impl SmallHead {
         let is_unused = head.has_no_cursor() && next_seq == Cursor::start().next_seq;
         let is_plain = head.meta.owner.is_none()
             && head.meta.limits == Default::default()
+            && !head.meta.loss_mark.is_draining
             && head.totals().is_none()
             && head.dormant_count() == 0
             && (head.is_indexed() || is_unused)
@@ -91,15 +93,31 @@ impl SmallHead {
         if header.group.is_some() || header.has_reserve {
             return None;
         }
+        // Only the whole head can be marked.
+        let lacks_room = |messages: u32, bytes: u64| {
+            (bounds.room.as_ref()).is_some_and(|room| {
+                room.is_full(Holding {
+                    messages: messages.into(),
+                    bytes,
+                    is_connected: false,
+                    spares_quota: true,
+                })
+            })
+        };
         // A full queue deletes the expired and held entries of its index, also for a message that it does not take.
         let has_index = self.indexed_from_s != NO_INDEX;
         if is_qos0 && !bounds.queues_qos0 {
             let is_full = u32::from(self.messages) >= bounds.messages
-                || u64::from(self.bytes) >= bounds.bytes;
+                || u64::from(self.bytes) >= bounds.bytes
+                || lacks_room(self.messages.into(), self.bytes.into());
             return (!(is_full && has_index)).then_some(Outcome::Unqueued);
         }
         let len = header.value_len(message) as u64;
         let (messages, bytes) = (u32::from(self.messages) + 1, u64::from(self.bytes) + len);
+        if lacks_room(messages, bytes) {
+            return None;
+        }
+        let bounds = if is_qos0 { bounds.for_qos0() } else { bounds };
         if messages > bounds.messages || bytes > bounds.bytes {
             let may_drop = has_index || is_qos0 && bounds.drops_oldest_qos0;
             return (!may_drop).then_some(Outcome::Full);

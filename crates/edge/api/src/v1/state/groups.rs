@@ -228,6 +228,7 @@ fn changed(
 ) -> Result<Declaration, String> {
     let mut after = declaration_of(filter, fields, before.filter(|_| !prunes), Ceiling::NONE)?;
     after.options.is_paused = before.is_some_and(|it| it.options.is_paused);
+    after.options.has_old_defaults = before.is_some_and(|it| it.options.has_old_defaults);
     // Partitions cannot be taken away, and an automatic queue may have had several.
     after.partitions = fields
         .partitions

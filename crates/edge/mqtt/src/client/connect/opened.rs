@@ -2,10 +2,11 @@
 
 use std::num::{NonZeroU16, NonZeroU32};
 
-use bifrust_inbox::{Opened, SessionRef};
+use bifrust_inbox::{Opened, SessionRef, Settle};
 use bifrust_kv::Clock;
 use bifrust_model::{Event, EventKind, Hlc};
 use bifrust_mqtt_codec::origin::REQUEST;
+use bifrust_mqtt_codec::session::{KEPT, MARKED};
 use bifrust_mqtt_codec::{
     Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, UserProperties,
     Version, encode_within,
@@ -62,8 +63,8 @@ impl Client<'_, Phase> {
             .services
             .registry
             .records_origin(accepted.tenant.number);
-        if let Some(properties) = connack.properties.as_mut().filter(|_| records_origin) {
-            properties.user_properties = UserProperties::from_pairs([REQUEST]).unwrap_or_default();
+        if let Some(properties) = &mut connack.properties {
+            properties.user_properties = user_properties(&opened, records_origin);
         }
         let authenticated = Authenticated::new(
             connecting.exchange.take(),
@@ -131,14 +132,8 @@ impl Client<'_, Connected> {
         self.send_packet(&Packet::Connack(connack));
         self.load_dormant(&opened.subscriptions);
         self.resume_groups(&opened.subscriptions, opened.seated);
-        let released = if planted(Fault::PubrelNotRepeated) {
-            Vec::new()
-        } else {
-            opened.released
-        };
-        for seq in released {
-            // 4.4: repeat PUBREL in the original order, before new messages.
-            self.send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
+        if !planted(Fault::PubrelNotRepeated) {
+            self.resume_releases(opened.released, is_present_for_client);
         }
         self.report_connected(accepted, opened.epoch, opened.session_present);
         if let Some(spans) = &mut self.cx.observers.spans {
@@ -169,6 +164,7 @@ impl Client<'_, Connected> {
         // The rules may have changed while the client was away, and the users while it connected.
         if opened.session_present {
             self.judge_again(opened.subscriptions)?;
+            self.look_for_mark();
         }
         self.review()?;
         self.check_tenant_status()?;
@@ -178,6 +174,19 @@ impl Client<'_, Connected> {
         self.resume(Pause::Connect);
         self.mark_dirty();
         Ok(())
+    }
+
+    /// Repeats PUBREL in the original order, before new messages (4.4), unless the client has forgotten these exchanges.
+    fn resume_releases(&mut self, released: Vec<u64>, is_present_for_client: bool) {
+        let is_forgotten = !is_present_for_client && self.connection.is_v5();
+        if let Some(persistent) = self.state.persistent.as_mut().filter(|_| is_forgotten) {
+            persistent.forgets_exchanges = true;
+            (released.into_iter()).for_each(|seq| persistent.settle(Settle::Done(seq)));
+            return;
+        }
+        for seq in released {
+            self.send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
+        }
     }
 
     fn report_connected(&self, accepted: &Accepted, epoch: u64, is_resumed: bool) {
@@ -258,6 +267,13 @@ fn session(
         has_hint: false,
         may_set_expiry: false,
     }
+}
+
+fn user_properties(opened: &Opened, records_origin: bool) -> UserProperties {
+    let is_kept = opened.session_present && opened.is_untold;
+    let kept = is_kept.then_some(if opened.is_marked { MARKED } else { KEPT });
+    let pairs = records_origin.then_some(REQUEST).into_iter().chain(kept);
+    UserProperties::from_pairs(pairs).unwrap_or_default()
 }
 
 fn connack(connecting: &Connecting, accepted: &Accepted, session_present: bool) -> Connack {

@@ -28,6 +28,9 @@ const RETRY_MS: u64 = 500;
 impl Client<'_, Connected> {
     /// Takes new entries of the session's queue that became durable while the client is connected.
     pub(crate) fn pushed(&mut self, deliveries: Vec<Delivery>) {
+        if deliveries.is_empty() {
+            self.look_for_mark();
+        }
         let is_direct = |it: &Delivery| it.seq == 0;
         if deliveries.is_sorted_by_key(|it| !is_direct(it)) {
             return self.take_pushed(deliveries);

@@ -149,11 +149,9 @@ impl Client<'_, Connected> {
             self.await_for_recheck(|_| {});
             let stored = |result: Result<_, _>| Completion::ReviewStored(result.map(drop));
             let done = self.cx.reply(self.id, stored);
-            self.cx
-                .edge
-                .services
-                .inbox
-                .unsubscribe(&self.state.reference(), ended, done);
+            let incarnation = (self.state.persistent.as_ref()).map_or(0, |it| it.incarnation);
+            let inbox = &self.cx.edge.services.inbox;
+            inbox.end_forbidden(self.state.reference(), incarnation, ended, done);
         }
         self.plan_check(None);
         self.state.report_dormant_groups();

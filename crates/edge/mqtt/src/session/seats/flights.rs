@@ -76,6 +76,11 @@ impl Seats {
         self.flights.contains_key(&id)
     }
 
+    /// Whether the client has yet to complete the exchange of a loan with QoS 2.
+    pub(crate) fn has_open_qos2(&self) -> bool {
+        (self.flights.values()).any(|it| it.is_in_flight() && !it.awaits_puback())
+    }
+
     /// Reserves the identifiers of an earlier connection's loans. Returns those whose PUBREL has to be repeated.
     pub(super) fn add_earlier(&mut self, seat: SeatId, earlier: &[EarlierLoan]) -> Vec<u16> {
         for loan in earlier {

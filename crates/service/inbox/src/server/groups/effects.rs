@@ -61,6 +61,9 @@ impl Hub {
             GroupEffect::TendDue { key, at_ms } => self
                 .timer
                 .add_urgent(at_ms, Task::TendGroup(key.detached())),
+            GroupEffect::MarksDue { key, at_ms } => self
+                .timer
+                .add_urgent(at_ms, Task::MarkMembers(key.detached())),
             GroupEffect::TrimDue(key) => self.timer.add_now(Task::TrimGroup(key)),
             GroupEffect::ForgetDue(key) => self.timer.add(
                 self.clock.now_ms() + FORGET_DELAY_MS,

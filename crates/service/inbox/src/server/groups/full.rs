@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use super::Groups;
 use crate::PartitionKey;
 use crate::server::{Hub, Outcome, Task};
-use crate::store::group::HeadRow;
+use crate::store::group::PartitionState;
 
 /// Milliseconds between two questions about a full partition.
 const CHECK_EVERY_MS: u64 = 500;
@@ -64,15 +64,21 @@ impl Hub {
 impl Groups {
     pub(crate) fn check_room(&self, key: &PartitionKey, done: Then<Outcome>) {
         let (hub, asked) = (self.hub.clone(), key.clone());
-        let answered = move |head: Result<Option<HeadRow>, _>| {
+        let answered = move |state: Result<Option<Box<PartitionState>>, _>| {
             // First, because the schedule drops a task that is still running.
             done(Outcome::Done);
-            if head.is_ok_and(|head| !head.is_some_and(|head| head.refuses_publishers())) {
+            let room = hub.room(asked.tenant);
+            let refuses = |state: Box<PartitionState>| {
+                let is_connected = || state.seats.iter().any(|it| it.row.connection.is_some());
+                !state.head.declared.is_deleted
+                    && state.head.refuses_publishers(room.as_ref(), is_connected)
+            };
+            if state.is_ok_and(|state| !state.is_some_and(refuses)) {
                 hub.full_groups.change(|keys| keys.remove(&asked));
             } else {
                 hub.check_group_room_later(asked);
             }
         };
-        self.head(key, Box::new(answered));
+        self.state(key, false, Box::new(answered));
     }
 }

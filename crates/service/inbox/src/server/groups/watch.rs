@@ -285,6 +285,8 @@ impl Groups {
         let answered = move |state: Result<Option<Box<PartitionState>>, _>| match state {
             Ok(Some(state)) => {
                 let is_idle = state.head.stored().0 == 0
+                    && !state.head.declared.declaration.options.has_old_defaults
+                    && !state.head.losses.are_unmarked()
                     && !is_ending(&key, &state)
                     && !may_expire_elsewhere(&key, &state)
                     && state.seats.iter().all(|it| it.row.offer.is_some());
@@ -310,7 +312,17 @@ impl Groups {
         if self.hub.is_trim_due(&key, state) {
             self.hub.timer.add_now(Task::TrimGroup(key.clone()));
         }
+        if state.head.losses.are_unmarked() {
+            self.hub.timer.add_now(Task::MarkMembers(key.clone()));
+        }
         let declared = &state.head.declared;
+        if key.number == 0
+            && declared.declaration.options.has_old_defaults
+            && self.hub.marks_losses()
+        {
+            let stamp = self.hub.clock.stamp().0;
+            self.execute(&key, Action::Upgrade { stamp }, Box::new(drop)); // The next read repeats a failure.
+        }
         let may_end =
             is_ending(&key, state) && (state.size.messages() == 0 || state.head.members.rows == 0);
         let needs_expiries = self.hub.needs_expiries(&key, state);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bifrust_model::{Message, Qos, Topic};
 use bifrust_session_dict::ConnectionRef;
 
-use super::{Checkpoint, Declared, MemberRow};
+use super::{Checkpoint, Declared, LossCount, MemberRow};
 use crate::schema::{EntryId, message_len};
 use crate::store::{Effect, Keyed, PublisherRecord};
 use crate::{
@@ -114,6 +114,14 @@ pub(crate) enum Action {
         stamp: u64,
     },
     Trim(Trim),
+    /// Records that all persistent members are marked for these losses.
+    MembersMarked(LossCount),
+    /// Counts a loss of an automatic queue that none of its inserts has seen.
+    Missed,
+    /// Makes a declaration from before cluster version 8 an [upgraded](Declaration::upgraded) one. Only for partition 0.
+    Upgrade {
+        stamp: u64,
+    },
     /// Deletes the waiting and withheld messages from before this time, in the lanes from `from_lane` on.
     PurgeBefore {
         before_ms: u64,
@@ -341,6 +349,11 @@ pub(crate) enum GroupEffect {
     /// A route leads to a partition that does not exist.
     Missing(PartitionKey),
     TendDue {
+        key: PartitionKey,
+        at_ms: u64,
+    },
+    /// The members have to be marked for what the partition has lost.
+    MarksDue {
         key: PartitionKey,
         at_ms: u64,
     },

@@ -1,7 +1,7 @@
 //! Declares and deletes a partition.
 
 use super::{Cause, Declared, GroupEffect, GroupReply, Work};
-use crate::{Declaration, LoanPush};
+use crate::{Declaration, GroupOptions, LoanPush};
 
 impl Work<'_, '_> {
     pub(super) fn declare_for_operator(
@@ -12,9 +12,20 @@ impl Work<'_, '_> {
         let before = self.queue.head.declared;
         // An old log entry knows no options, and must not turn them off.
         if !self.has_safeguards && !before.is_deleted {
-            declaration.options = before.declaration.options;
+            declaration.options = GroupOptions {
+                has_old_defaults: declaration.options.has_old_defaults,
+                ..before.declaration.options
+            };
         }
         self.declare(declaration, stamp)
+    }
+
+    pub(super) fn upgrade(&mut self, stamp: u64) -> GroupReply {
+        let before = *self.queue.declaration();
+        if !before.options.has_old_defaults {
+            return GroupReply::Done;
+        }
+        self.declare(before.upgraded(), stamp)
     }
 
     pub(super) fn declare(&mut self, declaration: Declaration, stamp: u64) -> GroupReply {

@@ -11,7 +11,7 @@ use super::rows::{LANES, SET_ASIDE, WITHHELD};
 use super::{Cause, EntryValue, GroupEffect, GroupInsert, GroupReply, Work};
 use crate::schema::{GROUP, Seen, SeenWills};
 use crate::store::head::readable;
-use crate::store::{Keyed, PublisherRecord, QUEUE_BYTES_AT_QUOTA};
+use crate::store::{Keyed, PublisherRecord, QUEUE_BYTES_AT_QUOTA, Room};
 
 /// Number of new publishers after which the leader looks for records that are no longer needed.
 const PUBLISHERS_BETWEEN_CHECKS: u32 = 256;
@@ -26,11 +26,12 @@ impl Work<'_, '_> {
             key,
             hash,
             is_beyond_quota,
-            ..
+            room,
         } = insert;
+        let room = room.as_ref();
         let record = key.map(|key| self.record_with(&message.publisher, key));
         if matches!(record, Some(None)) && !planted(Fault::MessagesTakenAgain) {
-            return self.fullness();
+            return self.fullness(room);
         }
         let (lane, bytes, is_closed) = (
             self.lane_of(hash),
@@ -41,13 +42,15 @@ impl Work<'_, '_> {
         // reply is lost.
         let is_awaited = self.queue.declaration().refuses_publishers
             && key.is_none_or(|it| it.key.will().is_none());
+        let is_bound_by_room = !is_awaited || room.is_some_and(|it| it.binds(&message));
         let has_room = is_closed
-            || self.make_room(lane, bytes, is_beyond_quota)
-            || is_awaited
-            || self.is_below_share(lane, bytes);
+            || (!is_bound_by_room || self.finds_room(lane, bytes, room))
+                && (self.make_room(lane, bytes, is_beyond_quota)
+                    || is_awaited
+                    || self.is_below_share(lane, bytes));
         if !has_room || is_beyond_quota && self.queue.head.bytes > QUEUE_BYTES_AT_QUOTA {
             self.note(GroupEffect::dropped(self.key, Cause::Full, &message));
-            return self.fullness();
+            return self.fullness(room);
         }
         if let Some((key, value, is_new)) = record.flatten() {
             self.rows.put(GROUP, key, value);
@@ -58,7 +61,7 @@ impl Work<'_, '_> {
         } else {
             self.add(lane, message);
         }
-        self.fullness()
+        self.fullness(room)
     }
 
     pub(super) fn lane_of(&self, hash: u32) -> u16 {
@@ -76,8 +79,8 @@ impl Work<'_, '_> {
         self.inserted = Some((self.append(lane, &mut value), value));
     }
 
-    fn fullness(&self) -> GroupReply {
-        if self.queue.head.refuses_publishers() {
+    fn fullness(&self, room: Option<&Room>) -> GroupReply {
+        if (self.queue.head).refuses_publishers(room, || self.has_connection()) {
             GroupReply::Full
         } else {
             GroupReply::Done
@@ -138,7 +141,7 @@ impl Work<'_, '_> {
 
     /// The new message's own lane, so that a busy publisher does not push out the messages of quiet ones. Otherwise the
     /// longest lane.
-    fn lane_to_shorten(&self, own: u16) -> Option<u16> {
+    pub(super) fn lane_to_shorten(&self, own: u16) -> Option<u16> {
         if self.queue.waiting_in(own) > 0 {
             return Some(own);
         }

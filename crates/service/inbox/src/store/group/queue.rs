@@ -184,6 +184,7 @@ impl Queue {
             restored_from: 0,
             kept_until_ms: 0,
             history: HistoryHead::default(),
+            losses: Default::default(),
         };
         Self::new(prefix, head)
     }

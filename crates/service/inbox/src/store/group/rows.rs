@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bifrust_model::{Message, Qos, SubscriptionOptions};
 use bifrust_session_dict::ConnectionRef;
 
-use super::{HistoryHead, KeptPlace, LaneHistory, Sweep};
+use super::{HistoryHead, KeptPlace, LaneHistory, Losses, Sweep};
 use crate::schema::EntryId;
-use crate::store::AtEnd;
+use crate::store::{AtEnd, Holding, Room};
 use crate::{AsideNote, Declaration, Offer, SeatKey, Turn};
 
 /// Number of lanes among which a queue with an order divides its messages. Other queues use only lane 0.
@@ -75,6 +75,8 @@ pub(crate) struct HeadRow {
     pub(crate) kept_until_ms: u64,
     /// Has its default, and is not stored, unless the declaration keeps a history.
     pub(crate) history: HistoryHead,
+    /// Has its default, and is not stored, unless an automatic queue has lost a message.
+    pub(crate) losses: Losses,
 }
 
 /// A persistent session that subscribes to the group with QoS 1 or 2, or has done so.
@@ -139,10 +141,40 @@ impl HeadRow {
     }
 
     /// Whether the partition is full, and wants publishers to be refused.
-    pub(crate) fn refuses_publishers(&self) -> bool {
-        let declaration = &self.declared.declaration;
+    pub(crate) fn refuses_publishers(
+        &self,
+        room: Option<&Room>,
+        is_connected: impl FnOnce() -> bool,
+    ) -> bool {
         let (messages, bytes) = self.limits();
-        declaration.refuses_publishers && (self.messages >= messages || self.bytes >= bytes)
+        self.declared.declaration.refuses_publishers
+            && (self.messages >= messages
+                || self.bytes >= bytes
+                || self.lacks_room(room, is_connected))
+    }
+
+    /// Whether the disk or the tenant's quota allow the partition no further message. A draining one counts twice.
+    /// `is_connected` tells whether a member has a connection.
+    #[inline]
+    pub(super) fn lacks_room(
+        &self,
+        room: Option<&Room>,
+        is_connected: impl FnOnce() -> bool,
+    ) -> bool {
+        let Some(room) = room else {
+            return false;
+        };
+        let declaration = &self.declared.declaration;
+        let doubling = u32::from(self.losses.is_draining && !declaration.refuses_publishers);
+        let is_full = |is_connected| {
+            room.is_full(Holding {
+                messages: self.messages << doubling,
+                bytes: self.bytes << doubling,
+                is_connected,
+                spares_quota: !declaration.refuses_publishers && !declaration.has_byte_limit(),
+            })
+        };
+        is_full(false) && (is_full(true) || !is_connected())
     }
 }
 

@@ -329,6 +329,7 @@ impl Replicas {
                     messages: Some(3),
                     bytes: None,
                     refuses_publishers: number % 2 == 0,
+                    drops_oldest: false,
                 },
             }),
             Step::Reconcile(number) => Command::Reconcile(Reconcile {

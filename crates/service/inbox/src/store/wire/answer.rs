@@ -118,14 +118,15 @@ impl Field for QueueSize {
     }
 }
 
-/// The certificates of all sessions follow the page, and then their addresses and ended connections. Empty lists at the
-/// end are left out.
+/// The certificates of all sessions follow the page, then their addresses and ended connections, and then their marks.
+/// Empty lists at the end are left out.
 impl Field for SessionPage {
     fn put(&self, out: &mut BytesMut) {
         self.sessions.put(out);
         self.last.put(out);
-        let has_connections =
-            (self.sessions.iter()).any(|it| it.address.is_some() || it.last_end.is_some());
+        let has_marks = self.sessions.iter().any(|it| it.marked_ms.is_some());
+        let has_connections = has_marks
+            || (self.sessions.iter()).any(|it| it.address.is_some() || it.last_end.is_some());
         if has_connections || self.sessions.iter().any(|it| !it.certificates.is_empty()) {
             Vec::from_iter(self.sessions.iter().map(|it| it.certificates.clone())).put(out);
         }
@@ -134,6 +135,9 @@ impl Field for SessionPage {
                 put_address(out, session.address);
                 session.last_end.put(out);
             }
+        }
+        if has_marks {
+            self.sessions.iter().for_each(|it| it.marked_ms.put(out));
         }
     }
 
@@ -149,11 +153,16 @@ impl Field for SessionPage {
                 session.last_end = Field::take(from)?;
             }
         }
+        if !from.is_at_end() {
+            for session in &mut sessions {
+                session.marked_ms = Field::take(from)?;
+            }
+        }
         Ok(Self { sessions, last })
     }
 }
 
-/// Without `certificates`, `address` and `last_end`, which the page has.
+/// Without `certificates`, `address`, `last_end` and `marked_ms`, which the page has.
 impl Field for StoredSession {
     fn put(&self, out: &mut BytesMut) {
         self.key.put(out);
@@ -183,6 +192,7 @@ impl Field for StoredSession {
             certificates: Vec::new(),
             address: None,
             last_end: None,
+            marked_ms: None,
         })
     }
 }

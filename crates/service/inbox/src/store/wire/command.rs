@@ -15,9 +15,9 @@ use crate::store::Room;
 use crate::store::command::{
     Attach, AttachMode, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach,
     End, EndRetained, Expire, Extend, Forget, Hold, InboundContent, IndexQueue, Insert,
-    InsertMoved, InsertRetained, Keyed, MarkMember, MarkSeated, PublisherRecord, Purge, Reconcile,
-    ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe, Sweep,
-    Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
+    InsertMoved, InsertRetained, Keyed, MarkLoss, MarkMember, MarkSeated, PublisherRecord, Purge,
+    Reconcile, ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe,
+    Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
 };
 use crate::{DormantMark, EndReport, SessionLimits};
 
@@ -98,7 +98,7 @@ in_order! {
     ReleaseWill { session, stamp, user, away }
     Sweep { session, incarnation, filters, limit; resumes }
     Tidy { session, incarnation, publishers }
-    SessionLimits { messages, bytes, refuses_publishers }
+    MarkLoss { session, incarnation, lost_ms, closes }
     SetLimits { session, incarnation, limits }
     CheckRoom { session, incarnation, bounds }
     Purge { session, now_ms }
@@ -244,6 +244,30 @@ impl Field for Attach {
                 take_address(from)?
             },
             begins_untold: !from.is_at_end() && bool::take(from)?,
+        })
+    }
+}
+
+/// Before cluster version 8, the last byte was the truth value `refuses_publishers`.
+impl Field for SessionLimits {
+    fn put(&self, out: &mut BytesMut) {
+        (self.messages, self.bytes).put(out);
+        put_byte(
+            out,
+            u8::from(self.refuses_publishers) | (u8::from(self.drops_oldest) << 1),
+        );
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        let (messages, bytes) = Field::take(from)?;
+        let flags @ 0..4 = from.u8()? else {
+            return Err(RecordError::Invalid("flags"));
+        };
+        Ok(Self {
+            messages,
+            bytes,
+            refuses_publishers: flags & 1 != 0,
+            drops_oldest: flags & 2 != 0,
         })
     }
 }

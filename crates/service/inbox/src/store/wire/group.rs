@@ -144,6 +144,9 @@ by_kind! {
         19 => Rewind { to_ms, stamp }
         20 => Trim(trim)
         21 => PurgeBefore { before_ms, from_lane }
+        22 => MembersMarked(count)
+        23 => Missed
+        24 => Upgrade { stamp }
     }
     Membership, "kind of membership" {
         1 => Subscribed(row)

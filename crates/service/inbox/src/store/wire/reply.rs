@@ -76,6 +76,7 @@ in_order! {
 
 const SESSION_PRESENT: u8 = 1;
 const IS_UNTOLD: u8 = 1 << 1;
+const IS_MARKED: u8 = 1 << 2;
 
 /// Before cluster version 8, the flags were the truth value `session_present`.
 impl Field for Attached {
@@ -83,7 +84,9 @@ impl Field for Attached {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         put_byte(
             out,
-            flag(self.session_present, SESSION_PRESENT) | flag(self.is_untold, IS_UNTOLD),
+            flag(self.session_present, SESSION_PRESENT)
+                | flag(self.is_untold, IS_UNTOLD)
+                | flag(self.is_marked, IS_MARKED),
         );
         self.epoch.put(out);
         self.incarnation.put(out);
@@ -98,12 +101,13 @@ impl Field for Attached {
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         let flags = from.u8()?;
-        if flags & !(SESSION_PRESENT | IS_UNTOLD) != 0 {
+        if flags & !(SESSION_PRESENT | IS_UNTOLD | IS_MARKED) != 0 {
             return Err(RecordError::Invalid("flags"));
         }
         Ok(Self {
             session_present: flags & SESSION_PRESENT != 0,
             is_untold: flags & IS_UNTOLD != 0,
+            is_marked: flags & IS_MARKED != 0,
             epoch: Field::take(from)?,
             incarnation: Field::take(from)?,
             is_durable: Field::take(from)?,
@@ -127,13 +131,14 @@ mod tests {
     fn any_attached() -> impl Strategy<Value = Attached> {
         (
             any::<[u64; 6]>(),
-            any::<[bool; 3]>(),
+            any::<[bool; 4]>(),
             any::<Vec<(u16, u64, bool)>>(),
             any::<Vec<u64>>(),
         )
             .prop_map(|(numbers, flags, inbound, released)| Attached {
                 session_present: flags[0],
                 is_untold: flags[2],
+                is_marked: flags[3],
                 epoch: numbers[0],
                 incarnation: numbers[1],
                 is_durable: flags[1],

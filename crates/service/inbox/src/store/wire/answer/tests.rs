@@ -130,6 +130,7 @@ fn any_sessions() -> impl Strategy<Value = Answer> {
                 certificates: expires_ms.map(u128::from).into_iter().collect(),
                 address: None,
                 last_end: None,
+                marked_ms: expires_ms.filter(|it| it % 2 == 0),
             },
         );
     let last_end = proptest::option::of(crate::schema::any_ended());

@@ -77,6 +77,7 @@ impl Field for Command {
             Self::MarkSeated(it) => put(out, 40, it),
             Self::Extend(it) => put(out, 41, it),
             Self::MarkMember(it) => put(out, 42, it),
+            Self::MarkLoss(it) => put(out, 45, it),
             Self::Told(it) => put(out, 44, it),
         }
     }
@@ -144,6 +145,7 @@ impl Field for Command {
             40 => Self::MarkSeated(Field::take(from)?),
             41 => Self::Extend(Field::take(from)?),
             42 => Self::MarkMember(Field::take(from)?),
+            45 => Self::MarkLoss(Field::take(from)?),
             44 => Self::Told(Field::take(from)?),
             _ => return Err(RecordError::Invalid("kind of command")),
         })

@@ -8,8 +8,8 @@ use bytes::BytesMut;
 use crate::schema::{Reader, put_byte};
 use crate::store::group::{
     Action, Amount, Checkpoint, Declared, EntryNote, GroupCommand, HeadRow, HistoryHead, Import,
-    ImportRow, ImportedMessage, KeptPlace, LaneExtension, LaneHistory, Position, Returns,
-    RewindProgress, StateExtension, Sweep, SweepPass, Trim,
+    ImportRow, ImportedMessage, KeptPlace, LaneExtension, LaneHistory, LossCount, Losses, Position,
+    Returns, RewindProgress, StateExtension, Sweep, SweepPass, Trim,
 };
 use crate::store::wire::field::{Field, by_kind, in_order};
 use crate::{
@@ -20,11 +20,19 @@ use crate::{
 /// In the last byte of a declaration: the options follow.
 const HAS_OPTIONS: u8 = 2;
 
+/// In the same byte: the declaration is not automatic, and was made or upgraded at cluster version 8 or later.
+const IS_UPGRADED: u8 = 4;
+
+/// In a head's number of new publishers, which is much lower: the losses follow. From cluster version 8 on.
+const HAS_LOSSES: u32 = 1 << 16;
+
 /// In the QoS of a loan.
 const IS_SUSPECT: u8 = 4;
 
 in_order! {
-    GroupOptions { drops_oldest, is_paused, sets_aside_refused, ack_timeout_seconds, keep_seconds, keep_bytes }
+    GroupOptions { drops_oldest, is_paused, sets_aside_refused, ack_timeout_seconds, keep_seconds, keep_bytes; has_old_defaults }
+    Losses { counted, marked, last_ms, is_draining }
+    LossCount { messages, closings }
     Failure { has_timed_out, blame }
     Blame { loan, is_alone }
     AsideNote { reason, member, at_ms }
@@ -129,11 +137,20 @@ impl Field for Declaration {
         self.partitions.put(out);
         self.max_inflight.put(out);
         self.max_returns.put(out);
-        if self.options == GroupOptions::NONE {
-            return self.is_automatic.put(out);
+        let options = GroupOptions {
+            has_old_defaults: false,
+            ..self.options
+        };
+        let flags = match (self.is_automatic, self.options.has_old_defaults) {
+            (true, _) => 1,
+            (false, true) => 0,
+            (false, false) => IS_UPGRADED,
+        };
+        if options == GroupOptions::NONE {
+            return put_byte(out, flags);
         }
-        put_byte(out, u8::from(self.is_automatic) | HAS_OPTIONS);
-        self.options.put(out);
+        put_byte(out, flags | HAS_OPTIONS);
+        options.put(out);
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
@@ -141,11 +158,12 @@ impl Field for Declaration {
         let (order, partitions) = Field::take(from)?;
         let (max_inflight, max_returns) = Field::take(from)?;
         let flags = from.u8()?;
-        let options = match flags & !1 {
+        let mut options = match flags & !(1 | IS_UPGRADED) {
             0 => GroupOptions::NONE,
             HAS_OPTIONS => Field::take(from)?,
             _ => return Err(RecordError::Invalid("flags of a declaration")),
         };
+        options.has_old_defaults = flags & (1 | IS_UPGRADED) == 0;
         Ok(Self {
             messages,
             bytes,
@@ -175,7 +193,8 @@ impl Field for HeadRow {
         ] {
             number.put(out);
         }
-        self.new_publishers.put(out);
+        let has_losses = self.losses != Losses::default();
+        (self.new_publishers | if has_losses { HAS_LOSSES } else { 0 }).put(out);
         self.kept_limits.put(out);
         self.members.put(out);
         self.restored_from.put(out);
@@ -183,11 +202,14 @@ impl Field for HeadRow {
         if self.declared.declaration.options.keep_seconds > 0 {
             self.history.put(out);
         }
+        if has_losses {
+            self.losses.put(out);
+        }
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         let declared = Declared::take(from)?;
-        Ok(Self {
+        let mut head = Self {
             declared,
             messages: Field::take(from)?,
             bytes: Field::take(from)?,
@@ -206,7 +228,13 @@ impl Field for HeadRow {
                 0 => HistoryHead::default(),
                 _ => Field::take(from)?,
             },
-        })
+            losses: Losses::default(),
+        };
+        if head.new_publishers & HAS_LOSSES != 0 {
+            head.new_publishers &= !HAS_LOSSES;
+            head.losses = Field::take(from)?;
+        }
+        Ok(head)
     }
 }
 

@@ -1,0 +1,68 @@
+//! Marks sessions for losses that their own queues do not see, and answers questions about marks.
+
+use bifrust_kv::Then;
+use bifrust_model::{SessionKey, TopicFilter};
+
+use super::Inbox;
+use crate::store::group::Action;
+use crate::store::{Command, MarkLoss};
+use crate::{GroupError, InboxError, PartitionKey, SessionRef};
+
+impl Inbox {
+    /// Marks the session with this incarnation, so that its next CONNACK has Session Present 0. Its connection stays. Does
+    /// nothing while some nodes know no marks.
+    pub fn mark_loss(
+        &self,
+        session: &SessionKey,
+        incarnation: u64,
+        done: Then<Result<(), InboxError>>,
+    ) {
+        if !self.hub().marks_losses() {
+            return done(Ok(()));
+        }
+        let command = Command::MarkLoss(MarkLoss {
+            session: session.clone(),
+            incarnation,
+            lost_ms: Some(self.hub().clock.now_ms()),
+            closes: false,
+        });
+        self.expect_done(session, command, done);
+    }
+
+    /// Ends subscriptions that the client's rules forbid. The session is marked first, because its client counts on them.
+    pub fn end_forbidden(
+        &self,
+        session: SessionRef,
+        incarnation: u64,
+        filters: Vec<TopicFilter>,
+        done: Then<Result<Vec<bool>, InboxError>>,
+    ) {
+        let (inbox, key) = (self.clone(), session.key());
+        let marked = move |result: Result<(), InboxError>| match result {
+            Ok(()) => inbox.unsubscribe(&session, filters, done),
+            Err(error) => done(Err(error)),
+        };
+        self.mark_loss(&key, incarnation, Box::new(marked));
+    }
+
+    /// Has the automatic queue with this partition 0 mark its persistent members.
+    pub fn mark_members(&self, first: &PartitionKey, done: Then<Result<(), GroupError>>) {
+        if !self.hub().marks_losses() {
+            return done(Ok(()));
+        }
+        let replied = move |reply: Result<_, _>| {
+            done(reply.map(drop).map_err(|_| GroupError::Unavailable));
+        };
+        (self.groups()).execute(first, Action::Missed, Box::new(replied));
+    }
+
+    /// Whether this connection has to end, because its session was marked. An empty push announces that.
+    pub fn must_close(&self, session: &SessionRef) -> bool {
+        self.hub().online.must_close(&session.key(), session.epoch)
+    }
+
+    /// Some sessions that this node leads, and that a full queue has marked.
+    pub fn marked_sessions(&self) -> Vec<SessionKey> {
+        self.hub().marked.sessions()
+    }
+}
