@@ -16,11 +16,11 @@ use super::{
     Disk, Garbage, MARKER_BYTES, Pass, ROW_BYTES, TABLE_BYTES, Table, delete_replaced, entry_bytes,
     flushed_bytes, tree_error,
 };
-use crate::StorageError;
 use crate::disk::stalls;
 use crate::engine::is_possible_key;
+use crate::{StorageError, space};
 
-/// Rounds in one pass, after which the free space is measured again.
+/// Rounds in one pass, so that other keyspaces and other maintenance get their turn.
 const ROUNDS_MAX: usize = 32;
 
 /// Bytes that one round may carry. They are in memory until they are written.
@@ -51,6 +51,9 @@ impl Pass<'_> {
     pub(super) fn evict(&mut self, table: &Table) -> Result<(), StorageError> {
         let disk = self.disk;
         for _ in 0..ROUNDS_MAX {
+            // Unlike a compaction, a write cannot be stopped when something else has filled the disk meanwhile.
+            let free = space::measure(&disk.path).map_or(u64::MAX, |it| it.free);
+            self.room = self.room.min(free / 2);
             let flushed = flushed_bytes(&table.rows, disk.watermark()) + MARKER_BYTES + TABLE_BYTES;
             let Some(left) = self.room.checked_sub(flushed) else {
                 break;
