@@ -44,3 +44,6 @@ pub const ROOM: u16 = 8;
 
 /// A session that loses a message is marked, a session can drop its oldest message, and declarations are upgraded.
 pub const LOSS_MARKS: u16 = 8;
+
+/// A message that is set aside leaves the history of its group, and a rewind counts only what members will get.
+pub const HISTORY_ORIGINS: u16 = 8;

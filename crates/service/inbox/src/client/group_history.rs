@@ -8,12 +8,16 @@ use bifrust_model::{Hlc, TenantNumber, TopicFilter};
 use super::Inbox;
 use super::group_messages::Counted;
 use crate::gather::Start;
+use crate::schema::EntryId;
 use crate::server::Groups;
 use crate::store::group::{Action, GroupAnswer, GroupQuery, GroupReply, HeadRow, Trim};
 use crate::{GroupError, HistoryCut, PartitionKey};
 
+/// Milliseconds for which a history is read to count a rewind. The unread rest counts as if members would get all of it.
+const COUNT_MS_MAX: u64 = 10_000;
+
 impl Inbox {
-    /// Lets the kept messages from this time on wait again, and returns their number. `stamp` names the rewind: after an
+    /// Lets the kept messages from this time on wait again, and returns the number that members will get. `stamp` names the rewind: after an
     /// error, a call with the same stamp completes it, and repeats no message a second time.
     pub fn rewind_group(
         &self,
@@ -23,9 +27,10 @@ impl Inbox {
         done: Then<Counted>,
     ) {
         let groups = self.groups();
-        let start = Arc::new(move |key, done| {
+        let start: Start<PartitionKey, Counted> = Arc::new(move |key, done| {
             rewind(groups.clone(), key, Action::Rewind { to_ms, stamp }, done)
         });
+        let start = self.without_unrepeatable(to_ms, start);
         self.count_in_partitions(tenant, filter, start, done);
     }
 
@@ -52,7 +57,35 @@ impl Inbox {
                 Box::new(answered),
             );
         });
+        let count = self.without_unrepeatable(since_ms, count);
         self.count_in_partitions(tenant, filter, count, done);
+    }
+
+    /// Corrects a `count` of the history from this time on, which includes gaps and expired messages. They are counted
+    /// first, because a rewind moves them out of the history.
+    fn without_unrepeatable(
+        &self,
+        since_ms: u64,
+        count: Start<PartitionKey, Counted>,
+    ) -> Start<PartitionKey, Counted> {
+        let groups = self.groups();
+        if !groups.hub.tracks_origins() {
+            return count;
+        }
+        let until_ms = groups.hub.clock.now_ms() + COUNT_MS_MAX;
+        Arc::new(move |key: PartitionKey, done: Then<Counted>| {
+            let (count, read) = (count.clone(), key.clone());
+            let counted = move |left_out: Counted| match left_out {
+                Ok(left_out) => count(
+                    key,
+                    Box::new(move |all: Counted| done(all.map(|it| it.saturating_sub(left_out)))),
+                ),
+                Err(error) => done(Err(error)),
+            };
+            let start = (EntryId { lane: 0, number: 0 }, 0);
+            let times = (since_ms, until_ms);
+            count_unrepeatable(groups.clone(), read, times, start, Box::new(counted));
+        })
     }
 
     /// Deletes the waiting and withheld messages that were published before this time, and returns their number.
@@ -98,6 +131,34 @@ impl Inbox {
         });
         self.count_in_partitions(tenant, filter, forget, done);
     }
+}
+
+fn count_unrepeatable(
+    groups: Groups,
+    key: PartitionKey,
+    (since_ms, until_ms): (u64, u64),
+    (from, count): (EntryId, u64),
+    done: Then<Counted>,
+) {
+    let (first, read) = (groups.clone(), key.clone());
+    let query = GroupQuery::Unrepeatable {
+        key: key.clone(),
+        since_ms,
+        now_ms: groups.hub.expiry_time_ms(),
+        from,
+    };
+    let answered = move |answer| match answer {
+        Ok(GroupAnswer::Unrepeatable {
+            messages,
+            next: Some(next),
+        }) if groups.hub.clock.now_ms() < until_ms => {
+            let rest = (next, count + messages);
+            count_unrepeatable(groups, key, (since_ms, until_ms), rest, done);
+        }
+        Ok(GroupAnswer::Unrepeatable { messages, .. }) => done(Ok(count + messages)),
+        _ => done(Err(GroupError::Unavailable)),
+    };
+    first.query(&read, query, Box::new(answered));
 }
 
 fn rewind(groups: Groups, key: PartitionKey, action: Action, done: Then<Counted>) {

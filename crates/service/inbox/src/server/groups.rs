@@ -43,12 +43,18 @@ pub(crate) struct Groups {
 }
 
 impl Hub {
+    #[inline]
+    pub(crate) fn tracks_origins(&self) -> bool {
+        self.tenants.cluster_version() >= bifrust_versions::HISTORY_ORIGINS
+    }
+
     pub(crate) fn group_command(&self, key: PartitionKey, action: Action) -> Command {
         Command::Group(Box::new(GroupCommand {
             key,
             now_ms: self.expiry_time_ms(),
             work_max: self.group_work_max,
             has_safeguards: true,
+            tracks_origins: self.tracks_origins(),
             action,
         }))
     }

@@ -21,6 +21,7 @@ mod loans;
 mod losses;
 mod members;
 mod numbered;
+mod origins;
 mod purge;
 mod query;
 mod queue;
@@ -47,6 +48,7 @@ pub(crate) use history::{
 };
 pub(crate) use import::ImportRow;
 pub(crate) use losses::{LossCount, Losses};
+pub(crate) use origins::Origin;
 pub(crate) use query::{
     GroupAnswer, GroupQuery, MemberSession, PartitionState, SeatState, StateExtension, answer,
     count,
@@ -77,6 +79,8 @@ struct Work<'a, 'r> {
     now_ms: u64,
     /// See [`GroupCommand::has_safeguards`].
     has_safeguards: bool,
+    /// See [`GroupCommand::tracks_origins`].
+    tracks_origins: bool,
     /// How many more entries the command may read or move. A later command does the rest.
     budget: usize,
     /// The message that the command has inserted, which need not be read to be lent.
@@ -102,6 +106,7 @@ pub(super) fn apply(
         work_max,
         action,
         has_safeguards,
+        tracks_origins,
     } = command;
     let Some(queue) = queues.find(rows, &key, action.creates_partition()) else {
         return without_partition(&key, action, effects);
@@ -114,6 +119,7 @@ pub(super) fn apply(
         effects,
         now_ms,
         has_safeguards,
+        tracks_origins,
         budget: work_max as usize,
         inserted: None,
         pushes: SmallVec::new(),

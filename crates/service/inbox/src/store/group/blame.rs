@@ -114,6 +114,7 @@ impl Work<'_, '_> {
             at_ms: self.now_ms,
         });
         if let Some(mut found) = self.take_back(number) {
+            self.leave_history(&mut found);
             found.value.note = AtEnd(note.map(|it| EntryNote::Aside(Box::new(it))));
             self.move_to(SET_ASIDE, found);
             self.note(GroupEffect::SetAside);

@@ -25,6 +25,8 @@ pub(crate) struct GroupCommand {
     /// False only in old log entries, which keep the rules from before [`GroupOptions`](crate::GroupOptions). The flag is
     /// in the command and not in the rows, so no queue has to be converted.
     pub(crate) has_safeguards: bool,
+    /// Whether a message that is set aside [leaves the history](super::origins). False before cluster version 8.
+    pub(crate) tracks_origins: bool,
 }
 
 /// What a command does.

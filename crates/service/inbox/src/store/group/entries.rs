@@ -41,10 +41,15 @@ impl Work<'_, '_> {
         let (bytes, mut place) = (u64::from(size_of(message)), None);
         if keeps || row.extension.0.is_some() {
             place = row.place_next(keeps, bytes, message.stamp.millis());
-            row.extend()
-                .sweep
-                .iter_mut()
-                .for_each(|it| it.note(message.expires_ms()));
+            let (extension, expires_ms) = (row.extend(), message.expires_ms());
+            (extension.sweep.iter_mut()).for_each(|it| it.note(expires_ms));
+            let lasting = &mut extension.lasting_from.0;
+            if keeps && self.tracks_origins {
+                lasting.get_or_insert(id.number);
+            }
+            if expires_ms.is_some() {
+                *lasting = lasting.and(Some(id.number + 1));
+            }
         }
         row.next += 1;
         row.messages += 1;

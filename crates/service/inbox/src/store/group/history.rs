@@ -93,7 +93,7 @@ pub(crate) struct LaneHistory {
 /// The history of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HistoryHead {
-    /// The finished entries of all lanes. An entry that has expired among waiting ones counts, although it has no row.
+    /// The finished entries of all lanes. A [gap](super::Sweep::gaps_end) counts, although it has no row.
     pub(crate) kept: Amount,
     /// The rewound entries that still wait.
     pub(crate) rewound: Amount,

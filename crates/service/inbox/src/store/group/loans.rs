@@ -33,7 +33,7 @@ impl Work<'_, '_> {
                         ..loan
                     },
                 );
-                self.delete_entry(loan.entry, loan.bytes);
+                self.finish_entry(&loan);
             }
         }
         for number in &outcomes.done {
@@ -73,8 +73,15 @@ impl Work<'_, '_> {
     /// Deletes a loan with its entry. Returns whether there was an entry.
     pub(super) fn finish_loan(&mut self, number: u64) -> bool {
         let loan = self.end_loan(number);
-        loan.map(|loan| self.delete_entry(loan.entry, loan.bytes))
-            .is_some()
+        loan.map(|loan| self.finish_entry(&loan)).is_some()
+    }
+
+    #[inline]
+    fn finish_entry(&mut self, loan: &LoanRow) {
+        if loan.returns.has_origin() {
+            self.return_to_origin(loan.entry);
+        }
+        self.delete_entry(loan.entry, loan.bytes);
     }
 
     /// Ends a loan whose message no other member may get.
@@ -177,7 +184,10 @@ impl Work<'_, '_> {
                 );
                 self.put_back(found.id, ReturnedRow { bytes, returns });
             }
-            _ => self.move_to(WITHHELD, found),
+            _ => {
+                self.note_origin(&mut found);
+                self.move_to(WITHHELD, found);
+            }
         }
     }
 }

@@ -119,7 +119,7 @@ impl Work<'_, '_> {
             };
             self.take(&found);
             (messages, from) = (messages + 1, found.id.number + 1);
-            found.value.returns = Returns::default();
+            found.value.returns = Returns::default().with_origin(found.value.origin.is_some());
             self.move_to(found.value.home, found);
         }
         GroupReply::Counted {

@@ -73,6 +73,13 @@ pub(crate) enum GroupQuery {
         only: Option<EntryId>,
         limit: usize,
     },
+    /// Counts the gaps and the expired messages in the history from this time on, beginning at an entry.
+    Unrepeatable {
+        key: PartitionKey,
+        since_ms: u64,
+        now_ms: u64,
+        from: EntryId,
+    },
     /// Measures the history from this time on.
     KeptSince { key: PartitionKey, since_ms: u64 },
     /// Finds a time before which the history has up to about this many bytes.
@@ -105,6 +112,11 @@ pub(crate) enum GroupAnswer {
     Peeked(Vec<PeekedMessage>),
     Amount(Amount),
     Time(u64),
+    Unrepeatable {
+        messages: u64,
+        /// The entry from which to continue; `None` after the last page.
+        next: Option<EntryId>,
+    },
 }
 
 /// What the rows of a session say about one group.
@@ -190,6 +202,12 @@ pub(crate) fn answer(read: &dyn Read, query: GroupQuery) -> Result<GroupAnswer, 
             &GroupPrefix::new(&key),
             since_ms,
         )?),
+        GroupQuery::Unrepeatable {
+            key,
+            since_ms,
+            now_ms,
+            from,
+        } => history::unrepeatable(read, &GroupPrefix::new(&key), (since_ms, now_ms), from)?,
         GroupQuery::KeptBefore { key, bytes } => {
             GroupAnswer::Time(history::kept_before(read, &GroupPrefix::new(&key), bytes)?)
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bifrust_model::{Message, Qos, SubscriptionOptions};
 use bifrust_session_dict::ConnectionRef;
 
-use super::{HistoryHead, KeptPlace, LaneHistory, Losses, Sweep};
+use super::{HistoryHead, KeptPlace, LaneHistory, Losses, Origin, Sweep};
 use crate::schema::EntryId;
 use crate::store::{AtEnd, Holding, Room};
 use crate::{AsideNote, Declaration, Offer, SeatKey, Turn};
@@ -205,8 +205,10 @@ pub(crate) struct LaneRow {
 pub(crate) struct LaneExtension {
     /// Set from the first entry that is kept.
     pub(crate) history: Option<LaneHistory>,
-    /// Set once the partition was nearly full.
+    /// Set once the partition was nearly full, or the history has got a gap.
     pub(crate) sweep: Option<Sweep>,
+    /// No entry from this number on has an expiry; `None` if that is unknown.
+    pub(crate) lasting_from: AtEnd<Option<u64>>,
 }
 
 impl LaneRow {
@@ -220,6 +222,12 @@ impl LaneRow {
 
     pub(super) fn sweep(&self) -> Option<&Sweep> {
         self.extension.0.as_ref()?.sweep.as_ref()
+    }
+
+    /// The number from which each entry has a row, and does not expire.
+    pub(super) fn whole_from(&self) -> u64 {
+        let lasting = self.extension.0.as_ref().and_then(|it| it.lasting_from.0);
+        (lasting.unwrap_or(u64::MAX)).max(self.sweep().map_or(0, |it| it.gaps_end))
     }
 
     pub(super) fn extend(&mut self) -> &mut LaneExtension {
@@ -236,12 +244,15 @@ impl LaneRow {
 }
 
 /// How often a message was with a member that failed. The upper byte counts the failures for which another message was
-/// blamed; old log entries leave it 0.
+/// blamed; old log entries leave it 0. Its highest bit marks a requeued entry with an [`Origin`], because loans have these
+/// numbers, and the end of another loan must not cost a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Returns(pub(crate) u32);
 
 impl Returns {
     const BLAMED_MAX: u32 = (1 << 24) - 1;
+
+    const HAS_ORIGIN: u32 = 1 << 31;
 
     /// A message is tried alone after it was beside this many failures. With parallel jobs, the message that ends its
     /// consumers may never be the oldest one.
@@ -257,11 +268,23 @@ impl Returns {
     }
 
     pub(super) fn beside_failure(self) -> Self {
-        Self(self.0 + (u32::from(self.0 >> 24 < Self::BESIDE_MAX) << 24))
+        Self(self.0 + (u32::from(self.beside() < Self::BESIDE_MAX) << 24))
     }
 
     pub(super) fn is_suspect(self) -> bool {
-        self.blamed() > 0 || self.0 >> 24 >= Self::BESIDE_MAX
+        self.blamed() > 0 || self.beside() >= Self::BESIDE_MAX
+    }
+
+    fn beside(self) -> u32 {
+        self.with_origin(false).0 >> 24
+    }
+
+    pub(super) fn has_origin(self) -> bool {
+        self.0 & Self::HAS_ORIGIN != 0
+    }
+
+    pub(super) fn with_origin(self, has_origin: bool) -> Self {
+        Self((self.0 & !Self::HAS_ORIGIN) | if has_origin { Self::HAS_ORIGIN } else { 0 })
     }
 }
 
@@ -319,6 +342,8 @@ pub(crate) struct EntryValue {
     pub(crate) withheld_from: Vec<u64>,
     pub(crate) message: Arc<Message>,
     pub(crate) note: AtEnd<Option<EntryNote>>,
+    /// Set if the message was withheld or set aside from a lane with a history.
+    pub(crate) origin: Option<Box<Origin>>,
 }
 
 /// The fields of an entry that depend on its lane.
@@ -338,6 +363,7 @@ impl EntryValue {
             withheld_from: Vec::new(),
             message,
             note: AtEnd(None),
+            origin: None,
         }
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct Sweep {
     pub(crate) expires_ms: Option<u64>,
     /// The next pass does not begin before this time.
     pub(crate) paused_until_ms: u64,
-    /// Entries below this number may be missing.
+    /// Entries below this number may be missing, because they have expired or [left the history](super::origins).
     pub(crate) gaps_end: u64,
     pub(crate) pass: Option<SweepPass>,
 }
@@ -59,7 +59,7 @@ impl LaneRow {
         }
     }
 
-    /// Whether a missing row at `first` can be an entry that a pass has deleted.
+    /// Whether a missing row at `first` can be a gap.
     pub(super) fn may_begin_with_gap(&self) -> bool {
         self.sweep().is_some_and(|it| self.first < it.gaps_end)
     }
@@ -145,7 +145,7 @@ impl Work<'_, '_> {
         (entries, work <= STEP)
     }
 
-    /// Moves the cursor of an ordinary lane past entries that a pass has deleted.
+    /// Moves the cursor of an ordinary lane past a gap.
     pub(super) fn skip_gap(&mut self, lane: u16) {
         let number = self.queue.change_lane(lane).row.first;
         let found = self.seek(EntryId { lane, number });

@@ -3,6 +3,7 @@ mod history;
 mod history_model;
 mod model;
 mod options;
+mod origins;
 mod set_aside;
 
 use std::sync::Arc;
@@ -39,6 +40,7 @@ struct Partition {
     now_ms: u64,
     work_max: u32,
     has_safeguards: bool,
+    tracks_origins: bool,
     /// All commands so far.
     log: Vec<Command>,
     /// The effects that no test has taken yet.
@@ -135,6 +137,7 @@ impl Partition {
             now_ms: 2_000,
             work_max: 1_000,
             has_safeguards: true,
+            tracks_origins: true,
             log: Vec::new(),
             effects: Vec::new(),
             serial: 0,
@@ -157,6 +160,7 @@ impl Partition {
             work_max: self.work_max,
             action,
             has_safeguards: self.has_safeguards,
+            tracks_origins: self.has_safeguards && self.tracks_origins,
         }));
         self.log.push(command.clone());
         assert!(Command::decode(command.encode()).is_ok_and(|it| it.encode() == command.encode()));

@@ -10,10 +10,11 @@ use bytes::{Bytes, BytesMut};
 use super::field::{Field, by_kind, in_order};
 use super::{decode, encode};
 use crate::schema::{EntryId, Reader, message_len, put_byte, varint_len};
+use crate::store::AtEnd;
 use crate::store::group::{
     Action, Checkpoint, Declared, EntryValue, GroupAnswer, GroupInsert, GroupQuery, GroupReply,
     HeadRow, ImportRow, LaneRow, LoanPage, LoanRow, MemberRow, MemberSession, MemberTotals,
-    Membership, PartitionState, ReturnedRow, SeatRow, SeatState,
+    Membership, Origin, PartitionState, ReturnedRow, SeatRow, SeatState,
 };
 use crate::{
     AsideMessage, AsidePosition, EarlierLoan, GroupSize, IdBlock, Leave, LoanPush, Offer, Outcomes,
@@ -101,8 +102,8 @@ in_order! {
     SeatRow { key, turn, connection, is_persistent, offer, first_own_loan, withheld_from, lapses_ms }
     LoanRow { seat, entry, packet_id, qos, bytes, returns, is_received, holds_lane }
     ReturnedRow { bytes, returns }
-    EntryValue { home, returns, withheld_from, message, note }
     EntryId { lane, number }
+    Origin { number, place }
     SeatKey { incarnation, client }
     Turn { epoch, serial }
     SeatRef { key, turn }
@@ -186,6 +187,7 @@ by_kind! {
         9 => Peek { key, only, limit }
         10 => KeptSince { key, since_ms }
         11 => KeptBefore { key, bytes }
+        20 => Unrepeatable { key, since_ms, now_ms, from }
     }
     GroupAnswer, "answer about a group" {
         1 => Head(head)
@@ -199,6 +201,33 @@ by_kind! {
         9 => Peeked(messages)
         10 => Amount(amount)
         11 => Time(ms)
+        20 => Unrepeatable { messages, next }
+    }
+}
+
+/// An entry without an origin has the same bytes as before cluster version 8.
+impl Field for EntryValue {
+    fn put(&self, out: &mut BytesMut) {
+        self.home.put(out);
+        self.returns.put(out);
+        self.withheld_from.put(out);
+        self.message.put(out);
+        if self.origin.is_none() {
+            return self.note.put(out);
+        }
+        self.note.0.put(out);
+        self.origin.put(out);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        Ok(Self {
+            home: Field::take(from)?,
+            returns: Field::take(from)?,
+            withheld_from: Field::take(from)?,
+            message: Field::take(from)?,
+            note: Field::take(from)?,
+            origin: AtEnd::<Option<Box<Origin>>>::take(from)?.0,
+        })
     }
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Each acknowledged message is answered, set aside or purged | all |
 //! | A message is set aside only after an error code, a failure while alone, or the end of its QoS 2 session | all |
-//! | After a rewind, each kept message from that time on comes again | all |
+//! | After a rewind, each kept message from that time on comes again, unless it is set aside | all |
 //! | A member that the join rule excludes gets nothing | all; a connection from before the rule only in calm seeds |
 //! | An answered message comes again only once for each rewind, also if the operator repeats the command | calm |
 //! | The first rewind of the ordered group repeats each producer's messages in their order | calm |
@@ -189,7 +189,8 @@ impl Ledger {
                 ));
             }
             let is_kept = self.has_options_since[usize::from(message.group)]
-                .is_some_and(|at| at <= message.published_at);
+                .is_some_and(|at| at <= message.published_at)
+                && fate.set_aside.is_empty();
             let is_missed = |rewind: &&Rewind| {
                 rewind.group == message.group
                     && acknowledged_at < rewind.began_at

@@ -1,12 +1,16 @@
-//! Measures parts of a partition's history, with a few reads for each lane.
+//! Measures parts of a partition's history.
 
+use bifrust_model::Expiry;
 use bifrust_storage::{Read, StorageError};
 
-use super::{lanes, seek};
-use crate::schema::{EntryId, GroupPrefix};
-use crate::store::group::Amount;
+use super::{GroupAnswer, lanes, scan, seek};
+use crate::schema::{EntryId, GROUP_ENTRY, GroupPrefix, message_len, number_at_end};
+use crate::store::group::{Amount, EntryValue, WORK_BYTES};
 
-/// What a rewind to this time would bring back.
+/// Small entries that are read for one answer.
+const PAGE_WORK: usize = 4_096;
+
+/// The entries that a rewind to this time would move the cursors over, with a few reads for each lane.
 pub(super) fn kept_since(
     read: &dyn Read,
     prefix: &GroupPrefix,
@@ -20,6 +24,44 @@ pub(super) fn kept_since(
         sum = sum.plus(Amount::between(from, row.first_position()));
     }
     Ok(sum)
+}
+
+/// How many of the entries of [`kept_since`] no member would get.
+pub(super) fn unrepeatable(
+    read: &dyn Read,
+    prefix: &GroupPrefix,
+    (since_ms, now_ms): (u64, u64),
+    from: EntryId,
+) -> Result<GroupAnswer, StorageError> {
+    let (mut messages, mut work) = (0, 0);
+    for (lane, row) in lanes(read, prefix)?.split_off(&from.lane) {
+        let id = |number| EntryId { lane, number };
+        let start = row.find_kept(since_ms, |number| seek(read, prefix, id(number)))?;
+        let mut next = (start.number).max(if lane == from.lane { from.number } else { 0 });
+        let end = row.first_position().number.min(row.whole_from());
+        if next >= end {
+            continue;
+        }
+        let range = prefix.entries_from(id(next));
+        for entry in scan::<_, EntryValue>(read, (GROUP_ENTRY, &range), number_at_end) {
+            let (number, value) = entry?;
+            if number >= end {
+                break;
+            }
+            if work >= PAGE_WORK {
+                let next = Some(id(next));
+                return Ok(GroupAnswer::Unrepeatable { messages, next });
+            }
+            messages += number - next + u64::from(value.message.expiry(now_ms) == Expiry::Expired);
+            next = number + 1;
+            work += 1 + message_len(&value.message) / WORK_BYTES;
+        }
+        messages += end - next;
+    }
+    Ok(GroupAnswer::Unrepeatable {
+        messages,
+        next: None,
+    })
 }
 
 /// A time before which the history has at least one entry, and at most about twice `bytes`.

@@ -172,6 +172,7 @@ fn a_rewind_reads_a_few_rows_of_a_long_lane() {
             stamp: 5,
         },
         has_safeguards: true,
+        tracks_origins: true,
     };
     partition.replicas[0].take_reads();
     let (reply, _) = partition.replicas[0].apply(Command::Group(Box::new(command)));

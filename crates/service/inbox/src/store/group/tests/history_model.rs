@@ -15,6 +15,7 @@ enum Step {
     Acknowledge,
     Withhold,
     Refuse,
+    Requeue,
     Leave,
     Rewind(u64),
     Purge,
@@ -29,7 +30,8 @@ fn any_step() -> impl Strategy<Value = Step> {
         6 => (0..5_u16).prop_map(Step::Take),
         12 => Just(Step::Acknowledge),
         1 => Just(Step::Withhold),
-        1 => Just(Step::Refuse),
+        2 => Just(Step::Refuse),
+        1 => Just(Step::Requeue),
         3 => Just(Step::Leave),
         4 => (0..40_u64).prop_map(Step::Rewind),
         1 => Just(Step::Purge),
@@ -44,8 +46,9 @@ struct World {
     declaration: Declaration,
     session: u64,
     loans: VecDeque<Loan>,
-    /// The lane of each message by the time of its publish, which is also its text. Messages that expire are missing.
+    /// The lane of each message by the time of its publish, which is also its text. Messages that expire or were refused are missing.
     lanes: BTreeMap<u64, u32>,
+    expiring: BTreeSet<u64>,
     /// The messages that the member must still get.
     owed: BTreeSet<u64>,
     /// How often the member may still finish each message.
@@ -83,6 +86,7 @@ impl World {
                 self.partition
                     .publish_now(&now_ms.to_string(), lane, expires.then_some(3));
                 self.allowed.insert(now_ms, 1);
+                self.expiring.extend(expires.then_some(now_ms));
                 if !expires && self.partition.dropped(Cause::Full) == dropped {
                     self.lanes.insert(now_ms, lane);
                     self.owed.insert(now_ms);
@@ -102,6 +106,9 @@ impl World {
                         },
                         _ => done(std::slice::from_ref(&loan)),
                     };
+                    if matches!(step, Step::Refuse) {
+                        self.lanes.remove(&time(&loan));
+                    }
                     // A full queue drops withheld messages.
                     match step {
                         Step::Withhold => drop(self.owed.remove(&time(&loan))),
@@ -109,6 +116,16 @@ impl World {
                     }
                     self.report(2, outcomes);
                 }
+            }
+            Step::Requeue => {
+                // The model does not know where in the history a requeued message ends.
+                for aside in self.partition.audit() {
+                    self.allowed
+                        .insert(aside.message.stamp.millis(), u32::MAX / 2);
+                    self.owed.insert(aside.message.stamp.millis());
+                }
+                self.owed.retain(|it| !self.expiring.contains(it));
+                self.partition.requeue_all();
             }
             Step::Leave => {
                 self.partition.leave(self.session, true);
@@ -169,6 +186,7 @@ proptest! {
             session: 1,
             loans: VecDeque::new(),
             lanes: BTreeMap::new(),
+            expiring: BTreeSet::new(),
             owed: BTreeSet::new(),
             allowed: BTreeMap::new(),
         };

@@ -26,6 +26,9 @@ const IS_UPGRADED: u8 = 4;
 /// In a head's number of new publishers, which is much lower: the losses follow. From cluster version 8 on.
 const HAS_LOSSES: u32 = 1 << 16;
 
+/// The byte behind the action of a command that tracks origins. It is 1 if the command only has safeguards.
+const TRACKS_ORIGINS: u8 = 2;
+
 /// In the QoS of a loan.
 const IS_SUSPECT: u8 = 4;
 
@@ -39,7 +42,7 @@ in_order! {
     Amount { messages, bytes }
     Position { number, offset }
     KeptPlace { offset, at_ms }
-    LaneExtension { history, sweep }
+    LaneExtension { history, sweep, lasting_from }
     LaneHistory { kept, first_offset, next_offset, newest_ms, rewound_end }
     HistoryHead { kept, rewound, since_ms, cut_by, rewind }
     RewindProgress { stamp, to_ms, next_lane, messages }
@@ -95,7 +98,14 @@ impl Field for GroupCommand {
         if !self.has_safeguards {
             return;
         }
-        true.put(out);
+        put_byte(
+            out,
+            if self.tracks_origins {
+                TRACKS_ORIGINS
+            } else {
+                1
+            },
+        );
         match &self.action {
             Action::Report { report, .. } => report.outcomes.refused.put(out),
             Action::Leave { leave, .. } => {
@@ -108,12 +118,19 @@ impl Field for GroupCommand {
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
+        let (key, now_ms, work_max) = Field::take(from)?;
+        let action = Field::take(from)?;
+        let rules = if from.is_at_end() { 0 } else { from.u8()? };
+        if rules > TRACKS_ORIGINS {
+            return Err(RecordError::Invalid("rules of a command"));
+        }
         let mut command = Self {
-            key: Field::take(from)?,
-            now_ms: Field::take(from)?,
-            work_max: Field::take(from)?,
-            action: Field::take(from)?,
-            has_safeguards: !from.is_at_end() && bool::take(from)?,
+            key,
+            now_ms,
+            work_max,
+            action,
+            has_safeguards: rules > 0,
+            tracks_origins: rules == TRACKS_ORIGINS,
         };
         match &mut command.action {
             _ if !command.has_safeguards => {}
