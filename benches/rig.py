@@ -29,7 +29,6 @@ CONFIG = """
 [settings]
 SessionInboxSize = {messages}
 SessionInboxBytes = {bytes}
-MaxInflight = {in_flight}
 [limits]
 memory_limit = {limit}
 """
@@ -171,7 +170,7 @@ class Rig:
         """A queue has room for `messages` of `size` bytes, and for those that arrive at a steady rate."""
         ceiling, room = self.options.memory_mib * MIB, max(2 * messages, 10_000_000)
         room_bytes = max(2 * messages * (size + 256), 16 << 30)
-        config = CONFIG.format(messages=room, bytes=room_bytes, in_flight=IN_FLIGHT, limit=ceiling // 2)
+        config = CONFIG.format(messages=room, bytes=room_bytes, limit=ceiling // 2)
         keys = subprocess.check_output([self.options.program, "config", "keys"], text=True, timeout=PATIENCE)
         config += f"{CEILING} = {ceiling}\n" if CEILING in keys else ""
         held_by = f"limits.{CEILING}" if CEILING in keys else f"nothing (the program has no limits.{CEILING})"

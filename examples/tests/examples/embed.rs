@@ -236,7 +236,10 @@ fn a_quota_provider_refuses_each_of_its_resources() {
 
     for (resource, refusal) in [
         (Resource::TotalConnections, 0x97),
-        (Resource::TotalConnectPerSecond, 0x9F),
+        (
+            Resource::TotalConnectPerSecond,
+            bifrust_e2e::client::NO_CONNACK,
+        ),
         (Resource::TotalPersistentSessions, 0x97),
     ] {
         use_up(resource);

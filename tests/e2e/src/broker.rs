@@ -94,12 +94,6 @@ impl Builder {
         self
     }
 
-    /// Turns `listen.close_when_unavailable` off, as it is without `--dev`, so that each refusal has its reason code.
-    #[must_use]
-    pub fn refusing_with_connack(self) -> Self {
-        self.env("BIFRUST__LISTEN__CLOSE_WHEN_UNAVAILABLE", "false")
-    }
-
     /// Keeps the times after which nodes give up on each other and finish deletions. Without this they are halved.
     /// A test needs the real times if it checks them, or if a node has to keep its clients through a pause of seconds.
     #[must_use]

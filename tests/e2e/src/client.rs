@@ -13,6 +13,9 @@ use crate::wire::{
 /// Maximum time for an expected packet.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Stands for the reason code of a refusal that passes by itself, which closes the connection without CONNACK.
+pub const NO_CONNACK: u8 = 0xFF;
+
 /// How long a test waits for a packet that must not arrive.
 pub const SILENCE: Duration = Duration::from_millis(200);
 
@@ -128,15 +131,16 @@ impl Client {
         code
     }
 
-    /// Sends CONNECT and returns the code of CONNACK.
+    /// Sends CONNECT and returns the code of CONNACK, or [`NO_CONNACK`].
     pub fn greet(&mut self, connect: &Connect) -> u8 {
         self.send(&connect.encode());
-        match self.next_packet() {
-            Packet::Connack {
+        match self.poll(Instant::now() + PATIENCE) {
+            Received::Closed => NO_CONNACK,
+            Received::Packet(Packet::Connack {
                 is_present,
                 code,
                 properties,
-            } => {
+            }) => {
                 self.is_present = is_present;
                 self.connack = properties;
                 code
@@ -308,6 +312,21 @@ impl Client {
             }
             _ => 0,
         }
+    }
+
+    /// Runs `work` while this client publishes a message again and again.
+    pub fn beside<T>(mut self, live: &Publish, every: Duration, work: impl FnOnce() -> T) -> T {
+        use std::sync::mpsc::{RecvTimeoutError, channel};
+        let (running, ended) = channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while ended.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
+                    self.publish(live);
+                }
+            });
+            let _running = running;
+            work()
+        })
     }
 
     /// Subscribes to one filter, which must be granted at this QoS.

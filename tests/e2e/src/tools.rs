@@ -93,3 +93,21 @@ pub fn node(name: &str) -> Command {
     node.args(["--preserve-symlinks-main", "driver.mjs"]);
     node
 }
+
+/// Runs `mosquitto_sub`. Its arguments have no spaces.
+pub fn mosquitto_sub(address: std::net::SocketAddr, arguments: &str) -> crate::broker::Output {
+    let mut command = command("mosquitto_sub");
+    command.args(["-h", &address.ip().to_string()]);
+    command.args(["-p", &address.port().to_string(), "-W", "30"]);
+    crate::broker::run_command(command.args(arguments.split(' ')), "")
+}
+
+/// A command that runs this script of the folder `clients`, which can `require` MQTT.js.
+#[track_caller]
+pub fn with_mqtt_js(script: &str) -> Command {
+    let home = packages("mqttjs", &[client("mqttjs").join("package-lock.json")]);
+    let mut node = command("node");
+    node.env("NODE_PATH", home.join("node_modules"));
+    node.arg(client(script));
+    node
+}

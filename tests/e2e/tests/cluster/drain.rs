@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::api::Api;
 use bifrust_e2e::broker::{Output, run_cli};
+use bifrust_e2e::client::NO_CONNACK;
 use bifrust_e2e::nodes::{in_state, status, wait_for, wait_for_voters};
 use bifrust_e2e::wire::Properties;
 use bifrust_e2e::{Broker, Client, Connect, Packet, Property, Publish, Received, Version};
@@ -15,7 +16,7 @@ const WITHIN: Duration = Duration::from_secs(30);
 
 /// Nodes whose clients can be sent to each other.
 fn cluster() -> Broker {
-    let config = "[listen]\nadvertise = \"127.0.0.1\"\nclose_when_unavailable = false\n";
+    let config = "[listen]\nadvertise = \"127.0.0.1\"\n";
     let broker = Broker::builder().nodes(3).config(config).start();
     wait_for_voters(&broker);
     broker
@@ -66,7 +67,7 @@ fn a_drained_node_sends_its_clients_to_the_others() {
     );
     older.expect_closed();
     let mut refused = Client::dial(broker.tcp_of(0), Version::V5);
-    assert_eq!(refused.greet(&Connect::v5("new")), 0x9C);
+    assert_eq!(refused.greet(&Connect::v5("new")), NO_CONNACK);
     assert_eq!(broker.ask_api("GET", "/readyz"), "draining\n");
     let seen = status(&broker);
     assert_eq!(
@@ -100,7 +101,7 @@ fn connections_without_a_session_do_not_delay_a_drain() {
     moved.expect_closed();
     while !draining.is_finished() {
         let mut refused = Client::dial(tcp, Version::V5);
-        assert_eq!(refused.greet(&Connect::v5("stubborn")), 0x9C);
+        assert_eq!(refused.greet(&Connect::v5("stubborn")), NO_CONNACK);
         open.push(refused);
         thread::sleep(Duration::from_millis(200));
     }

@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bifrust_e2e::client::NO_CONNACK;
 use bifrust_e2e::nodes::wait_for_voters;
 use bifrust_e2e::wire::{self, AckKind};
 use bifrust_e2e::{Broker, Client, Connect, Filter, Packet, Publish, Received, Version};
@@ -19,7 +20,8 @@ enum Answer {
     Suback,
     Unsuback,
     Pubcomp,
-    Unavailable,
+    /// Not even a DISCONNECT.
+    Closed,
 }
 
 fn answer(packet: &Packet) -> Answer {
@@ -28,7 +30,6 @@ fn answer(packet: &Packet) -> Answer {
         Packet::Suback { codes, .. } if codes == &[1] => Answer::Suback,
         Packet::Unsuback { .. } => Answer::Unsuback,
         Packet::Ack(ack) if ack.kind == AckKind::Pubcomp => Answer::Pubcomp,
-        Packet::Connack { code: 0x88, .. } => Answer::Unavailable,
         // The node closes its clients.
         Packet::Disconnect { code: 0x89, .. } => Answer::None,
         other => panic!("{other:?}"),
@@ -40,13 +41,14 @@ fn ask(client: &mut Client, bytes: &[u8]) -> Answer {
     client.send(bytes);
     match client.poll(Instant::now() + CLOSES_WITHIN) {
         Received::Packet(packet) => answer(&packet),
+        Received::Closed => Answer::Closed,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
 fn a_node_without_the_others_answers_only_what_it_can_keep() {
-    let mut broker = Broker::builder().nodes(3).refusing_with_connack().start();
+    let mut broker = Broker::builder().nodes(3).start();
     wait_for_voters(&broker);
     let at = broker.tcp_of(0);
     let plain = |name: &str| Client::connect(at, &Connect::v5(name));
@@ -124,7 +126,7 @@ fn a_node_without_the_others_answers_only_what_it_can_keep() {
             "CONNECT",
             Client::dial(at, Version::V5),
             Connect::v5("k").encode(),
-            Answer::Unavailable,
+            Answer::Closed,
         ),
     ];
     persistent("away").subscribe("queue", 1);
@@ -143,7 +145,7 @@ fn a_node_without_the_others_answers_only_what_it_can_keep() {
         }
     });
     let mut late = Client::dial(at, Version::V5);
-    assert_eq!(late.greet(&Connect::v5("late")), 0x88);
+    assert_eq!(late.greet(&Connect::v5("late")), NO_CONNACK);
     let mut late = Client::dial(at, Version::V3);
-    assert_eq!(late.greet(&Connect::v3("late")), 0x03);
+    assert_eq!(late.greet(&Connect::v3("late")), NO_CONNACK);
 }

@@ -3,5 +3,6 @@
 use crate::sizes::start;
 
 mod groups;
+mod libraries;
 mod packet_ids;
 mod transient;

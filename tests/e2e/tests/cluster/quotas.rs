@@ -31,7 +31,7 @@ impl Limited {
         // The first client of `dial` waits for the TLS handshakes of all others.
         let builder = (Broker::builder().env("BIFRUST__LOG__CONNECTIONS", "true"))
             .env("BIFRUST__LIMITS__CONNECT_TIMEOUT_SECONDS", "300");
-        let broker = builder.refusing_with_connack().nodes(nodes).start();
+        let broker = builder.nodes(nodes).start();
         let tenant = Tenant::with_quotas(&broker, "acme", &json!({ quota: limit }));
         for node in 0..nodes {
             tenant.wait_usage(&broker, node, |usage| usage["quotas"][0]["limit"] == limit);

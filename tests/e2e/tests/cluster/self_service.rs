@@ -33,7 +33,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const UNAVAILABLE: u8 = 0x88;
+const UNAVAILABLE: u8 = bifrust_e2e::client::NO_CONNACK;
 
 /// A key for `self_service.key_file`.
 pub(crate) const KEY: &str = "the-key-of-the-secrets-of-tenants-under-test";

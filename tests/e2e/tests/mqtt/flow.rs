@@ -133,14 +133,14 @@ fn acknowledgements_may_come_in_any_order() {
         reader.subscribe("any", 1);
         let mut writer = tenant.connect(&Connect::v5("writer"));
         for _ in 0..3 {
-            for index in 0..50 {
+            for index in 0..20 {
                 writer.publish(&Publish::new("any", index.to_string()).qos(1));
             }
-            let mut held: Vec<Publish> = (0..50).map(|_| reader.next_publish()).collect();
+            let mut held: Vec<Publish> = (0..20).map(|_| reader.next_publish()).collect();
             let ids: std::collections::HashSet<u16> = held.iter().map(|p| p.id).collect();
             assert_eq!(
                 ids.len(),
-                50,
+                20,
                 "MQTT-2.2.1-4: identifiers in use are not used again"
             );
             held.reverse();

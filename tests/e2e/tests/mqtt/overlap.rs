@@ -1,5 +1,5 @@
-//! Overlapping subscriptions of one session: one copy, with the highest granted QoS and all
-//! identifiers.
+//! Overlapping subscriptions of one session: one copy for each subscription identifier, with the highest QoS that was
+//! granted for it.
 
 use bifrust_e2e::wire::Properties;
 use bifrust_e2e::{Client, Connect, Filter, Property, Publish, Tenant, VERSIONS, Version};
@@ -13,10 +13,6 @@ fn kinds() -> [(&'static str, Connect); 4] {
     ]
 }
 
-fn tenant_with_one_copy() -> Tenant {
-    Tenant::with_settings(&["CopyPerSubscriptionId=false"])
-}
-
 fn subscribe(client: &mut Client, filter: Filter, id: u32) {
     let properties = match client.version() {
         Version::V5 => Properties(vec![Property::SubscriptionId(id)]),
@@ -26,21 +22,29 @@ fn subscribe(client: &mut Client, filter: Filter, id: u32) {
     assert_eq!(client.subscribe_with(&[filter], &properties), [qos]);
 }
 
+/// The QoS and the identifiers of the next messages, sorted.
+fn copies(client: &mut Client, count: usize) -> Vec<(u8, Vec<u32>)> {
+    let got = (0..count).map(|_| client.receive());
+    let mut copies = Vec::from_iter(got.map(|it| (it.qos, it.properties.subscription_ids())));
+    copies.sort();
+    copies
+}
+
 #[test]
-fn one_copy_at_the_highest_quality_with_all_identifiers() {
+fn one_identifier_gets_one_copy_at_the_highest_quality() {
     for (kind, connect) in kinds() {
-        let tenant = tenant_with_one_copy();
+        let tenant = Tenant::create();
         let mut client = tenant.connect(&connect);
         subscribe(&mut client, Filter::new("o/+/x", 0), 10);
-        subscribe(&mut client, Filter::new("o/#", 2), 20);
-        subscribe(&mut client, Filter::new("o/a/x", 1), 30);
+        subscribe(&mut client, Filter::new("o/#", 2), 10);
+        subscribe(&mut client, Filter::new("o/a/x", 1), 10);
         client.publish(&Publish::new("o/a/x", "three").qos(2));
         let got = client.receive();
         assert_eq!(got.qos, 2, "MQTT-3.3.4-2 {kind}");
         if connect.version == Version::V5 {
             assert_eq!(
                 got.properties.subscription_ids(),
-                [10, 20, 30],
+                [10],
                 "MQTT-3.3.4-4 {kind}"
             );
         }
@@ -55,7 +59,7 @@ fn one_copy_at_the_highest_quality_with_all_identifiers() {
 
 #[test]
 fn overlapping_while_away() {
-    let tenant = tenant_with_one_copy();
+    let tenant = Tenant::create();
     for version in VERSIONS {
         let connect = Connect::persistent(version, format!("{version:?}"));
         let mut client = tenant.connect(&connect);
@@ -66,11 +70,11 @@ fn overlapping_while_away() {
             .connect(&Connect::v5("writer"))
             .publish(&Publish::new("away/x", "x").qos(2));
         let mut client = tenant.connect(&connect);
-        let got = client.receive();
-        assert_eq!(got.qos, 2);
-        if version == Version::V5 {
-            assert_eq!(got.properties.subscription_ids(), [1, 2]);
-        }
+        let expected = match version {
+            Version::V5 => vec![(1, vec![1]), (2, vec![2])],
+            Version::V3 => vec![(2, vec![])],
+        };
+        assert_eq!(copies(&mut client, expected.len()), expected);
         client.expect_silence();
     }
 }
@@ -81,7 +85,7 @@ fn no_local_takes_its_subscription_out_first() {
         if connect.version == Version::V3 {
             continue;
         }
-        let tenant = tenant_with_one_copy();
+        let tenant = Tenant::create();
         let mut client = tenant.connect(&connect);
         let mut other = tenant.connect(&Connect::v5("other"));
         subscribe(&mut client, Filter::new("l/#", 2).no_local(), 1);
@@ -94,12 +98,8 @@ fn no_local_takes_its_subscription_out_first() {
             "{kind}"
         );
         other.publish(&Publish::new("l/x", "others").qos(2));
-        let got = client.receive();
-        assert_eq!(
-            (got.qos, got.properties.subscription_ids()),
-            (2, vec![1, 2]),
-            "{kind}"
-        );
+        let expected = [(1, vec![2]), (2, vec![1])];
+        assert_eq!(copies(&mut client, 2), expected, "{kind}");
         client.publish(&Publish::new("l/y", "own").qos(2));
         client.expect_silence();
     }
@@ -111,7 +111,7 @@ fn retain_flag_stays_if_any_match_asks_for_it() {
         if connect.version == Version::V3 {
             continue;
         }
-        let tenant = tenant_with_one_copy();
+        let tenant = Tenant::create();
         let mut client = tenant.connect(&connect);
         // Retained messages are not requested, because they would arrive as separate copies.
         subscribe(&mut client, Filter::new("k/#", 1).retain_handling(2), 1);
@@ -122,7 +122,7 @@ fn retain_flag_stays_if_any_match_asks_for_it() {
             Filter::new("k/+", 1)
                 .retain_as_published()
                 .retain_handling(2),
-            2,
+            1,
         );
         client.publish(&Publish::new("k/x", "2").qos(1).retain());
         assert!(client.receive().retain, "MQTT-3.3.1-13 {kind}");

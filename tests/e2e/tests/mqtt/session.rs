@@ -428,11 +428,12 @@ fn acknowledgements_right_before_the_end_count() {
             let mut reader = tenant.connect(&connect);
             reader.subscribe(&topic, qos);
             let mut writer = tenant.connect(&Connect::v5("writer"));
-            for index in 0..50 {
+            // A client without Receive Maximum gets this many at once.
+            for index in 0..20 {
                 writer.publish(&Publish::new(&topic, index.to_string()).qos(qos));
             }
             let mut bytes = Vec::new();
-            for _ in 0..50 {
+            for _ in 0..20 {
                 let publish = reader.next_publish();
                 if qos == 2 {
                     reader.send(&wire::ack(AckKind::Pubrec, publish.id));

@@ -89,9 +89,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("MaxGroupFanout", "tests/shared.rs"),
     ("SharedSubscriptionEnabled", "tests/shared.rs"),
     ("DormantSubscriptionSeconds", "tests of the edge"),
-    ("LimitGroupInflight", "tests of the edge"),
     ("RefuseControlCharacters", "tests of the edge"),
-    ("CopyPerSubscriptionId", "tests of the edge"),
     ("ReplaceWeakHashes", "cluster/registry/imports.rs"),
     ("TelemetryBeatMilliseconds", "cluster/beat.rs"),
 ];

@@ -330,7 +330,8 @@ fn a_failure_code_discards_the_message() {
 
 #[test]
 fn a_full_member_is_passed_over() {
-    let broker = Broker::builder().setting("SessionInboxSize", 5).start();
+    let builder = Broker::builder().setting("MaxInflight", 128);
+    let broker = builder.setting("SessionInboxSize", 5).start();
     for version in VERSIONS {
         let mut full = match version {
             Version::V5 => broker.connect(&Connect::v5("full").receive_maximum(1)),

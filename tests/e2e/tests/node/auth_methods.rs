@@ -23,7 +23,7 @@ use tempfile::TempDir;
 
 const WRONG: u8 = 0x86;
 const NOT_AUTHORIZED: u8 = 0x87;
-const UNAVAILABLE: u8 = 0x88;
+const UNAVAILABLE: u8 = bifrust_e2e::client::NO_CONNACK;
 const BUSY: u8 = 0x89;
 
 /// A broker whose users file has `local` and `anonymous` with all topics, and a connected client of the user `local`.

@@ -94,7 +94,9 @@ fn stopped_subscribers_of_each_transport_stay_below_the_ceiling_and_lose_nothing
         limits(256)
     );
     for (at, carrier) in Carrier::ALL.into_iter().enumerate() {
-        let broker = Broker::builder().nodes(1).config(&config).start();
+        // The last message finds the queues full, so the sockets take all that they can.
+        let builder = Broker::builder().setting("SessionInboxBytes", 3_500_000);
+        let broker = builder.nodes(1).config(&config).start();
         let address = [broker.tcp(), broker.tls(), broker.ws(), broker.wss()][at];
         let mut stopped = subscribers(carrier, address, 150);
         send(
@@ -121,7 +123,9 @@ fn stopped_subscribers_of_each_transport_stay_below_the_ceiling_and_lose_nothing
 
 #[test]
 fn the_sockets_of_ended_connections_count_until_they_are_empty() {
-    let broker = Broker::builder().nodes(1).config(limits(256)).start();
+    // The last of three messages finds the queues full, so the sockets take all that they can.
+    let builder = Broker::builder().setting("SessionInboxBytes", 1_500_000);
+    let broker = builder.nodes(1).config(limits(256)).start();
     let mut sender = broker.connect(&Connect::v5("sender").keep_alive(0));
     let mut replaced = Vec::new();
     for _ in 0..6 {

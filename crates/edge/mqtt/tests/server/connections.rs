@@ -140,7 +140,7 @@ fn a_node_that_is_cut_off_waits_for_the_connect_to_refuse_a_client() {
     node.pass(4 * TICK_MS);
     let connect = Connect::new(Version::V5, "device".to_owned());
     slow.send(&Packet::Connect(Box::new(connect)));
-    assert_eq!(slow.read_connack().reason, ReasonCode::SERVER_UNAVAILABLE);
+    slow.expect_passing_refusal();
     node.pass(10_000);
     assert_eq!(silent.try_read(), None);
     assert_eq!(node.count(EventKind::ConnectTimeout), 1);

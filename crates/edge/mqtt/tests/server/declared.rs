@@ -320,6 +320,7 @@ fn a_member_without_a_receive_maximum_leaves_work_for_later_members() {
         );
         let mut first = Member::join(&node, clean("first", 0), GROUP);
         publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=600);
+        node.pass(10_000);
         first.read();
         assert_eq!(first.got.len(), expected);
         let mut second = Member::join(&node, clean("second", 0), GROUP);

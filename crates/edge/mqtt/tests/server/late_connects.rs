@@ -41,7 +41,7 @@ fn a_late_connect_ends_no_newer_connection_and_sends_no_will() {
             let (mut newer, _) = node.connect(connect());
             let refusals = node.count(EventKind::Kicked);
             node.provider.answer(true);
-            assert_eq!(late.read_connack().reason, ReasonCode::SERVER_BUSY);
+            late.expect_passing_refusal();
             assert_eq!(node.count(EventKind::Kicked), refusals + 1);
             late.close();
             newer.expect_nothing();
@@ -59,7 +59,7 @@ fn a_late_connect_leaves_no_trace_after_the_newer_connection_has_ended() {
         let mut late = begin_slowly(&node, late);
         node.connect(newer).0.send(&goodbye());
         node.provider.answer(true);
-        assert_eq!(late.read_connack().reason, ReasonCode::SERVER_BUSY);
+        late.expect_passing_refusal();
         late.close();
         watcher.expect_nothing();
     }

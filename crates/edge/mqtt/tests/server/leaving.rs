@@ -70,7 +70,7 @@ fn a_connect_that_waits_is_refused_when_the_server_stops() {
     assert_eq!(older.read_end(), Some(ReasonCode::SESSION_TAKEN_OVER));
     newer.expect_silence();
     node.stop(Duration::from_secs(1));
-    assert_eq!(newer.read_connack().reason, ReasonCode::SERVER_UNAVAILABLE);
+    newer.expect_passing_refusal();
 }
 
 #[test]

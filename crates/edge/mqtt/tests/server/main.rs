@@ -53,3 +53,4 @@ mod turns;
 mod unacknowledged;
 mod users;
 mod wills;
+mod window;

@@ -213,16 +213,11 @@ fn a_connect_that_cannot_be_answered_in_time_is_refused() {
     };
     let node = Node::with(config, 0);
     node.provider.delay();
-    for (version, reason) in [
-        // Without a CONNACK, some clients would try an older version.
-        (Version::V311, ReasonCode::SERVER_UNAVAILABLE),
-        (Version::V5, ReasonCode::SERVER_BUSY),
-    ] {
+    for version in [Version::V311, Version::V5] {
         let mut client = node.begin(Connect::new(version, "undecided"));
         node.pass(1_999);
         client.expect_silence();
         node.pass(1);
-        assert_eq!(client.read_connack().reason, reason);
-        assert!(client.try_read().is_none());
+        client.expect_passing_refusal();
     }
 }

@@ -63,7 +63,7 @@ fn a_login_without_an_answer_counts_as_busy_and_not_as_denied() {
         let after_denial = refused.value();
         let mut unanswered = waiting(&node);
         node.pass(5_000);
-        unanswered.read_connack();
+        unanswered.expect_passing_refusal();
         assert_eq!([after_denial, refused.value()], expected, "{reason}");
     }
 }
@@ -76,8 +76,7 @@ fn a_connect_is_refused_after_exactly_the_auth_timeout() {
     node.pass(4_999);
     client.expect_silence();
     node.pass(1);
-    assert_eq!(client.read_connack().reason, ReasonCode::SERVER_BUSY);
-    assert_eq!(client.try_read(), None);
+    client.expect_passing_refusal();
     assert_eq!(node.provider.answer(true), 0, "the question is dropped");
 }
 
@@ -85,9 +84,10 @@ fn a_connect_is_refused_after_exactly_the_auth_timeout() {
 fn a_client_without_a_place_in_the_queue_of_checks_is_refused_as_busy() {
     let refused = Arc::new(OneCounter::labelled("bifrust_logins_refused", "busy"));
     let node = counting(&refused);
-    let reasons = [Version::V5, Version::V311]
-        .map(|version| node.connect(Connect::new(version, "crowded")).1.reason);
-    assert_eq!(reasons, [ReasonCode::SERVER_UNAVAILABLE; 2]);
+    for version in [Version::V5, Version::V311] {
+        node.begin(Connect::new(version, "crowded"))
+            .expect_passing_refusal();
+    }
     assert_eq!(refused.value(), 2);
 }
 
@@ -100,7 +100,7 @@ fn the_check_of_an_ended_connection_is_dropped() {
     let node = Node::with(config, 0);
     let mut first = waiting(&node);
     node.pass(10_000);
-    assert_eq!(first.read_connack().reason, ReasonCode::SERVER_BUSY);
+    first.expect_passing_refusal();
     first.reset();
     assert_eq!(node.connections(), 0);
     let mut next = waiting(&node);

@@ -19,7 +19,11 @@ fn crowd() -> (Node, Vec<(Client, Qos)>) {
     let subscriber = |n: usize| {
         let version = [Version::V311, Version::V5][n % 2];
         let qos = [Qos::AtMostOnce, QOS_1, Qos::ExactlyOnce][n % 3];
-        let mut client = node.client_of(version, &format!("s{n}"));
+        let mut connect = Connect::new(version, format!("s{n}"));
+        // The first window of the other clients is too small for the longest series.
+        connect.properties.receive_maximum =
+            NonZeroU16::new(128).filter(|_| version == Version::V5);
+        let (mut client, _) = node.connect(connect);
         client.subscribe("all", qos);
         (client, qos)
     };

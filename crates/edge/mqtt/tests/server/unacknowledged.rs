@@ -1,7 +1,9 @@
 //! A message that its client never acknowledges.
 
+use std::num::NonZeroU16;
+
 use bifrust_model::Settings;
-use bifrust_mqtt_codec::{Packet, Qos, ReasonCode};
+use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
 use crate::client::{ack, numbered};
 use crate::dormant::{allow, forbid, resume};
@@ -77,7 +79,9 @@ fn a_persistent_session_leaves_out_its_packet_identifier() {
 #[test]
 fn a_transient_session_leaves_out_its_packet_identifier() {
     let node = Node::start();
-    let mut client = node.client("c");
+    let mut connect = Connect::new(Version::V5, "c");
+    connect.properties.receive_maximum = NonZeroU16::new(1_000);
+    let (mut client, _) = node.connect(connect);
     use_all_identifiers(&node, &mut client, 0);
     assert_eq!(client.expect("t", "next").packet_id.unwrap().get(), 2);
 }

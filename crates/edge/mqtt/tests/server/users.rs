@@ -153,7 +153,7 @@ fn the_count_for_an_ended_connection_does_not_reach_the_next_one_in_its_slot() {
 
     let mut first = node.begin(login(Version::V5, "pump", "a"));
     node.pass(10_000);
-    assert_eq!(first.read_connack().reason, ReasonCode::SERVER_BUSY);
+    first.expect_passing_refusal();
     first.reset();
     assert_eq!(node.connections(), 0);
     let mut next = node.begin(login(Version::V5, "pump", "b"));

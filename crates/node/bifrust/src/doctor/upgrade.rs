@@ -3,6 +3,7 @@
 mod groups;
 mod identity;
 mod ids;
+mod libraries;
 mod rights;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,13 @@ const UPGRADED: [u64; 2] = [0, 6];
 
 type Check = fn(&Old<'_>, &mut Vec<Found>) -> anyhow::Result<()>;
 
-const CHECKS: &[Check] = &[identity::check, rights::check, ids::check, groups::check];
+const CHECKS: &[Check] = &[
+    identity::check,
+    rights::check,
+    ids::check,
+    libraries::check,
+    groups::check,
+];
 
 /// What the old cluster has.
 struct Old<'a> {

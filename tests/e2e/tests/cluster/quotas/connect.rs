@@ -1,5 +1,7 @@
 //! Quotas that refuse a CONNECT.
 
+use bifrust_e2e::client::NO_CONNACK;
+
 use super::*;
 
 #[test]
@@ -70,7 +72,7 @@ fn connects_per_second() {
     let mut codes =
         clients.map(|(id, mut client)| client.greet(&it.tenant.of(Connect::v5(id.to_string()))));
     assert_eq!(codes.next(), Some(0));
-    assert_eq!(codes.find(|code| *code != 0), Some(0x9F));
+    assert_eq!(codes.find(|code| *code != 0), Some(NO_CONNACK));
     it.expect_reported();
 }
 

@@ -56,12 +56,7 @@ impl Library {
         let mut command;
         match self {
             Self::Rumqttc => return None,
-            Self::MqttJs => {
-                let home = packages("mqttjs", "mqttjs/package-lock.json");
-                command = tools::command("node");
-                command.env("NODE_PATH", home.join("node_modules"));
-                command.arg(source("mqttjs.cjs"));
-            }
+            Self::MqttJs => command = tools::with_mqtt_js("reconnecting/mqttjs.cjs"),
             Self::PahoPython | Self::Gmqtt => {
                 command = Command::new(tools::python("python"));
                 command.arg("-Bu").arg(source("subscriber.py"));

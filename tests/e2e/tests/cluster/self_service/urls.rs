@@ -295,7 +295,7 @@ mod timed {
                     .join()
                     .unwrap()
                     .iter_mut()
-                    .all(|it| it.expect_refusal() == Some(UNAVAILABLE))
+                    .all(|it| it.expect_refusal().is_none())
             );
             (0..3).for_each(|it| {
                 world

@@ -26,7 +26,11 @@ pub(super) fn receive_maximum(tenant: &Tenant<'_>) {
 }
 
 pub(super) fn inflight(tenant: &Tenant<'_>) {
-    for kind in [Connect::v3("a"), Connect::persistent(Version::V3, "b")] {
+    for kind in [
+        Connect::v3("a"),
+        Connect::persistent(Version::V3, "b"),
+        Connect::v5("c"),
+    ] {
         let mut reader = tenant.connect(kind);
         reader.subscribe("t", 1);
         let mut writer = tenant.connect(Connect::v5("writer"));
@@ -40,7 +44,7 @@ pub(super) fn inflight(tenant: &Tenant<'_>) {
         reader.expect_silence();
     }
     // A v5 client sets its own maximum, which may be higher or lower.
-    let mut reader = tenant.connect(Connect::v5("five"));
+    let mut reader = tenant.connect(Connect::v5("five").receive_maximum(5));
     reader.subscribe("t", 1);
     let mut writer = tenant.connect(Connect::v5("writer"));
     for index in 0..5 {

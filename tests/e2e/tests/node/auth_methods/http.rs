@@ -277,7 +277,7 @@ fn the_breaker_opens_while_the_service_is_down_and_closes_when_it_is_back() {
         "web: Connection refused",
     );
     for _ in 0..20 {
-        assert_eq!(bed.code(&login_v3("bob", "pw")), 3);
+        assert_eq!(bed.code(&login_v3("bob", "pw")), UNAVAILABLE);
     }
     let metric = |bed: &Bed, name: &str| bed.broker.metric(&format!("{name}{{method=\"web\"}}"));
     assert_eq!(metric(&bed, "bifrust_auth_breaker_open"), 1.0);

@@ -16,8 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::auth_methods::{
-    BUSY, Bed, NOT_AUTHORIZED, UNAVAILABLE, WRONG, login, login_as, login_v3, now, publish,
-    wait_until,
+    Bed, NOT_AUTHORIZED, UNAVAILABLE, WRONG, login, login_as, login_v3, now, publish, wait_until,
 };
 
 pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
@@ -488,7 +487,7 @@ fn a_token_that_waits_for_its_key_until_the_connect_timeout_is_refused_as_busy()
     let broker = Broker::builder().strict().config(config).nodes(1).start();
     let token = issuer.token(json!({}));
     for connect in [enhanced("c", &token), login("any", &token)] {
-        assert_eq!(broker.refuse(&connect), BUSY);
+        assert_eq!(broker.refuse(&connect), UNAVAILABLE);
     }
 }
 

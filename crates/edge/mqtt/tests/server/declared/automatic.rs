@@ -7,7 +7,7 @@ use super::*;
 
 pub(super) const VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 
-/// A node whose sessions hold this many messages, and whose members of MQTT 3 have this window.
+/// A node whose sessions hold this many messages, and whose members without Receive Maximum have this window.
 pub(super) fn node_with(queue: u32, window: u16) -> Node {
     let settings = Settings::default().with(|it| {
         it.session_inbox_size = Some(queue);
@@ -170,24 +170,19 @@ fn a_member_that_may_not_read_the_topic_leaves_the_backlog_to_others() {
 }
 
 #[test]
-fn a_setting_limits_a_member_without_a_receive_maximum() {
-    for (is_on, connect) in [
-        (false, persistent as fn(&str, u16) -> Connect),
-        (true, persistent),
-        (true, clean),
+fn a_member_without_a_receive_maximum_gets_max_inflight_or_128_messages_without_answering() {
+    for (max_inflight, expected, connect) in [
+        (u16::MAX, 128, persistent as fn(&str, u16) -> Connect),
+        (20, 20, persistent),
+        (20, 20, clean),
+        (200, 200, persistent),
     ] {
-        let node = node_with(1_000, 20);
-        let mut state = bifrust_registry::TenantState::default();
-        state
-            .settings
-            .set("LimitGroupInflight", &is_on.into())
-            .unwrap();
-        state.settings.set("MaxInflight", &20.into()).unwrap();
-        bifrust_registry::sim::set_state(&node.services.registry, &node.tenant, state);
+        let node = node_with(1_000, max_inflight);
         let mut first = Member::join(&node, connect("first", 0), GROUP);
         publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=600);
+        node.pass(10_000);
         first.read();
-        assert_eq!(first.got.len(), if is_on { 20 } else { 600 });
+        assert_eq!(first.got.len(), expected);
         let mut second = Member::join(&node, connect("second", 0), GROUP);
         (0..3).for_each(|_| work(&node, &mut [&mut second]));
         assert_each_once([&first, &second], 600);

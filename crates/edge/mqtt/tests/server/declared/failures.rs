@@ -316,7 +316,7 @@ fn refused_messages_are_deleted_or_wait_for_a_requeue() {
 fn qos_1_loans_do_not_wait_behind_a_qos_2_loan_of_a_member_without_its_right() {
     for has_left in [true, false] {
         let node = declared(GROUP, DECLARATION);
-        let mut member = Member::join(&node, persistent("m", 0), GROUP);
+        let mut member = Member::join(&node, persistent("m", 128), GROUP);
         let mut publisher = node.client("p");
         publish(&mut publisher, "secret", Qos::ExactlyOnce, 1..=1);
         publish(&mut publisher, "open", Qos::AtLeastOnce, 2..=101);
@@ -331,7 +331,7 @@ fn qos_1_loans_do_not_wait_behind_a_qos_2_loan_of_a_member_without_its_right() {
             super::joining::allow(&node, &[], bifrust_model::Qos::ExactlyOnce);
         }
         member.client.close();
-        let _member = Member::connect(&node, persistent("m", 0));
+        let _member = Member::connect(&node, persistent("m", 128));
         let mut other = Member::join(&node, clean("other", 0), GROUP);
         node.pass(12_000);
         work(&node, &mut [&mut other]);

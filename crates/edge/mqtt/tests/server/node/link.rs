@@ -50,6 +50,12 @@ impl Client {
         }
     }
 
+    /// Checks that the node has refused the CONNECT for the moment, which closes the connection without CONNACK.
+    #[track_caller]
+    pub(crate) fn expect_passing_refusal(&mut self) {
+        assert_eq!(self.try_read(), None);
+    }
+
     /// Reads a message without acknowledging it.
     pub(crate) fn read_publish(&mut self) -> bifrust_mqtt_codec::Publish {
         match self.read() {
