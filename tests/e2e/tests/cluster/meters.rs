@@ -97,6 +97,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/meters.rs",
     ),
     (
+        "bifrust_inbox_room_used_percent",
+        "tests/e2e/tests/cluster/queues/small_disk.rs",
+    ),
+    (
         "bifrust_inbox_wills_failed_total",
         "tests/e2e/tests/cluster/meters.rs",
     ),

@@ -3,6 +3,8 @@
 use crate::sizes::start;
 
 mod groups;
+mod growth;
 mod libraries;
 mod packet_ids;
+mod small_disk;
 mod transient;

@@ -73,7 +73,7 @@ fn session_expiry_above_the_limit_is_lowered_and_told() {
     // MQTT 3.2.2.3.2: the property is there if the server uses another value.
     assert_eq!(
         expiry(&Connect::v5("forever").expiry(u32::MAX)),
-        Some(604_800)
+        Some(365 * 86_400)
     );
     let kept = expiry(&Connect::v5("short").expiry(60));
     assert!(kept.is_none_or(|seconds| seconds == 60), "{kept:?}");

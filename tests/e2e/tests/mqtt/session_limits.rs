@@ -12,7 +12,10 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 
 /// A broker whose sessions hold three messages, and a client that has created its tenant.
 fn start() -> (Broker, Api, Client) {
-    let broker = Broker::builder().setting("SessionInboxSize", 3).start();
+    let broker = Broker::builder()
+        .setting("SessionInboxSize", 3)
+        .setting("SessionInboxBytes", 64 << 20)
+        .start();
     let (api, device) = (Api::of(&broker), broker.connect(&Connect::v5("device")));
     (broker, api, device)
 }

@@ -163,7 +163,10 @@ async fn inbox_state(broker: &Broker, target: &Target<'_>) -> Result<Value, Prob
     let long = |number: Option<u64>| number.map(|number| number.to_string());
     let mut state = without_defaults(json!({
         "createdAt": long(created_ms.or(connected_ms)),
-        "limit": settings.session_inbox_size.unwrap_or(i32::MAX.unsigned_abs()),
+        "limit": match stored {
+            Some(_) => settings.session_inbox_size.unwrap_or(i32::MAX.unsigned_abs()),
+            None => settings.memory_queue_messages(),
+        },
         "expirySeconds": connection.map(|it| it.expiry_seconds).or_else(|| Some(stored?.expiry_seconds)),
         "will": details.will.map(|will| without_defaults(json!({
             "topic": will.message.topic.as_str(),

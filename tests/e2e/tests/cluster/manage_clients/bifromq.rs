@@ -47,7 +47,7 @@ pub(super) fn sessions_are_shown(site: &Site<'_>) {
     assert_answer(&site.bifromq("GET", "session", &of("ada", "é")), 404, "");
     let state = site.bifromq("GET", "session/inbox", &of("ada", "é")).ok();
     let expected = json!({
-        "expirySeconds": 3600, "limit": 10_000, "undeliveredMsgCount": "1", "unfetchedQoS0MsgCount": "0",
+        "expirySeconds": 3600, "limit": i32::MAX, "undeliveredMsgCount": "1", "unfetchedQoS0MsgCount": "0",
         "will": {"topic": "w", "qos": "AT_LEAST_ONCE", "delaySeconds": 3000},
         "topicFilters": {"a": {}, "b": {"qos": "EXACTLY_ONCE", "noLocal": true}},
     });

@@ -44,8 +44,7 @@ pub(super) fn fill(node: &Broker) {
 /// Waits until the upgraded cluster has measured the queue, adds messages, and takes all in order.
 pub(super) fn check(nodes: &[Broker]) {
     let deadline = Instant::now() + MEASURED_WITHIN + START_WITHIN;
-    // The default limit is 10,000 messages. The measurement leaves out the queue's last, incomplete page.
-    let is_measured = |node: &Broker| node.metric("bifrust_inbox_long_queue_fill_percent") >= 89.0;
+    let is_measured = |node: &Broker| node.metric("bifrust_inbox_long_queue_age_seconds") > 0.0;
     while !nodes.iter().any(is_measured) {
         assert!(Instant::now() < deadline, "the queue was not measured");
         thread::sleep(Duration::from_millis(200));

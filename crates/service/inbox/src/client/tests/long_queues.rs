@@ -51,6 +51,8 @@ fn a_long_queue_of_an_earlier_version_is_indexed_measured_and_counted() {
     }
     clocks.pass(100_000);
     let bed = bed.restart();
+    let limited = Settings::default().with(|it| it.session_inbox_size = Some(10_000));
+    bed.tenant.settings.store(Arc::new(limited));
     let (hub, metrics) = (bed.inbox.hub(), &bed.inbox.hub().reporting.metrics);
     let wait_for = |expected: [i64; 3]| {
         let deadline = std::time::Instant::now() + Duration::from_secs(60);

@@ -1,0 +1,373 @@
+//! Queues reach their limits on a small disk, beside a quiet tenant and a consumer that keeps up.
+
+use std::fs::File;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bifrust_e2e::usage::Tenant;
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
+use rustix::fs::{FallocateFlags, fallocate};
+use serde_json::json;
+
+use super::start;
+
+const MB: u64 = 1 << 20;
+const DISK: u64 = 576 * MB;
+
+/// The default of `storage.free_bytes_min` for this disk.
+const FLOOR: u64 = 128 * MB;
+
+/// What the thresholds are parts of.
+const ROOM: u64 = DISK - FLOOR;
+
+const PAYLOAD: u64 = MB / 2;
+
+/// Deleted rows take their space until a compaction, which a node begins within 15 s.
+const FREED_WITHIN: Duration = Duration::from_secs(180);
+
+const LOUD: Tenant = Tenant("loud");
+const QUIET: Tenant = Tenant("quiet");
+
+/// A broker with the clients that must not notice what the loud tenant's other queues do.
+struct Site {
+    broker: Broker,
+    api: Api,
+    nodes: usize,
+    /// Publishes for the loud tenant.
+    loud: Client,
+    /// A persistent session of the loud tenant that keeps up.
+    consumer: Client,
+    /// Publishes to an absent session of the quiet tenant.
+    quiet: Client,
+    /// Number of messages that each of these two sessions has got.
+    rounds: usize,
+    /// Random bytes, which the store cannot compress.
+    noise: Vec<u8>,
+}
+
+fn persistent(id: &str) -> Connect {
+    Connect::persistent(Version::V5, id)
+}
+
+#[track_caller]
+fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let deadline = Instant::now() + FREED_WITHIN;
+    while !is_so() {
+        assert!(Instant::now() < deadline, "{what}");
+        thread::sleep(Duration::from_millis(250));
+    }
+}
+
+impl Site {
+    fn new(nodes: usize) -> Self {
+        let config = "[storage]\njournal_bytes = \"64MiB\"\nmemtable_bytes = \"8MiB\"\n";
+        let (broker, api) = start(Broker::builder().small_disk(DISK).config(config), nodes);
+        for Tenant(name) in [LOUD, QUIET] {
+            Tenant::with_quotas(&broker, name, &json!({}));
+        }
+        let mut consumer = LOUD.connect(&broker, nodes - 1, persistent("consumer"));
+        consumer.subscribe("live", 1);
+        let mut noise = vec![0; 2 * MB as usize];
+        fastrand::fill(&mut noise);
+        let site = Self {
+            loud: LOUD.connect(&broker, 0, Connect::v5("writer")),
+            quiet: QUIET.connect(&broker, nodes - 1, Connect::v5("writer")),
+            broker,
+            api,
+            nodes,
+            consumer,
+            rounds: 0,
+            noise,
+        };
+        site.leave_session(&QUIET, "archive", "calm");
+        site
+    }
+
+    fn leave_session(&self, tenant: &Tenant, id: &str, filter: &str) {
+        let mut client = tenant.connect(&self.broker, 0, persistent(id));
+        client.subscribe(filter, 1);
+        client.disconnect();
+    }
+
+    /// The least free space of any node above the floor.
+    fn free(&self) -> u64 {
+        let nodes = (0..self.nodes).map(|it| self.broker.node(it).free_disk_bytes());
+        nodes.min().unwrap().saturating_sub(FLOOR)
+    }
+
+    /// Lets a file of another program take the space of each disk down to this much above the floor.
+    fn leave_free(&self, bytes: u64) {
+        for node in (0..self.nodes).map(|it| self.broker.node(it)) {
+            let file = File::create(node.data().with_file_name("ballast")).unwrap();
+            let taken = node.free_disk_bytes().saturating_sub(FLOOR + bytes);
+            fallocate(&file, FallocateFlags::empty(), 0, taken.max(1)).unwrap();
+        }
+    }
+
+    fn dropped(&self) -> f64 {
+        (self.broker).metric("bifrust_messages_dropped_total{reason=\"persistent_full\"}")
+    }
+
+    /// Publishes for the loud tenant, and returns the reason code. Then checks that the others are served.
+    #[track_caller]
+    fn flood(&mut self, topic: &str, bytes: u64) -> u8 {
+        let from = fastrand::usize(..MB as usize);
+        let payload = &self.noise[from..from + bytes as usize];
+        let code = self.loud.publish(&Publish::new(topic, payload).qos(1));
+        let text = self.rounds.to_string();
+        let of_quiet = self.quiet.publish(&Publish::new("calm", &text).qos(1));
+        assert_eq!(of_quiet, 0, "the quiet tenant is refused");
+        let live = self.loud.publish(&Publish::new("live", &text).qos(1));
+        assert_eq!(live, 0, "a message for the consumer is refused");
+        assert_eq!(self.consumer.receive().text(), text);
+        self.rounds += 1;
+        code
+    }
+
+    /// Checks that the quiet tenant has lost nothing, and that no node has ever stopped writes.
+    #[track_caller]
+    fn finish(self) {
+        let mut archive = QUIET.connect(&self.broker, 0, persistent("archive"));
+        assert!(archive.is_present);
+        let expected = Vec::from_iter((0..self.rounds).map(|it| it.to_string()));
+        assert_eq!(archive.receive_texts(self.rounds), expected);
+        assert!(!self.broker.log().contains("disk is nearly full"));
+    }
+}
+
+fn a_tenant_without_quotas_gets_no_other_refused(nodes: usize) {
+    const SESSIONS: u64 = 16;
+    let mut site = Site::new(nodes);
+    for number in 0..SESSIONS {
+        site.leave_session(&LOUD, &format!("s{number}"), &number.to_string());
+    }
+    for number in 0..DISK / PAYLOAD {
+        site.flood(&(number % SESSIONS).to_string(), PAYLOAD);
+    }
+    assert!(site.dropped() > 0.0);
+    let retained = Publish::new("state", "on").qos(1).retain();
+    assert!(site.quiet.publish(&retained) < 0x80);
+    site.finish();
+}
+
+fn firmware_that_counts_as_more_than_the_free_space_arrives(nodes: usize) {
+    const DEVICES: u64 = 400;
+    let mut site = Site::new(nodes);
+    for number in 0..DEVICES {
+        site.leave_session(&LOUD, &format!("d{number}"), "firmware");
+    }
+    site.leave_free(ROOM * 3 / 10);
+    assert!(DEVICES * PAYLOAD > site.free());
+    let measured = || {
+        site.broker.metric("bifrust_storage_free_bytes")
+            < (nodes as u64 * (FLOOR + ROOM / 3)) as f64
+    };
+    wait_until("the nodes measure their disks", measured);
+    assert_eq!(site.flood("firmware", PAYLOAD), 0);
+    let counted =
+        |it: &serde_json::Value| it["current"]["queued_bytes"].as_u64() > Some(DEVICES * PAYLOAD);
+    LOUD.wait_usage(&site.broker, 0, counted);
+    assert_eq!(site.flood("firmware", 7), 0);
+    assert_eq!(site.dropped(), 0.0);
+    for number in [0, DEVICES - 1] {
+        let mut device = LOUD.connect(&site.broker, 0, persistent(&format!("d{number}")));
+        assert!(device.is_present);
+        assert_eq!(
+            [(); 2].map(|()| device.receive().payload.len() as u64),
+            [PAYLOAD, 7]
+        );
+    }
+    site.finish();
+}
+
+on_one_node_and_three!(
+    a_tenant_without_quotas_gets_no_other_refused,
+    firmware_that_counts_as_more_than_the_free_space_arrives,
+);
+
+mod full {
+    use super::super::growth::expect_warning;
+    use super::*;
+
+    const JOBS: &str = "$share/workers/jobs";
+
+    impl Site {
+        fn cli(&self, args: &[&str]) {
+            let output = self.api.cli(&[args, &["--tenant", LOUD.0]].concat(), "");
+            assert_eq!(output.code, 0, "{output:?}");
+        }
+
+        fn has_session(&self, id: &str) -> bool {
+            let path = format!("/v1/tenants/{}/clients/{id}", LOUD.0);
+            self.api.get(&path).status != 404
+        }
+
+        /// Publishes until a further message is dropped.
+        fn flood_until_dropped(&mut self, topic: &str) {
+            let before = self.dropped();
+            for _ in 0..DISK / PAYLOAD {
+                assert_eq!(self.flood(topic, PAYLOAD), 0);
+                if self.rounds.is_multiple_of(8) && self.dropped() > before {
+                    return;
+                }
+            }
+            panic!("the queue has taken more than the disk has");
+        }
+
+        fn take_jobs(&self, count: u64) {
+            let mut worker =
+                LOUD.connect(&self.broker, 0, Connect::v5("worker").receive_maximum(8));
+            worker.subscribe(JOBS, 1);
+            for _ in 0..count {
+                assert_eq!(worker.receive().payload.len() as u64, PAYLOAD);
+            }
+            worker.expect_silence();
+            worker.disconnect();
+        }
+
+        /// Waits until most of the disk is free, and lets a new queue take some of it.
+        #[track_caller]
+        fn expect_room_again(&mut self) {
+            wait_until("the space returns", || self.free() > ROOM * 2 / 3);
+            self.leave_session(&LOUD, "later", "later");
+            let before = self.dropped();
+            for _ in 0..20 {
+                assert_eq!(self.flood("later", PAYLOAD), 0);
+            }
+            assert_eq!(self.dropped(), before);
+        }
+    }
+
+    fn a_runaway_session_stops_and_its_client_is_told(nodes: usize) {
+        let mut site = Site::new(nodes);
+        site.leave_session(&LOUD, "runaway", "all");
+        site.flood_until_dropped("all");
+        assert!(
+            site.rounds as u64 * PAYLOAD > ROOM / 4,
+            "only {} messages",
+            site.rounds
+        );
+        expect_warning(&site.api, "room_filling", "the tenant loud");
+        expect_warning(&site.api, "room_filling", "\"runaway\"");
+        assert!(site.broker.metric("bifrust_inbox_room_used_percent") >= 50.0);
+        let mut runaway = LOUD.connect(&site.broker, 0, persistent("runaway").receive_maximum(8));
+        assert!(!runaway.is_present);
+        assert_eq!(runaway.receive().payload.len() as u64, PAYLOAD);
+        runaway.cut();
+        LOUD.connect(&site.broker, 0, Connect::v5("runaway"))
+            .disconnect();
+        site.expect_room_again();
+        site.finish();
+    }
+
+    fn a_runaway_declared_group_refuses_its_publishers(nodes: usize) {
+        let mut site = Site::new(nodes);
+        site.cli(&["group", "declare", JOBS]);
+        let codes = Vec::from_iter((0..DISK / PAYLOAD).map(|_| site.flood("jobs", PAYLOAD)));
+        assert!(codes.contains(&0x97));
+        expect_warning(&site.api, "room_filling", JOBS);
+        site.take_jobs(codes.iter().filter(|it| **it == 0).count() as u64);
+        site.expect_room_again();
+        assert_eq!(site.flood("jobs", PAYLOAD), 0);
+        site.finish();
+    }
+
+    fn a_tenant_of_retained_messages_gets_no_new_topics(nodes: usize) {
+        let mut site = Site::new(nodes);
+        let retain = |site: &mut Site, number: u64| {
+            let payload = &site.noise[..PAYLOAD as usize];
+            let code =
+                (site.loud).publish(&Publish::new(number.to_string(), payload).qos(1).retain());
+            site.flood("nobody", 1);
+            code
+        };
+        let refused = (0..DISK / PAYLOAD).find(|number| retain(&mut site, *number) == 0x97);
+        assert!(refused.is_some());
+        assert!(retain(&mut site, 0) < 0x80, "a topic can be replaced");
+        site.finish();
+    }
+
+    fn ten_thousand_equal_sessions_stop_one_after_the_other(nodes: usize) {
+        const SESSIONS: usize = 10_000;
+        let mut site = Site::new(nodes);
+        thread::scope(|scope| {
+            for first in 0..20 {
+                let address = site.broker.tcp_of(first % nodes);
+                scope.spawn(move || {
+                    for number in (first..SESSIONS).step_by(20) {
+                        let mut device =
+                            Client::connect(address, &LOUD.of(persistent(&format!("d{number}"))));
+                        device.subscribe("fleet", 1);
+                        device.disconnect();
+                    }
+                });
+            }
+        });
+        let mut drops = Vec::new();
+        while drops.last() != Some(&SESSIONS) {
+            assert!(drops.len() < 200, "{drops:?}");
+            let before = site.dropped();
+            assert_eq!(site.flood("fleet", 1_000), 0);
+            // A message takes 10 MB at once, and the nodes need a moment to tell each other.
+            thread::sleep(Duration::from_millis(500));
+            drops.push((site.dropped() - before) as usize);
+        }
+        assert!(
+            drops.iter().any(|it| (1..SESSIONS).contains(it)),
+            "{drops:?}"
+        );
+        let idle = format!("/v1/tenants/{}/clients?idle_seconds=0", LOUD.0);
+        site.api.delete(&idle).ok();
+        site.expect_room_again();
+        site.finish();
+    }
+
+    fn below_a_tenth_the_largest_marked_session_ends(nodes: usize) {
+        let mut site = Site::new(nodes);
+        for id in ["large", "small", "whole"] {
+            site.leave_session(&LOUD, id, id);
+            site.flood(id, PAYLOAD);
+        }
+        site.flood_until_dropped("large");
+        site.leave_free(ROOM / 7);
+        site.flood_until_dropped("small");
+        site.leave_free(ROOM / 15);
+        wait_until("the large session ends", || !site.has_session("large"));
+        wait_until("its space returns", || site.free() > ROOM / 3);
+        assert!(site.has_session("small"));
+        assert!(
+            LOUD.connect(&site.broker, 0, persistent("whole"))
+                .is_present
+        );
+        site.finish();
+    }
+
+    fn delivered_messages_are_freed_at_each_threshold(nodes: usize) {
+        const BACKLOG: u64 = 150 * MB;
+        let mut site = Site::new(nodes);
+        site.cli(&["group", "declare", JOBS]);
+        for part in [3, 6, 10] {
+            site.leave_free(DISK);
+            wait_until("the disk has room", || site.free() > ROOM * 2 / 3);
+            let codes = Vec::from_iter((0..BACKLOG / PAYLOAD).map(|_| site.flood("jobs", PAYLOAD)));
+            let stored = codes.iter().filter(|it| **it == 0).count() as u64;
+            assert!(stored * PAYLOAD > BACKLOG / 2);
+            let free = ROOM / (part + 1);
+            site.leave_free(free);
+            site.take_jobs(stored);
+            wait_until("the space returns", || {
+                site.free() > free + stored * PAYLOAD * 2 / 3
+            });
+        }
+        site.finish();
+    }
+
+    on_one_node_and_three!(
+        a_runaway_session_stops_and_its_client_is_told,
+        a_runaway_declared_group_refuses_its_publishers,
+        a_tenant_of_retained_messages_gets_no_new_topics,
+        ten_thousand_equal_sessions_stop_one_after_the_other,
+        below_a_tenth_the_largest_marked_session_ends,
+        delivered_messages_are_freed_at_each_threshold,
+    );
+}
