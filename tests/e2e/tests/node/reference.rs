@@ -388,7 +388,7 @@ fn when_exceeded(quota: Quota) -> &'static str {
     use Quota::*;
     match quota {
         TotalConnections | TotalSessionMemoryBytes => "CONNACK 0x97",
-        TotalConnectPerSecond => "CONNACK 0x9F",
+        TotalConnectPerSecond => "The connection is closed without CONNACK",
         TotalPersistentSessions => "CONNACK 0x97 for a new persistent session",
         TotalPersistentSessionSpaceBytes => {
             "CONNACK 0x97 for a new persistent session, unless the tenant has a group with a queue. PUBACK or PUBREC 0x97 for a \
