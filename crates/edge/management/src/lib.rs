@@ -36,3 +36,4 @@ pub mod registry;
 pub mod rights;
 mod successors;
 pub mod users;
+pub mod when_full;

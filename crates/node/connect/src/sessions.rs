@@ -30,12 +30,12 @@ pub(crate) struct Options {
     /// The user that the sessions belong to, if it is not source.user: for example, the one in the connector's certificate
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// The most messages in each session
-    #[arg(long, value_name = "N", default_value_t = 1_000_000)]
-    max_messages: u32,
-    /// The most bytes in each session
-    #[arg(long, value_name = "N", default_value_t = 1_000_000_000)]
-    max_bytes: u64,
+    /// The most messages in each session [default: as many as the tenant and the broker's disk allow]
+    #[arg(long, value_name = "N")]
+    max_messages: Option<u32>,
+    /// The most bytes in each session [default: as many as the tenant and the broker's disk allow]
+    #[arg(long, value_name = "N")]
+    max_bytes: Option<u64>,
 }
 
 /// The subscriptions of each session that the routes need, by client id.
@@ -145,18 +145,13 @@ impl<W: Write> Command<'_, W> {
                 result => result,
             }?;
         }
-        let Options {
-            max_messages,
-            max_bytes,
-            ..
-        } = self.options;
         let done = if before.is_some() {
             "updated"
         } else {
             "created"
         };
         self.say(&format!(
-            "{id}: {done}, for {max_messages} messages and {max_bytes} bytes"
+            "{id}: {done}; it refuses publishers while it is full"
         ))?;
         if is_left_to_route {
             self.say(&format!("{id}: with resend_retained = false, the route does not copy the retained messages that exist now"))?;

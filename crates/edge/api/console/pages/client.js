@@ -35,6 +35,7 @@ function session(client) {
     "Disconnected at": client.disconnected_at && time(client.disconnected_at),
     Session: client.persistent ? `persistent, kept ${kept}` : "transient, ends with the connection",
     "Expires at": client.expires_at && time(client.expires_at),
+    Marked: client.marked_at && ["has lost messages since ", time(client.marked_at)],
     Queue: `${count(client.queued_messages)} waiting, ${count(client.in_flight_messages)} in flight, ${bytes(client.queued_bytes)}`,
     "Oldest message": typeof age === "number" && `${duration(age)} old`,
     Will: will && [name(will.topic), ` with QoS ${will.qos}, ${bytes(will.payload_bytes)}`],

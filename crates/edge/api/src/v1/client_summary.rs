@@ -10,8 +10,12 @@ use crate::types::Client;
 
 /// `None` if the session's tenant has been deleted.
 pub(super) fn client_of(broker: &Broker, found: Found) -> Option<Client> {
+    let clock = &broker.services.clock;
+    let marked_ms = found.stored.as_ref().and_then(|it| it.marked_ms);
+    let marked_at = marked_ms.map(|at| time(wall_ms(clock, at)));
     if let Some(connection) = found.connection {
         return Some(Client {
+            marked_at,
             connected: true,
             persistent: connection.is_persistent,
             node: Some(connection.node().to_string()),
@@ -36,7 +40,7 @@ pub(super) fn client_of(broker: &Broker, found: Found) -> Option<Client> {
             ..Client::default()
         });
     }
-    let (stored, clock) = (found.stored?, &broker.services.clock);
+    let stored = found.stored?;
     let registry = &broker.services.registry;
     let tenant = registry.known(&registry.by_number(stored.key.tenant)?.name);
     let tenant = tenant.filter(|tenant| tenant.number == stored.key.tenant)?;
@@ -51,6 +55,7 @@ pub(super) fn client_of(broker: &Broker, found: Found) -> Option<Client> {
         disconnected_at: stored.disconnected_ms().map(|at| time(wall_ms(clock, at))),
         session_expiry_seconds: stored.expiry_seconds,
         expires_at: stored.expires_ms.map(|at| time(wall_ms(clock, at))),
+        marked_at,
         queued_messages: stored.queued + found.share_of_groups,
         ..Client::default()
     })

@@ -2,7 +2,9 @@
 
 use axum::http::StatusCode;
 use bifrust_management::access::caller::Caller;
+use bifrust_management::broker::Broker;
 use bifrust_management::clients::{Change, Outcome, Target};
+use bifrust_management::when_full::WhenFull;
 use bifrust_model::Settings;
 use bifrust_registry::NAME_BYTES_MAX;
 
@@ -26,16 +28,23 @@ pub(super) fn shown(limits: bifrust_inbox::SessionLimits) -> Option<SessionLimit
     (limits != Default::default()).then_some(SessionLimits {
         queued_messages: limits.messages,
         queued_bytes: limits.bytes,
-        refuse_publishers: limits.refuses_publishers,
+        refuse_publishers: Some(limits.refuses_publishers),
+        drop_oldest: limits.drops_oldest.then_some(true),
     })
 }
 
 /// Only who may change the tenant's settings may exceed them.
-fn checked_limits(
+fn check_limits(
+    broker: &Broker,
     new: SessionLimits,
     settings: &Settings,
     caller: &Caller,
-) -> Result<bifrust_inbox::SessionLimits, Problem> {
+) -> Result<(), Problem> {
+    if new.drop_oldest == Some(true) && !broker.services.inbox.can_drop_oldest() {
+        return Err(Problem::conflict(
+            "a session can drop its oldest message only after all nodes have been upgraded",
+        ));
+    }
     let wanted = Settings::default().with(|it| {
         it.session_inbox_size = new.queued_messages;
         it.session_inbox_bytes = new.queued_bytes;
@@ -59,11 +68,20 @@ fn checked_limits(
             "limits above the tenant's settings ({exceeded}) need an admin key of the whole cluster"
         )));
     }
+    stored_limits(new, WhenFull::DEFAULT).map(drop)
+}
+
+fn stored_limits(
+    new: SessionLimits,
+    before: WhenFull,
+) -> Result<bifrust_inbox::SessionLimits, Problem> {
+    let when_full =
+        (before.changed(new.refuse_publishers, new.drop_oldest)).map_err(Problem::invalid)?;
     Ok(bifrust_inbox::SessionLimits {
         messages: new.queued_messages,
         bytes: new.queued_bytes,
-        refuses_publishers: new.refuse_publishers,
-        drops_oldest: false,
+        refuses_publishers: when_full.refuses_publishers,
+        drops_oldest: when_full.drops_oldest,
     })
 }
 
@@ -71,7 +89,8 @@ fn checked_limits(
 ///
 /// The client has to connect as this user, and without Clean Start. If the user has the session already, it keeps its
 /// queue, and gets the limits and subscriptions. While its client is away, it also gets a longer
-/// `session_expiry_seconds`. A new session that cannot get all of them is removed.
+/// `session_expiry_seconds`. A new session that cannot get all of them is removed. A new session refuses publishers
+/// while it is full, unless `limits` says otherwise.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/clients/{client_id}/session", tag = "clients",
     security(("key" = ["operator"])), params(Named), request_body = NewSession,
     responses(
@@ -107,10 +126,9 @@ async fn create_session(
         .map(checked)
         .collect::<Result<Vec<_>, _>>()?;
     let settings = broker.existing_tenant(&tenant).await?.settings.load_full();
-    let limits = new
-        .limits
-        .map(|it| checked_limits(it, &settings, &caller))
-        .transpose()?;
+    if let Some(limits) = new.limits {
+        check_limits(&broker, limits, &settings, &caller)?;
+    }
     let expiry_seconds =
         settings.clamp_session_expiry(new.session_expiry_seconds.unwrap_or(u32::MAX));
     if expiry_seconds == 0 {
@@ -134,6 +152,14 @@ async fn create_session(
     if !is_new && new.session_expiry_seconds.is_some() {
         target.extend(expiry_seconds).await?;
     }
+    let limits = match new.limits {
+        limits if is_new || target.is_blank().await? => Some(stored_limits(
+            limits.unwrap_or_default(),
+            WhenFull::DEFAULT,
+        )?),
+        Some(limits) => Some(stored_limits(limits, target.when_full().await?)?),
+        None => None,
+    };
     match fill(&target, limits, &subscriptions).await {
         Ok(()) if is_new => Ok(StatusCode::CREATED),
         Ok(()) => Ok(StatusCode::NO_CONTENT),
@@ -168,7 +194,8 @@ async fn fill(
 
 /// Replace the limits of a persistent session
 ///
-/// They apply to new messages, whether the client is connected or not. `{}` returns to the limits of the tenant.
+/// They apply to new messages, whether the client is connected or not. `refuse_publishers` and `drop_oldest`
+/// stay as they are if they are left out. `{}` makes the session like one that a client has created.
 #[utoipa::path(put, path = "/v1/tenants/{tenant}/clients/{client_id}/limits", tag = "clients",
     security(("key" = ["operator"])), params(Named), request_body = SessionLimits,
     responses(
@@ -183,7 +210,12 @@ async fn set_session_limits(
     Json(new): Json<SessionLimits>,
 ) -> Result<StatusCode, Problem> {
     let target = Target::new(&broker, &tenant, &client_id).await?;
-    let limits = checked_limits(new, &target.tenant.settings.load_full(), &caller)?;
+    check_limits(&broker, new, &target.tenant.settings.load_full(), &caller)?;
+    let limits = if new == SessionLimits::default() {
+        Default::default()
+    } else {
+        stored_limits(new, target.when_full().await?)?
+    };
     target.set_limits(limits).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -37,6 +37,11 @@ pub struct Client {
     /// When the session ends, unless its client returns.
     #[schema(format = DateTime)]
     pub expires_at: Option<String>,
+    /// When the session has lost the first message of which its client does not know yet. The client then gets Session
+    /// Present 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub marked_at: Option<String>,
     /// Messages that wait to be sent. In lists, the number for a persistent session can include messages that were
     /// acknowledged or dropped out of order.
     pub queued_messages: u64,
@@ -103,7 +108,7 @@ pub struct ClientDetails {
 }
 
 /// Limits of the queue of one persistent session. They end with the session.
-#[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SessionLimits {
     /// Replaces the tenant's `SessionInboxSize`. A key of one tenant cannot exceed that.
@@ -113,8 +118,12 @@ pub struct SessionLimits {
     #[schema(minimum = 65_536, maximum = 1_125_899_906_842_624_u64)]
     pub queued_bytes: Option<u64>,
     /// While the queue is full, publishers are refused (0x97). Otherwise their messages are dropped for this session.
-    #[serde(default)]
-    pub refuse_publishers: bool,
+    /// Default for a new session: true, unless it has `drop_oldest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refuse_publishers: Option<bool>,
+    /// While the queue is full, drop its oldest message instead of the new one. Excludes `refuse_publishers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drop_oldest: Option<bool>,
 }
 
 /// A persistent session that waits for its client.

@@ -29,7 +29,8 @@ pub struct GroupFields {
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "size")]
     #[schema(value_type = WrittenLimit, example = 1_073_741_824)]
     pub max_bytes: Option<u64>,
-    /// While the queue is full, refuse publishers instead of dropping their messages for this group.
+    /// While the queue is full, refuse publishers instead of dropping their messages for this group. Default: true, unless
+    /// the group has `drop_oldest`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refuse_publishers: Option<bool>,
     /// Cannot be changed. Default: `none` for `$share`, and `publisher` for `$oshare`.

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use bifrust_inbox::{InboxError, SessionLimits};
+use bifrust_inbox::{EndReason, InboxError, SessionLimits};
 use bifrust_mqtt::Uncreated;
 
-use super::ask::{INBOX_WITHIN, call};
+use super::ask::{INBOX_WITHIN, call, read};
 use super::find::Target;
 use crate::error::Error;
+use crate::when_full::WhenFull;
 
 impl Target<'_> {
     /// Creates the session unless the user has it already. Returns whether it is new.
@@ -54,6 +55,33 @@ impl Target<'_> {
             (services.inbox).extend(&self.key, stored.incarnation, expiry_seconds, done)
         });
         extended.await.map_err(change_error)
+    }
+
+    /// What the client's persistent session does when it is full.
+    pub async fn when_full(&self) -> Result<WhenFull, Error> {
+        let inbox = &self.broker.services.inbox;
+        let limits = read(|done| inbox.limits(&self.key, done)).await?;
+        Ok(WhenFull {
+            refuses_publishers: limits.refuses_publishers,
+            drops_oldest: limits.drops_oldest,
+        })
+    }
+
+    /// Whether nothing has happened to the session since [`Self::create`], as after a request that has failed halfway.
+    pub async fn is_blank(&self) -> Result<bool, Error> {
+        let inbox = &self.broker.services.inbox;
+        let stored = self.stored().await?.filter(|it| {
+            it.owner.is_none()
+                && it
+                    .last_end
+                    .is_some_and(|end| end.reason == EndReason::Created)
+        });
+        let Some(stored) = stored else {
+            return Ok(false);
+        };
+        let (all, _) = read(|done| inbox.stored_subscriptions(&stored, None, 1, done)).await?;
+        let limits = read(|done| inbox.limits(&self.key, done)).await?;
+        Ok(all.is_empty() && limits == SessionLimits::default())
     }
 
     /// Replaces the limits of the client's persistent session.

@@ -174,6 +174,7 @@ impl Noticer {
             busy_logins: self.busy.update(at, busy.unwrap_or(0)),
             slow_logins: self.slow.update(at, logins::slow(&watch.meters)),
             full_queues: notices::full_queues(&watch.services),
+            marked_sessions: notices::marked_sessions(&watch.services),
             filling: notices::filling(&watch.services),
             never_resumed: notices::never_resumed(&watch.services),
             stalled_members: notices::stalled_members(&watch.services),

@@ -56,6 +56,8 @@ pub(crate) struct Notices {
     pub(crate) slow_logins: u64,
     /// Some queues that have dropped or refused messages within the last minute because they were full, in words.
     pub(crate) full_queues: Vec<String>,
+    /// Some sessions that have lost messages of which their clients do not know yet, in words.
+    pub(crate) marked_sessions: Vec<String>,
     /// Some tenants and queues that have used half of their room, in words.
     pub(crate) filling: Vec<String>,
     /// Some sessions that hold much and were never resumed, in words.
@@ -191,6 +193,13 @@ pub(crate) fn filling(services: &Services) -> Vec<String> {
 /// The [`Notices::never_resumed`] of this node.
 pub(crate) fn never_resumed(services: &Services) -> Vec<String> {
     let sessions = services.inbox.room_warnings().never_resumed.into_iter();
+    let queues = sessions.map(|it| (it.tenant, FullQueue::Session(it.client)));
+    queues.filter_map(|it| queue_name(services, it)).collect()
+}
+
+/// The [`Notices::marked_sessions`] of this node.
+pub(crate) fn marked_sessions(services: &Services) -> Vec<String> {
+    let sessions = services.inbox.marked_sessions().into_iter();
     let queues = sessions.map(|it| (it.tenant, FullQueue::Session(it.client)));
     queues.filter_map(|it| queue_name(services, it)).collect()
 }

@@ -6,6 +6,7 @@ use bifrust_inbox::{Declaration, GroupHistory, GroupOptions, GroupSize};
 use bifrust_model::{FilterScope, Settings, TopicFilter};
 
 use crate::error::Error;
+use crate::when_full::WhenFull;
 
 /// The highest limit.
 const LIMIT_MAX: u64 = Declaration::NO_LIMIT;
@@ -98,7 +99,7 @@ pub fn declaration_of(
     let default = Declaration {
         messages: ceiling.messages,
         bytes: ceiling.bytes,
-        refuses_publishers: false,
+        refuses_publishers: true,
         order: if is_ordered {
             Order::Publisher
         } else {
@@ -118,10 +119,16 @@ pub fn declaration_of(
         },
         before => before.unwrap_or(default),
     };
+    let chosen = before.filter(|it| !it.is_automatic).map(|it| WhenFull {
+        refuses_publishers: it.refuses_publishers,
+        drops_oldest: it.options.drops_oldest,
+    });
+    let when_full = (chosen.unwrap_or(WhenFull::DEFAULT))
+        .changed(fields.refuse_publishers, fields.drop_oldest)?;
     let new = Declaration {
         messages: fields.max_messages.unwrap_or(base.messages),
         bytes: fields.max_bytes.unwrap_or(base.bytes),
-        refuses_publishers: fields.refuse_publishers.unwrap_or(base.refuses_publishers),
+        refuses_publishers: when_full.refuses_publishers,
         order: fields.order.map_or(base.order, |order| match order {
             GroupOrder::None => Order::None,
             GroupOrder::Publisher => Order::Publisher,
@@ -136,7 +143,7 @@ pub fn declaration_of(
             .map_or(base.max_returns, |it| it.checked_sub(1)),
         is_automatic: false,
         options: GroupOptions {
-            drops_oldest: fields.drop_oldest.unwrap_or(base.options.drops_oldest),
+            drops_oldest: when_full.drops_oldest,
             is_paused: base.options.is_paused,
             has_old_defaults: base.options.has_old_defaults,
             sets_aside_refused: true,
@@ -148,11 +155,6 @@ pub fn declaration_of(
             keep_bytes: fields.keep_bytes.unwrap_or(base.options.keep_bytes),
         },
     };
-    if new.options.drops_oldest && new.refuses_publishers {
-        return Err(
-            "drop_oldest and refuse_publishers exclude each other; turn one of them off".to_owned(),
-        );
-    }
     if fields.set_aside_refused == Some(false) {
         return Err(
             "set_aside_refused is retired: a declared group always sets a refused message aside; remove this field, and \

@@ -1,5 +1,6 @@
 //! Asks a running node of release 0.5.0 what an upgrade to this program would refuse or close.
 
+mod full_groups;
 mod groups;
 mod identity;
 mod ids;
@@ -32,6 +33,7 @@ const CHECKS: &[Check] = &[
     ids::check,
     libraries::check,
     groups::check,
+    full_groups::check,
 ];
 
 /// What the old cluster has.

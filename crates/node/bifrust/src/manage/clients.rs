@@ -30,7 +30,8 @@ const RANKED_SHOWN: usize = 20;
   bifrust client queue backend --tenant acme
   bifrust client show sensor-17 --tenant acme
   bifrust client kick sensor-17 --tenant acme --end-session
-  bifrust client create archive --subscribe 'sensors/#' --max-messages 1000000 --refuse-publishers")]
+  bifrust client create archive --subscribe 'sensors/#'
+  bifrust client limit dashboard --max-messages 1000 --drop-oldest")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -63,9 +64,9 @@ enum Command {
     Kick(Kick),
     /// Create a persistent session, so that messages wait before its client first connects
     ///
-    /// If the user has the session already, it keeps its queue, and gets the subscriptions and limits.
+    /// A new session refuses publishers while it is full. If the user has the session already, it keeps its queue, and gets the subscriptions and limits.
     Create(Create),
-    /// Replace the limits of a persistent session; without flags, the tenant's limits apply again
+    /// Replace the limits of a persistent session; without flags, it is like one that a client has created
     Limit {
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         client_id: String,
@@ -105,14 +106,11 @@ impl Create {
             subscription_id: None,
             origin: self.origin,
         };
-        let limits = &self.limits;
-        let has_limits =
-            limits.max_messages.is_some() || limits.max_bytes.is_some() || limits.refuse_publishers;
         NewSession {
             user: self.user.clone(),
             session_expiry_seconds: self.expiry,
             subscriptions: self.subscribe.iter().map(subscription).collect(),
-            limits: has_limits.then(|| limits.of_session()),
+            limits: Some(self.limits.of_session()).filter(|it| *it != SessionLimits::default()),
         }
     }
 }
@@ -128,14 +126,22 @@ struct Limits {
     /// While the queue is full, refuse publishers instead of dropping their messages for this session
     #[arg(long)]
     refuse_publishers: bool,
+    /// While the queue is full, drop new messages for this session
+    #[arg(long, conflicts_with = "refuse_publishers")]
+    drop_new: bool,
+    /// While the queue is full, drop its oldest message instead of the new one
+    #[arg(long, conflicts_with_all = ["refuse_publishers", "drop_new"])]
+    drop_oldest: bool,
 }
 
 impl Limits {
     fn of_session(&self) -> SessionLimits {
+        let is_chosen = self.refuse_publishers || self.drop_new || self.drop_oldest;
         SessionLimits {
             queued_messages: self.max_messages,
             queued_bytes: self.max_bytes,
-            refuse_publishers: self.refuse_publishers,
+            refuse_publishers: is_chosen.then_some(self.refuse_publishers),
+            drop_oldest: (self.drop_new || self.drop_oldest).then_some(self.drop_oldest),
         }
     }
 }
@@ -232,7 +238,7 @@ fn create(client: &Client, path: &str, flags: &Create) -> anyhow::Result<Unread>
 /// `client limit` replaces all limits of a session, so a forgotten flag can cost messages.
 fn warn_of_lower_limits(before: &ClientDetails, new: SessionLimits) {
     let old = before.limits;
-    if !new.refuse_publishers && old.is_some_and(|it| it.refuse_publishers) {
+    if new == SessionLimits::default() && old.is_some_and(|it| it.refuse_publishers == Some(true)) {
         eprintln!(
             "warning: the session no longer refuses publishers, so it drops messages when it is full; to undo that, \
              repeat the command with --refuse-publishers"
@@ -475,7 +481,9 @@ fn show(output: &Output, client: &Answer<ClientDetails>) -> anyhow::Result<()> {
         "queued bytes" => it.queued_bytes,
         "limit of messages" => it.limits.and_then(|limits| limits.queued_messages),
         "limit of bytes" => it.limits.and_then(|limits| limits.queued_bytes),
-        "refuses publishers when full" => it.limits.map(|limits| limits.refuse_publishers),
+        "refuses publishers when full" => it.limits.and_then(|limits| limits.refuse_publishers),
+        "drops the oldest when full" => it.limits.and_then(|limits| limits.drop_oldest),
+        "has lost messages since" => it.client.marked_at,
         "messages in flight" => it.client.in_flight_messages,
         "will topic" => it.will.as_ref().map(|will| &will.topic),
         "will QoS" => it.will.as_ref().map(|will| will.qos),

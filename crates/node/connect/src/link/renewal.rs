@@ -9,12 +9,15 @@ use super::failure::Failure;
 use super::session::{Role, Session};
 use super::socket::Socket;
 use crate::config::Broker;
+use crate::status::Notice;
 
 const CONNACK_WITHIN: Duration = Duration::from_secs(10);
 
 /// What the broker has said about the session.
 pub(crate) struct Renewal {
     pub(crate) is_present: bool,
+    /// Whether the session has lost messages. The broker says so only once.
+    pub(crate) is_marked: bool,
     /// `None` if the broker announces no limit.
     pub(crate) expiry_seconds: Option<u32>,
 }
@@ -55,6 +58,7 @@ async fn renew(mut socket: Socket, mut session: Session) -> Result<Renewal, Fail
         .unwrap_or_else(late)?;
     let renewal = Renewal {
         is_present: session.is_session_present(),
+        is_marked: session.notices.contains(&Notice::SessionMarked),
         expiry_seconds: session.expiry_seconds(),
     };
     session.ends_session = !renewal.is_present;

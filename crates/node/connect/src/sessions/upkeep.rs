@@ -49,8 +49,12 @@ async fn keep_letters(broker: Broker, session: String, health: Health) {
         let pause = match renew_session(&broker, &session).await {
             Ok(Renewal {
                 is_present,
+                is_marked,
                 expiry_seconds,
             }) => {
+                if is_marked {
+                    health.notice(Notice::SessionMarked);
+                }
                 match (was_present.replace(is_present), is_present) {
                     (None, false) => {
                         tracing::warn!(%session, "the session for dead letters is missing, so a refused message stops the route unless another session keeps it; run `bifrust-connect sessions`")

@@ -20,6 +20,8 @@ pub(crate) enum Notice {
         expiry_seconds: Option<u32>,
     },
     SessionLost,
+    /// The broker still has the session, and says that it has lost messages.
+    SessionMarked,
     /// Kafka no longer has the offset at which the route would go on.
     RecordsLost {
         partition: i32,
@@ -167,6 +169,10 @@ impl Health {
             Notice::SessionLost => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%route, %part, "the broker no longer has the route's session, so messages may be lost: it has expired, was ended, or was not on disk");
+            }
+            Notice::SessionMarked => {
+                self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(%route, %part, "the broker has dropped messages of this session, because its queue was full or a topic rule has ended a subscription; run `bifrust-connect sessions`, so that the broker refuses publishers instead");
             }
             Notice::LettersLost(session) => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);

@@ -56,6 +56,11 @@ impl Inbox {
         (self.groups()).execute(first, Action::Missed, Box::new(replied));
     }
 
+    /// Whether all nodes know [`SessionLimits::drops_oldest`](crate::SessionLimits::drops_oldest).
+    pub fn can_drop_oldest(&self) -> bool {
+        self.hub().marks_losses()
+    }
+
     /// Whether this connection has to end, because its session was marked. An empty push announces that.
     pub fn must_close(&self, session: &SessionRef) -> bool {
         self.hub().online.must_close(&session.key(), session.epoch)

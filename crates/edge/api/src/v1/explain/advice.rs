@@ -19,6 +19,10 @@ pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its 
     For a group, add members, or raise its limits with `bifrust group declare`. If the queue was below its limits, the \
     node was short of memory: give it more, and raise limits.memory_limit.";
 
+pub(super) const MARKED: &str = "The disk or the tenant's quota left no room for its queue or for that of its group, or a \
+    changed rule has ended a subscription. The session keeps what is queued. Let the application fetch its state anew \
+    after Session Present 0. To lose nothing, run `bifrust client limit ID --refuse-publishers`.";
+
 pub(super) const FULL_AT_OWN_LIMIT: &str = "The session has its own limit, which replaces the tenant's setting. Let the \
     client read its messages, or raise the limit with `bifrust client limit`.";
 

@@ -3,7 +3,7 @@
 use bifrust_inbox::{EndReason, ListedSubscription, StoredSession};
 use bifrust_kv::Clock;
 use bifrust_management::access::caller::Caller;
-use bifrust_management::clients::{Found, wall_ms_of};
+use bifrust_management::clients::{Found, wall_ms, wall_ms_of};
 use bifrust_management::parse::client_id;
 use bifrust_model::TenantName;
 use bifrust_mqtt::Services;
@@ -104,6 +104,13 @@ async fn explain_client(
     add_subscriptions(&mut all, &broker.services, &tenant, &subscriptions);
     if let Some(queue) = queue {
         add_queue(&mut all, queue);
+    }
+    if let Some(at_ms) = stored.as_ref().and_then(|it| it.marked_ms) {
+        let text = format!(
+            "The session is marked, because it has lost messages since {}. Its next CONNACK has Session Present 0.",
+            time(wall_ms(clock, at_ms))
+        );
+        all.add(Level::Warning, "session_marked", text, advice::MARKED);
     }
     let created_at = stored.map(|it| time(wall_ms_of(clock, it.incarnation)));
     all.add_horizon(recalled.trouble_horizon(), created_at.as_deref());

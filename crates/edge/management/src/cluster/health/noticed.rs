@@ -80,6 +80,11 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
             "sessions hold much, and their clients have never come back: {sessions}"
         ))
     }));
+    causes.extend(names(all, |it| &it.marked_sessions).map(|sessions| {
+        Kind::MarkedSession.warning(format!(
+            "sessions are marked, because they have lost messages of which their clients do not know yet: {sessions}"
+        ))
+    }));
     causes.extend(names(all, |it| &it.stalled_members).map(|members| {
     Kind::StalledMember.warning(format!("members hold up their group, because they do not acknowledge their oldest message: {members}"))
 }));

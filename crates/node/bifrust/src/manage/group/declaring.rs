@@ -22,12 +22,15 @@ pub(super) struct Flags {
     /// Bytes that the queue holds, such as 65536 or 4GB [default: 1GiB]
     #[arg(long, value_name = "N", value_parser = bytes)]
     max_bytes: Option<u64>,
-    /// While the queue is full, refuse publishers instead of dropping their messages; =false turns this off
+    /// While the queue is full, refuse publishers instead of dropping their messages [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     refuse_publishers: Option<bool>,
     /// While the queue is full, drop its oldest message instead of the new one; =false turns this off
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     drop_oldest: Option<bool>,
+    /// While the queue is full, drop new messages for this group
+    #[arg(long, conflicts_with_all = ["refuse_publishers", "drop_oldest"])]
+    drop_new: bool,
     /// Which messages stay in order; cannot be changed [default: none for $share, publisher for $oshare]
     #[arg(long, value_parser = ["none", "publisher", "topic"])]
     order: Option<String>,
@@ -56,12 +59,14 @@ impl Flags {
         Ok(GroupFields {
             max_messages: self.max_messages,
             max_bytes: self.max_bytes,
-            refuse_publishers: self.refuse_publishers,
+            refuse_publishers: self
+                .refuse_publishers
+                .or_else(|| self.drop_new.then_some(false)),
             order: serde_json::from_value::<Option<GroupOrder>>(self.order.clone().into())?,
             partitions: self.partitions,
             max_inflight: self.max_inflight,
             max_deliveries: self.max_deliveries,
-            drop_oldest: self.drop_oldest,
+            drop_oldest: self.drop_oldest.or_else(|| self.drop_new.then_some(false)),
             set_aside_refused: None,
             ack_timeout_seconds: self.ack_timeout,
             keep_seconds: self.keep,

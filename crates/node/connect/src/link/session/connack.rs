@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bifrust_mqtt_codec::origin::REQUEST;
+use bifrust_mqtt_codec::session::{KEPT, MARKED};
 use bifrust_mqtt_codec::{Connack, Packet, Qos, ReasonCode, Version};
 
 use super::{Accepted, Reading, Session};
@@ -41,8 +42,15 @@ impl Session {
             self.keep_alive = Duration::from_secs(seconds.into());
         }
         let has_origin = told.user_properties.iter().any(|it| it == REQUEST);
-        self.inbound.reconnect(connack.session_present);
-        self.note_session(connack.session_present);
+        // BifRust says Session Present 0 also for a session that still has its queue, which must not be ended.
+        let is_marked = told.user_properties.iter().any(|it| it == MARKED);
+        let is_kept = is_marked || told.user_properties.iter().any(|it| it == KEPT);
+        let is_session_present = connack.session_present || is_kept;
+        if is_marked {
+            self.notices.push(Notice::SessionMarked);
+        }
+        self.inbound.reconnect(is_session_present);
+        self.note_session(is_session_present);
         if !self.subscriptions.is_empty() {
             self.notices.push(Notice::Subscribing {
                 has_origin,
@@ -86,7 +94,7 @@ impl Session {
         self.accepted = Some(Accepted {
             allowed,
             has_origin,
-            is_session_present: connack.session_present,
+            is_session_present,
             expiry_seconds: told.session_expiry,
             has_copies: subscribes && version != Version::V5,
             awaits_suback: self.subscriptions.is_busy(),
