@@ -2,9 +2,11 @@
 
 use crate::sizes::start;
 
+mod full_disk;
 mod groups;
 mod growth;
 mod libraries;
 mod packet_ids;
+mod rewind;
 mod small_disk;
 mod transient;
