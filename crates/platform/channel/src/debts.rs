@@ -35,7 +35,7 @@ use crate::wire::Malformed;
 const REMEMBERED_MS: u64 = 600_000;
 
 /// Milliseconds for which the publishers of a dropped parcel wait for the notice or a witness. Then they get no answer,
-/// and repeat their messages.
+/// and repeat their messages. If a later parcel has arrived, they wait on: the repeated messages would be out of order.
 const DOUBTED_MS: u64 = 4_000;
 
 /// What this node knows of another one.
@@ -115,6 +115,8 @@ struct Account<A> {
     under_way: usize,
     /// Those of them that are acknowledged.
     acknowledged: usize,
+    /// The number of the latest parcel with QoS 1 or 2 that has arrived.
+    arrived: u64,
     /// Dropped parcels that the node has no notice of.
     dropped: Dropped<A>,
     /// Those whose notice is under way.
@@ -137,6 +139,8 @@ struct Dropped<A> {
 
 /// A dropped parcel whose publishers still wait.
 struct Unanswered<A> {
+    /// That of its ticket.
+    number: u64,
     /// Its topics, and when it was dropped.
     missed: Missed,
     waiting: A,
@@ -206,10 +210,13 @@ impl<A> Debts<A> {
 
     /// The other node has handled a parcel.
     pub fn handle_arrived(&mut self, ticket: &Ticket) {
-        let waiting = self
-            .accounts
-            .get_mut(&ticket.to)
-            .and_then(|it| it.end(ticket));
+        let Some(account) = self.accounts.get_mut(&ticket.to) else {
+            return;
+        };
+        if ticket.content.is_some() {
+            account.arrived = account.arrived.max(ticket.number);
+        }
+        let waiting = account.end(ticket);
         self.effects
             .extend(waiting.map(|it| Effect::Answer(it, true)));
     }
@@ -223,10 +230,11 @@ impl<A> Debts<A> {
             (Some(content), Some(waiting)) => {
                 let mut missed = Missed::default();
                 missed.add_parcel(content, now);
-                account
-                    .dropped
-                    .unanswered
-                    .push(Unanswered { missed, waiting });
+                account.dropped.unanswered.push(Unanswered {
+                    number: ticket.number,
+                    missed,
+                    waiting,
+                });
             }
             (Some(content), None) => account.dropped.missed.add_parcel(content, now),
             (None, waiting) => (self.effects).extend(waiting.map(|it| Effect::Answer(it, true))),
@@ -456,15 +464,7 @@ impl<A> Account<A> {
             (self.owed_since, self.is_excused) = (None, false);
         }
         self.owed_since = is_owed.then(|| self.owed_since.unwrap_or(version));
-        let waiting = &mut self.dropped.unanswered;
-        let overdue = waiting.partition_point(|it| {
-            !view.serves_clients || it.missed.before.millis() + DOUBTED_MS < view.now.millis()
-        });
-        effects.extend(
-            waiting
-                .drain(..overdue)
-                .map(|it| Effect::Answer(it.waiting, false)),
-        );
+        self.give_up_overdue(view, effects);
         if !self.is_away {
             self.give_notice(node, effects);
         } else if !is_owed {
@@ -473,6 +473,22 @@ impl<A> Account<A> {
             self.excuse(effects);
         }
         true
+    }
+
+    /// Leaves dropped parcels to their publishers. One that was overtaken needs its notice even so, because its repetition
+    /// would reach the sessions after newer messages (guarantee C6).
+    fn give_up_overdue(&mut self, view: &View<'_>, effects: &mut Vec<Effect<A>>) {
+        let arrived = self.arrived;
+        let overdue = self.dropped.unanswered.extract_if(.., |it| {
+            !view.serves_clients
+                || it.number > arrived && it.missed.before.millis() + DOUBTED_MS < view.now.millis()
+        });
+        for parcel in overdue {
+            if parcel.number < arrived {
+                self.dropped.missed.merge(&parcel.missed);
+            }
+            effects.push(Effect::Answer(parcel.waiting, false));
+        }
     }
 
     fn give_notice(&mut self, to: NodeRef, effects: &mut Vec<Effect<A>>) {
@@ -512,6 +528,7 @@ impl<A> Default for Account<A> {
             unanswered: BTreeMap::new(),
             under_way: 0,
             acknowledged: 0,
+            arrived: 0,
             dropped: Dropped::default(),
             told: None,
             listed: Topics::default(),

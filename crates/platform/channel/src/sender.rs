@@ -12,13 +12,17 @@
 //! compared.
 //!
 //! Parcels that may [wait](Parcel::waits) for a node that stands still are kept when the receiver refuses their batch.
-//! The batch is sent again with a new token and the same number, so the receiver handles it once.
+//! The batch is sent again with a new token and the same number, so the receiver handles it once. If such a parcel is
+//! dropped while the other node is silent, those behind it are dropped too. Their publishers repeat them all, and the
+//! receiver would otherwise get the first one last (guarantee C6).
 
 mod ask;
 mod flight;
 mod queue;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use bifrust_fair_queue::{Admitted, Weights};
 use bifrust_planted::{channel::Fault, planted};
@@ -76,6 +80,8 @@ pub struct Sender<W> {
     ticked_ms: Option<u64>,
     /// Since when messages wait for a node that does not answer.
     silent_since_ms: Option<u64>,
+    /// Tenants for whose waiting messages the memory has run out since then.
+    overflowed: BTreeSet<u64>,
     /// The attempt in which the batches got their present tokens.
     renewed: u32,
     state: State,
@@ -141,6 +147,7 @@ impl<W> Sender<W> {
             waits_since_ms: None,
             ticked_ms: None,
             silent_since_ms: None,
+            overflowed: BTreeSet::new(),
             renewed: 0,
             state: State::Up,
             crowded: Vec::new(),
@@ -170,8 +177,12 @@ impl<W> Sender<W> {
             State::Down => Err(Outcome::Down),
             State::Silent if !waits => Err(Outcome::Down),
             _ if parcel.body.len() > self.terms.parcel_max => Err(Outcome::TooLarge),
+            _ if waits && self.overflowed.contains(&parcel.tenant) => Err(Outcome::Full),
             _ => self.memory.take(bytes, queued).ok_or(Outcome::Full),
         };
+        if waits && self.silent_since_ms.is_some() && matches!(taken, Err(Outcome::Full)) {
+            self.overflowed.insert(parcel.tenant);
+        }
         match taken {
             Ok(charge) => {
                 let open = Open {
@@ -272,7 +283,11 @@ impl<W> Sender<W> {
         }
         if answer.session > self.session {
             // The receiver refuses all batches of earlier sessions from now on.
+            let leaves_gap = self.flight.has_waiting();
             self.flight.clear(Outcome::Reset, done);
+            if leaves_gap {
+                self.queue.clear(Outcome::Reset, done);
+            }
             self.session = answer.session;
             self.token = None;
         }
@@ -292,6 +307,8 @@ impl<W> Sender<W> {
         }
         if self.silent_since_ms.take().is_some() {
             self.queue.restart(now_ms);
+            self.flight.wait_until(now_ms + self.terms.ask_after_ms);
+            self.overflowed.clear();
         }
         self.crowded = answer.crowded;
         // An answer to an earlier attempt says nothing about the tokens that the batches have now.
@@ -397,7 +414,8 @@ impl<W> Sender<W> {
     fn go_silent(&mut self, now_ms: u64, done: &mut Vec<Done<W>>) {
         let has_time =
             self.terms.waits_ms > self.terms.down_after_ms && !planted(Fault::NothingWaits);
-        if !has_time || self.state == State::Closed {
+        let is_overdue = self.flight.has_waiting() && now_ms >= self.flight.waits_until_ms();
+        if !has_time || is_overdue || self.state == State::Closed {
             return self.go_down(now_ms, done);
         }
         self.flight.refuse_all(now_ms, done);
@@ -412,6 +430,7 @@ impl<W> Sender<W> {
         self.flight.clear(Outcome::Down, done);
         self.queue.clear(Outcome::Down, done);
         self.silent_since_ms = None;
+        self.overflowed.clear();
         self.stop_sending(now_ms, State::Down);
     }
 
@@ -465,11 +484,16 @@ impl<W> Sender<W> {
         since_ms + self.terms.down_after_ms
     }
 
-    /// Time at which messages that wait for a silent node are dropped.
+    /// Time at which messages that wait for a silent node are dropped, all together.
     fn dropped_due_ms(&self) -> u64 {
         let waits_ms = self.terms.waits_ms - self.terms.down_after_ms;
-        self.silent_since_ms
-            .map_or(u64::MAX, |since_ms| since_ms + waits_ms)
+        match self.silent_since_ms {
+            Some(since_ms) if self.flight.is_refused() => {
+                self.flight.waits_until_ms().min(since_ms + waits_ms)
+            }
+            Some(since_ms) => since_ms + waits_ms,
+            None => u64::MAX,
+        }
     }
 
     fn is_fresh(&self, now_ms: u64, token: &Token) -> bool {

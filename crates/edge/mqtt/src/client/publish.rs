@@ -181,9 +181,11 @@ impl Client<'_, Connected> {
     ) -> Option<Route> {
         let stamp = self.cx.stamp_arrival();
         let clock = &self.cx.edge.services.clock;
-        // Only clients with persistent sessions repeat publishes, and only those of QoS 1 and 2.
-        let persistent = self.state.persistent.as_mut().filter(|_| token.is_some());
-        let chain = persistent.map(|persistent| persistent.chain.get_or_insert_default().clone());
+        // Clients repeat only publishes of QoS 1 and 2. A single node gives up no command, only the rest of a broadcast, which
+        // is not worth the memory in each transient session.
+        let is_chained = token.is_some()
+            && (self.state.persistent.is_some() || self.cx.edge.services.others.is_some());
+        let chain = is_chained.then(|| self.state.inbound.order.get_or_insert_default().chain());
         let mut publication = Publication {
             tenant: self.state.tenant.clone(),
             message: Message {

@@ -114,7 +114,7 @@ pub(crate) struct Inbound {
     unanswered: u32,
     /// Number of routed publishes whose receivers have not answered. One of QoS 0 counts only if later ones could overtake it.
     pub(crate) storing: u32,
-    /// `None` until a message of the client has been stored.
+    /// `None` until a message of the client has been stored, or has needed a chain.
     pub(crate) order: Option<Box<super::qos_order::QosOrder>>,
     /// Whether some publishes may have to wait for the will of an earlier connection. The shard knows which.
     pub(crate) has_holds: bool,

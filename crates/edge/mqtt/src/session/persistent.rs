@@ -11,7 +11,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bifrust_inbox::{Delivery, SessionRef, Settle, Source};
-use bifrust_kv::CommandChain;
 use bifrust_model::Hlc;
 
 use super::charge::{LARGE_BYTES, Loan};
@@ -75,8 +74,6 @@ pub(crate) struct Persistent {
     pub(crate) session: SessionRef,
     /// Distinguishes successive sessions with the same client identifier.
     pub(crate) incarnation: u64,
-    /// The chain of this connection's publishes; the first one of QoS 1 or 2 creates it.
-    pub(crate) chain: Option<CommandChain>,
     /// Empty once this connection has begun to change a subscription.
     pub(crate) confirmed: Confirmed,
     /// Set until the client is known to have got a CONNACK with Session Present 0.
@@ -141,7 +138,6 @@ impl Persistent {
         Self {
             session,
             incarnation,
-            chain: None,
             confirmed: Confirmed::default(),
             untold: None,
             recheck: None,

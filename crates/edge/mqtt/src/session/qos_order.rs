@@ -3,10 +3,11 @@
 //! A copy of QoS 0 normally goes straight to its subscriber's connection, and would overtake an earlier message that is
 //! still being stored. While such a message is under way, the copies of its topic take the same way through the range.
 
+use bifrust_kv::CommandChain;
 use bifrust_model::Qos;
 
 /// Each topic has one of 64 bits. Topics that share a bit only cost time.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct QosOrder {
     /// The topics of messages that may not have reached their subscribers' connections yet.
     stored: u64,
@@ -14,9 +15,16 @@ pub(crate) struct QosOrder {
     detoured: u64,
     /// When the answered messages have reached the connections.
     arrived_ms: u64,
+    chain: Option<CommandChain>,
 }
 
 impl QosOrder {
+    /// Ties the connection's messages of QoS 1 and 2 together, so that none is stored behind one that has failed.
+    #[inline]
+    pub(crate) fn chain(&mut self) -> CommandChain {
+        self.chain.get_or_insert_default().clone()
+    }
+
     /// Notes a message. Returns whether its copies of QoS 0 have to go through the range. `is_storing` says whether any
     /// message of the client has no answer from its receivers yet.
     #[inline]

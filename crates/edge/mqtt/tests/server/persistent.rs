@@ -2,7 +2,7 @@
 
 use bifrust_dist::PublishError;
 use bifrust_model::EventKind;
-use bifrust_mqtt_codec::{Packet, Qos, ReasonCode, Version};
+use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
 use crate::client::{ack, numbered, staying};
 use crate::node::Node;
@@ -170,10 +170,34 @@ fn a_refusal_waits_until_its_identifier_is_free_on_disk() {
 /// The client repeats both messages, so the second one must not arrive yet (guarantee C6).
 #[test]
 fn a_publish_behind_an_unanswered_one_is_withheld_and_reported() {
+    withholds_behind_an_unanswered_publish(staying(Version::V5, "writer"));
+    withholds_behind_an_unanswered_publish(Connect::new(Version::V5, "writer"));
+}
+
+#[test]
+fn a_publish_behind_a_refusal_that_its_client_does_not_hear_is_withheld() {
     let node = Node::start();
     let (mut reader, _) = node.connect(staying(Version::V5, "reader"));
     reader.subscribe("#", Qos::AtLeastOnce);
-    let (mut writer, _) = node.connect(staying(Version::V5, "writer"));
+    let mut writer = node.client("writer");
+    writer.publish("held", Qos::AtLeastOnce, 1, "first");
+    node.provider.delay();
+    writer.publish("later", Qos::AtLeastOnce, 2, "second");
+    node.provider.stop_delaying();
+    node.drain.begin(std::num::NonZeroU32::MAX);
+    node.pass(crate::node::TICK_MS);
+    assert_eq!(writer.read_end(), Some(ReasonCode::SERVER_SHUTTING_DOWN));
+    node.finish_held(Err(PublishError::Refused));
+    assert_eq!(node.provider.answer(true), 1);
+    node.pass(0);
+    assert_eq!(node.count(EventKind::Qos1DistError), 2);
+}
+
+fn withholds_behind_an_unanswered_publish(writer: Connect) {
+    let node = Node::start();
+    let (mut reader, _) = node.connect(staying(Version::V5, "reader"));
+    reader.subscribe("#", Qos::AtLeastOnce);
+    let (mut writer, _) = node.connect(writer);
     writer.publish("held", Qos::AtLeastOnce, 1, "first");
     assert_eq!(node.held(), 1);
     node.provider.delay();
@@ -191,18 +215,27 @@ fn a_publish_behind_an_unanswered_one_is_withheld_and_reported() {
 
 /// Chains keep the order of repeated messages in a cluster (guarantee C6).
 #[test]
-fn only_publishes_of_persistent_sessions_belong_to_a_chain() {
-    let node = Node::start();
+fn publishes_of_transient_sessions_belong_to_a_chain_only_in_a_cluster() {
+    let reasons = [false, true].map(reasons_of_publishes_that_need_a_chain);
+    let (chained, refused) = (ReasonCode::SUCCESS, ReasonCode::QUOTA_EXCEEDED);
+    assert_eq!(reasons, [[chained, refused], [chained, chained]]);
+}
+
+/// For a persistent publisher, and for a transient one.
+fn reasons_of_publishes_that_need_a_chain(has_others: bool) -> [ReasonCode; 2] {
+    let node = Node::of(crate::node::Setup {
+        has_others,
+        ..Default::default()
+    });
     let (mut reader, _) = node.connect(staying(Version::V5, "reader"));
     reader.subscribe("chained", Qos::AtLeastOnce);
     let persistent = node.connect(staying(Version::V5, "persistent")).0;
     let transient = node.client("transient");
-    let reasons = [persistent, transient].map(|mut writer| {
+    [persistent, transient].map(|mut writer| {
         writer.publish("chained", Qos::AtLeastOnce, 1, "x");
         match writer.read() {
             Packet::Puback(ack) => ack.reason,
             other => panic!("{other:?} instead of PUBACK"),
         }
-    });
-    assert_eq!(reasons, [ReasonCode::SUCCESS, ReasonCode::QUOTA_EXCEEDED]);
+    })
 }

@@ -352,3 +352,19 @@ fn a_witness_ends_no_session_for_a_paid_debt_or_a_message_of_a_group() {
     nodes.lose_sender();
     assert_eq!(nodes.notices, []);
 }
+
+#[test]
+fn a_dropped_message_that_a_later_one_has_overtaken_always_ends_the_sessions() {
+    for serves_clients in [true, false] {
+        let mut nodes = Nodes::new();
+        (nodes.cut_off, nodes.serves_clients) = (Some(SENDER), serves_clients);
+        let [first, second] = [1, 2].map(|number| nodes.send(number));
+        nodes.drop_parcel(&first);
+        nodes.debts[SENDER].handle_arrived(&second);
+        let mut answers: Vec<_> = (0..6).flat_map(|_| nodes.run()).collect();
+        nodes.cut_off = None;
+        answers.extend(nodes.run());
+        assert_eq!(answers, [(2, true), (1, serves_clients)]);
+        assert!(nodes.is_noticed(TENANT, Hlc(1)));
+    }
+}

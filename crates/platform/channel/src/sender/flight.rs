@@ -83,6 +83,29 @@ impl<W> Flight<W> {
         self.unsent < self.batches.len()
     }
 
+    /// Whether a parcel waits for the other node.
+    pub(super) fn has_waiting(&self) -> bool {
+        let mut open = self.batches.iter().flat_map(|it| it.open.iter().flatten());
+        open.any(|open| open.waits)
+    }
+
+    /// Whether the oldest batch is refused, and has not been sent again.
+    pub(super) fn is_refused(&self) -> bool {
+        self.batches.front().is_some_and(Batch::is_refused)
+    }
+
+    /// When the oldest batch has waited for too long.
+    pub(super) fn waits_until_ms(&self) -> u64 {
+        (self.batches.front()).map_or(u64::MAX, |first| first.waits_until_ms)
+    }
+
+    /// Lets all batches wait at least until then: the other node is back.
+    pub(super) fn wait_until(&mut self, until_ms: u64) {
+        for batch in &mut self.batches {
+            batch.waits_until_ms = batch.waits_until_ms.max(until_ms);
+        }
+    }
+
     /// The number of the oldest batch. Receivers need not wait for earlier ones.
     fn base(&self) -> u64 {
         self.next - self.batches.len() as u64

@@ -304,3 +304,67 @@ fn a_closed_port_ends_the_wait_of_messages_that_have_another_way() {
     assert_eq!(bed.ended(), [(1, Outcome::Down)]);
     assert_eq!(bed.sender.state(), State::Silent);
 }
+
+/// A silent node, for which parcel 1 waits in a batch and parcel 2 in the queue.
+fn silent_with_two_parcels() -> Bed {
+    let mut bed = Bed::connected();
+    bed.waits = true;
+    bed.push(0, 1);
+    let lost = bed.poll().unwrap();
+    // A later answer that confirms nothing, so that the batch has waited for longer than the node has been silent.
+    bed.now_ms += 500;
+    bed.answer(&lost, lost.head.sequence);
+    while bed.sender.state() == State::Up {
+        bed.now_ms = bed.sender.due_ms().max(bed.now_ms);
+        while let Some(transmission) = bed.poll() {
+            bed.fail(&transmission);
+        }
+    }
+    bed.push(0, 2);
+    assert_eq!((bed.sender.state(), bed.ended()), (State::Silent, vec![]));
+    bed
+}
+
+#[test]
+fn no_message_outlasts_an_earlier_one_that_waits_for_a_silent_node() {
+    let mut bed = silent_with_two_parcels();
+    while bed.done.is_empty() {
+        bed.now_ms = bed.sender.due_ms();
+        if let Some(question) = bed.poll() {
+            bed.fail(&question);
+        }
+    }
+    assert_eq!(bed.ended(), [(1, Outcome::Down), (2, Outcome::Down)]);
+}
+
+#[test]
+fn a_node_that_has_forgotten_the_channel_gets_none_of_the_messages_that_waited() {
+    let mut bed = silent_with_two_parcels();
+    let question = bed.question();
+    let answer = Answer {
+        session: 2,
+        token: bed.now_ms,
+        ..Answer::default()
+    };
+    (bed.sender).handle_answer(bed.now_ms, question.id, answer, &mut bed.done);
+    assert_eq!(bed.ended(), [(1, Outcome::Reset), (2, Outcome::Reset)]);
+}
+
+#[test]
+fn no_message_of_a_tenant_waits_behind_one_that_found_no_room() {
+    let mut bed = silent_with_two_parcels();
+    let large = Parcel {
+        tenant: 0,
+        messages: 1,
+        body: Bytes::from(vec![0; 1 << 20]),
+        waits: true,
+    };
+    bed.sender.push(bed.now_ms, large, 3, &mut bed.done);
+    bed.push(0, 4);
+    bed.push(1, 5);
+    assert_eq!(bed.ended(), [(3, Outcome::Full), (4, Outcome::Full)]);
+    let question = bed.question();
+    bed.answer(&question, 2);
+    bed.push(0, 6);
+    assert_eq!(bed.ended(), []);
+}

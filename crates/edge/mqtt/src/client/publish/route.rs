@@ -129,16 +129,17 @@ impl<P: WithSession> Client<'_, P> {
         let Some(token) = token else {
             return;
         };
+        if refusal.is_none() || !P::IS_CONNECTED {
+            // The client gets no answer, so it repeats this publish and the later ones, which must not overtake it
+            // (guarantee C6). Many libraries do that after a clean start too.
+            self.state.inbound.withhold_behind(token);
+        }
         if let Some(reason) = refusal {
             return self.answer_failure(token, packet_id, qos, reason);
         }
         // No acknowledgement: the client will repeat the publish on a new connection, with the same
         // packet identifier.
         self.state.acks.give_up(token);
-        if self.state.persistent.is_some() {
-            // It repeats the later ones too, which must not overtake this one (guarantee C6).
-            self.state.inbound.withhold_behind(token);
-        }
         self.leave_unanswered();
     }
 
