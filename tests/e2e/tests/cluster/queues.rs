@@ -2,6 +2,7 @@
 
 use crate::sizes::start;
 
+mod connects;
 mod full_disk;
 mod groups;
 mod growth;

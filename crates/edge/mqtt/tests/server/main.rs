@@ -51,6 +51,7 @@ mod stored_expiry;
 mod transient;
 mod turns;
 mod unacknowledged;
+mod untold;
 mod users;
 mod wills;
 mod window;
