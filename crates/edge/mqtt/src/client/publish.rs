@@ -181,8 +181,8 @@ impl Client<'_, Connected> {
     ) -> Option<Route> {
         let stamp = self.cx.stamp_arrival();
         let clock = &self.cx.edge.services.clock;
-        // Clients repeat only publishes of QoS 1 and 2. A single node gives up no command, only the rest of a broadcast, which
-        // is not worth the memory in each transient session.
+        // Clients repeat only publishes of QoS 1 and 2. Only a cluster gives commands up, so a single node spares its
+        // transient sessions the memory.
         let is_chained = token.is_some()
             && (self.state.persistent.is_some() || self.cx.edge.services.others.is_some());
         let chain = is_chained.then(|| self.state.inbound.order.get_or_insert_default().chain());
