@@ -4,6 +4,7 @@
 mod awaited;
 mod counting;
 mod effects;
+mod eviction;
 mod forget;
 mod full;
 

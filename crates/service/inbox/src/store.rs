@@ -78,7 +78,7 @@ pub(crate) use payloads::check as check_payloads;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
 pub(crate) use query::{Answer, Due, Marks, Page, Query, RouteChange, has_rows};
-pub(crate) use room::{Holding, Room, SCARCE_PART, TenantUse};
+pub(crate) use room::{ABSENT_STOP_PART, Holding, Room, SCARCE_PART, TenantUse};
 pub(crate) use wire::{Pushed, decode_loans, decode_pushes, encode_loans, encode_pushes};
 
 use heads::Heads;
@@ -227,6 +227,8 @@ pub(crate) enum EndCause {
     ConnectionLost,
     /// An operator ended the session.
     Operator,
+    /// The session was marked, and the disk nearly full.
+    Disk,
 }
 
 /// The data that events and counters need about a message deleted with its session.
@@ -331,6 +333,7 @@ impl Coprocessor for Store {
                     heads.in_epoch(rows, &command.session, command.epoch, command.is_connected);
                 subscribe::remove(head, rows, &command, &mut changed)
             }
+            Command::EndMarked(command) => end::marked(heads, rows, &command, effects),
             Command::End(command) => end::apply(heads, rows, &command, effects),
             Command::ConfirmRoutes(command) => subscribe::confirm(heads, rows, &command),
             Command::EndRetained(command) => subscribe::end_retained(heads, rows, &command),

@@ -140,6 +140,7 @@ impl Hub {
             bytes: size.bytes,
             is_connected: queue.is_connected,
             spares_quota: !own.refuses_publishers && bytes_max.is_none(),
+            incarnation: 0,
         });
         let standard = self.standard_queue;
         let is_large =

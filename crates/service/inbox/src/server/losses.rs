@@ -28,6 +28,7 @@ impl Hub {
             EndCause::CleanStart => "its client connected with Clean Start",
             EndCause::ConnectionLost => "its connection was lost and its session expiry is 0",
             EndCause::Operator => "an operator ended it",
+            EndCause::Disk => "it had lost messages already, and the disk is nearly full",
         };
         self.lost(
             session,

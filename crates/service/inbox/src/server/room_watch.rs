@@ -44,6 +44,8 @@ pub(super) struct OfSessions {
 pub(crate) struct RoomWatch {
     pub(super) of_sessions: Mutex<OfSessions>,
     pub(crate) warnings: Mutex<RoomWarnings>,
+    /// The earliest time of the next round of [evictions](super::eviction).
+    pub(super) next_eviction_ms: Mutex<u64>,
 }
 
 impl Hub {
@@ -111,6 +113,7 @@ impl Tasks {
     pub(super) fn watch_room(&self, done: Then<Outcome>) {
         let hub = &self.hub;
         hub.note_room();
+        hub.evict_if_due();
         // First, because the schedule drops a task that is still running.
         done(Outcome::Done);
         (hub.timer).add(hub.clock.now_ms() + WATCH_EVERY_MS, Task::WatchRoom);

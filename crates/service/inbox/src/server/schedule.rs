@@ -61,6 +61,8 @@ pub(crate) enum Task {
     MeasureQueues,
     /// Look for tenants and queues that use up their room.
     WatchRoom,
+    /// End marked sessions, because the disk is nearly full.
+    Evict,
     /// Delete expired messages from a queue.
     Purge { session: SessionKey },
     /// Repair the routes of a session, so that they agree with its subscriptions.
@@ -141,6 +143,7 @@ impl Task {
             | Self::Survey { .. }
             | Self::MeasureQueues
             | Self::WatchRoom
+            | Self::Evict
             | Self::FindGroups { .. } => None,
             Self::Lose { session, .. }
             | Self::Expire { session, .. }
@@ -176,6 +179,7 @@ impl Task {
                 | Self::Survey { .. }
                 | Self::MeasureQueues
                 | Self::WatchRoom
+                | Self::Evict
                 | Self::ForgetWill { .. }
                 | Self::CallRoutes { .. }
                 | Self::CheckRoom { .. }

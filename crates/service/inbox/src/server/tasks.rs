@@ -92,6 +92,7 @@ impl Tasks {
             } => self.forget(session, incarnation, None, self.reporting(task)),
             Task::Survey { from, until } => self.survey(from, until, self.reporting(task)),
             Task::MeasureQueues => self.measure_queues(self.reporting(task)),
+            Task::Evict => self.evict(self.reporting(task)),
             Task::WatchRoom => self.watch_room(self.reporting(task)),
             Task::Purge { session } => self.purge(session, self.reporting(task)),
             Task::FindGroups { from, until } => {

@@ -44,6 +44,7 @@ pub(super) fn frees_space(command: &Command) -> bool {
         Command::Detach(_)
         | Command::Unsubscribe(_)
         | Command::End(_)
+        | Command::EndMarked(_)
         | Command::ConfirmRoutes(_)
         | Command::Settle(_)
         | Command::ReleaseInbound(_)

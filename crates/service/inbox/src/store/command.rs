@@ -36,6 +36,8 @@ pub(crate) enum Command {
     Sweep(Sweep),
     Tidy(Tidy),
     End(End),
+    /// Like `End`, but only if the session is marked, and because the disk is nearly full.
+    EndMarked(End),
     SetLimits(SetLimits),
     CheckRoom(CheckRoom),
     Reconcile(Reconcile),

@@ -24,6 +24,22 @@ pub(super) fn apply(
     Reply::Done
 }
 
+/// Ends a marked session to free disk space, unless its client has returned.
+pub(super) fn marked(
+    heads: &mut Heads,
+    rows: &mut Rows<'_>,
+    command: &End,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    let head = heads.left(rows, &command.session, command.epoch);
+    if head.is_none_or(|head| head.meta.marked_ms().is_none()) {
+        return Reply::Fenced;
+    }
+    let cause = Some(EndCause::Disk);
+    end(heads, rows, &command.session, command.stamp, cause, effects);
+    Reply::Done
+}
+
 /// Ends an existing session. Its remaining rows do not affect a new session, because their keys have
 /// another incarnation; so the same command may create one. `cause` is `None` if the connection
 /// reports the end.

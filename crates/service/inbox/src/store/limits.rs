@@ -103,6 +103,7 @@ pub(super) fn lacks_room(head: &Head, own: &Bounds) -> bool {
         bytes: head.bytes() << doubling,
         is_connected: meta.owner.is_some(),
         spares_quota: !meta.limits.refuses_publishers && own.bytes == u64::MAX,
+        incarnation: meta.incarnation,
     })
 }
 

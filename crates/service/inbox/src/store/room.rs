@@ -9,16 +9,23 @@
 //! | below a third | queues beyond the standard size that exceed the free space; if a tenant exceeds the free space, its queues without a connected client, unless they are small |
 //! | below a sixth | also these small ones, because many of them can fill a disk too |
 //! | below a tenth | also that tenant's queues with a connected client, unless they are small |
+//!
+//! The equal queues of a fleet would all become full with one message, and their events and resynchronisations would come
+//! at once. So the two steps for absent clients take hold of a growing share of them, until a further quarter of the free
+//! space is gone.
 
 use bifrust_storage::Headroom;
 
 use crate::QueueStandard;
 
 /// Below this part of free space, the absent clients of a tenant that crowds the disk get nothing more.
-const ABSENT_STOP_PART: u64 = 6;
+pub(crate) const ABSENT_STOP_PART: u64 = 6;
 
 /// Below this part of free space, the broker takes the last steps before it would have to refuse all tenants.
 pub(crate) const SCARCE_PART: u64 = 10;
+
+/// The sessions are divided into this many lots, which become full one after the other.
+const LOTS: u64 = 256;
 
 /// The sizes in bytes from which a tenant's queues are full; `u64::MAX` for no such size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +40,9 @@ pub(crate) struct Room {
     pub(crate) in_quota: u64,
     /// For all queues without a connected client. Never above `connected`.
     pub(crate) absent: u64,
+    /// For those of them whose lot is below `lots`. Never above `absent`.
+    pub(crate) absent_in_lots: u64,
+    pub(crate) lots: u8,
     /// For all queues.
     pub(crate) connected: u64,
 }
@@ -47,6 +57,8 @@ pub(crate) struct Holding {
     /// Whether the queue must not use up the tenant's quota, which would stop all publishers: it refuses no publishers
     /// itself, and nobody has chosen its size.
     pub(crate) spares_quota: bool,
+    /// The session's number, from which its lot follows. 0 is in the first lot, as all groups are.
+    pub(crate) incarnation: u64,
 }
 
 /// What a tenant has stored in the whole cluster, in counted bytes.
@@ -75,6 +87,8 @@ impl Room {
             on_disk: u64::MAX,
             in_quota: u64::MAX,
             absent: u64::MAX,
+            absent_in_lots: u64::MAX,
+            lots: 0,
             connected: u64::MAX,
         }
     }
@@ -91,12 +105,22 @@ impl Room {
             return room;
         };
         room.on_disk = disk.free;
-        if disk.is_crowded_by(tenant.bytes()) {
-            let is_stopped = disk.is_below(ABSENT_STOP_PART);
-            room.absent = if is_stopped { 0 } else { standard.small_bytes };
-            if disk.is_below(SCARCE_PART) {
-                room.connected = standard.small_bytes;
-            }
+        if !disk.is_crowded_by(tenant.bytes()) {
+            return room;
+        }
+        let lots_below = |threshold| lots_reached(threshold, disk.free);
+        let crowding = tenant.bytes().min(disk.stored);
+        let of_first_step = lots_below((disk.total / Headroom::TIGHT_PART).min(crowding));
+        let small = standard.small_bytes;
+        (room.absent, room.absent_in_lots, room.lots) =
+            match (of_first_step, lots_below(disk.total / ABSENT_STOP_PART)) {
+                (Some(lots), _) => (standard.bytes.max(small), small, lots),
+                (None, Some(0)) => (small, small, 0),
+                (None, Some(lots)) => (small, 0, lots),
+                (None, None) => (0, 0, 0),
+            };
+        if disk.is_below(SCARCE_PART) {
+            return room.below(small);
         }
         room
     }
@@ -105,6 +129,7 @@ impl Room {
     pub(crate) fn below(self, bytes: u64) -> Self {
         Self {
             absent: self.absent.min(bytes),
+            absent_in_lots: self.absent_in_lots.min(bytes),
             connected: self.connected.min(bytes),
             ..self
         }
@@ -114,12 +139,8 @@ impl Room {
     /// payload is stored once, reaches a whole fleet.
     #[inline]
     pub(crate) fn is_full(&self, queue: Holding) -> bool {
-        let of_all = if queue.is_connected {
-            self.connected
-        } else {
-            self.absent
-        };
-        if queue.bytes >= of_all {
+        // The lowest of the sizes for all queues comes first, so a queue with ample room costs one comparison here.
+        if queue.bytes >= self.absent_in_lots && queue.bytes >= self.size_for(queue) {
             return true;
         }
         let is_beyond_standard = queue.messages >= u64::from(self.standard_messages)
@@ -127,6 +148,21 @@ impl Room {
         is_beyond_standard
             && (queue.bytes >= self.on_disk || queue.spares_quota && queue.bytes >= self.in_quota)
     }
+
+    fn size_for(&self, queue: Holding) -> u64 {
+        let lot = queue.incarnation.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56;
+        match queue.is_connected {
+            true => self.connected,
+            false if lot < u64::from(self.lots) => self.absent_in_lots,
+            false => self.absent,
+        }
+    }
+}
+
+/// Number of lots that a step has reached, which begins when the free space falls below `threshold`; `None` for all.
+fn lots_reached(threshold: u64, free: u64) -> Option<u8> {
+    let below = u128::from(threshold.saturating_sub(free));
+    u8::try_from((below * 4 * u128::from(LOTS)).div_ceil(threshold.max(1).into())).ok()
 }
 
 #[cfg(test)]
@@ -161,6 +197,7 @@ mod tests {
             bytes,
             is_connected: false,
             spares_quota: true,
+            incarnation: 0,
         }
     }
 
@@ -195,6 +232,28 @@ mod tests {
         assert_eq!(full(39), [false, true, false, false, true]);
         assert_eq!(full(19), [true, true, false, false, true]);
         assert_eq!(full(11), [true, true, false, true, true]);
+    }
+
+    #[test]
+    fn equal_queues_become_full_one_after_the_other() {
+        let percent_full = |free, bytes| {
+            let room = room(free * GB, 70 * GB);
+            // Sessions that were created a millisecond apart.
+            let queues = (0..10_000).map(|ms| Holding {
+                incarnation: ms << 16,
+                ..absent(bytes)
+            });
+            (queues.filter(|it| room.is_full(*it)).count() + 500) / 1_000 * 10
+        };
+        assert_eq!(
+            [40, 38, 35, 32, 30].map(|free| percent_full(free, MB)),
+            [0, 20, 50, 80, 100]
+        );
+        assert_eq!(
+            [20, 19, 17, 15].map(|free| percent_full(free, 0)),
+            [0, 20, 60, 100]
+        );
+        assert_eq!(percent_full(39, 64 * MB), 100);
     }
 
     #[test]

@@ -101,6 +101,7 @@ impl SmallHead {
                     bytes,
                     is_connected: false,
                     spares_quota: true,
+                    incarnation: 0,
                 })
             })
         };

@@ -159,6 +159,7 @@ impl PartitionState {
             bytes: self.head.bytes,
             is_connected: self.seats.iter().any(|it| it.row.connection.is_some()),
             spares_quota: !declaration.refuses_publishers && !declaration.has_byte_limit(),
+            incarnation: 0,
         }
     }
 

@@ -172,6 +172,7 @@ impl HeadRow {
                 bytes: self.bytes << doubling,
                 is_connected,
                 spares_quota: !declaration.refuses_publishers && !declaration.has_byte_limit(),
+                incarnation: 0,
             })
         };
         is_full(false) && (is_full(true) || !is_connected())

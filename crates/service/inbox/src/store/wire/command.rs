@@ -125,8 +125,14 @@ impl Field for Room {
         let is_limited = *self != Self::AMPLE;
         is_limited.put(out);
         if is_limited {
-            (self.standard_messages, self.standard_bytes).put(out);
-            for size in [self.on_disk, self.in_quota, self.absent, self.connected] {
+            (self.standard_messages, self.standard_bytes, self.lots).put(out);
+            for size in [
+                self.on_disk,
+                self.in_quota,
+                self.absent,
+                self.absent_in_lots,
+                self.connected,
+            ] {
                 size.wrapping_add(1).put(out);
             }
         }
@@ -137,7 +143,7 @@ impl Field for Room {
         if !bool::take(from)? {
             return Ok(Self::AMPLE);
         }
-        let (standard_messages, standard_bytes) = Field::take(from)?;
+        let (standard_messages, standard_bytes, lots) = Field::take(from)?;
         let mut size = || from.varint().map(|it| it.wrapping_sub(1));
         Ok(Self {
             standard_messages,
@@ -145,6 +151,8 @@ impl Field for Room {
             on_disk: size()?,
             in_quota: size()?,
             absent: size()?,
+            absent_in_lots: size()?,
+            lots,
             connected: size()?,
         })
     }

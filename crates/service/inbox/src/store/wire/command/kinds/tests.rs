@@ -204,6 +204,7 @@ fn commands_with_one_number_keep_it() {
         (41, "Extend", &[SESSION, &[3, 60]]),
         (42, "MarkMember", &[SESSION, &[3, 1, b'f']]),
         (44, "Told", &[SESSION, &[3]]),
+        (46, "EndMarked", &[SESSION, &[3, 4]]),
     ];
     for (kind, name, fields) in all {
         let bytes = entry(*kind, fields);

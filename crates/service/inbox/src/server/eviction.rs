@@ -1,0 +1,227 @@
+//! Ends marked sessions whose clients are absent while the disk is nearly full, the largest first.
+//!
+//! Such a session has a gap already, so its client has to resynchronise in any case. Only the sessions of tenants that
+//! crowd the disk end, so no tenant loses a queue because of another one.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use bifrust_kv::Then;
+use bifrust_model::{SessionKey, TenantNumber};
+use bifrust_storage::Headroom;
+use bytes::Bytes;
+
+use super::{Hub, Outcome, Task, Tasks};
+use crate::StoredSession;
+use crate::gather::{Start, gather};
+use crate::schema::Prefix;
+use crate::store::{ABSENT_STOP_PART, Answer, Command, End, Query, SCARCE_PART};
+
+/// Milliseconds between two rounds. The space of an ended session returns only with the next compactions, and an earlier
+/// round would end further sessions for the same bytes.
+const PAUSE_MS: u64 = 60_000;
+
+/// Sessions read per page.
+const PAGE: usize = 512;
+
+/// Maximum number of sessions that one round ends.
+const ENDED_MAX: usize = 16_384;
+
+/// A session that may end.
+struct Candidate {
+    bytes: u64,
+    session: SessionKey,
+    epoch: u64,
+}
+
+/// Keeps the largest candidates that together have the `missing` bytes.
+fn keep_largest(all: &mut Vec<Candidate>, missing: u64) {
+    all.sort_by_key(|it| Reverse(it.bytes));
+    let mut sum = 0;
+    let is_needed = |it: &&Candidate| {
+        let before = sum;
+        sum += it.bytes;
+        before < missing
+    };
+    let count = all.iter().take(ENDED_MAX).take_while(is_needed).count();
+    all.truncate(count);
+}
+
+impl Hub {
+    /// The fullest disk, if it is time to end sessions.
+    fn scarce_disk(&self) -> Option<Headroom> {
+        let disk = self.fullest_disk.if_crowded()?;
+        (disk.is_below(SCARCE_PART) && self.marks_losses()).then_some(disk)
+    }
+
+    /// Begins a round, unless one is under way or the last one was recent.
+    pub(super) fn evict_if_due(&self) {
+        let mut next_ms = self.room_watch.next_eviction_ms.lock();
+        if self.scarce_disk().is_some() && *next_ms <= self.clock.now_ms() {
+            *next_ms = u64::MAX;
+            self.timer.add_now(Task::Evict);
+        }
+    }
+
+    fn crowds(&self, disk: Headroom, tenant: TenantNumber) -> bool {
+        disk.is_crowded_by(self.use_of(tenant, None).bytes())
+    }
+}
+
+/// One search through the sessions that this node leads.
+struct Round {
+    tasks: Tasks,
+    disk: Headroom,
+    chosen: Vec<Candidate>,
+    done: Then<()>,
+}
+
+impl Tasks {
+    /// A round that fails is not repeated, because the next one follows.
+    pub(super) fn evict(&self, done: Then<Outcome>) {
+        let hub = self.hub.clone();
+        let done: Then<()> = Box::new(move |()| {
+            done(Outcome::Done);
+            *hub.room_watch.next_eviction_ms.lock() = hub.clock.now_ms() + PAUSE_MS;
+        });
+        let Some(disk) = self.hub.scarce_disk() else {
+            return done(());
+        };
+        let (tasks, chosen) = (self.clone(), Vec::new());
+        Round {
+            tasks,
+            disk,
+            chosen,
+            done,
+        }
+        .read_page(Bytes::new());
+    }
+
+    fn weigh(&self, session: StoredSession, done: Then<Option<Candidate>>) {
+        let StoredSession {
+            key,
+            incarnation,
+            epoch,
+            ..
+        } = session;
+        let prefix = Prefix::new(&key);
+        let query = Query::QueueSize {
+            session: key.clone(),
+            incarnation,
+        };
+        let answered = move |answer| {
+            done(match answer {
+                Ok(Answer::QueueSize(size)) => Some(Candidate {
+                    bytes: size.bytes,
+                    session: key,
+                    epoch,
+                }),
+                _ => None,
+            });
+        };
+        self.client
+            .query(prefix.as_bytes(), query, Box::new(answered));
+    }
+}
+
+impl Round {
+    fn read_page(self, from: Bytes) {
+        let Some(from) = self.tasks.hub.led.first_from(from) else {
+            return self.end_chosen();
+        };
+        let query = Query::Sessions {
+            prefix: Bytes::new(),
+            from: from.clone(),
+            limit: PAGE,
+        };
+        let client = self.tasks.client.clone();
+        let answered = move |answer| {
+            let Ok((Answer::Sessions(page), range_end)) = answer else {
+                return (self.done)(());
+            };
+            let crowds = |tenant| self.tasks.hub.crowds(self.disk, tenant);
+            let next = page.last.map(|last| match crowds(last.tenant) {
+                true => Bytes::from(Prefix::new(&last).after()),
+                false => Bytes::copy_from_slice(&TenantNumber(last.tenant.0 + 1).key()),
+            });
+            let mut sessions = page.sessions;
+            sessions.retain(|it| {
+                it.marked_ms.is_some()
+                    && it.owner.is_none()
+                    && it.queued > 0
+                    && crowds(it.key.tenant)
+            });
+            self.weigh_page(sessions, next.or(range_end));
+        };
+        client.query_range(&from, query, Box::new(answered));
+    }
+
+    fn weigh_page(mut self, sessions: Vec<StoredSession>, next: Option<Bytes>) {
+        let tasks = self.tasks.clone();
+        let weigh: Start<StoredSession, Option<Candidate>> =
+            Arc::new(move |session, done| tasks.weigh(session, done));
+        let weighed = move |found: Vec<Option<Candidate>>| {
+            self.chosen.extend(found.into_iter().flatten());
+            let wanted = self.disk.total / ABSENT_STOP_PART;
+            keep_largest(&mut self.chosen, wanted.saturating_sub(self.disk.free));
+            match next {
+                Some(next) => self.read_page(next),
+                None => self.end_chosen(),
+            }
+        };
+        gather(sessions, weigh, Box::new(weighed));
+    }
+
+    fn end_chosen(self) {
+        let Self {
+            tasks,
+            chosen,
+            done,
+            ..
+        } = self;
+        if chosen.is_empty() || tasks.hub.scarce_disk().is_none() {
+            return done(());
+        }
+        tracing::warn!(
+            sessions = chosen.len(),
+            "the disk is nearly full; ending the largest absent sessions that have lost messages already"
+        );
+        let end: Start<Candidate, Outcome> =
+            Arc::new(move |Candidate { session, epoch, .. }, done| {
+                let stamp = tasks.hub.clock.stamp();
+                let command = End {
+                    session: session.clone(),
+                    epoch,
+                    stamp,
+                };
+                tasks.settle(&session, Command::EndMarked(command), done);
+            });
+        gather(chosen, end, Box::new(move |_| done(())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_sessions_end_until_they_make_up_for_the_missing_space() {
+        let kept = |missing| {
+            let session = SessionKey {
+                tenant: TenantNumber(1),
+                client: bifrust_model::ClientId::new("a").unwrap(),
+            };
+            let candidate = |bytes| Candidate {
+                bytes,
+                session: session.clone(),
+                epoch: 1,
+            };
+            let mut all = Vec::from([5, 30, 10, 20].map(candidate));
+            keep_largest(&mut all, missing);
+            Vec::from_iter(all.iter().map(|it| it.bytes))
+        };
+        assert_eq!(kept(30), [30]);
+        assert_eq!(kept(31), [30, 20]);
+        assert_eq!(kept(1_000), [30, 20, 10, 5]);
+    }
+}
