@@ -147,9 +147,24 @@ fn space(data: &Path, existing: &Path) -> Found {
     let text = format!("{free_gib:.1} GiB free for {}", data.display());
     if free_gib < FREE_GIB_MIN {
         Found::Warning(format!("{text}; a full disk stops all writes"))
+    } else if disk.f_bavail < disk.f_blocks / 3 && bytes_in(data) > disk.f_bavail * disk.f_frsize {
+        Found::Warning(format!(
+            "{text}, which is less than a third of the disk and less than the data takes; the queues of absent clients can \
+             be full, so enlarge the disk"
+        ))
     } else {
         Found::Ok(text)
     }
+}
+
+/// The size of the files below a folder, as far as they can be read.
+fn bytes_in(folder: &Path) -> u64 {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => bytes_in(&entry.path()),
+        found => found.map_or(0, |it| it.len()),
+    };
+    entries.map(size).sum()
 }
 
 /// Every acknowledged message for a persistent session waits for a sync.

@@ -59,22 +59,36 @@ function joinRule({ users, roles, min_qos: qos }) {
   return [users || roles ? names.join(", ") || "no client" : "any client", !!qos && `, with QoS ${qos} or higher`];
 }
 
+/** The API's value for a limit that nobody has set. */
+const NO_LIMIT = 1e15;
+
+/**
+ * @param {number} limit
+ * @param {(limit: number) => string} format
+ */
+function ifLimited(limit, format) {
+  return limit < NO_LIMIT ? format(limit) : "";
+}
+
 /** @param {Schemas["Group"]} group */
 function limitsCard({ declared, declaration: it, history, join_rule: rule }) {
   const whenFull = it.drop_oldest ? "drops the oldest message" : "drops new messages";
+  const messagesMax = ifLimited(it.max_messages ?? NO_LIMIT, (max) => counted(max, "message"));
+  const limits = [messagesMax, ifLimited(Number(it.max_bytes), bytes)].filter(Boolean).join(", ");
+  const historyMax = ifLimited(history?.max_bytes ?? NO_LIMIT, (max) => `, up to ${bytes(max)}`);
   const cut = history?.cut_by && CUTS.get(history.cut_by);
   return card(
     "Limits and options",
     facts({
       Declared: !declared && "no; the queue lasts while it has a persistent member",
-      Limits: `${counted(it.max_messages ?? 0, "message")}, ${bytes(Number(it.max_bytes))}`,
+      Limits: limits || "none; the queue grows while the disk has room",
       "When full": it.refuse_publishers ? "refuses publishers" : whenFull,
       Order: it.order,
       "In flight": !!it.max_inflight && `at most ${count(it.max_inflight)} for each member`,
       "Set aside": !!it.max_deliveries && `after ${count(it.max_deliveries)} failed deliveries`,
       "Refused messages": declared ? "are set aside" : "are deleted",
       "Time limit": !!it.ack_timeout_seconds && duration(Number(it.ack_timeout_seconds)),
-      Keeps: history ? `${duration(Number(it.keep_seconds))}, up to ${bytes(history.max_bytes)}` : "no history",
+      Keeps: history ? duration(Number(it.keep_seconds)) + historyMax : "no history",
       History: history && [
         `${counted(history.messages, "message")}, ${bytes(history.bytes)}, since ${time(history.since)}`,
         cut && `; ${cut}`,
@@ -113,8 +127,8 @@ function partitionsCard(partitions) {
   const rows = table(partitions, [
     ["Partition", (it) => it.number],
     ["Full", (it) => [meter(it.fill_percent / 100), `${it.fill_percent} %`]],
-    ["Messages", (it) => `${count(it.messages)} of ${count(it.max_messages)}`, "number"],
-    ["Size", (it) => `${bytes(it.bytes)} of ${bytes(it.max_bytes)}`, "number"],
+    ["Messages", (it) => count(it.messages) + ifLimited(it.max_messages, (max) => ` of ${count(max)}`), "number"],
+    ["Size", (it) => bytes(it.bytes) + ifLimited(it.max_bytes, (max) => ` of ${bytes(max)}`), "number"],
   ]);
   return partitions.length > 1 && card("Partitions", rows);
 }

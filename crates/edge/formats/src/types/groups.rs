@@ -21,11 +21,12 @@ pub enum GroupOrder {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields, expecting = "the table of a group")]
 pub struct GroupFields {
-    /// Maximum number of messages in the queue. Default: 1,000,000.
+    /// Maximum number of messages in the queue. The default, 10^15, stands for no limit: the queue grows while the
+    /// disk has room.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
     pub max_messages: Option<u64>,
-    /// Maximum size of these messages, in bytes or with a unit. Default: 1 GiB.
+    /// Maximum size of these messages, in bytes or with a unit. The default, 10^15, stands for no limit.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "size")]
     #[schema(value_type = WrittenLimit, example = 1_073_741_824)]
     pub max_bytes: Option<u64>,
@@ -175,7 +176,9 @@ pub struct GroupPartition {
     /// Waiting, lent, withheld and set-aside messages.
     pub messages: u64,
     pub bytes: u64,
+    /// 10^15 stands for no limit.
     pub max_messages: u64,
+    /// Its limit, or what the disk and the tenant's quota leave to it if that is less.
     pub max_bytes: u64,
     /// The used share of the higher of these limits.
     pub fill_percent: u64,
@@ -274,4 +277,9 @@ pub struct WholePayload {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct MovedMessages {
     pub messages: u64,
+}
+
+impl GroupFields {
+    /// The value of `max_messages` and `max_bytes` that stands for no limit.
+    pub const NO_LIMIT: u64 = 1_000_000_000_000_000;
 }

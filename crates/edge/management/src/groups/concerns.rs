@@ -116,13 +116,18 @@ fn fullness(group: &str, state: &GroupState) -> Option<Concern> {
         .declaration
         .messages
         .div_ceil(state.partitions.len() as u64);
-    let is_raised = state.history.is_some() && limits.0 > declared;
+    let is_raised = state.history.is_some()
+        && (declared + 1..bifrust_inbox::Declaration::NO_LIMIT).contains(&limits.0);
+    let of = |limit: u64| match limit {
+        bifrust_inbox::Declaration::NO_LIMIT.. => String::new(),
+        _ => format!(" of {limit}"),
+    };
     let fill = format!(
-        "{} of {} messages, {} of {} bytes{}",
+        "{}{} messages, {}{} bytes{}",
         size.messages(),
-        limits.0,
+        of(limits.0),
         size.bytes,
-        limits.1,
+        of(limits.1),
         if is_raised {
             ", with the room of rewound messages"
         } else {

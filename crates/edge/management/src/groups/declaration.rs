@@ -10,6 +10,7 @@ use crate::when_full::WhenFull;
 
 /// The highest limit.
 const LIMIT_MAX: u64 = Declaration::NO_LIMIT;
+const _: () = assert!(LIMIT_MAX == GroupFields::NO_LIMIT);
 
 /// Maximum number of partitions of all groups of a tenant. Each one has a route, and its leader watches it.
 const TENANT_PARTITIONS_MAX: usize = 1_000;
@@ -208,15 +209,16 @@ pub(super) fn limit_warnings(
     let limits = [
         (
             "max_messages",
-            before.messages,
+            before.chosen_limits().0,
             size.messages(),
             new.messages,
         ),
-        ("max_bytes", before.bytes, size.bytes, new.bytes),
+        ("max_bytes", before.chosen_limits().1, size.bytes, new.bytes),
     ];
     let mut warnings = Vec::new();
     for (name, before, used, new) in limits {
-        if new < before {
+        if new < before.unwrap_or(LIMIT_MAX) {
+            let before = before.map_or_else(|| "no limit".to_owned(), |it| it.to_string());
             warnings.push(format!("{name} falls from {before} to {new}"));
         }
         if new < used {
@@ -274,8 +276,8 @@ pub fn check_partitions<'a>(groups: impl Iterator<Item = &'a Declaration>) -> Re
 pub fn fields_of(declaration: &Declaration) -> GroupFields {
     let options = declaration.options;
     GroupFields {
-        max_messages: Some(declaration.messages.min(LIMIT_MAX)),
-        max_bytes: Some(declaration.bytes.min(LIMIT_MAX)),
+        max_messages: Some(declaration.chosen_limits().0.unwrap_or(LIMIT_MAX)),
+        max_bytes: Some(declaration.chosen_limits().1.unwrap_or(LIMIT_MAX)),
         refuse_publishers: Some(declaration.refuses_publishers),
         order: Some(match declaration.order {
             Order::None => GroupOrder::None,

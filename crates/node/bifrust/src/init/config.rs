@@ -14,10 +14,8 @@ const SETTINGS: &str = r#"
 [settings]
 # The largest MQTT packet.
 # MaxUserPayloadBytes = "1MB"
-# How long a persistent session waits for its client at most, and how much its queue holds.
-# MaxSessionExpirySeconds = "7d"
-# SessionInboxSize = 10000
-# SessionInboxBytes = "64MB"
+# How long a persistent session waits for its client at most.
+# MaxSessionExpirySeconds = "365d"
 "#;
 
 /// `cert` and `key` are absolute, or relative to the folder of the node.

@@ -14,7 +14,8 @@ pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failure
 
 pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
     load with a shared subscription, or raise the limits of this session with `bifrust client limit`. The settings \
-    SessionInboxSize and SessionInboxBytes apply to all sessions without limits of their own. At the quota \
+    SessionInboxSize and SessionInboxBytes apply to all sessions without limits of their own. A queue is also full when \
+    the disk or the tenant's quota runs short, which `bifrust dashboard` shows. At the quota \
     TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. \
     For a group, add members, or raise its limits with `bifrust group declare`. If the queue was below its limits, the \
     node was short of memory: give it more, and raise limits.memory_limit.";
@@ -298,8 +299,8 @@ pub(super) fn of_event(
         }
         Kind::Overflowed | Kind::SubStalled => FULL_QUEUE,
         Kind::Qos0Dropped | Kind::Qos1Dropped | Kind::Qos2Dropped => {
-            "The receiver must stay connected and keep up. A persistent session with QoS 1 keeps its messages; the setting \
-             SessionInboxSize limits each queue."
+            "The receiver must stay connected and keep up. A persistent session with QoS 1 keeps its messages while the \
+             disk has room."
         }
         Kind::MqttSessionStop => {
             "To keep a session, connect without Clean Start and come back within the session expiry."

@@ -16,10 +16,10 @@ pub(super) struct Flags {
     /// Let every client join whose topic rules allow the filter
     #[arg(long, conflicts_with_all = ["user", "role"])]
     anyone: bool,
-    /// Messages that the queue holds [default: 1000000]
+    /// Messages that the queue holds [default: as many as the disk has room for]
     #[arg(long, value_name = "N")]
     max_messages: Option<u64>,
-    /// Bytes that the queue holds, such as 65536 or 4GB [default: 1GiB]
+    /// Bytes that the queue holds, such as 65536 or 4GB [default: as many as the disk has room for]
     #[arg(long, value_name = "N", value_parser = bytes)]
     max_bytes: Option<u64>,
     /// While the queue is full, refuse publishers instead of dropping their messages [default: true]

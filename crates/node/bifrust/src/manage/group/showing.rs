@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use bifrust_api::types::{Group, GroupHistory, GroupMember, GroupPartition};
+use bifrust_api::types::{Group, GroupFields, GroupHistory, GroupMember, GroupPartition};
 
 use super::Groups;
 use super::joining::in_words;
@@ -34,8 +34,8 @@ const LINES: &[Column<Group>] = columns!(|it: Group|
     "set-aside messages" => it.set_aside,
     "bytes" => it.bytes,
     "oldest message in s" => it.oldest_age_seconds,
-    "limit of messages" => it.declaration.max_messages,
-    "limit of bytes" => it.declaration.max_bytes,
+    "limit of messages" => it.declaration.max_messages.filter(|limit| *limit < NO_LIMIT),
+    "limit of bytes" => it.declaration.max_bytes.filter(|limit| *limit < NO_LIMIT),
     "fullest partition in %" => it.partitions.iter().map(|it| it.fill_percent).max(),
     "refuses publishers when full" => it.declaration.refuse_publishers,
     "drops the oldest when full" => it.declaration.drop_oldest,
@@ -45,11 +45,16 @@ const LINES: &[Column<Group>] = columns!(|it: Group|
     "failed deliveries per message" => it.declaration.max_deliveries.filter(|limit| *limit > 0),
     "time to acknowledge in s" => it.declaration.ack_timeout_seconds.filter(|limit| *limit > 0),
     "keeps messages for s" => it.declaration.keep_seconds,
-    "history" => it.history.as_ref().map(|it| format!("{} messages, {} of {} bytes", it.messages, it.bytes, it.max_bytes)),
+    "history" => it.history.as_ref().map(|it| match it.max_bytes {
+        NO_LIMIT.. => format!("{} messages, {} bytes", it.messages, it.bytes),
+        max => format!("{} messages, {} of {max} bytes", it.messages, it.bytes),
+    }),
     "history reaches back to" => it.history.as_ref().map(reach),
     "may join" => it.join_rule.as_ref().map(in_words),
     "connected members" => it.connected_members,
 );
+
+const NO_LIMIT: u64 = GroupFields::NO_LIMIT;
 
 const PARTITIONS: &[Column<GroupPartition>] = columns!(|it: GroupPartition|
     "PARTITION" => it.number,
