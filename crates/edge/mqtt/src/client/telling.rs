@@ -88,7 +88,9 @@ impl Client<'_, Connected> {
         let Some(transport) = &self.connection.transport else {
             return false;
         };
-        !self.connection.is_deaf
+        // A proxy acknowledges what its client may never get, and the report of a loss must arrive.
+        !(self.state.persistent.as_ref()).is_some_and(|it| it.reports_loss)
+            && !self.connection.is_deaf
             && self.connection.pending() == 0
             && (may_ack_be_delayed || transport.buffers().is_none_or(|it| it.output == 0))
             && !transport.is_reset()

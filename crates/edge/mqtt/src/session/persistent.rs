@@ -89,6 +89,8 @@ pub(crate) struct Persistent {
     pub(crate) blocked: Option<NonZeroU64>,
     /// One of the newest finished entries. The client has passed over older ones that are still in flight.
     pub(crate) finished: u64,
+    /// Whether CONNACK has reported that the session has lost messages.
+    pub(crate) reports_loss: bool,
     /// Set once the session is marked: when the connection ends at the latest.
     pub(crate) closes_ms: Option<NonZeroU64>,
     /// Whether the client has forgotten the QoS 2 exchanges of earlier connections, as MQTT 5 demands after Session
@@ -146,6 +148,7 @@ impl Persistent {
             read_ahead: None,
             blocked: None,
             finished: 0,
+            reports_loss: false,
             closes_ms: None,
             forgets_exchanges: false,
             ready: VecDeque::new(),

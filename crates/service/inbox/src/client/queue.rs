@@ -72,12 +72,7 @@ impl Inbox {
             return self.fetched(session, Vec::new(), from, done);
         }
         let prefix = Prefix::new(&key);
-        let kind = if skips {
-            Query::Skipping
-        } else {
-            Query::Entries
-        };
-        let query = kind(Page {
+        let page = Page {
             session: key,
             incarnation: session_state.incarnation,
             from,
@@ -85,7 +80,14 @@ impl Inbox {
             sent_before: session_state.sent_before,
             limit,
             now_ms: self.hub().clock.now_ms(),
-        });
+        };
+        let query = if session_state.may_lack.is_some() && self.hub().marks_losses() {
+            Query::CatchUp { page, skips }
+        } else if skips {
+            Query::Skipping(page)
+        } else {
+            Query::Entries(page)
+        };
         let (inbox, session) = (self.clone(), session.clone());
         let answered = move |answer| match answer {
             Ok(Answer::Entries {
@@ -107,6 +109,16 @@ impl Inbox {
                     skipped => Box::new(move |page| done(page.map(|it| Fetched { skipped, ..it }))),
                 };
                 inbox.settle_expired(&session, expired, deliveries, next, done);
+            }
+            Ok(Answer::Closes(epoch)) if epoch != session.epoch => done(Err(InboxError::Fenced)),
+            Ok(Answer::Closes(epoch)) => {
+                inbox.hub().close_marked(&session.key(), epoch);
+                done(Ok(Fetched {
+                    deliveries: Vec::new(),
+                    next: from,
+                    more: false,
+                    skipped: None,
+                }));
             }
             Ok(_) => done(Err(InboxError::Unknown)),
             Err(error) => done(Err(InboxError::from(error))),

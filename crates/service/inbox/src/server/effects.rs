@@ -197,9 +197,7 @@ impl Hub {
                 Effect::CloseMarked { session, to, epoch } if self.is_elsewhere(&to) => {
                     away.add_close(session, to, epoch);
                 }
-                Effect::CloseMarked { session, to, epoch } => {
-                    self.close_marked(&session, to, epoch);
-                }
+                Effect::CloseMarked { session, epoch, .. } => self.close_marked(&session, epoch),
                 Effect::Unqueued { tenant, copies } => self.unqueued(tenant, copies),
                 Effect::MemberEnded {
                     member,

@@ -2,7 +2,6 @@
 
 use bifrust_kv::Then;
 use bifrust_model::SessionKey;
-use bifrust_session_dict::ConnectionRef;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -50,8 +49,8 @@ impl Hub {
     }
 
     /// Tells a connection on this node that it has to end.
-    pub(super) fn close_marked(&self, session: &SessionKey, to: ConnectionRef, epoch: u64) {
-        if self.online.demand_close(session, epoch) {
+    pub(crate) fn close_marked(&self, session: &SessionKey, epoch: u64) {
+        if let Some(to) = self.online.demand_close(session, epoch) {
             self.push(vec![Push {
                 to,
                 epoch,

@@ -22,14 +22,22 @@ const SHARDS: usize = 64;
 pub(crate) struct Online {
     shards: [Mutex<HashMap<SessionKey, Entry, RandomState>>; SHARDS],
     hasher: RandomState,
-    /// Entries that became durable before this node knew the connection: the epoch, and the number after the last.
     /// Only messages from the node that leads the range overtake its reply.
-    early: Mutex<HashMap<SessionKey, (u64, u64), RandomState>>,
+    early: Mutex<HashMap<SessionKey, Early, RandomState>>,
     /// Number of changes of the leader, as far as this node knows.
     changes: AtomicU64,
 }
 
-/// Maximum number of sessions with such entries. Those of connections that have failed are dropped with all others.
+/// What was pushed to a connection before this node knew it.
+#[derive(Clone, Copy, Debug, Default)]
+struct Early {
+    epoch: u64,
+    /// The number after the last durable entry.
+    next: u64,
+    must_close: bool,
+}
+
+/// Maximum number of sessions with such pushes. Those of connections that have failed are dropped with all others.
 const EARLY_MAX: usize = 65_536;
 
 #[derive(Debug)]
@@ -109,8 +117,19 @@ impl Online {
         }
     }
 
-    fn early(&self) -> MutexGuard<'_, HashMap<SessionKey, (u64, u64), RandomState>> {
-        self.early.lock()
+    fn note_early(&self, session: &SessionKey, epoch: u64, note: impl FnOnce(&mut Early)) {
+        let mut all = self.early.lock();
+        if all.len() >= EARLY_MAX {
+            all.clear();
+        }
+        let early = all.entry(session.clone()).or_default();
+        if early.epoch != epoch {
+            *early = Early {
+                epoch,
+                ..Early::default()
+            };
+        }
+        note(early);
     }
 
     /// Records the owner of a persistent session. Called twice per connect, for the effect and for
@@ -122,17 +141,16 @@ impl Online {
         if before >= ownership.epoch {
             return false;
         }
-        let early = self.early().remove(session);
-        let early = early.filter(|(epoch, _)| *epoch == ownership.epoch);
-        let early_next = early.map_or(0, |(_, next)| next);
+        let early = self.early.lock().remove(session);
+        let early = (early.filter(|it| it.epoch == ownership.epoch)).unwrap_or_default();
         let durable = Durable {
             incarnation: ownership.incarnation,
             owner: ownership.owner,
-            durable_next: ownership.next_seq.max(early_next),
+            durable_next: ownership.next_seq.max(early.next),
             sent_before: ownership.sent_before,
             floor: ownership.floor,
             may_lack: None,
-            must_close: false,
+            must_close: early.must_close,
         };
         let entry = Entry {
             epoch: ownership.epoch,
@@ -202,11 +220,7 @@ impl Online {
             durable.durable_next = durable.durable_next.max(next);
             return;
         }
-        let mut early = self.early();
-        if early.len() >= EARLY_MAX {
-            early.clear();
-        }
-        early.insert(session.clone(), (epoch, next));
+        self.note_early(session, epoch, |early| early.next = next);
     }
 
     /// The state of the session; `None` if this connection does not own it.
@@ -222,12 +236,15 @@ impl Online {
         })
     }
 
-    /// Records that the connection has to end. Returns whether that is new.
-    pub(crate) fn demand_close(&self, session: &SessionKey, epoch: u64) -> bool {
+    /// Records that the connection has to end. Returns the connection if it has to be told.
+    pub(crate) fn demand_close(&self, session: &SessionKey, epoch: u64) -> Option<ConnectionRef> {
         let mut shard = self.shard(named(session));
         let entry = shard.get_mut(session).filter(|entry| entry.epoch == epoch);
-        let durable = entry.and_then(|entry| entry.durable.as_mut());
-        durable.is_some_and(|it| !std::mem::replace(&mut it.must_close, true))
+        let Some(durable) = entry.and_then(|entry| entry.durable.as_mut()) else {
+            self.note_early(session, epoch, |early| early.must_close = true);
+            return None;
+        };
+        (!std::mem::replace(&mut durable.must_close, true)).then_some(durable.owner)
     }
 
     /// See [`Self::demand_close`].
@@ -318,6 +335,17 @@ mod tests {
         assert!(!online.attach(&attached), "the reply tells it again");
         let session_state = online.session_state(&attached.session, 3).unwrap();
         assert_eq!(session_state.durable_next, 9);
+    }
+
+    #[test]
+    fn a_close_that_overtakes_the_reply_stays_known() {
+        let (online, attached) = (Online::new(), ownership(3, 7));
+        assert_eq!(online.demand_close(&attached.session, 3), None);
+        online.note_durable(&attached.session, 3, 9);
+        online.attach(&attached);
+        assert!(online.must_close(&attached.session, 3));
+        online.attach(&ownership(4, 9));
+        assert!(!online.must_close(&attached.session, 4));
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl Hub {
         } in pushed
         {
             if deliveries.is_empty() {
-                self.close_marked(&session, to, epoch);
+                self.close_marked(&session, epoch);
             }
             for delivery in deliveries {
                 if delivery.seq > 0 {

@@ -93,6 +93,16 @@ pub(super) fn limits(read: &dyn Read, key: &SessionKey) -> Result<SessionLimits,
     Ok(meta.map(|meta| meta.limits).unwrap_or_default())
 }
 
+/// The epoch of the session's connection, if a [mark](super::loss_mark) ends it.
+pub(super) fn closing_epoch(
+    read: &dyn Read,
+    key: &SessionKey,
+) -> Result<Option<u64>, StorageError> {
+    let meta = read.get(META, &Prefix::new(key).meta())?;
+    let meta = meta.map(|row| readable(Meta::decode(row))).transpose()?;
+    Ok(meta.filter(|it| it.loss_mark.closes).map(|it| it.epoch))
+}
+
 /// The lowest number that an entry can have. A scan from there skips the deleted rows of settled entries.
 pub(super) fn first_seq(
     read: &dyn Read,

@@ -108,7 +108,7 @@ impl Head {
     }
 
     /// Asks the leader to end the connection, if that is due. A push can be lost, so each insert and each acknowledgement
-    /// asks again.
+    /// asks again, and so does a connection that [catches up](super::Query::CatchUp).
     #[inline]
     pub(super) fn remind_of_loss(
         &self,

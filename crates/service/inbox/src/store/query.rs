@@ -45,6 +45,11 @@ pub(crate) enum Query {
     Entries(Page),
     /// Like `Entries`, but may leave out entries of dormant subscriptions.
     Skipping(Page),
+    /// Like `Skipping` or `Entries`, for a connection that may have missed a push. The answer may be [`Answer::Closes`].
+    CatchUp {
+        page: Page,
+        skips: bool,
+    },
     /// Reads the messages of shared subscriptions among the first entries of an ended session.
     Shared {
         session: SessionKey,
@@ -125,6 +130,8 @@ pub(crate) struct Page {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Exists(bool),
+    /// The session is marked, and its connection with this epoch has to end.
+    Closes(u64),
     Subscriptions {
         subscriptions: Vec<Subscription>,
         /// Those of `subscriptions` whose retained messages may not all be in the queue yet.
@@ -216,6 +223,11 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
         Query::Entries(page) => entries(read, &page),
         Query::Group(query) => group::answer(read, query).map(Answer::Group),
         Query::Skipping(page) => skipping::entries(read, page),
+        Query::CatchUp { page, skips } => match listing::closing_epoch(read, &page.session)? {
+            Some(epoch) => Ok(Answer::Closes(epoch)),
+            None if skips => skipping::entries(read, page),
+            None => entries(read, &page),
+        },
         Query::Shared {
             session,
             incarnation,

@@ -164,8 +164,8 @@ impl Client<'_, Connected> {
         // The rules may have changed while the client was away, and the users while it connected.
         if opened.session_present {
             self.judge_again(opened.subscriptions)?;
-            self.look_for_mark();
         }
+        self.look_for_mark();
         self.review()?;
         self.check_tenant_status()?;
         self.check_bans()?;
@@ -231,6 +231,7 @@ fn session(
         let (incarnation, queued) = (opened.incarnation, opened.next_seq..opened.queue_end);
         let mut persistent = Persistent::new(reference, incarnation, queued, clock.stamp(), loan);
         persistent.confirmed = Confirmed::of(opened);
+        persistent.reports_loss = opened.is_marked;
         Box::new(persistent)
     });
     Session {

@@ -80,6 +80,7 @@ by_kind! {
         13 => Records(records)
         14 => Survey(survey)
         16 => Group(answer)
+        30 => Closes(epoch)
         17 => LongQueue(queue)
     }
     Due, "kind of deadline" {

@@ -46,6 +46,7 @@ by_kind! {
         16 => Survey { from, until }
         18 => Skipping(page)
         19 => Group(query)
+        30 => CatchUp { page, skips }
         20 => LongQueue(session)
     }
 }
