@@ -235,7 +235,7 @@ fn explain_names_the_group_that_keeps_a_message_or_is_full() {
     assert!(!explain("other").contains(JOBS));
     publish(&broker, 1..2);
     let full = explain("jobs/print");
-    assert!(full.contains("isfull,anddropsmessages"), "{full}");
+    assert!(full.contains("isfull,andrefusespublishers"), "{full}");
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn the_queue_of_a_group_without_a_declaration_has_the_limits_of_its_members_and_
     run(&format!(
         "client create worker --user user --subscribe {JOBS}"
     ));
-    run("client limit worker --max-messages 7");
+    run("client limit worker --max-messages 7 --drop-new");
     publish(&broker, 0..9);
     let shown = group(&broker, &["show", JOBS]);
     assert_eq!(
@@ -351,7 +351,7 @@ fn explain_client_and_the_log_report_what_the_queue_of_a_group_has_dropped() {
     run(&format!(
         "client create worker --user user --subscribe {JOBS}"
     ));
-    run("client limit worker --max-messages 7");
+    run("client limit worker --max-messages 7 --drop-new");
     publish(&broker, 0..9);
     wait_for_finding(["lost 2 messages", "queue is full"]);
     run("client kick worker --end-session");

@@ -7,6 +7,7 @@ mod full_disk;
 mod groups;
 mod growth;
 mod libraries;
+mod marks;
 mod packet_ids;
 mod rewind;
 mod small_disk;

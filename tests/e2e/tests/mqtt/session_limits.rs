@@ -86,6 +86,24 @@ fn a_full_session_refuses_publishers_for_all_receivers_until_it_has_room() {
 }
 
 #[test]
+fn a_session_can_drop_its_oldest_messages() {
+    let (mut broker, api, mut device) = start();
+    create(&api, "t", &json!({"drop_oldest": true})).ok();
+    assert_eq!(publish(&mut device, 0..4), [0; 4]);
+    let path = format!("{ARCHIVE}/limits");
+    api.put(&path, &json!({"queued_messages": 3})).ok();
+    let both = json!({"drop_oldest": true, "refuse_publishers": true});
+    assert!(api.put(&path, &both).problem(400).contains("exclude"));
+    broker.kill();
+    broker.restart();
+    let mut device = broker.connect(&Connect::v5("device"));
+    assert_eq!(publish(&mut device, 4..6), [0; 2]);
+    let mut archive = broker.connect(&Connect::persistent(Version::V5, "archive"));
+    assert!(archive.is_present);
+    assert_eq!(archive.receive_texts(3), ["3", "4", "5"]);
+}
+
+#[test]
 fn what_was_under_way_when_the_session_became_full_is_stored() {
     let (broker, api, mut device) = start();
     create(&api, "t", &json!({"refuse_publishers": true})).ok();

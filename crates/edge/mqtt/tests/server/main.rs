@@ -21,6 +21,7 @@ mod leases;
 mod leaving;
 mod limits;
 mod low_memory;
+mod marks;
 mod meters;
 mod neighbours;
 mod node;

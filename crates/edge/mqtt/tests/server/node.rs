@@ -428,6 +428,17 @@ impl Node {
         self.is_full.store(is_full, Ordering::SeqCst);
     }
 
+    /// Makes the disk so tight that each queue beyond the standard size is full.
+    pub(crate) fn crowd_disk(&self) {
+        let headroom = bifrust_storage::Headroom {
+            free: 20,
+            total: 100,
+            stored: 80,
+        };
+        let node = self.parts.borrow().ranges.host.node();
+        node.fullest_disk().set(Some(headroom));
+    }
+
     /// Replaces the settings of the tenant.
     pub(crate) fn set(&self, settings: Settings) {
         // Makes the shards look at the settings again. It also restores the defaults, so it comes first.

@@ -188,9 +188,10 @@ fn limits_that_would_cost_messages_get_a_warning() {
         &limit("--refuse-publishers"),
         &["with --max-messages 70000"],
     );
+    assert_has(&limit("--max-messages 2"), &["already has 3 messages"]);
     assert_has(
-        &limit("--max-messages 2"),
-        &["already has 3 messages", "with --refuse-publishers"],
+        &run(&api, "client limit backend", ""),
+        &["with --refuse-publishers"],
     );
 }
 

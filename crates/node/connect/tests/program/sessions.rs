@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bifrust_e2e::web::{Reply, WebServer};
-use bifrust_e2e::{Api, Connect, Publish};
+use bifrust_e2e::{Api, Connect, Publish, Version};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -206,4 +206,62 @@ fn the_start_names_sessions_that_are_missing_or_left_over() {
             log.lines().any(|it| it.contains(what) && it.contains(id))
         });
     }
+}
+
+#[test]
+fn a_route_without_the_command_sessions_loses_nothing_while_its_target_is_down() {
+    const MESSAGES: usize = 10_100;
+    let is_down = Arc::new(AtomicBool::new(true));
+    let (broker, flag) = (source(), is_down.clone());
+    let server = WebServer::start(move |_| {
+        Reply::empty(if flag.load(Ordering::Relaxed) {
+            503
+        } else {
+            204
+        })
+    });
+    let connector = Connector::ready(broker.tcp(), &http::route(&server));
+    let mut device = broker.connect(&Connect::v5("device"));
+    for _ in 0..MESSAGES / 100 {
+        for _ in 0..100 {
+            device.send_publish(&Publish::new("t/a", "x").qos(1));
+        }
+        (0..100).for_each(|_| assert_eq!(device.next_ack().code, 0));
+    }
+    let dropped = r#"bifrust_messages_dropped_total{reason="persistent_full"}"#;
+    assert_eq!(broker.metric(dropped), 0.0);
+    is_down.store(false, Ordering::Relaxed);
+    connector.wait_for("delivered", MESSAGES);
+}
+
+#[test]
+fn a_marked_session_is_an_error_that_names_the_step_and_keeps_its_messages() {
+    let (broker, (server, ..)) = (source(), service());
+    manage(
+        &broker,
+        "tenant set dev --quota TotalPersistentSessionSpaceBytes=100000",
+    );
+    for id in ["connect-web", "connect-web.letters"] {
+        let mut client = broker.connect(&Connect::persistent(Version::V5, id));
+        client.subscribe("t/#", 1);
+        client.disconnect();
+    }
+    let (mut device, mut queued) = (broker.connect(&Connect::v5("device")), 0);
+    until("the quota refuses messages", || {
+        let is_refused = device.publish(&Publish::new("t/a", "x".repeat(70_000)).qos(1)) == 0x97;
+        queued += usize::from(!is_refused);
+        is_refused
+    });
+    // No quota refuses this message, so both sessions lose it.
+    assert_eq!(device.publish(&Publish::new("t/a", "").qos(1).retain()), 0);
+    let connector = Connector::ready(broker.tcp(), &http::route(&server));
+    connector.wait_for("delivered", queued);
+    assert_eq!(connector.metric("sessions_lost_total"), 2.0);
+    until("the log names the step", || {
+        let log = connector.process.log();
+        log.lines()
+            .any(|it| it.contains("has dropped") && it.contains("`bifrust-connect sessions`"))
+    });
+    let letters = Api::of(&broker).get("/v1/tenants/dev/clients/connect-web.letters");
+    assert!(letters.ok()["queued_bytes"].as_u64() >= Some(70_000));
 }

@@ -163,6 +163,7 @@ fn a_full_partition_and_a_mistyped_filter_get_warnings_and_the_node_stays_health
             "16",
             "--max-messages",
             "160",
+            "--drop-new",
         ],
     );
     publish(&broker, 0..50);

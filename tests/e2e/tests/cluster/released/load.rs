@@ -129,6 +129,10 @@ impl Load {
         );
         let created = Api::of(&nodes[0]).cli(&command.split(' ').collect::<Vec<_>>(), "");
         assert_eq!(created.code, 0, "{created:?}");
+        // The publishers must go on while this queue is full. The previous release has no `--drop-new`.
+        let limits = serde_json::json!({"queued_messages": LIMIT, "refuse_publishers": false});
+        let path = format!("/v1/tenants/{tenant}/clients/full/limits");
+        Api::of(&nodes[0]).put(&path, &limits).ok();
         let mut filler = nodes[0].connect(&hello(tenant, "filler"));
         for topic in first_topics() {
             assert_eq!(filler.publish(&message(&topic)), 0);

@@ -48,6 +48,8 @@ fn an_old_group_refuses_the_members_that_the_doctor_names_and_keeps_refused_jobs
         "{said}"
     );
 
+    assert_eq!(said.matches("will refuse publishers").count(), 1, "{said}");
+
     node.terminate();
     node.set_executable(bifrust());
     node.restart();
@@ -56,6 +58,10 @@ fn an_old_group_refuses_the_members_that_the_doctor_names_and_keeps_refused_jobs
     until("the group is upgraded", || {
         api.get(&path).ok()["declaration"]["refuse_publishers"] == true
     });
+    let declaration = api.get(&path).ok()["declaration"].take();
+    for limit in ["max_messages", "max_bytes"] {
+        assert_eq!(declaration[limit], 1_000_000_000_000_000_u64, "{limit}");
+    }
     let mut careless = node.connect(&member("careless"));
     let job = Publish::new("jobs/print", "x").qos(1);
     assert_eq!(
