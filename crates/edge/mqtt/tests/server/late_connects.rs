@@ -1,7 +1,7 @@
 //! A CONNECT whose check is slow, while its client connects again (guarantee C4).
 
 use bifrust_model::{EventKind, Settings};
-use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
+use bifrust_mqtt_codec::{Connect, Packet, Qos, Version};
 
 use crate::client::{goodbye, publish, staying, willing};
 use crate::node::{Client, Node};
