@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bifrust_model::Settings;
 use bifrust_mqtt_codec::{Connect, Packet, Qos, ReasonCode, Version};
 
-use crate::client::{ack, numbered, staying};
+use crate::client::{ack, goodbye, numbered, staying};
 use crate::node::{Client, Node};
 
 const GROUP: &str = "$share/g/t";
@@ -130,4 +130,18 @@ fn a_group_beyond_the_fanout_loses_a_member_and_readers_with_qos_0_push_out_no_o
     assert_shared(&[&served], 3);
     assert_eq!(left_out.client.read_end(), Some(ReasonCode::QUOTA_EXCEEDED));
     reader.expect_nothing();
+}
+
+#[test]
+fn a_queue_beyond_the_fanout_marks_the_session_of_its_member() {
+    let node = Node::with_one_shard(Settings::default().with(|it| it.max_group_fanout = 1));
+    for (id, filter) in [("served", GROUP), ("left-out", "$share/z/t")] {
+        Member::join(&node, (id, true), 5, filter)
+            .client
+            .send(&goodbye());
+    }
+    publish(&mut node.client("p"), 1..=3);
+    node.pass(2_000);
+    let is_present = |id| node.connect(staying(Version::V5, id)).1.session_present;
+    assert_eq!(["served", "left-out"].map(is_present), [true, false]);
 }

@@ -69,6 +69,12 @@ impl Deliverer for Inbox {
         self.deliver_in_order(manner, publication, matched, picks, done);
     }
 
+    fn leave_out(&self, publication: &Publication, groups: &[Group]) {
+        for group in groups {
+            self.hub().left_out(partition(publication, group, 0));
+        }
+    }
+
     /// Returns false while free disk space is below its minimum, unless fitter nodes lead all ranges.
     fn admits(&self) -> bool {
         self.inner.admission.admits_writes()
