@@ -2,7 +2,7 @@
 
 use std::mem::size_of;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bifrust_model::{ClientId, Message, NodeRef, SubscriptionOptions};
 use smallvec::SmallVec;
@@ -46,8 +46,8 @@ pub struct Matched {
     is_stale: AtomicBool,
     /// Whether the match was used since the cache last considered evicting it.
     was_used: AtomicBool,
-    /// Whether the groups without a queue were told that they are left out.
-    pub(crate) has_left_out: AtomicBool,
+    /// The second in which the groups without a queue were last told that they are left out.
+    pub(crate) left_out_second: AtomicU32,
 }
 
 impl Matched {
@@ -60,7 +60,7 @@ impl Matched {
             leases: Box::default(),
             is_stale: AtomicBool::new(false),
             was_used: AtomicBool::new(true),
-            has_left_out: AtomicBool::new(false),
+            left_out_second: AtomicU32::new(0),
         }
     }
 
@@ -153,7 +153,7 @@ impl Matched {
     }
 
     /// The groups that get a message: those that do not count, and `groups_max` others.
-    pub(crate) fn served_groups(&self, groups_max: usize) -> &[Group] {
+    fn served_groups(&self, groups_max: usize) -> &[Group] {
         if self.groups.len() <= groups_max {
             return &self.groups;
         }

@@ -20,7 +20,8 @@ use crate::session::share::{Notice, Shared};
 /// First byte of a parcel for a member of a group.
 const MEMBER: u8 = 0x81;
 
-/// The flags of such a parcel. Release 0.5.0 knows only the first, and takes any other byte for no flag.
+/// The flags of such a parcel. Release 0.5.0 knows only the first, and takes any other byte for no flag. So its
+/// member gets the message of a [`Notice::LeftOut`], although that message counts as dropped.
 const FOUND_FULL: u8 = 1;
 const NOTICE_DUE: u8 = 1 << 1;
 const NOTICE_GIVEN: u8 = 1 << 2;

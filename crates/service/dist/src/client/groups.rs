@@ -157,8 +157,9 @@ impl Dist {
             let queues = groups.iter().take_while(|it| it.queue.is_some()).count();
             let (with_queue, others) = groups.split_at(queues);
             self.durable().leave_out(publication, with_queue);
-            // Once is enough: the member that is told loses its route, and the next message has a new match.
-            if !matched.has_left_out.swap(true, Ordering::Relaxed) {
+            // The member that is told loses its route, which ends this match. So only a lost notice needs a repetition.
+            let second = (publication.message.stamp.millis() / 1_000) as u32;
+            if matched.left_out_second.fetch_max(second, Ordering::Relaxed) < second {
                 self.live().leave_out(publication, others);
             }
         }

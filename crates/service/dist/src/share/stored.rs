@@ -214,8 +214,14 @@ impl KeyedPicks {
         };
 
         let known = self.stored.len();
-        let groups = merged.served_groups(groups_max).iter().enumerate();
-        for (at, group) in groups.skip(first) {
+        let mut counted = 0;
+        for (at, group) in merged.groups.iter().enumerate() {
+            // A group that does not count can follow the others here, if only a later match has it.
+            let counts = group.counts_for_fanout();
+            counted += usize::from(counts);
+            if at < first || counts && counted > groups_max {
+                continue;
+            }
             let resumed = self.resumed.iter().find(|old| old.filter == group.filter);
             let member = match resumed.map(|old| &old.member) {
                 // The earlier connection sends the message to this live session, also if it gives the

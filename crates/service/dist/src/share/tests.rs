@@ -409,6 +409,10 @@ fn the_groups_of_operators_do_not_count_against_the_fanout() {
         keyed.extend(&all, &message, 1, max, |_| true);
         assert_eq!(keyed.stored().len(), served);
     }
+    let mut keyed = KeyedPicks::default();
+    keyed.extend(&matched(vec![other()]), &message, 1, 1, |_| true);
+    let later = matched(vec![declared(1, Order::None), other()]);
+    assert!(keyed.extend(&later, &message, 1, 1, |_| true));
 }
 
 #[test]
