@@ -198,7 +198,7 @@ impl Retain {
         }
         let message = &*self.with_expiry(tenant, message);
         if let Some(gate) = &self.0.gate
-            && let Some(limits) = gate.limits(tenant)
+            && let Some(limits) = gate.limits(tenant, message)
         {
             return self.store_within(gate, limits, (tenant, message), done);
         }

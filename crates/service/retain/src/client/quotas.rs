@@ -22,6 +22,9 @@ use crate::{Page, PageLimit, RetainError, Then};
 /// Maximum number of waiting messages of a tenant. Further ones are refused.
 const WAITING_MAX: usize = 65_536;
 
+/// A tenant that crowds the disk can still replace a message by a larger one with up to this payload, such as a status.
+const STATUS_BYTES_MAX: usize = 1 << 10;
+
 const QUOTAS: [(Quota, Level); 2] = [
     (Quota::TotalRetainTopics, Level::RetainedTopics),
     (Quota::TotalRetainMessageSpaceBytes, Level::RetainedBytes),
@@ -89,15 +92,17 @@ impl Gate {
         }
     }
 
-    /// The tenant's limits, if they concern stored retained messages.
-    pub(super) fn limits(&self, tenant: &Tenant) -> Option<Arc<Limits>> {
+    /// The tenant's limits, if they concern this retained message.
+    pub(super) fn limits(&self, tenant: &Tenant, message: &Message) -> Option<Arc<Limits>> {
         let limits = self.usage.limits(tenant.number);
-        if !self.provider.has(tenant, Resource::TotalRetainTopics)
-            || self.crowds_disk(tenant.number)
-        {
+        let crowds_disk = self.crowds_disk(tenant.number);
+        if crowds_disk || !self.provider.has(tenant, Resource::TotalRetainTopics) {
             // A limit of 0 still lets the tenant replace and clear its messages.
             let mut limits = limits.unwrap_or_default();
             Arc::make_mut(&mut limits).set(Quota::TotalRetainTopics, Some(0));
+            if crowds_disk && message.payload.len() > STATUS_BYTES_MAX {
+                Arc::make_mut(&mut limits).set(Quota::TotalRetainMessageSpaceBytes, Some(0));
+            }
             return Some(limits);
         }
         let limits = limits?;
@@ -115,10 +120,10 @@ impl Gate {
 
     /// Counts a refusal, and names its cause.
     fn exceeded(&self, tenant: TenantNumber, quota: Quota) -> Exceeded {
-        match quota {
-            Quota::TotalRetainTopics if self.crowds_disk(tenant) => Exceeded::Disk,
-            _ => self.usage.exceeded(quota),
+        if self.crowds_disk(tenant) {
+            return Exceeded::Disk;
         }
+        self.usage.exceeded(quota)
     }
 
     /// Takes the next step of a busy line. Without one, the line is no longer busy.

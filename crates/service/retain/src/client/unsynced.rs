@@ -63,7 +63,8 @@ impl Retain {
     ) {
         // A quota needs the sync: the reply frees the message's reservation, and an earlier reply can overtake the effect
         // that counts the message.
-        let has_quota = (self.0.gate.as_ref()).is_some_and(|gate| gate.limits(tenant).is_some());
+        let has_quota =
+            (self.0.gate.as_ref()).is_some_and(|gate| gate.limits(tenant, message).is_some());
         let store = match &self.0.unsynced {
             Some(unsynced) if !has_quota && unsynced.admits(message) => unsynced.store.clone(),
             _ => return self.store(tenant, message, done),

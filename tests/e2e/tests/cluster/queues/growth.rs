@@ -14,7 +14,9 @@ const BATCH: u16 = 100;
 const DAY: u32 = 86_400;
 
 fn reader(id: &str) -> Connect {
-    Connect::persistent(Version::V5, id).receive_maximum(200)
+    Connect::persistent(Version::V5, id)
+        .receive_maximum(200)
+        .keep_alive(0)
 }
 
 fn subscribed(broker: &Broker, id: &str, filter: &str) -> Client {
@@ -25,7 +27,7 @@ fn subscribed(broker: &Broker, id: &str, filter: &str) -> Client {
 
 /// Publishes the numbers below `count` to the topic `t`, each of which must be acknowledged.
 fn publish_numbers(broker: &Broker, count: u32) -> Client {
-    let mut writer = broker.connect(&Connect::v5("writer"));
+    let mut writer = broker.connect(&Connect::v5("writer").keep_alive(0));
     for first in (0..count).step_by(BATCH.into()) {
         let publish = |at: u16| {
             let publish = Publish::new("t", (first + u32::from(at)).to_string());
@@ -164,7 +166,7 @@ mod full {
     fn a_declared_group_takes_more_than_a_gibibyte(nodes: usize) {
         const JOBS: u64 = 1_100;
         let (broker, api) = start(Broker::builder(), nodes);
-        let mut writer = broker.connect(&Connect::v5("writer"));
+        let mut writer = broker.connect(&Connect::v5("writer").keep_alive(0));
         assert_eq!(api.cli(&["group", "declare", "$share/g/t"], "").code, 0);
         let job = Publish::new("t", vec![0; 1_000_000]).qos(1);
         for _ in 0..JOBS {
@@ -184,7 +186,7 @@ mod full {
         let mut forgotten = tenant.connect(&broker, 0, reader("forgotten"));
         forgotten.subscribe("t", 1);
         forgotten.disconnect();
-        let mut writer = tenant.connect(&broker, 0, Connect::v5("writer"));
+        let mut writer = tenant.connect(&broker, 0, Connect::v5("writer").keep_alive(0));
         let message = Publish::new("t", [0; 30]).qos(1);
         // Twice the quota. The pauses leave the nodes time to learn what the tenant has stored.
         for _ in 0..60 {

@@ -46,7 +46,7 @@ struct Site {
 }
 
 fn persistent(id: &str) -> Connect {
-    Connect::persistent(Version::V5, id)
+    Connect::persistent(Version::V5, id).keep_alive(0)
 }
 
 #[track_caller]
@@ -70,8 +70,8 @@ impl Site {
         let mut noise = vec![0; 2 * MB as usize];
         fastrand::fill(&mut noise);
         let site = Self {
-            loud: LOUD.connect(&broker, 0, Connect::v5("writer")),
-            quiet: QUIET.connect(&broker, nodes - 1, Connect::v5("writer")),
+            loud: LOUD.connect(&broker, 0, Connect::v5("writer").keep_alive(0)),
+            quiet: QUIET.connect(&broker, nodes - 1, Connect::v5("writer").keep_alive(0)),
             broker,
             api,
             nodes,
@@ -274,16 +274,21 @@ mod full {
 
     fn a_tenant_of_retained_messages_gets_no_new_topics(nodes: usize) {
         let mut site = Site::new(nodes);
-        let retain = |site: &mut Site, number: u64| {
-            let payload = &site.noise[..PAYLOAD as usize];
-            let code =
-                (site.loud).publish(&Publish::new(number.to_string(), payload).qos(1).retain());
+        let retain = |site: &mut Site, number: u64, bytes: u64| {
+            let message = Publish::new(number.to_string(), &site.noise[..bytes as usize]);
+            let code = site.loud.publish(&message.qos(1).retain());
             site.flood("nobody", 1);
             code
         };
-        let refused = (0..DISK / PAYLOAD).find(|number| retain(&mut site, *number) == 0x97);
+        let refused = (0..DISK / PAYLOAD).find(|it| retain(&mut site, *it, PAYLOAD) == 0x97);
         assert!(refused.is_some());
-        assert!(retain(&mut site, 0) < 0x80, "a topic can be replaced");
+        site.leave_free(ROOM / 8);
+        let is_stored = |code: u8| code < 0x80;
+        let sizes = [PAYLOAD, 1, 100, PAYLOAD];
+        assert_eq!(
+            sizes.map(|it| is_stored(retain(&mut site, 0, it))),
+            [true, true, true, false]
+        );
         site.finish();
     }
 
