@@ -129,12 +129,9 @@ impl Program {
             mailboxes: Mailboxes::new(SHARDS),
         });
         let version = crate::upgrade::first_version(seed);
-        let standard = match has_full_queues(seed) {
-            true => TINY_QUEUE,
-            false => QueueStandard::DEFAULT,
-        };
+        let is_tiny = has_full_queues(seed);
         let seed = rng.u64(..) ^ running.start;
-        let (services, service) = open_services(&host, &ends, seed, version, standard, life)?;
+        let (services, service) = open_services(&host, &ends, seed, version, is_tiny, life)?;
         let late = LateAnswers::default();
         let observers = connect(&services, &ends, &late);
         let (mailboxes, now) = (ends.mailboxes.clone(), ends.neighbours().now());
@@ -269,7 +266,7 @@ fn config() -> Config {
     }
 }
 
-fn inbox_config(seed: u64, standard_queue: QueueStandard) -> bifrust_inbox::Config {
+fn inbox_config(seed: u64, has_tiny_disk: bool) -> bifrust_inbox::Config {
     // The payloads of clients are short. On most nodes they are shared nevertheless, if two sessions get them.
     bifrust_inbox::Config {
         shared_payload_min: if seed.is_multiple_of(4) { 4 << 10 } else { 1 },
@@ -278,7 +275,10 @@ fn inbox_config(seed: u64, standard_queue: QueueStandard) -> bifrust_inbox::Conf
         broadcast_window: [1, 2, 16_384, 16_384][(seed / 20 % 4) as usize]
             .try_into()
             .expect("above 0"),
-        standard_queue,
+        standard_queue: match has_tiny_disk {
+            true => TINY_QUEUE,
+            false => QueueStandard::DEFAULT,
+        },
         ..bifrust_inbox::Config::default()
     }
 }
@@ -305,7 +305,7 @@ fn open_services(
     ends: &Arc<Ends>,
     seed: u64,
     version: u16,
-    standard_queue: QueueStandard,
+    has_tiny_disk: bool,
     life: Option<&Arc<Environment>>,
 ) -> Result<(Services, Service), OpenError> {
     let (ranges, running, node) = (host.node(), ends.running, node_ref(ends.running));
@@ -325,13 +325,15 @@ fn open_services(
     };
     let time = ends.neighbours().time();
     let usage = Usage::over(registry.clone(), &NoMeters, time);
-    let counted = life.map(|_| usage.clone());
+    // Nodes exchange no counts here, so a tenant seldom seems to crowd a disk. To a node without counts, it always does.
+    let has_counts = life.is_some() && !(has_tiny_disk && (seed / 80).is_multiple_of(2));
+    let counted = has_counts.then(|| usage.clone());
     let service = Service::open_counted(
         &ranges,
         dist.clone(),
         registry.clone(),
         events.clone(),
-        inbox_config(seed, standard_queue),
+        inbox_config(seed, has_tiny_disk),
         counted.clone(),
         &*meters,
     );

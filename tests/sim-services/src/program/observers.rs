@@ -148,7 +148,9 @@ impl EventSink for Reports {
     fn accept(&self, event: &Event) {
         let is_drop = matches!(event.kind, EventKind::Qos1Dropped | EventKind::Qos2Dropped);
         let ends_dormancy = event.detail.ends_with("DormantSubscriptionSeconds");
-        if event.reason.is_none() && !is_drop && !ends_dormancy {
+        let ends_marked =
+            event.kind == EventKind::MqttSessionStop && event.detail.ends_with("nearly full");
+        if event.reason.is_none() && !is_drop && !ends_dormancy && !ends_marked {
             return;
         }
         let (event, node) = (event.clone(), self.0.node);
@@ -159,6 +161,7 @@ impl EventSink for Reports {
                 "node {node} reports {kind} of client {client:?}: {detail}"
             ));
             brokers.count(|summary| summary.ended_dormancies += u64::from(ends_dormancy));
+            brokers.count(|summary| summary.ended_marked += u64::from(ends_marked));
             brokers.record.report(&event);
             Ok(())
         });
