@@ -14,9 +14,10 @@ const START: u16 = 20;
 const GROWTH: u16 = 3;
 
 /// Number of looks without an answer after which a client is taken to wait for further messages, or to be idle. One that has
-/// answered singly is more likely to be busy.
+/// answered singly, or already has more than [`USUAL_BATCH`] messages, is more likely to be busy.
 const PATIENCE: u8 = 2;
-const PATIENCE_IF_SINGLE: u8 = 10;
+const LONG_PATIENCE: u8 = 10;
+const USUAL_BATCH: u16 = 128;
 
 /// The limit of one connection.
 #[derive(Debug)]
@@ -119,11 +120,7 @@ impl FlightLimit {
             0 => self.note_silence(look),
             answered => {
                 let is_single = answered < START;
-                self.patience = if is_single {
-                    PATIENCE_IF_SINGLE
-                } else {
-                    PATIENCE
-                };
+                self.patience = if is_single { LONG_PATIENCE } else { PATIENCE };
                 if answered <= self.present / 4 {
                     self.present = (self.present / 2).max(START);
                 }
@@ -151,6 +148,9 @@ impl FlightLimit {
             let most = look.unanswered_max.min(self.max).max(self.present);
             self.present.saturating_mul(2).min(most)
         };
+        if self.present > USUAL_BATCH {
+            self.patience = LONG_PATIENCE;
+        }
     }
 }
 
@@ -211,9 +211,10 @@ mod tests {
     }
 
     #[test]
-    fn silence_doubles_a_full_window_but_later_after_single_answers() {
+    fn silence_doubles_a_full_window_but_later_if_it_is_wide_or_after_single_answers() {
         let mut limit = watched(u16::MAX);
         assert_eq!(after(&mut limit, [0; 4]), [20, 40, 80, 160]);
+        assert_eq!(after(&mut limit, [0; 10])[8..], [160, 320]);
         let mut limit = watched(u16::MAX);
         after(&mut limit, [1]);
         assert_eq!(after(&mut limit, [0; 11])[8..], [20, 40, 80]);

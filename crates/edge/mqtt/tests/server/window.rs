@@ -236,7 +236,7 @@ fn a_silent_member_gets_128_messages_or_what_its_group_declares() {
         }
         let mut stream = Stream::on(node, Connect::new(Version::V5, "consumer"), GROUP);
         stream.publish(400);
-        assert_eq!([0, 15].map(|it| stream.in_flight_after(it)), [20, expected]);
+        assert_eq!([0, 20].map(|it| stream.in_flight_after(it)), [20, expected]);
     }
 }
 

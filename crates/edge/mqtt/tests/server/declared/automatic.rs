@@ -180,7 +180,7 @@ fn a_member_without_a_receive_maximum_gets_max_inflight_or_128_messages_without_
         let node = node_with(1_000, max_inflight);
         let mut first = Member::join(&node, connect("first", 0), GROUP);
         publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=600);
-        node.pass(10_000);
+        node.pass(20_000);
         first.read();
         assert_eq!(first.got.len(), expected);
         let mut second = Member::join(&node, connect("second", 0), GROUP);
