@@ -3,7 +3,9 @@
 /// A queue with neither flag drops new messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WhenFull {
+    /// Whether publishers get 0x97.
     pub refuses_publishers: bool,
+    /// Whether the oldest message makes room.
     pub drops_oldest: bool,
 }
 

@@ -127,7 +127,7 @@ pub(crate) enum Effect {
         lost: Overflow,
         topic: Option<Topic>,
     },
-    /// A session has lost a message without anybody's choice.
+    /// A loss that nobody has chosen has changed the mark of a session.
     Marked {
         session: SessionKey,
         /// Whether the session had no mark before.

@@ -199,7 +199,10 @@ impl<'a> Insertion<'a> {
         rows: &Rows<'_>,
         copy: &SessionCopy<'_>,
     ) -> Option<(Outcome, Option<Taken>)> {
-        let (message, bounds) = (&*self.command.message, self.command.bounds);
+        let (message, bounds) = (
+            &*self.command.message,
+            (self.command.bounds, copy.incarnation),
+        );
         let outcome = small.outcome((&copy.header, message), bounds, self.values.is_sharing())?;
         let Some(keyed) = copy.key.filter(|_| !matches!(outcome, Outcome::Unqueued)) else {
             return Some((outcome, None));

@@ -85,11 +85,11 @@ impl Head {
             (mark.is_draining, mark.closes) = (true, true);
         }
         self.set_loss_mark(rows, mark);
-        effects.push(Effect::Marked {
+        effects.extend((mark != before).then(|| Effect::Marked {
             session,
             is_first: before.since_ms.is_none(),
             is_full: true,
-        });
+        }));
     }
 
     /// Lets the queue take messages again. A client that has connected meanwhile learns of the later losses now.

@@ -22,6 +22,9 @@ const SPREAD_MAX: u64 = IDS / 2;
 const NO_INDEX: u32 = 0;
 const NOT_INDEXED: u32 = u32::MAX;
 
+/// The value of [`SmallHead::tail_entries`] for a draining queue, whose mark a further loss would not change.
+const DRAINING: u16 = u16::MAX;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SmallHead {
     /// The number of the next entry; 0 if the session has never had an entry, and so has no cursor.
@@ -49,9 +52,10 @@ impl SmallHead {
     pub(super) fn of(head: &Head) -> Option<Self> {
         let (next_seq, messages) = (head.tail.next_seq(), u64::from(head.messages()));
         let is_unused = head.has_no_cursor() && next_seq == Cursor::start().next_seq;
+        let mark = head.meta.loss_mark;
         let is_plain = head.meta.owner.is_none()
             && head.meta.limits == Default::default()
-            && !head.meta.loss_mark.is_draining
+            && (!mark.is_draining || mark.is_new)
             && head.totals().is_none()
             && head.dormant_count() == 0
             && (head.is_indexed() || is_unused)
@@ -68,7 +72,10 @@ impl SmallHead {
             bytes: head.bytes().try_into().ok()?,
             indexed_from_s: index.map_or(NO_INDEX, |it| seconds(it.covers_from_ms(next_seq))),
             messages: messages.try_into().ok()?,
-            tail_entries: tail_entries.try_into().ok()?,
+            tail_entries: match mark.is_draining {
+                true => DRAINING,
+                false => tail_entries.try_into().ok().filter(|it| *it != DRAINING)?,
+            },
         })
     }
 
@@ -85,7 +92,7 @@ impl SmallHead {
     pub(super) fn outcome(
         self,
         (header, message): (&EntryHeader, &Message),
-        bounds: Bounds,
+        (bounds, incarnation): (Bounds, u64),
         is_shared: bool,
     ) -> Option<Outcome> {
         let long_from = u64::from(bounds.now_ms.and(bounds.long_from)?);
@@ -93,20 +100,27 @@ impl SmallHead {
         if header.group.is_some() || header.has_reserve {
             return None;
         }
-        // Only the whole head can be marked.
         let lacks_room = |messages: u32, bytes: u64| {
             (bounds.room.as_ref()).is_some_and(|room| {
                 room.is_full(Holding {
                     messages: messages.into(),
                     bytes,
                     is_connected: false,
-                    spares_quota: true,
-                    incarnation: 0,
+                    spares_quota: bounds.bytes == u64::MAX,
+                    incarnation,
                 })
             })
         };
         // A full queue deletes the expired and held entries of its index, also for a message that it does not take.
         let has_index = self.indexed_from_s != NO_INDEX;
+        if self.tail_entries == DRAINING {
+            let goes_on = lacks_room(2 * u32::from(self.messages), 2 * u64::from(self.bytes));
+            return match (is_qos0, bounds.queues_qos0) {
+                (true, false) if goes_on && !has_index => Some(Outcome::Unqueued),
+                (false, _) if goes_on && !has_index => Some(Outcome::Full),
+                _ => None,
+            };
+        }
         if is_qos0 && !bounds.queues_qos0 {
             let is_full = u32::from(self.messages) >= bounds.messages
                 || u64::from(self.bytes) >= bounds.bytes
@@ -115,6 +129,7 @@ impl SmallHead {
         }
         let len = header.value_len(message) as u64;
         let (messages, bytes) = (u32::from(self.messages) + 1, u64::from(self.bytes) + len);
+        // Only the whole head can be marked.
         if lacks_room(messages, bytes) {
             return None;
         }

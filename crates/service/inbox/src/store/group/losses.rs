@@ -69,16 +69,18 @@ impl Work<'_, '_> {
         self.expire(lane);
         self.sweep(self.budget / 2, |work| !work.lacks_room(room));
         let declaration = *self.queue.declaration();
+        // The queue keeps its size, so that one message does not pay for a room that has shrunk.
+        let mut freed = 0;
         while !declaration.refuses_publishers
             && self.lacks_room(room)
+            && freed < bytes
             && self.budget > 0
             && let Some(found) = self.oldest(WITHHELD)
         {
+            freed += u64::from(size_of(&found.value.message));
             self.discard(&found, Cause::Displaced);
             self.note_missed();
         }
-        // The queue keeps its size, so that one message does not pay for a room that has shrunk.
-        let mut freed = 0;
         while declaration.options.drops_oldest
             && self.lacks_room(room)
             && freed < bytes
@@ -88,7 +90,7 @@ impl Work<'_, '_> {
             freed += u64::from(size_of(&found.value.message));
             self.discard(&found, Cause::Oldest);
         }
-        freed > 0 || !self.lacks_room(room)
+        freed >= bytes || freed > 0 && declaration.options.drops_oldest || !self.lacks_room(room)
     }
 
     /// A new message is dropped for lack of room.

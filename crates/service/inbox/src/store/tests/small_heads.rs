@@ -187,8 +187,9 @@ fn any_sending() -> impl Strategy<Value = Sending> {
         one_of(&[900, 1 << 20, 1 << 20]),
     );
     let long_from = proptest::option::weighted(0.95, one_of(&[6, 4_096, 4_096, 4_096]));
-    let bounds = (limits, long_from, any::<[bool; 2]>()).prop_map(
-        |((messages, bytes), long_from, [queues_qos0, drops_oldest_qos0])| Bounds {
+    let room = proptest::option::of(one_of(&[100, 2_000, u32::MAX]));
+    let bounds = (limits, long_from, any::<[bool; 2]>(), room).prop_map(
+        |((messages, bytes), long_from, [queues_qos0, drops_oldest_qos0], room)| Bounds {
             messages,
             bytes: bytes.into(),
             queues_qos0,
@@ -196,7 +197,7 @@ fn any_sending() -> impl Strategy<Value = Sending> {
             drops_held: long_from.is_some(),
             now_ms: None,
             long_from,
-            room: None,
+            room: room.map(|bytes| Room::AMPLE.below(bytes.into())),
         },
     );
     let sizes = (one_of(&[1, 1, 1, 2, 3, 62]), one_of(&[1, 1, 300, 1_500]));
