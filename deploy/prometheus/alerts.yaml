@@ -155,7 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The queue of the group {{ $labels.group }} of the tenant {{ $labels.tenant }} is at least 75 % full."
-          description: Start more consumers, or raise the limits with `bifrust group declare`.
+          description: Start more consumers, add disk space, or raise the limits that `bifrust group declare` has set.
       - alert: BifrustGroupExpiring
         expr: max by (job, tenant, group) (max_over_time(bifrust_group_expiry_percent[2m])) >= 75
         for: 2m
