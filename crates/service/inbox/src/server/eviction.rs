@@ -21,6 +21,9 @@ use crate::store::{ABSENT_STOP_PART, Answer, Command, End, Query, SCARCE_PART};
 /// round would end further sessions for the same bytes.
 const PAUSE_MS: u64 = 60_000;
 
+/// The same after a round that has ended no session.
+const SEARCH_PAUSE_MS: u64 = 15_000;
+
 /// Sessions read per page.
 const PAGE: usize = 512;
 
@@ -73,19 +76,20 @@ struct Round {
     tasks: Tasks,
     disk: Headroom,
     chosen: Vec<Candidate>,
-    done: Then<()>,
+    /// Gets the milliseconds until the next round.
+    done: Then<u64>,
 }
 
 impl Tasks {
     /// A round that fails is not repeated, because the next one follows.
     pub(super) fn evict(&self, done: Then<Outcome>) {
         let hub = self.hub.clone();
-        let done: Then<()> = Box::new(move |()| {
+        let done: Then<u64> = Box::new(move |pause_ms| {
             done(Outcome::Done);
-            *hub.room_watch.next_eviction_ms.lock() = hub.clock.now_ms() + PAUSE_MS;
+            *hub.room_watch.next_eviction_ms.lock() = hub.clock.now_ms() + pause_ms;
         });
         let Some(disk) = self.hub.scarce_disk() else {
-            return done(());
+            return done(SEARCH_PAUSE_MS);
         };
         let (tasks, chosen) = (self.clone(), Vec::new());
         Round {
@@ -98,20 +102,12 @@ impl Tasks {
     }
 
     fn weigh(&self, session: StoredSession, done: Then<Option<Candidate>>) {
-        let StoredSession {
-            key,
-            incarnation,
-            epoch,
-            ..
-        } = session;
+        let StoredSession { key, epoch, .. } = session;
         let prefix = Prefix::new(&key);
-        let query = Query::QueueSize {
-            session: key.clone(),
-            incarnation,
-        };
+        let query = Query::Evictable(key.clone());
         let answered = move |answer| {
             done(match answer {
-                Ok(Answer::QueueSize(size)) => Some(Candidate {
+                Ok(Answer::QueueSize(size)) if size.bytes > 0 => Some(Candidate {
                     bytes: size.bytes,
                     session: key,
                     epoch,
@@ -137,7 +133,7 @@ impl Round {
         let client = self.tasks.client.clone();
         let answered = move |answer| {
             let Ok((Answer::Sessions(page), range_end)) = answer else {
-                return (self.done)(());
+                return (self.done)(SEARCH_PAUSE_MS);
             };
             let crowds = |tenant| self.tasks.hub.crowds(self.disk, tenant);
             let next = page.last.map(|last| match crowds(last.tenant) {
@@ -180,7 +176,7 @@ impl Round {
             ..
         } = self;
         if chosen.is_empty() || tasks.hub.scarce_disk().is_none() {
-            return done(());
+            return done(SEARCH_PAUSE_MS);
         }
         tracing::warn!(
             sessions = chosen.len(),
@@ -196,7 +192,7 @@ impl Round {
                 };
                 tasks.settle(&session, Command::EndMarked(command), done);
             });
-        gather(chosen, end, Box::new(move |_| done(())));
+        gather(chosen, end, Box::new(move |_| done(PAUSE_MS)));
     }
 }
 

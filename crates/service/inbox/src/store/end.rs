@@ -7,7 +7,7 @@ use super::command::End;
 use super::heads::Heads;
 use super::will::{self, Release};
 use super::{Effect, EndCause, Reply};
-use crate::schema::{DEADLINE, MARK, META};
+use crate::schema::{DEADLINE, MARK, META, Meta};
 
 /// Ends a session at an operator's request, unless its client has returned.
 pub(super) fn apply(
@@ -24,6 +24,13 @@ pub(super) fn apply(
     Reply::Done
 }
 
+/// Whether the session may end to free disk space: its client is absent, and its own queue is dropping messages. A session
+/// that refuses publishers has every message that a publisher has waited for, even if it has missed a will.
+pub(super) fn may_evict(meta: &Meta) -> bool {
+    let is_dropping = meta.marked_ms().is_some() && meta.loss_mark.is_draining;
+    is_dropping && meta.owner.is_none() && !meta.limits.refuses_publishers
+}
+
 /// Ends a marked session to free disk space, unless its client has returned.
 pub(super) fn marked(
     heads: &mut Heads,
@@ -32,7 +39,7 @@ pub(super) fn marked(
     effects: &mut Vec<Effect>,
 ) -> Reply {
     let head = heads.left(rows, &command.session, command.epoch);
-    if head.is_none_or(|head| head.meta.marked_ms().is_none()) {
+    if head.is_none_or(|head| !may_evict(&head.meta)) {
         return Reply::Fenced;
     }
     let cause = Some(EndCause::Disk);

@@ -197,6 +197,19 @@ pub(super) fn long_queue(
     }))
 }
 
+/// The size of the session's queue if the session may end to free disk space, and otherwise 0.
+pub(super) fn evictable_size(
+    read: &dyn Read,
+    session: &SessionKey,
+) -> Result<QueueSize, StorageError> {
+    let meta = read.get(META, &Prefix::new(session).meta())?;
+    let meta = readable(meta.map(Meta::decode).transpose())?;
+    match meta.filter(super::end::may_evict) {
+        Some(meta) => queue_size(read, session, meta.incarnation),
+        None => Ok(QueueSize::default()),
+    }
+}
+
 pub(super) fn queue_size(
     read: &dyn Read,
     session: &SessionKey,

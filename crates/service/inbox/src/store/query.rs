@@ -106,6 +106,8 @@ pub(crate) enum Query {
     },
     /// Reads the limits of a long queue, and its size without the tail.
     LongQueue(SessionKey),
+    /// Counts the messages that the end of a marked session would free.
+    Evictable(SessionKey),
     Group(GroupQuery),
     /// Reads the limits of a session.
     Limits(SessionKey),
@@ -213,6 +215,7 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
         Query::Survey { from, until } => {
             old_queues::survey(read, &from, until.as_deref()).map(Answer::Survey)
         }
+        Query::Evictable(session) => listing::evictable_size(read, &session).map(Answer::QueueSize),
         Query::LongQueue(session) => listing::long_queue(read, &session).map(Answer::LongQueue),
         Query::Subscriptions {
             session,

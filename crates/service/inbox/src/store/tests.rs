@@ -1,3 +1,4 @@
+mod eviction;
 mod index;
 mod large_lists;
 mod long_model;

@@ -48,6 +48,7 @@ by_kind! {
         19 => Group(query)
         30 => CatchUp { page, skips }
         20 => LongQueue(session)
+        21 => Evictable(session)
     }
 }
 
