@@ -1,6 +1,6 @@
 //! Finds the clients with control characters in their names, and the stored settings whose effect changes.
 
-use bifrust_api::types::{Setting, SettingLayer};
+use bifrust_api::types::{NodeList, Setting, SettingLayer};
 use bifrust_model::control_character;
 use serde::Deserialize;
 
@@ -8,6 +8,9 @@ use super::{Found, Old, list, quoted};
 
 /// Maximum number of tenants that one warning names.
 const NAMED_MAX: usize = 10;
+
+/// Bytes of the largest message of QoS 1 or 2 that a cluster accepts.
+const CLUSTER_MESSAGE_MAX: u64 = 16 << 20;
 
 #[derive(Deserialize)]
 struct Client {
@@ -17,6 +20,8 @@ struct Client {
 
 pub(super) fn check(old: &Old<'_>, found: &mut Vec<Found>) -> anyhow::Result<()> {
     let (mut with_one_copy, mut with_max_inflight) = (Vec::new(), Vec::new());
+    let mut with_large_messages = Vec::new();
+    let NodeList { items: nodes } = old.node.get("nodes", &[])?;
     for tenant in old.tenants.iter().map(|it| it.name.as_str()) {
         let settings: Vec<Setting> = list(old.node, tenant, "settings", found)?;
         let named = |name: &str| settings.iter().find(|it| it.name == name);
@@ -25,6 +30,10 @@ pub(super) fn check(old: &Old<'_>, found: &mut Vec<Found>) -> anyhow::Result<()>
         }
         if named("MaxInflight").is_some_and(|it| !matches!(it.layer, SettingLayer::Default)) {
             with_max_inflight.push(tenant);
+        }
+        let packet_max = named("MaxUserPayloadBytes").and_then(|it| it.value.as_u64());
+        if nodes.len() > 1 && packet_max > Some(CLUSTER_MESSAGE_MAX) {
+            with_large_messages.push(tenant);
         }
         let config_refuses = old.config.is_none_or(|config| {
             let own = config.tenants.iter().find(|it| it.0.as_str() == tenant);
@@ -47,6 +56,10 @@ pub(super) fn check(old: &Old<'_>, found: &mut Vec<Found>) -> anyhow::Result<()>
             &with_max_inflight,
             "MaxInflight will also limit clients of MQTT 5 without Receive Maximum; remove it, and each client gets as many \
              messages as suit its pace",
+        ),
+        warning(
+            &with_large_messages,
+            "the cluster will refuse messages of QoS 1 and 2 above 16 MiB, which MaxUserPayloadBytes allows",
         ),
     ];
     found.extend(warnings.into_iter().flatten().map(Found::Warning));
