@@ -96,7 +96,7 @@ pub fn plan(seed: u64) -> Plan {
     let mut plan = plan_without_rollback(seed);
     rollback::add_to(&mut plan, seed);
     if life::has_full_queues(seed) {
-        plan.end += life::WAIT_FOR_MISSING;
+        life::shorten(&mut plan);
     }
     plan
 }

@@ -35,7 +35,7 @@ pub use consumers::{ConsumerHistogram, ConsumerSummary, FIRST_CONSUMER_SEED};
 pub(crate) use consumers::{Consumers, FIRST_MISTAKE_SEED, has_consumers, has_mistakes, is_calm};
 pub(crate) use environment::Environment;
 pub use full_queues::{FIRST_FULL_QUEUE_SEED, FullQueueHistogram, FullQueueSummary};
-pub(crate) use full_queues::{FullQueues, RULE, TINY_QUEUE, WAIT_FOR_MISSING, has_full_queues};
+pub(crate) use full_queues::{FullQueues, RULE, TINY_QUEUE, has_full_queues, shorten};
 pub(crate) use remains::store_over;
 pub use summary::{LifeHistogram, LifeSummary};
 

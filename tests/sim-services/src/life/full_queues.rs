@@ -5,12 +5,13 @@ mod device;
 mod disk;
 mod ledger;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bifrust_dist::Order;
 use bifrust_inbox::{Declaration, GroupOptions};
-use bifrust_sim_kv::{Broken, World};
+use bifrust_sim_kv::{Broken, Plan, World};
 use bifrust_versions::CURRENT;
 
 use super::Environment;
@@ -35,7 +36,14 @@ const STEP: Duration = Duration::from_millis(20);
 
 /// A seed ends up to this much before the end of its plan, if no message is missing any more. The messages of a member
 /// whose node has failed return to their group after about 17 s.
-pub(crate) const WAIT_FOR_MISSING: Duration = Duration::from_millis(20_500);
+const WAIT_FOR_MISSING: Duration = Duration::from_millis(20_500);
+
+/// The part of an ordinary plan that these seeds leave out. The faults before it have all kinds, and those after it come
+/// with the last messages.
+const LEFT_OUT: Range<Duration> = Duration::from_secs(21)..Duration::from_secs(52);
+
+/// Time after the last message in which the replicas become equal.
+const HEALING: Duration = Duration::from_secs(12);
 
 const DECLARATION: Declaration = Declaration {
     messages: Declaration::NO_LIMIT,
@@ -51,6 +59,17 @@ const DECLARATION: Declaration = Declaration {
 
 pub(crate) fn has_full_queues(seed: u64) -> bool {
     seed >= FIRST_FULL_QUEUE_SEED
+}
+
+/// Halves an ordinary plan, because a seed costs processor time for each second, also without messages.
+pub(crate) fn shorten(plan: &mut Plan) {
+    let earlier = |at: Duration| at.min(LEFT_OUT.start) + at.saturating_sub(LEFT_OUT.end);
+    plan.faults.retain(|it| !LEFT_OUT.contains(&it.from));
+    for planned in &mut plan.faults {
+        (planned.from, planned.until) = (earlier(planned.from), earlier(planned.until));
+    }
+    (plan.calm, plan.quiet) = (earlier(plan.calm), earlier(plan.quiet));
+    plan.end = plan.quiet + HEALING + WAIT_FOR_MISSING;
 }
 
 /// The devices, the disks and the operator of a seed.

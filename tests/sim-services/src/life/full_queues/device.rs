@@ -171,9 +171,9 @@ impl Device {
         }));
     }
 
-    /// A device without topics publishes six messages a second. The others sleep about every four seconds.
+    /// A device without topics publishes ten messages a second. The others sleep after about two seconds.
     fn act(&mut self, ledger: &mut Ledger, world: &mut World) {
-        let dice = world.random().u8(0..200);
+        let dice = world.random().u8(0..120);
         let has_topics = !self.topics().is_empty();
         let publishes_below = if has_topics { 2 } else { 24 };
         // The exchange of the message stays open if the device then sleeps.
@@ -185,7 +185,7 @@ impl Device {
         }
         // All devices are back a moment after the last message, when only their marks can tell them of a loss.
         let last = world.plan().quiet + Duration::from_secs(1);
-        let until = last.min(world.now() + Duration::from_millis(world.random().u64(0..9_000)));
+        let until = last.min(world.now() + Duration::from_millis(world.random().u64(0..5_000)));
         self.sleeps_until = until;
         let how = match world.random().u8(0..3) {
             0 => "stalls",

@@ -20,7 +20,7 @@ pub(crate) const TINY_QUEUE: QueueStandard = QueueStandard {
 const MEASURE_EVERY_MS: u128 = 400;
 
 /// Other files change their size after one in this many measurements.
-const CHANGE_ONE_IN: u8 = 8;
+const CHANGE_ONE_IN: u8 = 6;
 
 /// How long after the last message the other files are deleted.
 const TIDY_AFTER: Duration = Duration::from_secs(2);
