@@ -1,6 +1,5 @@
 //! Properties that must hold for any input: checks for the fuzz targets.
 
-use crate::binding::has_client_id;
 use crate::scram::{self, ScramVerifier};
 use crate::{UserFile, placeholder_warning, tenant_of};
 
@@ -19,9 +18,10 @@ pub fn check_users(text: &str) {
         .iter()
         .flat_map(|it| [&it.publish, &it.subscribe, &it.acl]);
     let rules = lists.flatten().flatten();
-    let is_doubtful =
-        has_client_id(rules.clone()) || placeholder_warning(rules.map(String::as_str)).is_some();
+    let is_doubtful = placeholder_warning(rules.map(String::as_str)).is_some();
     assert_eq!(again.warning.is_some(), is_doubtful, "{:?}", again.warning);
+    let is_unanswered = users.iter().any(crate::User::lacks_binding);
+    assert_eq!(again.unanswered_line.is_some(), is_unanswered);
 }
 
 /// Checks how the user name of a CONNECT is split.
