@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use bifrust_dist::{Deliverer, Manner, Matched, Pick, Publication, PublishError, RoutingKey};
+use bifrust_dist::{
+    Deliverer, Group, Manner, Matched, Pick, Publication, PublishError, RoutingKey,
+};
 use bifrust_inbox::{Will, WillClaim, WillSender};
 use bifrust_kv::Then;
 use bifrust_model::{Event, EventKind, Message, Tenant};
@@ -91,6 +93,12 @@ impl Deliverer for Observer<dyn Deliverer> {
             done(result);
         };
         target.deliver_in(manner, publication, matched, picks, Box::new(delivered));
+    }
+
+    fn leave_out(&self, publication: &Publication, groups: &[Group]) {
+        if let Some(target) = self.target() {
+            target.leave_out(publication, groups);
+        }
     }
 
     fn admits(&self) -> bool {

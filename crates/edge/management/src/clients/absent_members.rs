@@ -137,8 +137,8 @@ impl AbsentMembers {
             return Ok(None);
         }
         let subscription = self.subscription(&session, filter).await?;
-        let excluded =
-            subscription.filter(|it| !is_admitted(it.options.qos).unwrap_or(it.dormant.is_none()));
+        let excluded = subscription
+            .filter(|it| !is_admitted(it.options.qos).unwrap_or_else(|| it.dormant.is_none()));
         Ok(excluded.map(|it| {
             let load = self.services.dist.load_of(tenant.number, member);
             load.exclude(filter.clone(), it.options.qos)

@@ -12,6 +12,7 @@ const JOBS: &str = "$share/workers/jobs/#";
 
 on_one_node_and_three!(
     the_groups_of_a_reader_do_not_push_out_a_declared_one,
+    the_members_of_groups_beyond_the_fanout_are_told,
     refused_jobs_can_be_requeued,
     a_job_with_qos_2_outlasts_the_session_of_its_member,
     mosquitto_sub_takes_no_job,
@@ -39,11 +40,14 @@ fn worker(broker: &Broker, node: usize, qos: u8) -> Client {
     worker
 }
 
-fn publish_jobs(broker: &Broker, count: u64, qos: u8) {
+fn publish_jobs(broker: &Broker, count: u64) {
     let mut publisher = client(broker, 0, Connect::v5("publisher"));
-    for number in 0..count {
-        let job = Publish::new("jobs/print", number.to_string()).qos(qos);
-        assert_eq!(publisher.publish(&job), 0);
+    for some in Vec::from_iter(0..count).chunks(50) {
+        for number in some {
+            publisher.send_publish(&Publish::new("jobs/print", number.to_string()).qos(1));
+        }
+        some.iter()
+            .for_each(|_| assert_eq!(publisher.next_ack().code, 0));
     }
 }
 
@@ -68,14 +72,32 @@ fn the_groups_of_a_reader_do_not_push_out_a_declared_one(nodes: usize) {
     for some in filters.chunks(250) {
         assert_eq!(reader.subscribe_all(some), [0; 250]);
     }
-    publish_jobs(&broker, 100, 1);
+    publish_jobs(&broker, 100);
     assert_eq!(shown(&api)["waiting"], 100, "the stored jobs");
+}
+
+fn the_members_of_groups_beyond_the_fanout_are_told(nodes: usize) {
+    let (broker, _) = start(Broker::builder().setting("MaxGroupFanout", 1), nodes);
+    let persistent = |id| Connect::persistent(Version::V5, id);
+    let connects = [persistent("a"), persistent("b"), Connect::v5("c")];
+    let [mut served, with_queue, without_queue] = connects.map(|connect| {
+        let filter = format!("$share/{}/jobs/#", connect.client_id);
+        let mut member = client(&broker, nodes - 1, connect);
+        member.subscribe(&filter, 1);
+        member
+    });
+    publish_jobs(&broker, 1);
+    assert_eq!(served.receive().text(), "0");
+    for mut left_out in [with_queue, without_queue] {
+        left_out.expect_disconnect(0x97);
+    }
+    assert!(!client(&broker, 0, persistent("b")).is_present);
 }
 
 fn refused_jobs_can_be_requeued(nodes: usize) {
     const COUNT: u64 = 500;
     let (broker, api) = declared(nodes);
-    publish_jobs(&broker, COUNT, 1);
+    publish_jobs(&broker, COUNT);
     let mut failing = worker(&broker, nodes - 1, 1);
     for _ in 0..COUNT {
         let [high, low] = failing.next_publish().id.to_be_bytes();
@@ -89,7 +111,11 @@ fn refused_jobs_can_be_requeued(nodes: usize) {
 
 fn a_job_with_qos_2_outlasts_the_session_of_its_member(nodes: usize) {
     let (broker, api) = declared(nodes);
-    publish_jobs(&broker, 1, 2);
+    let job = Publish::new("jobs/print", "x").qos(2);
+    assert_eq!(
+        client(&broker, 0, Connect::v5("publisher")).publish(&job),
+        0
+    );
     let mut crashing = worker(&broker, nodes - 1, 2);
     crashing.next_publish();
     crashing.cut();
@@ -98,7 +124,7 @@ fn a_job_with_qos_2_outlasts_the_session_of_its_member(nodes: usize) {
 
 fn mosquitto_sub_takes_no_job(nodes: usize) {
     let (broker, api) = declared(nodes);
-    publish_jobs(&broker, 20, 1);
+    publish_jobs(&broker, 20);
     let (address, mut command) = (broker.tcp_of(nodes - 1), tools::command("mosquitto_sub"));
     command.args([
         "-h",

@@ -113,7 +113,9 @@ fn with_the_default_time_limit_a_hung_member_is_named_after_a_minute_and_loses_i
             ..DECLARATION
         },
     );
-    let mut hung = Member::join(&node, clean("hung", 0), GROUP);
+    let mut connect = clean("hung", 0);
+    connect.keep_alive = 0;
+    let mut hung = Member::join(&node, connect, GROUP);
     publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=3);
     node.pass(63_000);
     let diagnosis = &node.services.diagnosis;

@@ -122,7 +122,9 @@ fn a_declared_group_refuses_a_subscription_with_qos_0_without_any_rule() {
 fn a_member_with_qos_0_gets_nothing_once_its_group_is_declared_until_it_subscribes_with_qos_1() {
     for (version, is_persistent) in KINDS {
         let node = declared("$share/other/x", DECLARATION);
-        let mut member = Member::connect(&node, connect_with(version, "m", is_persistent));
+        let mut connect = connect_with(version, "m", is_persistent);
+        connect.keep_alive = 0;
+        let mut member = Member::connect(&node, connect);
         member.client.subscribe(GROUP, Qos::AtMostOnce);
         declare(&node, GROUP, DECLARATION);
         let mut publisher = node.client("p");
