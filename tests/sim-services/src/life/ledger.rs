@@ -61,6 +61,8 @@ struct Session {
     away_since: Option<Duration>,
     /// Whether Session Present or a SUBACK has shown that the session exists.
     is_stored: bool,
+    /// When a rule may last have ended a subscription. That marks the session, so its client gets Session Present 0.
+    marked_at: Option<Duration>,
     /// The topics that the session may be subscribed to, and whether it certainly is.
     topics: BTreeMap<u8, bool>,
     /// The topics whose subscriptions may be dormant.
@@ -148,6 +150,7 @@ impl Ledger {
                     session.dormant.insert(topic);
                     if self.now >= since + user.settings().dormancy {
                         session.doubt(topic);
+                        session.marked_at = Some(self.now);
                     }
                 }
             }
@@ -169,7 +172,10 @@ impl Ledger {
 
     pub(super) fn accept(&mut self, client: Client, is_present: bool) -> Result<(), Broken> {
         let session = self.sessions.entry(client).or_default();
-        if std::mem::replace(&mut session.is_stored, is_present) && !is_present {
+        let is_outdated = |at: &mut Duration| is_present && self.now > *at + 2 * RIGHTS_WITHIN;
+        session.marked_at.take_if(is_outdated);
+        let was_stored = std::mem::replace(&mut session.is_stored, is_present);
+        if was_stored && !is_present && session.marked_at.is_none() {
             return Err((
                 "sessions last until they expire",
                 format!("{client} has lost its session"),

@@ -45,6 +45,16 @@ fn a_missing_right_excuses_a_loss_only_after_a_day() {
 }
 
 #[test]
+fn only_a_subscription_that_may_have_ended_excuses_session_present_0() {
+    for (hours, is_excused) in [(23, false), (25, true)] {
+        let (mut ledger, client) = subscribed(0);
+        ledger.set_right((client.user, 0), false);
+        ledger.jump(hours * HOUR);
+        assert_eq!(ledger.accept(client, false).is_ok(), is_excused);
+    }
+}
+
+#[test]
 fn each_loss_needs_a_count_under_its_own_reason() {
     let (mut ledger, client) = subscribed(0);
     publish(&mut ledger, client, Some(60));
