@@ -247,7 +247,9 @@ impl Builder {
     fn prepare_one(self) -> Broker {
         let home = TempDir::with_prefix("bifrust-e2e-").expect("a folder for the broker");
         let small_disk = self.small_disk_bytes.map(SmallDisk::new);
-        let parent = small_disk.as_ref().map_or(home.path(), SmallDisk::path);
+        let parent = small_disk
+            .as_ref()
+            .map_or_else(|| home.path(), SmallDisk::path);
         let data = self.data.clone().unwrap_or_else(|| parent.join("data"));
         if let Some(config) = self.config_text() {
             fs::write(home.path().join("bifrust.toml"), config).expect("the config is written");

@@ -270,10 +270,10 @@ fn settings_and_keys_take_the_units_that_fit_them() {
     });
     assert_eq!(config.settings, expected);
     for (line, expected) in [
-        ("SessionInboxBytes = '30d'", "\"30d\" is not a size"),
+        ("MaxLastWillBytes = '30d'", "\"30d\" is not a size"),
         ("MaxKeepAliveSeconds = '4MB'", "\"4MB\" is not a duration"),
         ("MaxKeepAliveSeconds = '1d'", "86400 seconds, which is out"),
-        ("SessionInboxSize = '4MB'", "this key takes no unit"),
+        ("MaxTopicLevels = '4MB'", "this key takes no unit"),
     ] {
         let told = problems(&format!("[settings]\n{line}\n"));
         assert!(told[0].contains(expected), "{told:?}");

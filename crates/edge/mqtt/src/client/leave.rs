@@ -169,7 +169,8 @@ impl Client<'_, Closing> {
         let detach = Detach {
             cause: self.cause_for_will(&session, cause),
             // A new session of MQTT 3 was stored with the longer expiry of a resumed one.
-            expiry_seconds: expiry_seconds.or(Some(session.expiry_seconds).filter(|it| *it > 0)),
+            expiry_seconds: expiry_seconds
+                .or_else(|| (session.expiry_seconds > 0).then_some(session.expiry_seconds)),
             sent_before: session
                 .persistent
                 .as_ref()

@@ -434,6 +434,7 @@ impl Node {
             free: 20,
             total: 100,
             stored: 80,
+            reserve: 0,
         };
         let node = self.parts.borrow().ranges.host.node();
         node.fullest_disk().set(Some(headroom));

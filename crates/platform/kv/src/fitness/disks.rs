@@ -19,6 +19,8 @@ struct DiskRecord {
     total: u64,
     #[prost(uint64, tag = "3")]
     stored: u64,
+    #[prost(uint64, tag = "4")]
+    reserve: u64,
 }
 
 fn row_key() -> Option<RowKey> {
@@ -44,6 +46,7 @@ pub(super) fn row(published: Option<Headroom>, now: Headroom) -> Option<(RowKey,
         free: now.free,
         total: now.total,
         stored: now.stored,
+        reserve: now.reserve,
     };
     Some((row_key()?, record::encode(VERSION, &disk)))
 }
@@ -56,6 +59,7 @@ pub(super) fn of(host: &HostView) -> Option<Headroom> {
         free: disk.free,
         total: disk.total,
         stored: disk.stored,
+        reserve: disk.reserve,
     })
 }
 
@@ -79,6 +83,7 @@ mod tests {
             free,
             total,
             stored: total - free,
+            reserve: 0,
         }
     }
 

@@ -10,7 +10,8 @@ use std::{
 use bifrust_threads::Thread;
 
 use super::{Done, FreeSpaceFloor, Inner, SpaceProbe, abandoned};
-use crate::{Engine, Headroom, StorageError};
+use crate::headroom::HeadroomMeter;
+use crate::{Engine, StorageError};
 
 /// Time between checks of the free space under load, and while it is too low.
 const CHECK_BUSY: Duration = Duration::from_millis(200);
@@ -42,6 +43,7 @@ pub(super) struct Writer {
     synced_at: Option<Instant>,
     floor: Option<FloorWatch>,
     checked_at: Option<Instant>,
+    headroom: HeadroomMeter,
     /// The last maintenance thread. At most one runs at a time.
     maintenance: Option<Thread>,
     reclaimed_at: Option<Instant>,
@@ -65,6 +67,7 @@ impl Writer {
             synced_at: None,
             floor,
             checked_at: None,
+            headroom: HeadroomMeter::default(),
             maintenance: None,
             reclaimed_at: None,
             reusable: Vec::new(),
@@ -189,11 +192,9 @@ impl Writer {
         let spare = space.free.saturating_sub(floor);
         self.inner.spare_bytes.store(spare, Ordering::Relaxed);
         self.inner.engine.note_spare_bytes(spare);
-        self.inner.headroom.set(Some(Headroom {
-            free: spare,
-            total: space.total.saturating_sub(floor),
-            stored: used,
-        }));
+        let total = space.total.saturating_sub(floor);
+        let headroom = self.headroom.measure(now, spare, total, used);
+        self.inner.headroom.set(Some(headroom));
         let admits = space.free >= floor;
         if self.inner.admits.swap(admits, Ordering::Relaxed) != admits {
             report(admits, space.free);

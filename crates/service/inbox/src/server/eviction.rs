@@ -158,7 +158,7 @@ impl Round {
             Arc::new(move |session, done| tasks.weigh(session, done));
         let weighed = move |found: Vec<Option<Candidate>>| {
             self.chosen.extend(found.into_iter().flatten());
-            let wanted = self.disk.total / ABSENT_STOP_PART;
+            let wanted = self.disk.threshold(ABSENT_STOP_PART);
             keep_largest(&mut self.chosen, wanted.saturating_sub(self.disk.free));
             match next {
                 Some(next) => self.read_page(next),

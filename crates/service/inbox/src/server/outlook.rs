@@ -99,6 +99,7 @@ mod tests {
                 free: total - bytes,
                 total,
                 stored: bytes,
+                reserve: 0,
             }),
             tenant: TenantUse {
                 queued: bytes,

@@ -104,16 +104,25 @@ impl Room {
         let Some(disk) = disk.filter(|it| it.is_crowded_by(it.stored)) else {
             return room;
         };
-        room.on_disk = disk.free;
+        room.on_disk = disk.share();
         if !disk.is_crowded_by(tenant.bytes()) {
             return room;
         }
-        let lots_below = |threshold| lots_reached(threshold, disk.free);
-        let crowding = tenant.bytes().min(disk.stored);
-        let of_first_step = lots_below((disk.total / Headroom::TIGHT_PART).min(crowding));
+        let beside_reserve = |bytes: u64| bytes.saturating_sub(disk.reserve);
+        let lots_below = |part| {
+            lots_reached(
+                beside_reserve(disk.threshold(part)),
+                beside_reserve(disk.free),
+            )
+        };
+        let by_tenant = lots_reached(tenant.bytes().min(disk.stored), disk.share());
+        let of_first_step = lots_below(Headroom::TIGHT_PART)
+            .into_iter()
+            .chain(by_tenant)
+            .min();
         let small = standard.small_bytes;
         (room.absent, room.absent_in_lots, room.lots) =
-            match (of_first_step, lots_below(disk.total / ABSENT_STOP_PART)) {
+            match (of_first_step, lots_below(ABSENT_STOP_PART)) {
                 (Some(lots), _) => (standard.bytes.max(small), small, lots),
                 (None, Some(0)) => (small, small, 0),
                 (None, Some(lots)) => (small, 0, lots),
@@ -186,6 +195,7 @@ mod tests {
                 free,
                 total,
                 stored,
+                reserve: 0,
             }),
             tenant,
         )
@@ -273,6 +283,7 @@ mod tests {
             free: 20 * GB,
             total: 100 * GB,
             stored: GB,
+            reserve: 0,
         };
         assert_eq!(
             Room::of(QueueStandard::DEFAULT, Some(disk), tenant),

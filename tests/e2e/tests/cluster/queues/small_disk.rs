@@ -5,11 +5,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bifrust_e2e::usage::Tenant;
-use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version};
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, nodes};
 use rustix::fs::{FallocateFlags, fallocate};
 use serde_json::json;
-
-use super::start;
 
 const MB: u64 = 1 << 20;
 const DISK: u64 = 576 * MB;
@@ -17,8 +15,27 @@ const DISK: u64 = 576 * MB;
 /// The default of `storage.free_bytes_min` for this disk.
 const FLOOR: u64 = 128 * MB;
 
-/// What the thresholds are parts of.
 const ROOM: u64 = DISK - FLOOR;
+
+/// The free space above the floor at which a `part`th is left beside the reserve for compactions.
+const fn threshold(part: u64) -> u64 {
+    ROOM / 3 + ROOM * 2 / 3 / part
+}
+
+/// Lets a file of another program take the space of a node's disk down to this much above the floor.
+fn leave_free(node: &Broker, bytes: u64) {
+    let path = node.data().with_file_name("ballast");
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .open(&path)
+        .unwrap();
+    let disk = rustix::fs::statvfs(&path).unwrap();
+    let size = file.metadata().unwrap().len() + disk.f_bavail * disk.f_frsize;
+    let size = size.saturating_sub(FLOOR + bytes).max(1);
+    file.set_len(size).unwrap();
+    fallocate(&file, FallocateFlags::empty(), 0, size).unwrap();
+}
 
 const PAYLOAD: u64 = MB / 2;
 
@@ -60,8 +77,23 @@ fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
 
 impl Site {
     fn new(nodes: usize) -> Self {
+        Self::with_free(nodes, ROOM)
+    }
+
+    /// The disks have this much free before the start, because a node takes a sudden loss of space for a compaction at first.
+    fn with_free(nodes: usize, bytes: u64) -> Self {
         let config = "[storage]\njournal_bytes = \"64MiB\"\nmemtable_bytes = \"8MiB\"\n";
-        let (broker, api) = start(Broker::builder().small_disk(DISK).config(config), nodes);
+        let mut broker = Broker::builder()
+            .small_disk(DISK)
+            .config(config)
+            .nodes(nodes)
+            .prepare();
+        (0..nodes).for_each(|it| leave_free(broker.node(it), bytes));
+        broker.restart();
+        if nodes > 1 {
+            nodes::wait_for_voters(&broker);
+        }
+        let api = Api::of(&broker);
         for Tenant(name) in [LOUD, QUIET] {
             Tenant::with_quotas(&broker, name, &json!({}));
         }
@@ -93,15 +125,6 @@ impl Site {
     fn free(&self) -> u64 {
         let nodes = (0..self.nodes).map(|it| self.broker.node(it).free_disk_bytes());
         nodes.min().unwrap().saturating_sub(FLOOR)
-    }
-
-    /// Lets a file of another program take the space of each disk down to this much above the floor.
-    fn leave_free(&self, bytes: u64) {
-        for node in (0..self.nodes).map(|it| self.broker.node(it)) {
-            let file = File::create(node.data().with_file_name("ballast")).unwrap();
-            let taken = node.free_disk_bytes().saturating_sub(FLOOR + bytes);
-            fallocate(&file, FallocateFlags::empty(), 0, taken.max(1)).unwrap();
-        }
     }
 
     fn dropped(&self) -> f64 {
@@ -141,31 +164,34 @@ fn a_tenant_without_quotas_gets_no_other_refused(nodes: usize) {
     for number in 0..SESSIONS {
         site.leave_session(&LOUD, &format!("s{number}"), &number.to_string());
     }
-    for number in 0..DISK / PAYLOAD {
-        site.flood(&(number % SESSIONS).to_string(), PAYLOAD);
+    // Until two whole rounds are dropped.
+    let mut before = 0.0;
+    while site.dropped() - before < (2 * SESSIONS) as f64 {
+        assert!(
+            site.rounds as u64 * PAYLOAD < 2 * DISK,
+            "the queues do not stop"
+        );
+        before = site.dropped();
+        for number in 0..2 * SESSIONS {
+            site.flood(&(number % SESSIONS).to_string(), PAYLOAD);
+        }
     }
-    assert!(site.dropped() > 0.0);
     let retained = Publish::new("state", "on").qos(1).retain();
     assert!(site.quiet.publish(&retained) < 0x80);
     site.finish();
 }
 
 fn firmware_that_counts_as_more_than_the_free_space_arrives(nodes: usize) {
-    const DEVICES: u64 = 400;
-    let mut site = Site::new(nodes);
+    const DEVICES: u64 = 250;
+    const FIRMWARE: u64 = 1_000_000;
+    let mut site = Site::with_free(nodes, threshold(4));
     for number in 0..DEVICES {
         site.leave_session(&LOUD, &format!("d{number}"), "firmware");
     }
-    site.leave_free(ROOM * 3 / 10);
-    assert!(DEVICES * PAYLOAD > site.free());
-    let measured = || {
-        site.broker.metric("bifrust_storage_free_bytes")
-            < (nodes as u64 * (FLOOR + ROOM / 3)) as f64
-    };
-    wait_until("the nodes measure their disks", measured);
-    assert_eq!(site.flood("firmware", PAYLOAD), 0);
+    assert!(DEVICES * FIRMWARE > site.free());
+    assert_eq!(site.flood("firmware", FIRMWARE), 0);
     let counted =
-        |it: &serde_json::Value| it["current"]["queued_bytes"].as_u64() > Some(DEVICES * PAYLOAD);
+        |it: &serde_json::Value| it["current"]["queued_bytes"].as_u64() > Some(DEVICES * FIRMWARE);
     LOUD.wait_usage(&site.broker, 0, counted);
     assert_eq!(site.flood("firmware", 7), 0);
     assert_eq!(site.dropped(), 0.0);
@@ -174,16 +200,13 @@ fn firmware_that_counts_as_more_than_the_free_space_arrives(nodes: usize) {
         assert!(device.is_present);
         assert_eq!(
             [(); 2].map(|()| device.receive().payload.len() as u64),
-            [PAYLOAD, 7]
+            [FIRMWARE, 7]
         );
     }
     site.finish();
 }
 
-on_one_node_and_three!(
-    a_tenant_without_quotas_gets_no_other_refused,
-    firmware_that_counts_as_more_than_the_free_space_arrives,
-);
+on_one_node_and_three!(a_tenant_without_quotas_gets_no_other_refused);
 
 mod full {
     use super::super::growth::expect_warning;
@@ -192,6 +215,10 @@ mod full {
     const JOBS: &str = "$share/workers/jobs";
 
     impl Site {
+        fn leave_free(&self, bytes: u64) {
+            (0..self.nodes).for_each(|it| leave_free(self.broker.node(it), bytes));
+        }
+
         fn cli(&self, args: &[&str]) {
             let output = self.api.cli(&[args, &["--tenant", LOUD.0]].concat(), "");
             assert_eq!(output.code, 0, "{output:?}");
@@ -243,7 +270,7 @@ mod full {
         site.leave_session(&LOUD, "runaway", "all");
         site.flood_until_dropped("all");
         assert!(
-            site.rounds as u64 * PAYLOAD > ROOM / 4,
+            site.rounds as u64 * PAYLOAD > ROOM / 5,
             "only {} messages",
             site.rounds
         );
@@ -282,7 +309,7 @@ mod full {
         };
         let refused = (0..DISK / PAYLOAD).find(|it| retain(&mut site, *it, PAYLOAD) == 0x97);
         assert!(refused.is_some());
-        site.leave_free(ROOM / 8);
+        site.leave_free(threshold(5));
         let is_stored = |code: u8| code < 0x80;
         let sizes = [PAYLOAD, 1, 100, PAYLOAD];
         assert_eq!(
@@ -334,11 +361,17 @@ mod full {
             site.flood(id, PAYLOAD);
         }
         site.flood_until_dropped("large");
-        site.leave_free(ROOM / 7);
-        site.flood_until_dropped("small");
-        site.leave_free(ROOM / 15);
-        wait_until("the large session ends", || !site.has_session("large"));
-        wait_until("its space returns", || site.free() > ROOM / 3);
+        let before = site.dropped();
+        // Each look takes the space again that the journal has given back.
+        wait_until("the small session is marked", || {
+            site.leave_free(threshold(5));
+            site.flood("small", 1) == 0 && site.dropped() > before
+        });
+        wait_until("the large session ends", || {
+            site.leave_free(threshold(20));
+            !site.has_session("large")
+        });
+        wait_until("its space returns", || site.free() > threshold(4));
         assert!(site.has_session("small"));
         assert!(
             LOUD.connect(&site.broker, 0, persistent("whole"))
@@ -357,7 +390,7 @@ mod full {
             let codes = Vec::from_iter((0..BACKLOG / PAYLOAD).map(|_| site.flood("jobs", PAYLOAD)));
             let stored = codes.iter().filter(|it| **it == 0).count() as u64;
             assert!(stored * PAYLOAD > BACKLOG / 2);
-            let free = ROOM / (part + 1);
+            let free = threshold(part + 1);
             site.leave_free(free);
             site.take_jobs(stored);
             wait_until("the space returns", || {
@@ -368,6 +401,7 @@ mod full {
     }
 
     on_one_node_and_three!(
+        firmware_that_counts_as_more_than_the_free_space_arrives,
         a_runaway_session_stops_and_its_client_is_told,
         a_runaway_declared_group_refuses_its_publishers,
         a_tenant_of_retained_messages_gets_no_new_topics,

@@ -56,6 +56,7 @@ impl Disks {
             free: unused.saturating_sub(self.other_files),
             total: self.total,
             stored,
+            reserve: 0,
         };
         world.report(format!("the fullest disk has {headroom:?}"));
         for program in programs.iter().flatten() {
