@@ -18,6 +18,7 @@ fn crowded() -> Node {
         ..QueueStandard::DEFAULT
     };
     let node = Node::of(setup);
+    (node.services.registry).set_cluster_version(bifrust_versions::LOSS_MARKS);
     node.crowd_disk();
     node
 }
@@ -220,7 +221,7 @@ fn a_dropped_held_message_ends_the_connection_only_when_its_subscription_wakes()
 
 #[test]
 fn a_subscription_that_a_rule_ends_marks_its_session() {
-    let node = Node::without_dormancy();
+    let node = crowded().with_settings(&[("DormantSubscriptionSeconds", 0)]);
     let mut client = subscribed(&node, "a");
     forbid(&node);
     client.expect_nothing();
