@@ -25,7 +25,7 @@ impl WhenFull {
                     .to_owned(),
             );
         }
-        let drops_oldest = drop_oldest.unwrap_or(self.drops_oldest && refuse != Some(true));
+        let drops_oldest = drop_oldest.unwrap_or_else(|| self.drops_oldest && refuse != Some(true));
         let refused = self.refuses_publishers || self.drops_oldest;
         Ok(Self {
             refuses_publishers: refuse.unwrap_or(refused && !drops_oldest),
