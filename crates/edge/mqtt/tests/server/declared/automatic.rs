@@ -148,8 +148,12 @@ fn members_get_equal_shares_after_many_deploys() {
         let mut members = Vec::from_iter(
             (0..6).map(|at| member(&node, (version, &format!("x{at}")), 200, GROUP)),
         );
-        publish(&mut node.client("p"), "t", Qos::AtLeastOnce, 1..=600);
-        members.iter_mut().for_each(Member::work);
+        // Each round fits into the first windows, so the order in which the members work does not matter.
+        let mut publisher = node.client("p");
+        for first in (1..600).step_by(60) {
+            publish(&mut publisher, "t", Qos::AtLeastOnce, first..=first + 59);
+            members.iter_mut().for_each(Member::work);
+        }
         assert!(members.iter().all(|it| it.got.len() == 100));
     }
 }
