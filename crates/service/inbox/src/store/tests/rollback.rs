@@ -129,3 +129,23 @@ fn a_subscribe_that_a_reconciliation_overtakes_is_repeated_instead_of_fenced() {
     let repeated = apply(&mut bed, &subscribe(8_100));
     assert!(matches!(repeated, Reply::Subscribed { .. }), "{repeated:?}");
 }
+
+#[test]
+fn a_mark_outlasts_a_reconciliation_and_the_connect_of_an_operator() {
+    let mut bed = Bed::new(Store::default());
+    let first = connected(&mut bed, 10);
+    let mut dropped = insert(first.incarnation, "lost", Qos::AtLeastOnce);
+    dropped.bounds.room = Some(Room::AMPLE.below(0));
+    apply(&mut bed, &Command::Insert(dropped));
+    reconcile(&mut bed, 20);
+    assert!(!connected(&mut bed, 30).is_untold);
+    let of_client = Attach {
+        address: Some(([192, 0, 2, 1], 1).into()),
+        ..attach_at(40)
+    };
+    // The second one repeats a command whose reply is lost.
+    for _ in 0..2 {
+        let resumed = attached(bed.apply(Command::Attach(Box::new(of_client.clone()))));
+        assert!(resumed.session_present && resumed.is_untold && resumed.is_marked);
+    }
+}

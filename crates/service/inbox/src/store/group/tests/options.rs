@@ -91,3 +91,25 @@ fn a_repeated_import_stores_only_what_is_missing() {
     }
     assert_eq!(texts(&partition.member(1, 9)), ["0", "1", "2", "3"]);
 }
+
+#[test]
+fn an_old_declaration_loses_its_defaults_once() {
+    let (messages, bytes) = Declaration::OLD_DEFAULT_LIMITS;
+    let chosen = Declaration {
+        messages,
+        bytes,
+        ..DECLARATION
+    };
+    let upgraded = |declaration| {
+        let mut partition = Partition::declared(declaration);
+        partition.apply(Action::Upgrade { stamp: 2 });
+        let it = partition.state().head.declared.declaration;
+        (it.chosen_limits(), it.refuses_publishers)
+    };
+    assert_eq!(upgraded(chosen), ((Some(messages), Some(bytes)), false));
+    let mut old = chosen;
+    old.options.has_old_defaults = true;
+    assert_eq!(upgraded(old), ((None, None), true));
+    (old.messages, old.options.drops_oldest) = (7, true);
+    assert_eq!(upgraded(old), ((Some(7), None), false));
+}
