@@ -235,7 +235,9 @@ fn a_clean_publisher_that_repeats_its_messages_in_order_is_delivered_in_order() 
             while nodes[3].metric(UNDELIVERED) == 0.0 {
                 assert!(Instant::now() < deadline, "no message was given up");
                 if sent < acknowledged + WINDOW {
-                    publisher.send_publish(&message(sent));
+                    // The node closes the connection when the oldest message has no answer in time.
+                    let packet = message(sent).id(publisher.take_id());
+                    let _ = publisher.try_send(&packet.encode(Version::V5));
                     sent += 1;
                 }
                 let next = Instant::now() + Duration::from_millis(250);
@@ -243,6 +245,7 @@ fn a_clean_publisher_that_repeats_its_messages_in_order_is_delivered_in_order() 
                     assert_eq!(ack.code, 0);
                     acknowledged += 1;
                 }
+                thread::sleep(next.saturating_duration_since(Instant::now()));
             }
         });
     });
