@@ -100,21 +100,22 @@ fn a_tenant_that_gives_way_loses_qos_0_messages_before_any_connection() {
     assert_eq!(node.count(EventKind::Overflowed), 0);
 }
 
-/// Number of messages of 10 KB that a member of a group gets, of 200, if it acknowledges none.
-fn unacknowledged(node: &Node) -> (Client, usize) {
+/// Number of messages of 10 KB that a member of a group gets, of those `published`, if it acknowledges none.
+fn unacknowledged(node: &Node, published: u16) -> (Client, usize) {
     let mut member = subscriber(node, "member", "$share/g/t", Qos::AtLeastOnce, u16::MAX);
     let mut publisher = node.client("publisher");
     let mut count = 0;
-    for n in 1..=200 {
+    for n in 1..=published {
         publisher.publish_acked("t", Qos::AtLeastOnce, n, &"x".repeat(10_000));
-        count += usize::from(member.read_arrived().is_ok());
+        let arrived = member.read_arrived();
+        count += usize::from(matches!(arrived, Ok(Some(Packet::Publish(_)))));
     }
     (member, count)
 }
 
 #[test]
 fn messages_that_a_member_does_not_acknowledge_count_in_the_pool() {
-    let (_, count) = unacknowledged(&node());
+    let (_, count) = unacknowledged(&node(), 200);
     assert!((70..=80).contains(&count), "{count}");
 }
 
@@ -122,7 +123,8 @@ fn messages_that_a_member_does_not_acknowledge_count_in_the_pool() {
 fn they_count_against_the_limit_of_its_session_until_it_acknowledges_them() {
     let node = Node::start();
     node.set(Settings::default().with(|it| it.session_inbox_bytes = Some(100_000)));
-    let (mut member, count) = unacknowledged(&node);
+    // The queue has room for nine more.
+    let (mut member, count) = unacknowledged(&node, 19);
     assert_eq!(count, 10);
     member.send(&Packet::Puback(ack(1)));
     member.read_publish();

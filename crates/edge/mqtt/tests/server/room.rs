@@ -1,7 +1,9 @@
 //! The memory that all queues of a shard share, and how sessions behave when it is full.
 
 use bifrust_model::Settings;
-use bifrust_mqtt_codec::{Ack, Connect, Packet, Publish, Qos, SubscriptionOptions, Version};
+use bifrust_mqtt_codec::{
+    Ack, Connect, Packet, Publish, Qos, ReasonCode, SubscriptionOptions, Version,
+};
 
 use crate::client::publish;
 use crate::node::{Client, Node};
@@ -80,13 +82,14 @@ fn what_finds_no_room_with_one_member_goes_to_another() {
         .map(|got| got.as_ref().unwrap().payload.len());
     sizes.sort_unstable();
     assert_eq!(sizes, [5, 2 * ROOM]);
-    // Both members are busy: no other message can be delivered, and neither is disconnected for it.
+    // Both members are busy, so the next message is dropped, and one of them learns of that.
     publisher.publish_acked("t", Qos::AtLeastOnce, 3, &large());
-    for (member, got) in members.iter_mut().zip(got) {
-        let id = got.unwrap().packet_id.unwrap();
-        member.send(&Packet::Puback(Ack::success(id)));
-        member.expect_nothing();
-    }
+    let reasons = members.each_mut().map(|it| match it.read_arrived() {
+        Ok(Some(Packet::Disconnect(disconnect))) => Some(disconnect.reason),
+        _ => None,
+    });
+    let reasons = Vec::from_iter(reasons.into_iter().flatten());
+    assert_eq!(reasons, [ReasonCode::QUOTA_EXCEEDED]);
 }
 
 #[test]

@@ -86,15 +86,43 @@ fn a_transient_session_leaves_out_its_packet_identifier() {
     assert_eq!(client.expect("t", "next").packet_id.unwrap().get(), 2);
 }
 
-#[test]
-fn a_queued_message_that_needs_its_packet_identifier_ends_the_connection() {
-    let node = Node::start();
-    let mut client = resume(&node, 1_000);
-    client.subscribe("t", Qos::AtLeastOnce);
+/// The client leaves its first message unacknowledged, and acknowledges a long queue up to "next", which has this QoS and
+/// the same packet identifier.
+fn pass_over_one(node: &Node, qos: Qos) -> Client {
+    let mut client = resume(node, 1_000);
+    client.subscribe("t", qos);
     node.client("p")
         .publish_acked("t", Qos::AtLeastOnce, 1, "ignored");
     client.read_publish();
-    use_identifiers_in_long_queue(&node, &mut client, Qos::AtLeastOnce, "next");
+    use_identifiers_in_long_queue(node, &mut client, qos, "next");
+    client
+}
+
+#[test]
+fn a_queued_message_of_qos_1_takes_a_spare_packet_identifier() {
+    let node = Node::start();
+    let mut client = pass_over_one(&node, Qos::AtLeastOnce);
+    let spare = client.read_publish().packet_id;
+    assert_ne!(spare.unwrap().get(), 1);
+    client.reset();
+    // This connection cannot tell a client that passes a message over from a slow one, so it waits first.
+    let mut client = resume(&node, 9);
+    assert_eq!(client.read_publish().payload, "ignored");
+    client.expect_nothing();
+    node.pass(61_000);
+    assert_eq!(client.expect("t", "next").packet_id, spare);
+    node.pass(61_000);
+    client.expect_nothing();
+    client.reset();
+    let mut client = resume(&node, 9);
+    client.expect("t", "ignored");
+    client.expect_nothing();
+}
+
+#[test]
+fn a_queued_message_of_qos_2_that_needs_its_packet_identifier_ends_the_connection() {
+    let node = Node::start();
+    let mut client = pass_over_one(&node, Qos::ExactlyOnce);
     node.pass(61_000);
     assert_eq!(client.read_end(), Some(ReasonCode::QUOTA_EXCEEDED));
     let mut client = resume(&node, 1);
