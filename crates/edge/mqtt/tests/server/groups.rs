@@ -135,6 +135,7 @@ fn a_group_beyond_the_fanout_loses_a_member_and_readers_with_qos_0_push_out_no_o
 #[test]
 fn a_queue_beyond_the_fanout_marks_the_session_of_its_member() {
     let node = Node::with_one_shard(Settings::default().with(|it| it.max_group_fanout = 1));
+    (node.services.registry).set_cluster_version(bifrust_versions::LOSS_MARKS);
     for (id, filter) in [("served", GROUP), ("left-out", "$share/z/t")] {
         Member::join(&node, (id, true), 5, filter)
             .client
