@@ -208,7 +208,7 @@ fn a_fast_publisher_is_slowed_and_loses_nothing() {
 #[test]
 fn a_connect_that_cannot_be_answered_in_time_is_refused() {
     let config = Config {
-        connect_timeout: Duration::from_secs(2),
+        auth_timeout: Duration::from_secs(2),
         ..Config::default()
     };
     let node = Node::with(config, 0);

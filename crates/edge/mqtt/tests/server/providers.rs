@@ -94,12 +94,12 @@ fn a_client_without_a_place_in_the_queue_of_checks_is_refused_as_busy() {
 #[test]
 fn the_check_of_an_ended_connection_is_dropped() {
     let config = Config {
-        auth_timeout: Duration::from_secs(60),
+        auth_timeout: Duration::from_secs(300),
         ..Config::default()
     };
     let node = Node::with(config, 0);
     let mut first = waiting(&node);
-    node.pass(10_000);
+    node.pass(60_000); // The longest time for any answer to a CONNECT.
     first.expect_passing_refusal();
     first.reset();
     assert_eq!(node.connections(), 0);

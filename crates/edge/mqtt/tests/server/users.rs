@@ -133,7 +133,7 @@ fn a_new_limit_counts_the_connected_clients_and_disconnects_none() {
 #[test]
 fn the_count_for_an_ended_connection_does_not_reach_the_next_one_in_its_slot() {
     let config = Config {
-        auth_timeout: Duration::from_secs(60),
+        auth_timeout: Duration::from_secs(300),
         ..Config::default()
     };
     let setup = Setup {
@@ -152,7 +152,7 @@ fn the_count_for_an_ended_connection_does_not_reach_the_next_one_in_its_slot() {
     let answer_oldest = |count: usize| asked.lock().remove(0).send(count).unwrap();
 
     let mut first = node.begin(login(Version::V5, "pump", "a"));
-    node.pass(10_000);
+    node.pass(60_000); // The longest time for any answer to a CONNECT.
     first.expect_passing_refusal();
     first.reset();
     assert_eq!(node.connections(), 0);
