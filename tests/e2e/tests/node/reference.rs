@@ -164,7 +164,7 @@ A connection that ends within 60 s is short-lived. Each node limits the short-li
 | What is counted | Limit | Above the limit |
 |---|---|---|
 | their first publishes that the quota had no room for | `TotalInboundMessagesPerSecond` | The first PUBLISH of a new connection waits, for up to a minute |
-| their wills, once the Will Delay Interval has passed | `TotalInboundMessagesPerSecond`, and 30 s of it in advance | A CONNECT with a will gets 0x97 |
+| their wills, once the Will Delay Interval has passed | `TotalInboundMessagesPerSecond`, and 30 s of it in advance | A CONNECT with a will is closed without CONNACK |
 
 A tenant that reconnects all the time can therefore reach up to three times the quota. A delayed will also counts here if its client returns on another node, or if
 the delayed wills of short-lived connections already amount to 30 s of the quota or to 16,384.

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn they_take_no_more_than_a_list() {
-        assert_eq!(size_of::<Filters>(), size_of::<Vec<Entry>>());
+    fn they_take_no_more_than_a_slice() {
+        assert_eq!(size_of::<Filters>(), size_of::<Box<[Entry]>>());
     }
 }

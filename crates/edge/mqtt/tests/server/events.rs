@@ -57,8 +57,8 @@ fn unsubscribe(client: &mut Client, filters: &[&'static str]) {
 fn failed_authentication_and_a_stop() {
     let node = Node::start();
     causes(&node, EventKind::AuthError, || {
-        let (_, connack) = node.connect(Connect::new(Version::V5, "failing".to_owned()));
-        assert!(connack.reason.is_error());
+        node.begin(Connect::new(Version::V5, "failing"))
+            .expect_passing_refusal();
     });
     let mut client = node.client("c");
     node.stop(Duration::from_secs(1));

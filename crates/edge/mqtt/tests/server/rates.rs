@@ -102,8 +102,11 @@ fn device(number: usize) -> Connect {
 }
 
 fn try_connect(node: &Node, connect: Connect) -> Option<Client> {
-    let (client, connack) = node.connect(connect);
-    (connack.reason != ReasonCode::QUOTA_EXCEEDED).then_some(client)
+    let mut client = node.begin(connect);
+    // A refusal for the rate has no CONNACK.
+    let answer = client.try_read()?;
+    assert!(matches!(answer, Packet::Connack(it) if it.reason == ReasonCode::SUCCESS));
+    Some(client)
 }
 
 /// Connects a device, which publishes a reading and sends PINGREQ.
