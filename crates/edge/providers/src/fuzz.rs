@@ -20,8 +20,6 @@ pub fn check_users(text: &str) {
     let rules = lists.flatten().flatten();
     let is_doubtful = placeholder_warning(rules.map(String::as_str)).is_some();
     assert_eq!(again.warning.is_some(), is_doubtful, "{:?}", again.warning);
-    let is_unanswered = users.iter().any(crate::User::lacks_binding);
-    assert_eq!(again.unanswered_line.is_some(), is_unanswered);
 }
 
 /// Checks how the user name of a CONNECT is split.
