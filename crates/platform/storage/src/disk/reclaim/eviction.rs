@@ -223,7 +223,10 @@ fn carry(disk: &Disk, table: &Table, entries: Vec<InternalValue>) -> Result<bool
 /// Whether an entry is the current row of its key, or a tombstone of a key without a row.
 fn is_needed(rows: &fjall::Keyspace, entry: &InternalValue) -> lsm_tree::Result<bool> {
     let current = (rows.tree).get_internal_entry(&entry.key.user_key, SeqNo::MAX)?;
-    Ok(current.map_or(entry.is_tombstone(), |row| row.key.seqno == entry.key.seqno))
+    Ok(match current {
+        Some(row) => row.key.seqno == entry.key.seqno,
+        None => entry.is_tombstone(),
+    })
 }
 
 /// Whether an estimate says that `tables` are worth reading.

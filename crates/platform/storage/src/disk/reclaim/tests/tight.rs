@@ -38,9 +38,12 @@ fn rows_count_as_copied_until_a_table_has_their_tombstones() {
 
 #[test]
 fn a_partly_delivered_backlog_gives_its_space_back_without_room_for_the_rest() {
-    let (first_half, every_other): (fn(&u64) -> bool, fn(&u64) -> bool) =
-        (|row| *row < 192, |row| row.is_multiple_of(2));
-    for (is_delivered, is_nearly_full) in [(first_half, false), (every_other, true)] {
+    for is_nearly_full in [false, true] {
+        // Either each table keeps half of its rows, or half of the tables keep none.
+        let is_delivered = |row: &u64| match is_nearly_full {
+            true => row.is_multiple_of(2),
+            false => *row < 192,
+        };
         let folder = tempfile::tempdir().unwrap();
         let mut node = Node::open(folder.path());
         fill(&node, 24);
