@@ -12,6 +12,7 @@ use bifrust_e2e::{Api, Broker, Client, Connect, Packet, Publish, Received, Versi
 use bifrust_versions::OLDEST;
 use serde_json::Value;
 
+use crate::registry::until;
 use crate::released::{MESSAGES, RETAINED, SESSIONS, TENANTS};
 use crate::version::{manifest, wait_for_current_version};
 
@@ -108,10 +109,35 @@ pub(super) fn take_all(
     }
 }
 
+/// What an upgrade makes of the declarations of groups in a printed registry.
+fn with_upgraded_groups(printed: &str) -> String {
+    let no_limit = "1000000000000000\n";
+    printed
+        .replace(
+            "max_bytes = 1073741824\n",
+            &format!("max_bytes = {no_limit}"),
+        )
+        .replace(
+            "max_messages = 1000000\n",
+            &format!("max_messages = {no_limit}"),
+        )
+        .replace("refuse_publishers = false\n", "refuse_publishers = true\n")
+        .replace("set_aside_refused = true\n", "")
+        // This group was declared without a time limit, and without saying who may join.
+        .replace(
+            "workers/orders/#\"]\n",
+            "workers/orders/#\"]\nack_timeout_seconds = 0\nanyone = true\n",
+        )
+}
+
 /// Checks tenants, users, keys, quotas and settings against what the release printed. The tenants that make load came later.
 fn check_registry(node: &Broker, printed: &Path) {
-    let shown = Api::of(node).cli(&["get"], "");
-    let printed = fs::read_to_string(printed).expect("the registry");
+    let get = || Api::of(node).cli(&["get"], "");
+    until("the groups are upgraded", || {
+        !get().stdout.contains("refuse_publishers = false\n")
+    });
+    let shown = get();
+    let printed = with_upgraded_groups(&fs::read_to_string(printed).expect("the registry"));
     // These releases left out the choices that the export shows for each CA, and for each rule with `%c`.
     let registry = (shown.stdout.replace("bind_client_id = false\n", ""))
         .replace("strict_certificates = false\n", "");
