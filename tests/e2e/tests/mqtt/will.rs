@@ -283,7 +283,9 @@ fn delayed_will_is_cancelled_across_a_restart() {
         broker.connect(&keep).subscribe("will/#", 1);
         let will = Will::new("will/restart", "cancelled").qos(1).delay(delay);
         let connect = Connect::v5("back").resume().expiry(1000);
-        let client = broker.connect(&connect.clone().will(will));
+        let mut client = broker.connect(&connect.clone().will(will));
+        // Shows the broker that the client has learnt of its new session.
+        client.subscribe("commands", 1);
         let (killed, delay) = (Instant::now(), Duration::from_secs(delay.into()));
         broker.kill();
         drop(client);
