@@ -18,10 +18,9 @@ use crate::{Violation, has_bursts, has_groups, is_narrow, run};
 /// times in a seed can outdate it, which only makes the search longer. The command `planted` prints new ones.
 fn finder(fault: Fault) -> (&'static str, u64) {
     match fault {
-        Fault::DropsUnmarked
-        | Fault::MarksUnstored
-        | Fault::MarksClearedEarly
-        | Fault::MembersUnmarked => (RULE, FIRST_FULL_QUEUE_SEED),
+        Fault::DropsUnmarked | Fault::MarksClearedEarly => (RULE, FIRST_FULL_QUEUE_SEED),
+        Fault::MembersUnmarked => (RULE, FIRST_FULL_QUEUE_SEED + 1),
+        Fault::MarksUnstored => (RULE, FIRST_FULL_QUEUE_SEED + 10),
         Fault::LanesShared => ("one member for each publisher", FIRST_CONSUMER_SEED + 4),
         Fault::LoanIdsChanged => ("QoS 2 arrives once", FIRST_CONSUMER_SEED + 2),
         Fault::SentLoansReturned => ("QoS 2 reaches one member", FIRST_CONSUMER_SEED + 4),
