@@ -1,5 +1,7 @@
 //! Quotas that refuse or slow down a PUBLISH.
 
+use bifrust_e2e::client::NO_CONNACK;
+
 use super::*;
 
 #[test]
@@ -151,7 +153,7 @@ fn wills_do_not_pass_the_rate_of_messages() {
     let device = Connect::v5("device").will(Will::new("t", "will"));
     let clients = it.dial(100).into_iter();
     let codes = clients.map(|mut client| client.greet(&it.tenant.of(device.clone())));
-    let accepted = codes.take_while(|code| *code != QUOTA_EXCEEDED).count();
+    let accepted = codes.take_while(|code| *code != NO_CONNACK).count();
     assert!((31..100).contains(&accepted), "{accepted} wills");
     it.expect_reported();
     it.connect(Connect::v5("device")).ping();
