@@ -81,6 +81,7 @@ fn a_suspended_tenant_is_refused_and_keeps_its_data_across_a_crash() {
     let (mut broker, api) = start();
     let connect = Connect::persistent(Version::V5, "c").user("acme/u");
     let mut client = broker.connect(&connect);
+    client.subscribe("commands", 1);
     let mut other = broker.connect(&Connect::v5("c").user("other/u"));
     run(&api, "tenant suspend acme", "");
     client.expect_disconnect(ADMINISTRATIVE_ACTION);
