@@ -275,6 +275,8 @@ fn inbox_config(seed: u64, has_tiny_disk: bool) -> bifrust_inbox::Config {
         broadcast_window: [1, 2, 16_384, 16_384][(seed / 20 % 4) as usize]
             .try_into()
             .expect("above 0"),
+        // A seed is shorter than the real time.
+        shortage_before_eviction: std::time::Duration::ZERO,
         standard_queue: match has_tiny_disk {
             true => TINY_QUEUE,
             false => QueueStandard::DEFAULT,

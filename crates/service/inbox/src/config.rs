@@ -38,6 +38,9 @@ pub struct Config {
     pub long_queue_min: u32,
     /// Only a simulation with tiny disks has another standard than the default.
     pub standard_queue: QueueStandard,
+    /// For how long the disk must be nearly full before a session ends. Journals, logs and deleted rows give their space
+    /// back within this time.
+    pub shortage_before_eviction: Duration,
     /// Number of messages that one command to a group's queue lends, moves or deletes, at least 1. A message counts
     /// once more for each 2 KiB. Other tenants wait during a command, and further commands cost a round of consensus.
     pub group_work_max: u32,
@@ -67,6 +70,7 @@ impl Default for Config {
             heads_bytes_max: 64 << 20,
             long_queue_min: 4_096,
             standard_queue: QueueStandard::DEFAULT,
+            shortage_before_eviction: Duration::from_secs(120),
             group_work_max: 1_024,
             targets_max: positive(512),
             broadcast_window: positive(16_384),

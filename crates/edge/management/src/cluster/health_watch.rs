@@ -176,6 +176,7 @@ impl Noticer {
             full_queues: notices::full_queues(&watch.services),
             marked_sessions: notices::marked_sessions(&watch.services),
             filling: notices::filling(&watch.services),
+            evicted: notices::evicted(&watch.services),
             never_resumed: notices::never_resumed(&watch.services),
             stalled_members: notices::stalled_members(&watch.services),
             partial_tenants,

@@ -62,6 +62,8 @@ pub(crate) struct Notices {
     pub(crate) filling: Vec<String>,
     /// Some sessions that hold much and were never resumed, in words.
     pub(crate) never_resumed: Vec<String>,
+    /// Some sessions that have ended within the last hour because the disk was nearly full, in words.
+    pub(crate) evicted: Vec<String>,
     /// Some members on this node that hold up their group, in words.
     pub(crate) stalled_members: Vec<String>,
     /// Number of tenants whose routes do not fit into the node's memory.
@@ -188,6 +190,13 @@ pub(crate) fn filling(services: &Services) -> Vec<String> {
         .filter_map(tenant_name)
         .chain(queues)
         .collect()
+}
+
+/// The [`Notices::evicted`] of this node.
+pub(crate) fn evicted(services: &Services) -> Vec<String> {
+    let sessions = services.inbox.room_warnings().evicted.into_iter();
+    let queues = sessions.map(|it| (it.tenant, FullQueue::Session(it.client)));
+    queues.filter_map(|it| queue_name(services, it)).collect()
 }
 
 /// The [`Notices::never_resumed`] of this node.

@@ -12,6 +12,7 @@ use bifrust_usage::Usage;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
+use super::eviction::Evictions;
 use super::full::FullSessions;
 
 use super::groups::{FullGroups, Lending, Watched};
@@ -43,6 +44,7 @@ pub(crate) struct Hub {
     pub(crate) overflows: Overflows,
     pub(crate) marked: MarkedSessions,
     pub(crate) room_watch: super::room_watch::RoomWatch,
+    pub(crate) evictions: Mutex<Evictions>,
     /// Says whether the disk is nearly full.
     pub(crate) store: bifrust_storage::Store,
     /// What is left of the fullest disk that stores sessions.
@@ -94,6 +96,7 @@ impl Hub {
             overflows: Default::default(),
             marked: Default::default(),
             room_watch: Default::default(),
+            evictions: Mutex::new(Evictions::new(config.shortage_before_eviction)),
             store: node.store().clone(),
             fullest_disk: node.fullest_disk(),
             standard_queue: config.standard_queue,

@@ -1,16 +1,19 @@
 //! Ends marked sessions whose clients are absent while the disk is nearly full, the largest first.
 //!
 //! Such a session has a gap already, so its client has to resynchronise in any case. Only the sessions of tenants that
-//! crowd the disk end, so no tenant loses a queue because of another one.
+//! crowd the disk end, so no tenant loses a queue because of another one. An end cannot be undone, so the shortage must last,
+//! and must be one of the whole disk: the reserve for compactions counts as free here.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bifrust_kv::Then;
 use bifrust_model::{SessionKey, TenantNumber};
 use bifrust_storage::Headroom;
 use bytes::Bytes;
 
+use super::room_watch::NAMED_MAX;
 use super::{Hub, Outcome, Task, Tasks};
 use crate::StoredSession;
 use crate::gather::{Start, gather};
@@ -29,6 +32,60 @@ const PAGE: usize = 512;
 
 /// Maximum number of sessions that one round ends.
 const ENDED_MAX: usize = 16_384;
+
+/// The health names an ended session for this many milliseconds.
+const NAMED_FOR_MS: u64 = 3_600_000;
+
+/// Decides when a round begins, and remembers the last sessions that have ended.
+pub(crate) struct Evictions {
+    wait_ms: u64,
+    /// The first of the latest looks, if all of them have found the disk nearly full.
+    short_since_ms: Option<u64>,
+    /// The earliest time of the next round.
+    next_round_ms: u64,
+    /// Each with the time of its end.
+    ended: Vec<(SessionKey, u64)>,
+}
+
+impl Evictions {
+    pub(super) fn new(wait: Duration) -> Self {
+        Self {
+            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+            short_since_ms: None,
+            next_round_ms: 0,
+            ended: Vec::new(),
+        }
+    }
+
+    /// Notes a look at the disk, and returns whether a round begins.
+    fn begins_round(&mut self, now_ms: u64, is_short: bool) -> bool {
+        if !is_short {
+            self.short_since_ms = None;
+            return false;
+        }
+        let since_ms = *self.short_since_ms.get_or_insert(now_ms);
+        let is_due = now_ms
+            >= since_ms
+                .saturating_add(self.wait_ms)
+                .max(self.next_round_ms);
+        if is_due {
+            self.next_round_ms = u64::MAX;
+        }
+        is_due
+    }
+
+    pub(super) fn note_ended(&mut self, session: &SessionKey, now_ms: u64) {
+        if self.ended.len() >= NAMED_MAX {
+            self.ended.remove(0);
+        }
+        self.ended.push((session.clone(), now_ms));
+    }
+
+    pub(super) fn lately_ended(&self, now_ms: u64) -> Vec<SessionKey> {
+        let recent = self.ended.iter().filter(|it| now_ms < it.1 + NAMED_FOR_MS);
+        recent.map(|it| it.0.clone()).collect()
+    }
+}
 
 /// A session that may end.
 struct Candidate {
@@ -51,17 +108,17 @@ fn keep_largest(all: &mut Vec<Candidate>, missing: u64) {
 }
 
 impl Hub {
-    /// The fullest disk, if it is time to end sessions.
+    /// The fullest disk, if less than a tenth of it is free.
     fn scarce_disk(&self) -> Option<Headroom> {
         let disk = self.fullest_disk.if_crowded()?;
-        (disk.is_below(SCARCE_PART) && self.marks_losses()).then_some(disk)
+        (disk.free < disk.total / SCARCE_PART && self.marks_losses()).then_some(disk)
     }
 
-    /// Begins a round, unless one is under way or the last one was recent.
+    /// Begins a round if the shortage has lasted, unless one is under way or the last one was recent.
     pub(super) fn evict_if_due(&self) {
-        let mut next_ms = self.room_watch.next_eviction_ms.lock();
-        if self.scarce_disk().is_some() && *next_ms <= self.clock.now_ms() {
-            *next_ms = u64::MAX;
+        let (now_ms, is_short) = (self.clock.now_ms(), self.scarce_disk().is_some());
+        let is_due = self.evictions.lock().begins_round(now_ms, is_short);
+        if is_due {
             self.timer.add_now(Task::Evict);
         }
     }
@@ -86,7 +143,7 @@ impl Tasks {
         let hub = self.hub.clone();
         let done: Then<u64> = Box::new(move |pause_ms| {
             done(Outcome::Done);
-            *hub.room_watch.next_eviction_ms.lock() = hub.clock.now_ms() + pause_ms;
+            hub.evictions.lock().next_round_ms = hub.clock.now_ms() + pause_ms;
         });
         let Some(disk) = self.hub.scarce_disk() else {
             return done(SEARCH_PAUSE_MS);
@@ -158,7 +215,7 @@ impl Round {
             Arc::new(move |session, done| tasks.weigh(session, done));
         let weighed = move |found: Vec<Option<Candidate>>| {
             self.chosen.extend(found.into_iter().flatten());
-            let wanted = self.disk.threshold(ABSENT_STOP_PART);
+            let wanted = self.disk.total / ABSENT_STOP_PART;
             keep_largest(&mut self.chosen, wanted.saturating_sub(self.disk.free));
             match next {
                 Some(next) => self.read_page(next),
@@ -199,6 +256,17 @@ impl Round {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_passing_shortage_ends_nothing() {
+        let mut evictions = Evictions::new(crate::Config::default().shortage_before_eviction);
+        let mut look = |seconds: u64, is_short| evictions.begins_round(seconds * 1_000, is_short);
+        // The disk recovers for one look in each two minutes.
+        assert!((0..=3_600).step_by(5).all(|at| !look(at, at % 120 != 0)));
+        assert!((3_605..3_725).step_by(5).all(|at| !look(at, true)));
+        assert!(look(3_725, true));
+        assert!(!look(3_730, true), "a round is under way");
+    }
 
     #[test]
     fn the_largest_sessions_end_until_they_make_up_for_the_missing_space() {

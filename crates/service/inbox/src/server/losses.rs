@@ -23,6 +23,11 @@ impl Hub {
         last_end: Option<&EndedConnection>,
     ) {
         let kind = EventKind::MqttSessionStop;
+        if matches!(cause, EndCause::Disk) {
+            self.evictions
+                .lock()
+                .note_ended(session, self.clock.now_ms());
+        }
         let cause = match cause {
             EndCause::Expired => "its client did not come back within the session expiry",
             EndCause::CleanStart => "its client connected with Clean Start",

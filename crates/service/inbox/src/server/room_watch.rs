@@ -18,7 +18,7 @@ const WATCH_EVERY_MS: u64 = 5_000;
 const FILLING_PERCENT: u64 = 50;
 
 /// Maximum number of tenants, of groups and of sessions in one list.
-const NAMED_MAX: usize = 5;
+pub(super) const NAMED_MAX: usize = 5;
 
 /// What needs an operator before it runs out of room, among the data that this node leads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub struct RoomWarnings {
     pub queues: Vec<(TenantNumber, FullQueue)>,
     /// Absent sessions beyond the standard size whose clients have never come back.
     pub never_resumed: Vec<SessionKey>,
+    /// Sessions that this node has ended within the last hour, because the disk was nearly full.
+    pub evicted: Vec<SessionKey>,
 }
 
 /// The results of the latest measurement of long queues.
@@ -44,8 +46,6 @@ pub(super) struct OfSessions {
 pub(crate) struct RoomWatch {
     pub(super) of_sessions: Mutex<OfSessions>,
     pub(crate) warnings: Mutex<RoomWarnings>,
-    /// The earliest time of the next round of [evictions](super::eviction).
-    pub(super) next_eviction_ms: Mutex<u64>,
 }
 
 impl Hub {
@@ -83,6 +83,7 @@ impl Hub {
         let tenants = self.fullest_tenants();
         let partitions = self.measured_partitions(None).into_iter();
         let groups = greatest(partitions.map(|it| (it.room_percent, it.key)).collect());
+        let evicted = self.evictions.lock().lately_ended(self.clock.now_ms());
         let of_sessions = self.room_watch.of_sessions.lock();
         let groups = (groups.into_iter())
             .map(|(percent, key)| (percent, key.tenant, FullQueue::Group(key.filter)));
@@ -98,6 +99,7 @@ impl Hub {
             tenants: tenants.map(|(_, tenant)| tenant).collect(),
             queues: queues.map(|(_, tenant, queue)| (tenant, queue)).collect(),
             never_resumed: of_sessions.never_resumed.clone(),
+            evicted,
         };
     }
 }

@@ -39,8 +39,8 @@ fn leave_free(node: &Broker, bytes: u64) {
 
 const PAYLOAD: u64 = MB / 2;
 
-/// Deleted rows take their space until a compaction, which a node begins within 15 s.
-const FREED_WITHIN: Duration = Duration::from_secs(180);
+/// A session ends after a shortage of two minutes, and deleted rows take their space until a compaction.
+const FREED_WITHIN: Duration = Duration::from_secs(330);
 
 const LOUD: Tenant = Tenant("loud");
 const QUIET: Tenant = Tenant("quiet");
@@ -155,11 +155,16 @@ impl Site {
     /// Checks that the quiet tenant has lost nothing, and that no node has ever stopped writes.
     #[track_caller]
     fn finish(self) {
+        self.expect_quiet_tenant_whole();
+        assert!(!self.broker.log().contains("writes stop"));
+    }
+
+    #[track_caller]
+    fn expect_quiet_tenant_whole(&self) {
         let mut archive = QUIET.connect(&self.broker, 0, persistent("archive"));
         assert!(archive.is_present);
         let expected = Vec::from_iter((0..self.rounds).map(|it| it.to_string()));
         assert_eq!(archive.receive_texts(self.rounds), expected);
-        assert!(!self.broker.log().contains("writes stop"));
     }
 }
 
@@ -381,18 +386,18 @@ mod full {
             });
         }
         wait_until("the large session ends", || {
-            site.leave_free(scarce_for(stored));
+            site.leave_free(ROOM / 15);
             !site.has_session("large")
         });
-        wait_until("its space returns", || {
-            site.free() > scarce_for(stored) + stored / 2
-        });
+        expect_warning(&site.api, "ended_sessions", "\"large\"");
+        wait_until("its space returns", || site.free() > ROOM / 15 + stored / 2);
         assert!(site.has_session("small"));
         assert!(
             LOUD.connect(&site.broker, 0, persistent("whole"))
                 .is_present
         );
-        site.finish();
+        // With so little left by the other program, a compaction can reach the floor.
+        site.expect_quiet_tenant_whole();
     }
 
     fn delivered_messages_are_freed_at_each_threshold(nodes: usize) {

@@ -12,10 +12,10 @@ pub(super) const NO_HISTORY: &str = "Check the tenant and the client id. Failure
     CONNECT, such as a wrong port or a failed TLS handshake, have no client id: see the nodes' logs and the metric \
     bifrust_connections_refused_total. To watch the next attempt, run `bifrust trace --client ID`.";
 
-pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, spread the \
-    load with a shared subscription, or raise the limits of this session with `bifrust client limit`. The settings \
-    SessionInboxSize and SessionInboxBytes apply to all sessions without limits of their own. A queue is also full when \
-    the disk or the tenant's quota runs short, which `bifrust dashboard` shows. At the quota \
+pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its publishers. Let it read faster, or spread the \
+    load with a shared subscription. A stored queue without limits is full when the disk or the tenant's quota runs short, \
+    which `bifrust dashboard` shows. Limits come from `bifrust client limit`, or for all sessions from the settings \
+    SessionInboxSize and SessionInboxBytes. At the quota \
     TotalPersistentSessionSpaceBytes, a queue is full at 64 KiB. \
     For a group, add members, or raise its limits with `bifrust group declare`. If the queue was below its limits, the \
     node was short of memory: give it more, and raise limits.memory_limit.";
@@ -301,6 +301,9 @@ pub(super) fn of_event(
         Kind::Qos0Dropped | Kind::Qos1Dropped | Kind::Qos2Dropped => {
             "The receiver must stay connected and keep up. A persistent session with QoS 1 keeps its messages while the \
              disk has room."
+        }
+        Kind::MqttSessionStop if says("the disk is nearly full") => {
+            "Enlarge the disk, and bring consumers back before their queues are full. `bifrust dashboard` shows the free space."
         }
         Kind::MqttSessionStop => {
             "To keep a session, connect without Clean Start and come back within the session expiry."

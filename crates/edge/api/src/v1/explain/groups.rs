@@ -102,12 +102,14 @@ fn add(state: &GroupState, concerns: Vec<Concern>, all: &mut Findings) {
     } = state;
     if !concerns.iter().any(|it| it.is_problem) {
         let connected = members.iter().filter(|it| it.node.is_some()).count();
+        let (messages_max, bytes_max) = declaration.chosen_limits();
+        let of = |max: Option<u64>| max.map(|max| format!(" of {max}")).unwrap_or_default();
         let fill = format!(
-            "{} of {} messages, {} of {} bytes",
+            "{}{} messages, {}{} bytes",
             size.messages(),
-            declaration.messages,
+            of(messages_max),
             size.bytes,
-            declaration.bytes
+            of(bytes_max)
         );
         let text = format!(
             "The queue of the group {:?} keeps messages of QoS 1 and 2 until one of its members takes them. It has {fill}. \

@@ -75,6 +75,11 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
             "these have used at least half of what the disk or the quota leaves to them: {holders}"
         ))
     }));
+    causes.extend(names(all, |it| &it.evicted).map(|sessions| {
+        Kind::EndedSessions.warning(format!(
+            "the broker has ended sessions in the last hour, because the disk was nearly full: {sessions}"
+        ))
+    }));
     causes.extend(names(all, |it| &it.never_resumed).map(|sessions| {
         Kind::NeverResumed.warning(format!(
             "sessions hold much, and their clients have never come back: {sessions}"
