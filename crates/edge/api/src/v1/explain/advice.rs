@@ -20,6 +20,10 @@ pub(super) const FULL_QUEUE: &str = "The receiver is offline or slower than its 
     For a group, add members, or raise its limits with `bifrust group declare`. If the queue was below its limits, the \
     node was short of memory: give it more, and raise limits.memory_limit.";
 
+pub(super) const NO_ROOM: &str = "The disk had no room for more of this queue, or the tenant was at its quota \
+    TotalPersistentSessionSpaceBytes; `bifrust dashboard` shows the free space. Enlarge the disk, or bring the client back \
+    sooner. To have publishers refused instead, run `bifrust client limit ID --refuse-publishers`.";
+
 pub(super) const MARKED: &str = "The disk or the tenant's quota left no room for its queue or for that of its group, or a \
     changed rule has ended a subscription. The session keeps what is queued. Let the application fetch its state anew \
     after Session Present 0. To lose nothing, run `bifrust client limit ID --refuse-publishers`.";

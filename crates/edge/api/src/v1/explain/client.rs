@@ -99,7 +99,12 @@ async fn explain_client(
         add_end(&mut all, clock, known, &recalled, cause.is_some());
     }
     all.last_disconnect = last;
+    let has_no_limit = stored.is_some() && matches!(&queue, Some(Ok(it)) if !it.has_limit);
+    let has_lacked_room = has_no_limit || history.iter().any(is_end_for_room);
     add_history(&mut all, history, cause);
+    if has_lacked_room {
+        all.advise_on_drops("persistent_full", advice::NO_ROOM);
+    }
     groups::add_losses(&broker, &tenant, former, &subscriptions, &mut all).await;
     add_subscriptions(&mut all, &broker.services, &tenant, &subscriptions);
     if let Some(queue) = queue {
@@ -186,6 +191,7 @@ fn add_queue(all: &mut Findings, queue: Result<Queue, Problem>) {
         Ok(Queue {
             size,
             advice_if_full: Some(advice),
+            ..
         }) => {
             let text = format!(
                 "The client's queue is full: {size}. Messages may have been dropped or refused."
@@ -203,6 +209,12 @@ fn add_queue(all: &mut Findings, queue: Result<Queue, Problem>) {
             );
         }
     }
+}
+
+/// Whether the broker has ended the session to free the disk.
+fn is_end_for_room(trouble: &Trouble) -> bool {
+    let detail = trouble.last.detail.as_deref().unwrap_or_default();
+    trouble.last.step == "session_ended" && detail.contains("the disk is nearly full")
 }
 
 /// Whether trouble keeps the client offline now. Trouble from before its last connection does not.

@@ -91,6 +91,16 @@ impl Findings {
         });
     }
 
+    /// Replaces the advice on the messages that were dropped for this reason.
+    pub(super) fn advise_on_drops(&mut self, reason: &str, advice: &str) {
+        for finding in &mut self.findings {
+            let trouble = finding.trouble.as_ref();
+            if trouble.is_some_and(|it| it.last.drop_reason.as_deref() == Some(reason)) {
+                finding.advice = Some(advice.to_owned());
+            }
+        }
+    }
+
     /// Says how far back the history reaches, because an empty history does not prove that nothing was lost.
     /// `created_at` is when the client's persistent session began.
     pub(super) fn add_horizon(&mut self, horizon: Option<(&str, &str)>, created_at: Option<&str>) {

@@ -485,6 +485,7 @@ impl Way<'_> {
         let Queue {
             size,
             advice_if_full,
+            ..
         } = Queue::read(target, found).await?;
         if let Some(advice) = advice_if_full {
             let text = format!("The receiver's queue is full: {size}.");

@@ -10,6 +10,8 @@ pub(super) struct Queue {
     pub(super) size: String,
     /// What to do about a full queue; `None` if the queue has room.
     pub(super) advice_if_full: Option<&'static str>,
+    /// Whether a limit applies to it, besides the disk and the quota.
+    pub(super) has_limit: bool,
 }
 
 impl Queue {
@@ -50,6 +52,7 @@ impl Queue {
                 of(bytes_max)
             ),
             advice_if_full: (has_all_messages || has_all_bytes).then_some(advice),
+            has_limit: messages_max.is_some() || bytes_max.is_some(),
         })
     }
 }
