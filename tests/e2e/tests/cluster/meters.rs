@@ -101,6 +101,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "tests/e2e/tests/cluster/queues/small_disk.rs",
     ),
     (
+        "bifrust_inbox_sessions_marked_total",
+        "tests/e2e/tests/cluster/queues/marks.rs",
+    ),
+    (
         "bifrust_inbox_wills_failed_total",
         "tests/e2e/tests/cluster/meters.rs",
     ),
