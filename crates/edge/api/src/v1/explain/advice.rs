@@ -53,6 +53,15 @@ const AT_QUOTA: &str = "Raise the tenant's quota, or use less of it.";
 const REFUSED_PUBLISH: &str = "If another entry names a quota or a full queue, that is the cause. Otherwise the broker was \
      overloaded or short of disk space: run `bifrust status`, and let the client try again.";
 
+const REFUSING_QUEUE: &str = "Let the receiver read its messages, and the publisher try again. If the queue is at a limit, \
+     raise it with `bifrust client limit` or `bifrust group declare`. Otherwise the disk or the tenant's quota \
+     TotalPersistentSessionSpaceBytes is short; `bifrust dashboard` shows the free space.";
+
+const LOW_MEMORY: &str = "Give the node more memory and raise limits.memory_limit, or add nodes.";
+
+const ENDED_FOR_ROOM: &str = "Enlarge the disk, and bring consumers back before their queues are full. `bifrust dashboard` \
+     shows the free space.";
+
 const BY_OPERATOR: &str = "An operator caused this; the audit log says who. The client may connect again unless its tenant \
     is suspended.";
 
@@ -82,8 +91,7 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
     } else {
         format!("{whose} {what} at {}", last.at)
     };
-    let cause = last.detail.as_ref().or(last.event.as_ref());
-    let _ = write!(text, ": {}", cause.map_or("no details", String::as_str));
+    let _ = write!(text, ": {}", cause_in_words(last));
     let code = last.reason_code.zip(last.reason.as_ref());
     let facts = [
         code.map(|(code, name)| format!("0x{code:02X} {name}")),
@@ -100,6 +108,23 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
         let _ = write!(text, " ({})", facts.join(", "));
     }
     text + "."
+}
+
+/// The detail of an entry. The events of a failed publish have none, and their names tell a reader nothing.
+fn cause_in_words(entry: &Happening) -> &str {
+    let is_refused = entry.reason_code == Some(ReasonCode::QUOTA_EXCEEDED.0);
+    match (entry.detail.as_deref(), entry.event.as_deref()) {
+        (Some(detail), _) => detail,
+        (None, Some("QOS0_DIST_ERROR" | "QOS1_DIST_ERROR" | "QOS2_DIST_ERROR")) => {
+            if is_refused {
+                "the broker refused the publish"
+            } else {
+                "the publish may not have reached its receivers"
+            }
+        }
+        (None, Some(event)) => event,
+        (None, None) => "no details",
+    }
 }
 
 pub(super) const DORMANT: &str = "Give the right back within DormantSubscriptionSeconds, and the subscription works again. \
@@ -293,6 +318,8 @@ pub(super) fn of_event(
         Kind::TooLargeSubscription | Kind::TooLargeUnsubscription => {
             "Send fewer filters in one packet, or raise the setting MaxTopicFiltersPerSub."
         }
+        Kind::ResourceThrottled if says("low on memory") => LOW_MEMORY,
+        Kind::ResourceThrottled if says("the queue of") => REFUSING_QUEUE,
         Kind::ResourceThrottled => {
             "Send smaller packets, or raise the settings MaxUserPayloadBytes and MaxLastWillBytes."
         }
@@ -306,9 +333,7 @@ pub(super) fn of_event(
             "The receiver must stay connected and keep up. A persistent session with QoS 1 keeps its messages while the \
              disk has room."
         }
-        Kind::MqttSessionStop if says("the disk is nearly full") => {
-            "Enlarge the disk, and bring consumers back before their queues are full. `bifrust dashboard` shows the free space."
-        }
+        Kind::MqttSessionStop if says("the disk is nearly full") => ENDED_FOR_ROOM,
         Kind::MqttSessionStop => {
             "To keep a session, connect without Clean Start and come back within the session expiry."
         }
@@ -379,6 +404,28 @@ mod tests {
         assert_eq!(told, Some(AT_QUOTA));
         let told = of_event(EventKind::Qos1DistError, Some(0x97), None);
         assert_eq!(told, Some(REFUSED_PUBLISH));
+    }
+
+    #[test]
+    fn a_lack_of_room_is_not_blamed_on_the_client() {
+        let full = "the queue of the session \"a\" is full, and its limits refuse publishers";
+        let told = of_event(EventKind::ResourceThrottled, None, Some(full));
+        assert_eq!(told, Some(REFUSING_QUEUE));
+        let low = "the node is low on memory, so reading pauses";
+        let told = of_event(EventKind::ResourceThrottled, None, Some(low));
+        assert_eq!(told, Some(LOW_MEMORY));
+        let ended = "the disk is nearly full";
+        let told = of_event(EventKind::MqttSessionStop, None, Some(ended));
+        assert_eq!(told, Some(ENDED_FOR_ROOM));
+    }
+
+    #[test]
+    fn a_refused_publish_is_told_in_words() {
+        let entry = serde_json::json!({
+            "at": "", "node": "", "step": "dropped", "event": EventKind::Qos1DistError.name(), "reason_code": 0x97,
+        });
+        let entry: Happening = serde_json::from_value(entry).unwrap();
+        assert_eq!(cause_in_words(&entry), "the broker refused the publish");
     }
 
     #[test]
