@@ -123,8 +123,10 @@ fn move_around(broker: &Broker, number: u64, count: u64, sent: &AtomicU64) {
 #[test]
 fn a_session_follows_its_client_from_node_to_node() {
     let broker = Broker::builder().nodes(NODES).start();
-    let connect =
-        |node: usize, name: &str| Client::connect(broker.tcp_of(node), &Connect::v5(name));
+    // The other clients are silent until the end, which can take minutes on a busy machine.
+    let connect = |node: usize, name: &str| {
+        Client::connect(broker.tcp_of(node), &Connect::v5(name).keep_alive(0))
+    };
     let mut others: Vec<_> = (0..NODES)
         .map(|node| connect(node, &format!("other {node}")))
         .collect();
