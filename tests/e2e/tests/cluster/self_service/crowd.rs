@@ -42,7 +42,8 @@ fn populate(service: &Service, count: usize) -> Vec<(Authority, Issued)> {
         );
         let device = authority.issue(&subject);
         all.push((authority, device));
-        if tenants.len() == 500 || number + 1 == count {
+        // On a busy machine, a larger request can outlast the wait for its answer.
+        if tenants.len() == (count / 20).max(40) || number + 1 == count {
             (service.operator.post(
                 "/v1/state/apply",
                 &json!({"tenants": std::mem::take(&mut tenants)}),
