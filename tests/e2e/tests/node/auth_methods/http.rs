@@ -324,10 +324,7 @@ fn a_rejected_check_fails_neither_its_batch_nor_the_method_and_connects_leave_ro
     let mut odd = begin(&bed, "odd", 1);
     bed.broker.wait_metric(queued, 6.0);
     drop(closed);
-    assert_eq!(
-        crate::auth_methods::storm::connack(&mut odd[0]),
-        UNAVAILABLE
-    );
+    assert_eq!(odd[0].expect_refusal(), None);
     for mut client in flood {
         assert_eq!(crate::auth_methods::storm::connack(&mut client), 0);
     }
