@@ -202,9 +202,10 @@ impl World {
     /// Runs to the end of the plan and keeps the world for inspection.
     pub fn run_to_end(&mut self) -> Result<Report, Violation> {
         while let Some(((at, _), event)) = self.events.pop_first() {
-            // The replicas are compared by their stored rows, which follow a late command after half a second.
+            // A timer can send a command at any time. The replicas are compared by their stored rows, which follow it after
+            // half a second.
             let may_wait = at <= self.plan.end + Duration::from_secs(1);
-            if at > self.plan.end && !(may_wait && self.has_deferred_rows()) {
+            if at > self.plan.end && !(may_wait && self.has_unfinished_commands()) {
                 break;
             }
             self.now = at;
@@ -222,11 +223,14 @@ impl World {
         Ok(self.report)
     }
 
-    fn has_deferred_rows(&self) -> bool {
-        let ranges = (self.plan.services.iter()).flat_map(|it| self.checks.owners.ranges(*it));
-        let lives = || self.nodes.iter().filter_map(|node| node.life.as_ref());
-        (ranges.flat_map(|(range, _)| lives().filter_map(move |life| life.core.status(range))))
-            .any(|status| status.has_deferred_rows)
+    /// Whether a replica has yet to apply a command that another one has applied, or to store its rows.
+    fn has_unfinished_commands(&self) -> bool {
+        let mut ranges = (self.plan.services.iter()).flat_map(|it| self.checks.owners.ranges(*it));
+        ranges.any(|(range, _)| {
+            let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+            let all: Vec<_> = lives.filter_map(|life| life.core.status(range)).collect();
+            (all.iter()).any(|it| it.has_deferred_rows || it.applied != all[0].applied)
+        })
     }
 
     /// Events that nodes reported, and faults that they suffered.
