@@ -352,7 +352,9 @@ mod timed {
         let one_shard = Broker::builder().nodes(1).config("[limits]\nshards = 1\n");
         let broker = one_shard.start();
         let mut writer = broker.connect(&Connect::v5("writer"));
-        let connect = |number| broker.connect(&Connect::v5(format!("reader-{number}")));
+        // Most readers acknowledge only at the end, so their windows must hold all rounds.
+        let reader = |number| Connect::v5(format!("reader-{number}")).receive_maximum(u16::MAX);
+        let connect = |number| broker.connect(&reader(number));
         let mut readers: Vec<_> = (0..250).map(connect).collect();
         readers.iter_mut().for_each(|it| it.subscribe("all", 1));
         readers[1].subscribe("one", 0);
