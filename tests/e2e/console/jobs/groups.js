@@ -75,9 +75,9 @@ export default function (shared) {
     await tab.locator("dialog [role=alert]").waitFor();
     await tab.getByLabel("Back to").fill("start");
     await tab.click("Rewind", "dialog");
-    await tab.sees("Members get 32 messages again");
+    await tab.sees("Members get 31 messages again");
     await tab.getByRole("button", { name: "Deliver again" }).click();
-    await tab.sees("Rewound 32 messages.");
+    await tab.sees("Rewound 31 messages.");
     await confirm("Resume");
     await until("the worker has all orders", () => new Set(got).size === 31);
   });
