@@ -206,7 +206,15 @@ fn list<T: DeserializeOwned>(
     what: &str,
     found: &mut Vec<Found>,
 ) -> anyhow::Result<Vec<T>> {
-    match read(node, &format!("tenants/{}/{what}", segment(tenant)), found) {
+    none_if_unknown(read(
+        node,
+        &format!("tenants/{}/{what}", segment(tenant)),
+        found,
+    ))
+}
+
+fn none_if_unknown<T>(listed: anyhow::Result<Vec<T>>) -> anyhow::Result<Vec<T>> {
+    match listed {
         // The tenant is not in the registry, or the release had no such objects.
         Err(error)
             if error

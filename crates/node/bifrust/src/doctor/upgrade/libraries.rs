@@ -1,10 +1,11 @@
 //! Finds the clients with control characters in their names, and the stored settings whose effect changes.
 
-use bifrust_api::types::{NodeList, Setting, SettingLayer};
+use bifrust_api::types::{NodeList, Setting, SettingLayer, SettingList};
 use bifrust_model::control_character;
 use serde::Deserialize;
 
-use super::{Found, Old, list, quoted};
+use super::{Found, Old, list, none_if_unknown, quoted};
+use crate::manage::segment;
 
 /// Maximum number of tenants that one warning names.
 const NAMED_MAX: usize = 10;
@@ -23,7 +24,9 @@ pub(super) fn check(old: &Old<'_>, found: &mut Vec<Found>) -> anyhow::Result<()>
     let mut with_large_messages = Vec::new();
     let NodeList { items: nodes } = old.node.get("nodes", &[])?;
     for tenant in old.tenants.iter().map(|it| it.name.as_str()) {
-        let settings: Vec<Setting> = list(old.node, tenant, "settings", found)?;
+        // This list has no pages.
+        let path = format!("tenants/{}/settings", segment(tenant));
+        let settings = none_if_unknown(old.node.get(&path, &[]).map(|it: SettingList| it.items))?;
         let named = |name: &str| settings.iter().find(|it| it.name == name);
         if named("CopyPerSubscriptionId").is_some_and(|it| is_stored(it) && it.value == false) {
             with_one_copy.push(tenant);
