@@ -133,10 +133,16 @@ fn with_upgraded_groups(printed: &str) -> String {
 /// Checks tenants, users, keys, quotas and settings against what the release printed. The tenants that make load came later.
 fn check_registry(node: &Broker, printed: &Path) {
     let get = || Api::of(node).cli(&["get"], "");
+    // Groups are upgraded only with the current cluster version, whose folders have the formats 9 and 10.
+    let is_earlier = manifest(node)["format_version"].as_u64() < Some(9);
     until("the groups are upgraded", || {
-        !get().stdout.contains("refuse_publishers = false\n")
+        is_earlier || !get().stdout.contains("refuse_publishers = false\n")
     });
-    let shown = get();
+    let mut shown = get();
+    if is_earlier {
+        let stored = (shown.stdout).replace("ack_timeout_seconds = 0\nanyone = true\n", "");
+        shown.stdout = with_upgraded_groups(&stored);
+    }
     let printed = with_upgraded_groups(&fs::read_to_string(printed).expect("the registry"));
     // These releases left out the choices that the export shows for each CA, and for each rule with `%c`.
     let registry = (shown.stdout.replace("bind_client_id = false\n", ""))
