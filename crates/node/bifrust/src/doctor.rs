@@ -255,7 +255,7 @@ fn discover(issuer: &bifrust_providers::oidc::Issuer) -> Found {
     match issuer.discover().map(|_| issuer.check_keys()) {
         Ok(Ok(())) => Found::Ok(format!("{} answers as an issuer", issuer.url)),
         Ok(Err(error)) => Found::Warning(format!(
-            "{error}; nobody can log in until the issuer signs its tokens with a key that it publishes"
+            "{error}; single sign-on fails until the issuer publishes the key that signs its tokens"
         )),
         Err(error) => Found::Warning(format!("{error}; check oidc.issuer")),
     }

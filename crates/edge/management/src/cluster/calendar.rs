@@ -1,4 +1,4 @@
-//! The date and time by which backups are due and named: that of the system clocks of most nodes.
+//! The time that schedules and names backups. It follows the system clocks of most nodes.
 //!
 //! The time of deadlines (`Clock::now_ms`) does not serve. It keeps a wrong start for good, and a name is compared with the
 //! clocks of other machines.

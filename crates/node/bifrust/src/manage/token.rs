@@ -114,7 +114,7 @@ impl Token {
         Ok(())
     }
 
-    /// The same for a token that is dropped in any case.
+    /// Revokes a token that the caller is about to forget. A failure does not stop the caller.
     pub(super) fn discard(&self) {
         if let Err(error) = self.revoke() {
             let (issuer, why) = (&self.origin.issuer, error.to_string());

@@ -220,7 +220,7 @@ impl Assembly<'_> {
                            \"FILE.pem\", or remove \"certificate\"";
             self.tell(&own, message.to_owned());
         }
-        // Whoever allows anonymous clients on a local port may not think of the other listeners.
+        // An operator who allows anonymous clients on a local port may not expect other listeners to inherit that.
         if methods.contains(&AuthMethod::Anonymous)
             && entry != "listen"
             && self.values.get(&own).is_none()

@@ -24,7 +24,7 @@ pub(super) const NO_ROOM: &str = "The disk had no room for more of this queue, o
     TotalPersistentSessionSpaceBytes; `bifrust dashboard` shows the free space. Enlarge the disk, or bring the client back \
     sooner. To have publishers refused instead, run `bifrust client limit ID --refuse-publishers`.";
 
-pub(super) const MARKED: &str = "The disk or the tenant's quota left no room for its queue or for that of its group, or a \
+pub(super) const MARKED: &str = "The disk or the tenant's quota left no room in the session's or its group's queue, or a \
     changed rule has ended a subscription. The session keeps what is queued. Let the application fetch its state anew \
     after Session Present 0. To lose nothing, run `bifrust client limit ID --refuse-publishers`.";
 
