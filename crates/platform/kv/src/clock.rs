@@ -151,8 +151,8 @@ impl Clock {
         (self.0.ahead_ms).fetch_add(by_ms.cast_unsigned(), Ordering::Relaxed);
     }
 
-    /// The wall clock, but no later than those of the other nodes.
-    pub(crate) fn agreed_wall_ms(&self) -> u64 {
+    /// The wall clock, but no later than those of the other nodes. They have been compared once the time is settled.
+    pub fn agreed_wall_ms(&self) -> u64 {
         (self.wall_ms()).saturating_sub(self.0.wall_ahead_ms.load(Ordering::Relaxed))
     }
 

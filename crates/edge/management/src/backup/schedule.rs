@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bifrust_backup_store::{Observer, Plan};
+use bifrust_kv::Clock;
 use bifrust_plugin_api::{Meter, Meters};
 use bifrust_threads::{Stop, Thread, contain};
 use tokio::runtime::Runtime;
@@ -43,6 +44,8 @@ pub struct BackupSchedule {
     pub cluster: String,
     /// The data folder.
     pub folder: PathBuf,
+    /// Knows how far the system clock is ahead of the other nodes' clocks.
+    pub clock: Clock,
     /// The other nodes.
     pub nodes: Nodes,
     /// Reads the data.
@@ -117,7 +120,7 @@ impl BackupSchedule {
             );
             self.meters.counter(meter.label("reason", reason.name()))
         });
-        let mut calendar = Calendar::new(agreed_time(&self.slot), Instant::now());
+        let mut calendar = Calendar::new(agreed_time(&self.slot, &self.clock), Instant::now());
         let mut unread: Option<Unread> = None;
         let mut status = ScheduleStatus {
             due_at: calendar.now(),
@@ -130,7 +133,7 @@ impl BackupSchedule {
             self.slot.set_schedule_status(status.clone());
             // In short steps, because a clock may be corrected meanwhile.
             loop {
-                if calendar.set(agreed_time(&self.slot), Instant::now()) {
+                if calendar.set(agreed_time(&self.slot, &self.clock), Instant::now()) {
                     // The time that was due may be from the wrong clock, so the target is asked again.
                     status.due_at = status.due_at.min(calendar.now());
                 }

@@ -5,9 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use bifrust_formats::fields::Time;
-use bifrust_kv::Hosted;
 use bifrust_kv::fitness::Fitness;
+use bifrust_kv::{Clock, Hosted};
 
 use crate::cluster::slot::ClusterSlot;
 
@@ -17,11 +16,19 @@ const STEP_MAX: u64 = 60;
 /// The time that the nodes have after a jump, to find out whose clock it was.
 const STEADY_AFTER: Duration = Duration::from_secs(10);
 
-/// Seconds since 1970: this node's system clock, less what it is ahead of the others.
-pub(crate) fn agreed_time(slot: &ClusterSlot) -> u64 {
-    let Time(own_time) = Time::now();
+/// Seconds since 1970: this node's system clock, corrected by its difference from the others.
+pub(crate) fn agreed_time(slot: &ClusterSlot, clock: &Clock) -> u64 {
+    match seconds_behind(slot) {
+        // The published difference would not do for a clock that is ahead: a node that has just started still publishes 0.
+        0 => clock.agreed_wall_ms() / 1_000,
+        behind => clock.wall_ms() / 1_000 + behind,
+    }
+}
+
+/// How far this node's system clock is behind those of a majority.
+fn seconds_behind(slot: &ClusterSlot) -> u64 {
     let Ok(cluster) = slot.cluster() else {
-        return own_time;
+        return 0;
     };
     let seen = cluster.landscape().load();
     let own = seen.own.and_then(|own| Fitness::of(&seen, own));
@@ -33,10 +40,10 @@ pub(crate) fn agreed_time(slot: &ClusterSlot) -> u64 {
             .values()
             .any(|it| it.clock_ahead_seconds > 0)
     };
-    if ahead < 0 && is_disputed() {
-        return own_time;
+    if ahead >= 0 || is_disputed() {
+        return 0;
     }
-    own_time.saturating_add_signed(ahead.saturating_neg())
+    ahead.unsigned_abs()
 }
 
 /// The latest reading of the time, which goes on without jumps.

@@ -192,7 +192,7 @@ impl Noticer {
             by_node: BTreeMap::from([(watch.nodes.own().to_string(), self.own.clone())]),
             expired_of_tenants: self.expired_of_tenants,
             registry: watch.services.registry.occupancy(),
-            now: agreed_time(&watch.slot),
+            now: agreed_time(&watch.slot, &watch.services.clock),
         }
     }
 

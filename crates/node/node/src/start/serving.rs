@@ -87,6 +87,7 @@ pub(super) fn start(
         section: section.map(|(_, text)| text.clone()).unwrap_or_default(),
         cluster: storage.store.cluster_id().to_string(),
         folder: config.data.clone(),
+        clock: services.clock.clone(),
         nodes,
         backups: node.backup_slot.clone(),
         slot: node.cluster_slot.clone(),

@@ -341,9 +341,13 @@ impl Observer {
             .peers
             .values()
             .filter_map(|peer| peer.reading(|report| report.wall_ms));
-        let ahead_ms =
-            time::wall_ahead_ms(readings.map(|it| it.ahead_of(wall_ms, boot_ms)).collect());
-        self.clock.set_wall_ahead(ahead_ms.max(0).unsigned_abs());
+        let differences: Vec<_> = readings.map(|it| it.ahead_of(wall_ms, boot_ms)).collect();
+        // A wall clock that was ahead has not become right just because no peer answers.
+        let is_known = !differences.is_empty() || self.peers.is_empty();
+        let ahead_ms = time::wall_ahead_ms(differences);
+        if is_known {
+            self.clock.set_wall_ahead(ahead_ms.max(0).unsigned_abs());
+        }
         ahead_ms
     }
 

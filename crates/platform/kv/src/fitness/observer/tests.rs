@@ -214,6 +214,17 @@ fn a_wrong_wall_clock_is_reported_and_changes_no_time() {
 }
 
 #[test]
+fn a_wall_clock_that_is_ahead_stays_corrected_while_no_peer_answers() {
+    let mut nodes = Nodes::running(3);
+    nodes.clocks[2].set_wall(BEGIN_MS + 1_000 * HOUR_MS);
+    nodes.run(1);
+    nodes.broken = vec![(2, 0), (2, 1)];
+    nodes.run(5);
+    let (wrong, right) = (&nodes.observers[2].clock, &nodes.observers[0].clock);
+    assert!(wrong.agreed_wall_ms().abs_diff(right.wall_ms()) < 1_000);
+}
+
+#[test]
 fn a_wrong_wall_clock_is_known_at_the_moment_of_the_step() {
     let mut nodes = Nodes::running(3);
     nodes.clocks[2].set_wall(BEGIN_MS + 1_000 * HOUR_MS);
