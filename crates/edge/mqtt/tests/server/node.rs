@@ -5,6 +5,7 @@ pub(crate) mod auth;
 mod durable;
 mod link;
 mod others;
+mod parts;
 pub(crate) mod ranges;
 mod requests;
 mod stalls;
@@ -27,16 +28,15 @@ use bifrust_mqtt::{
 };
 use bifrust_mqtt_codec::{Connack, Connect, Packet, Version};
 use bifrust_plugin_api::{Balancer, Events, Meters, NoMeters, NoRedirect, Unlimited};
-use bifrust_registry::{NodeLease, Registry};
+use bifrust_registry::Registry;
 use bifrust_session_dict::Dict;
 use bifrust_usage::Usage;
-use bytes::Bytes;
-use parking_lot::Mutex;
 
 use self::auth::Provider;
 use self::durable::{Held, Refusing};
 use self::link::Link;
 use self::others::Others;
+use self::parts::{Cluster, Parts};
 use self::ranges::Ranges;
 use self::stalls::Stalls;
 
@@ -45,9 +45,6 @@ pub(crate) const TICK_MS: u64 = 250;
 
 /// After this time, live messages no longer wait behind retained ones that make no progress.
 pub(crate) const LIVE_WAITS_MS: u64 = 1_000 + 2 * TICK_MS;
-
-/// Milliseconds between two runs of the services' timers.
-const SERVICES_MS: u64 = 50;
 
 pub(crate) const THIS: NodeRef = NodeRef {
     id: NodeId(1),
@@ -69,29 +66,6 @@ pub(crate) struct Node {
     held: Held,
     cluster: Arc<Cluster>,
     pub(crate) others: Arc<Others>,
-}
-
-struct Parts {
-    server: Server,
-    ranges: Ranges,
-    dist: Dist,
-    sessions: Service,
-    cluster: Arc<Cluster>,
-    clocks: SetClocks,
-    now_ms: u64,
-    loses_lease_messages: bool,
-    /// All bytes that clients have read.
-    received: Vec<u8>,
-    /// The most allocations and steps of searches in one turn of the shards.
-    most_steps: u64,
-}
-
-/// A cluster whose only member is this node.
-#[derive(Default)]
-struct Cluster {
-    is_cut_off: AtomicBool,
-    /// What the leader of the routes sends to its own node.
-    notices: Mutex<Vec<Bytes>>,
 }
 
 /// What a test chooses before its node starts.
@@ -531,73 +505,4 @@ fn open_registry(ranges: &mut Ranges) -> (Registry, Arc<Tenant>) {
     while ranges.turn() {}
     let tenant = registry.known(&auth::tenant()).unwrap();
     (registry, tenant)
-}
-
-impl Parts {
-    fn pass(&mut self, ms: u64) {
-        let until_ms = self.now_ms + ms;
-        self.settle();
-        while self.now_ms < until_ms {
-            let turn_ms = self.server.next_turn().as_nanos().div_ceil(1_000_000);
-            let services_ms = (self.now_ms + 1).next_multiple_of(SERVICES_MS);
-            let next_ms = turn_ms.min(services_ms.min(until_ms).into()) as u64;
-            // The answer to a query can leave the shards with a turn that is already due.
-            self.advance(next_ms.saturating_sub(self.now_ms));
-            self.dist.renew_leases();
-            if self.loses_lease_messages {
-                drop(self.ranges.host.take_requests());
-            }
-            self.settle();
-        }
-    }
-
-    fn advance(&mut self, ms: u64) {
-        self.now_ms += ms;
-        self.clocks.pass(ms);
-    }
-
-    /// Runs until nothing is left to do at this time. The shards get only the turns that they ask for.
-    fn settle(&mut self) {
-        let now = Duration::from_millis(self.now_ms);
-        for _ in 0..100_000 {
-            self.sessions.begin_tasks();
-            let is_due = self.server.next_turn() <= now;
-            if is_due {
-                let searched = self.server.search_steps();
-                let allocations = allocation_counter::measure(|| self.server.turn(now)).count_total;
-                // A server that has stopped has no steps.
-                let searched = self.server.search_steps().saturating_sub(searched);
-                self.most_steps = self.most_steps.max(allocations + searched);
-            }
-            let notices = std::mem::take(&mut *self.cluster.notices.lock());
-            let has_notices = !notices.is_empty();
-            if !self.loses_lease_messages {
-                for notice in notices {
-                    self.dist.handle_message(THIS, notice);
-                }
-            }
-            if !(self.ranges.turn() || is_due || has_notices) {
-                return;
-            }
-        }
-        panic!("the node never runs out of work");
-    }
-}
-
-impl NodeLease for Cluster {
-    fn is_held(&self) -> bool {
-        !self.is_cut_off.load(Ordering::Relaxed)
-    }
-}
-
-impl bifrust_dist::OtherNodes for Cluster {
-    fn send(&self, _: NodeRef, message: Bytes) {
-        self.notices.lock().push(message);
-    }
-
-    fn tell_all(&self, _: Bytes) {}
-
-    fn is_up(&self, _: &NodeRef) -> bool {
-        true
-    }
 }
