@@ -66,7 +66,7 @@ impl Parts {
     }
 
     /// Runs until nothing is left to do at this time. The shards get only the turns that they ask for.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         let now = Duration::from_millis(self.now_ms);
         for _ in 0..100_000 {
             self.sessions.begin_tasks();
