@@ -474,7 +474,7 @@ impl Inbox {
                 Some(_) => bounds.bytes,
                 None => bounds.bytes.min(QUEUE_BYTES_AT_QUOTA + len as u64),
             },
-            room: bounds.room.map(|it| it.below(QUEUE_BYTES_AT_QUOTA + 1)),
+            room: (bounds.room.as_ref()).map(|it| it.below(QUEUE_BYTES_AT_QUOTA + 1).into()),
             drops_oldest_qos0: false,
             drops_held: false,
             ..bounds

@@ -176,7 +176,7 @@ pub fn insert(to: Session, message: Published, stamp: Hlc) -> Bytes {
             drops_held: true,
             now_ms: Some(stamp.millis()),
             long_from: Some(4),
-            room: Some(crate::store::Room::AMPLE),
+            room: Some(crate::store::Room::AMPLE.into()),
         },
         targets: vec![Target {
             client: name(to.client),

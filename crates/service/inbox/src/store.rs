@@ -78,7 +78,7 @@ pub(crate) use payloads::check as check_payloads;
 #[cfg(feature = "testing")]
 pub(crate) use query::answer;
 pub(crate) use query::{Answer, Due, Marks, Page, Query, RouteChange, has_rows};
-pub(crate) use room::{ABSENT_STOP_PART, Holding, Room, SCARCE_PART, TenantUse};
+pub(crate) use room::{ABSENT_STOP_PART, Holding, PackedRoom, Room, SCARCE_PART, TenantUse};
 pub(crate) use wire::{Pushed, decode_loans, decode_pushes, encode_loans, encode_pushes};
 
 use heads::Heads;

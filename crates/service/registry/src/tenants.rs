@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::plans::{Plans, SharedPlan};
 use crate::overrides::{hold_back, rows};
 use crate::store::Known;
-use crate::{Config, Limits, Plan, TenantState};
+use crate::{Config, Limits, Plan, Quota, TenantState};
 
 type Map<K, V> = papaya::HashMap<K, V, RandomState>;
 
@@ -147,6 +147,14 @@ impl Tenants {
     /// The tenant's own limits, and for other quotas those of its plan.
     pub(crate) fn limits(&self, number: TenantNumber) -> Limits {
         (self.by_number.pin().get(&number)).map_or_else(Limits::default, Entry::limits)
+    }
+
+    /// One of these limits. Allocates nothing, because each stored message asks.
+    pub(crate) fn limit(&self, number: TenantNumber, quota: Quota) -> Option<u64> {
+        let by_number = self.by_number.pin();
+        let entry = by_number.get(&number)?;
+        let own = entry.state.as_ref().and_then(|it| it.quotas.get(quota));
+        own.or_else(|| entry.plan.load().quotas.get(quota))
     }
 
     /// The room that all tenants together have above their default.

@@ -156,7 +156,7 @@ impl Usage {
 
     /// The tenant's quota for the bytes of its queues.
     pub fn queue_quota(&self, tenant: TenantNumber) -> Option<u64> {
-        (self.0.registry.limits(tenant)).get(Quota::TotalPersistentSessionSpaceBytes)
+        (self.0.registry).limit(tenant, Quota::TotalPersistentSessionSpaceBytes)
     }
 
     /// The bytes of the tenant's queues and of its retained messages in the whole cluster, as far as this node knows.

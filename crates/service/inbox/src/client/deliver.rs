@@ -206,10 +206,14 @@ impl Inbox {
             self.hub().unqueued(publication.tenant.number, offline);
         }
         self.hub().push(pushes.list);
-        let Some(message) = message.filter(|_| !targets.is_empty() || !partitions.is_empty())
+        let Some(mut message) = message.filter(|_| !targets.is_empty() || !partitions.is_empty())
         else {
             return done(Ok(()));
         };
+        let expiry_seconds = queued_expiry(&settings, message.expiry_seconds);
+        if expiry_seconds != message.expiry_seconds {
+            Arc::make_mut(&mut message).expiry_seconds = expiry_seconds;
+        }
         let room = self.hub().room(publication.tenant.number);
         let (ack, bounds) = (
             acknowledged(settings.durability),
@@ -262,7 +266,7 @@ impl Inbox {
     fn insert(
         &self,
         publication: &Publication,
-        mut message: Arc<Message>,
+        message: Arc<Message>,
         (mut targets, partitions, page_of): (Vec<Target>, Partitions, Option<PageOf<'_>>),
         (ack, wait, mut bounds): (bifrust_kv::Ack, Option<Duration>, Bounds),
         done: Then<Result<(), PublishError>>,
@@ -273,16 +277,14 @@ impl Inbox {
             let floor = self.hub().online.floor(tenant, publisher, key);
             Keyed { key, floor }
         });
-        let tenants = &self.hub().tenants;
-        let expiry_seconds = tenants.queued_expiry(tenant, message.expiry_seconds);
-        if expiry_seconds != message.expiry_seconds {
-            Arc::make_mut(&mut message).expiry_seconds = expiry_seconds;
+        if !targets.is_empty() {
+            bounds.now_ms = Some(self.hub().expiry_time_ms());
         }
         let len = message_len(&message);
-        let mut room = bounds.room;
+        let mut room = bounds.room.clone();
         if is_unrefusable(publication) {
             bounds = self.bounds_of_unrefusable(tenant, bounds, len);
-            room = bounds.room;
+            room.clone_from(&bounds.room);
         } else if !targets.is_empty() && targets.iter().all(|it| it.header.qos == Qos::AtMostOnce) {
             bounds = self.bounds_of_unrefusable(tenant, bounds, len);
         }
@@ -308,7 +310,7 @@ impl Inbox {
                 key,
                 hash,
                 is_beyond_quota,
-                room,
+                room: room.clone(),
             };
             self.hub().group_command(partition, Action::Insert(insert))
         };
@@ -326,7 +328,7 @@ impl Inbox {
                 tenant,
                 message: message.clone(),
                 key,
-                bounds,
+                bounds: bounds.clone(),
                 targets,
                 is_stored_once: AtEnd(is_stored_once),
             })
@@ -515,6 +517,13 @@ impl<'a> Sorting<'a> {
         self.message
             .get_or_insert_with(|| Arc::new(message.clone()))
     }
+}
+
+/// The expiry interval of a message in a persistent queue, given the interval that its publisher has `asked` for.
+#[inline]
+fn queued_expiry(settings: &Settings, asked: Option<u32>) -> Option<u32> {
+    let wanted = asked.or(settings.default_queued_expiry_seconds);
+    (wanted.into_iter().chain(settings.max_queued_expiry_seconds)).min()
 }
 
 /// Whether the quota of queue space has let the message pass: it is a will, or clears a retained message.

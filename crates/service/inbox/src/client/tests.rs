@@ -226,10 +226,6 @@ impl Tenants for OneTenant {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>> {
         (number == self.0.number).then(|| self.0.clone())
     }
-
-    fn queued_expiry(&self, _: TenantNumber, asked: Option<u32>) -> Option<u32> {
-        asked
-    }
 }
 
 /// Sends pushes and wills to the test.

@@ -78,14 +78,11 @@ impl GroupPrefix {
     /// The bytes of the prefix. Each message needs them to find its range, so a short prefix is not allocated.
     #[inline]
     pub(crate) fn bytes_of(key: &PartitionKey) -> SmallVec<u8, 128> {
-        let (tenant, filter) = (key.tenant.key(), key.filter.as_str().as_bytes());
-        let end = [SEPARATOR, key.number.saturating_add(1), 0];
-        let mut bytes = SmallVec::from_elem(SEPARATOR, tenant.len() + 1 + filter.len() + end.len());
-        let (of_tenant, rest) = bytes.split_at_mut(tenant.len());
-        let (of_filter, rest) = rest[1..].split_at_mut(filter.len());
-        of_tenant.copy_from_slice(&tenant);
-        of_filter.copy_from_slice(filter);
-        rest.copy_from_slice(&end);
+        let mut bytes = SmallVec::new();
+        bytes.extend_from_slice_copy(&key.tenant.key());
+        bytes.push(SEPARATOR);
+        bytes.extend_from_slice_copy(key.filter.as_str().as_bytes());
+        bytes.extend_from_slice_copy(&[SEPARATOR, key.number.saturating_add(1), 0]);
         bytes
     }
 

@@ -4,7 +4,7 @@ use bifrust_model::{Settings, Tenant, TenantNumber};
 
 use super::Hub;
 use super::outlook::Outlook;
-use crate::store::{Bounds, Room, TenantUse};
+use crate::store::{Bounds, PackedRoom, Room, TenantUse};
 
 impl Hub {
     #[inline]
@@ -26,16 +26,17 @@ impl Hub {
 
     /// The room of a tenant's queues; `None` while some nodes cannot read it in a command.
     #[inline]
-    pub(crate) fn room(&self, tenant: TenantNumber) -> Option<Room> {
+    pub(crate) fn room(&self, tenant: TenantNumber) -> Option<PackedRoom> {
         if !self.sends_room() {
             return None;
         }
         let disk = self.fullest_disk.if_crowded();
         let quota = (self.reporting.usage.as_ref()).and_then(|usage| usage.queue_quota(tenant));
-        Some(match (disk, quota) {
+        let room = match (disk, quota) {
             (None, None) => Room::ample(self.standard_queue),
             _ => Room::of(self.standard_queue, disk, self.use_of(tenant, quota)),
-        })
+        };
+        Some(room.into())
     }
 
     /// How much the tenant and its queues can still grow.
@@ -61,11 +62,15 @@ impl Hub {
 
     /// The bounds for the queues of a tenant's sessions.
     pub(crate) fn bounds(&self, tenant: &Tenant) -> Bounds {
-        self.bounds_with(&tenant.settings.load(), self.room(tenant.number))
+        Bounds {
+            now_ms: Some(self.expiry_time_ms()),
+            ..self.bounds_with(&tenant.settings.load(), self.room(tenant.number))
+        }
     }
 
+    /// The bounds without the time, which a message for groups alone does not need.
     #[inline]
-    pub(crate) fn bounds_with(&self, settings: &Settings, room: Option<Room>) -> Bounds {
+    pub(crate) fn bounds_with(&self, settings: &Settings, room: Option<PackedRoom>) -> Bounds {
         let (messages, bytes) = match room {
             Some(_) => (
                 settings.session_inbox_size.unwrap_or(u32::MAX),
@@ -82,7 +87,7 @@ impl Hub {
             queues_qos0: settings.qos0_offline_queue,
             drops_oldest_qos0: settings.qos0_drop_oldest,
             drops_held: true,
-            now_ms: Some(self.expiry_time_ms()),
+            now_ms: None,
             long_from: Some(self.long_queue_min),
             room,
         }

@@ -110,9 +110,6 @@ pub(crate) trait Routes: Send + Sync {
 pub(crate) trait Tenants: Send + Sync {
     fn tenant(&self, number: TenantNumber) -> Option<Arc<Tenant>>;
 
-    /// See [`Registry::queued_expiry`].
-    fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32>;
-
     /// See [`Registry::cluster_version`].
     fn cluster_version(&self) -> u16 {
         bifrust_versions::CURRENT
@@ -126,10 +123,6 @@ impl Tenants for Registry {
 
     fn cluster_version(&self) -> u16 {
         Self::cluster_version(self)
-    }
-
-    fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {
-        Self::queued_expiry(self, tenant, asked)
     }
 }
 

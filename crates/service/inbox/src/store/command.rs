@@ -203,7 +203,7 @@ pub(crate) struct Keyed {
 }
 
 /// The tenant's bounds for the queue of a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
     /// The limits that somebody has chosen, or the highest numbers.
     pub(crate) messages: u32,
@@ -220,7 +220,7 @@ pub(crate) struct Bounds {
     /// The number of entries from which a queue is [long](super::pages). `None` in old log entries.
     pub(crate) long_from: Option<u32>,
     /// `None` before cluster version 8. `messages` and `bytes` then have the standard size unless somebody has chosen one.
-    pub(crate) room: Option<super::Room>,
+    pub(crate) room: Option<super::PackedRoom>,
 }
 
 impl Bounds {

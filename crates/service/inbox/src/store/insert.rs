@@ -160,12 +160,12 @@ impl<'a> Insertion<'a> {
             return None;
         };
         if head.meta.loss_mark.is_draining
-            && !limits::lacks_room(head, &limits::of_session(head, command.bounds))
+            && !limits::lacks_room(head, &limits::of_session(head, &command.bounds))
         {
             head.end_draining(rows);
         }
         let message = (&*command.message, copy.header.qos);
-        let mut bounds = limits::for_message(head, command.bounds, message, command.key);
+        let mut bounds = limits::for_message(head, &command.bounds, message, command.key);
         if std::mem::take(&mut copy.header.has_reserve) {
             bounds = limits::with_reserve(bounds);
         }
@@ -181,9 +181,9 @@ impl<'a> Insertion<'a> {
         let before = Queued::of(place.head);
         let has_taken = place.insert(rows, copy.header, copy.key, &mut self.values, effects);
         // A queue that takes messages beyond its limits must not report itself full because of expired ones.
-        let is_full = |it: &Head| limits::is_full(it, command.bounds);
+        let is_full = |it: &Head| limits::is_full(it, &command.bounds);
         place.purge(rows, is_full, &mut self.values, effects);
-        if limits::refuses(place.head, command.bounds) {
+        if limits::refuses(place.head, &command.bounds) {
             self.refusing.push((client.clone(), copy.incarnation));
         }
         (place.head).remind_of_loss(|| copy.named.session(), effects);
@@ -201,7 +201,7 @@ impl<'a> Insertion<'a> {
     ) -> Option<(Outcome, Option<Taken>)> {
         let (message, bounds) = (
             &*self.command.message,
-            (self.command.bounds, copy.incarnation),
+            (&self.command.bounds, copy.incarnation),
         );
         let outcome = small.outcome((&copy.header, message), bounds, self.values.is_sharing())?;
         let Some(keyed) = copy.key.filter(|_| !matches!(outcome, Outcome::Unqueued)) else {
@@ -275,7 +275,7 @@ pub(super) fn retained(
         budget: &mut Budget::new(),
         tenant: command.session.tenant,
         client: &command.session.client,
-        bounds: limits::of_session(head, command.bounds),
+        bounds: limits::of_session(head, &command.bounds),
         drops_oldest: false,
         head,
     };
@@ -299,7 +299,7 @@ pub(super) fn moved(
     let Some(head) = head.filter(is_connected) else {
         return Reply::Fenced;
     };
-    let mut bounds = limits::of_session(head, command.bounds);
+    let mut bounds = limits::of_session(head, &command.bounds);
     let first = command.messages.first();
     let first = first.map_or(0, |(header, message)| header.value_len(message) as u64);
     bounds.messages = bounds.messages.div_ceil(2);

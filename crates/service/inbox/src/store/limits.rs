@@ -52,7 +52,7 @@ pub(super) fn check_room(
     );
     let head = heads.get(rows, &command.session);
     let head = head.filter(|head| head.meta.incarnation == command.incarnation);
-    if head.is_some_and(|head| refuses(head, command.bounds)) {
+    if head.is_some_and(|head| refuses(head, &command.bounds)) {
         return Reply::Full(vec![(command.session.client, command.incarnation)]);
     }
     Reply::Done
@@ -69,24 +69,24 @@ pub(super) fn with_reserve(own: Bounds) -> Bounds {
 
 /// The tenant's bounds, with the session's own in their place.
 #[inline]
-pub(super) fn of_session(head: &Head, tenants: Bounds) -> Bounds {
+pub(super) fn of_session(head: &Head, tenants: &Bounds) -> Bounds {
     let limits = head.meta.limits;
     Bounds {
         messages: limits.messages.unwrap_or(tenants.messages),
         bytes: limits.bytes.unwrap_or(tenants.bytes),
-        ..tenants
+        ..tenants.clone()
     }
 }
 
 /// Whether the session is full, and wants publishers to be refused.
 #[inline]
-pub(super) fn refuses(head: &Head, tenants: Bounds) -> bool {
+pub(super) fn refuses(head: &Head, tenants: &Bounds) -> bool {
     head.meta.limits.refuses_publishers && is_full(head, tenants)
 }
 
 /// Whether the queue has reached one of its limits, or lacks room.
 #[inline]
-pub(super) fn is_full(head: &Head, tenants: Bounds) -> bool {
+pub(super) fn is_full(head: &Head, tenants: &Bounds) -> bool {
     let own = of_session(head, tenants);
     head.messages() >= own.messages || head.bytes() >= own.bytes || lacks_room(head, &own)
 }
@@ -109,9 +109,10 @@ pub(super) fn lacks_room(head: &Head, own: &Bounds) -> bool {
 
 /// The bounds for a message of QoS 0. Its lower limits are no reason to drop a held message, which was acknowledged.
 fn for_qos0(own: Bounds) -> Bounds {
+    let limits = (own.messages, own.bytes);
     let lower = own.for_qos0();
     Bounds {
-        drops_held: own.drops_held && lower == own,
+        drops_held: lower.drops_held && (lower.messages, lower.bytes) == limits,
         ..lower
     }
 }
@@ -120,12 +121,12 @@ fn for_qos0(own: Bounds) -> Bounds {
 #[inline]
 pub(super) fn for_message(
     head: &Head,
-    tenants: Bounds,
+    tenants: &Bounds,
     (message, qos): (&Message, Qos),
     key: Option<Keyed>,
 ) -> Bounds {
     let own = if head.meta.limits == Default::default() {
-        tenants
+        tenants.clone()
     } else {
         with_own_limits(head, tenants, (message, qos), key)
     };
@@ -138,7 +139,7 @@ pub(super) fn for_message(
 
 fn with_own_limits(
     head: &Head,
-    tenants: Bounds,
+    tenants: &Bounds,
     (message, qos): (&Message, Qos),
     key: Option<Keyed>,
 ) -> Bounds {
@@ -148,7 +149,7 @@ fn with_own_limits(
     // No quota refuses these. A command without a room has lower bounds instead, which the session's limits must not lift.
     let is_at_quota = tenants.room.is_none()
         && tenants.bytes <= QUEUE_BYTES_AT_QUOTA + message_len(message) as u64;
-    let is_bound = has_no_publisher || tenants.room.is_some_and(|it| it.binds(message));
+    let is_bound = has_no_publisher || (tenants.room.as_ref()).is_some_and(|it| it.binds(message));
     if is_at_quota && (has_no_publisher || is_clearing) {
         let bytes = own.bytes.min(tenants.bytes);
         Bounds { bytes, ..own }

@@ -227,7 +227,7 @@ impl Place<'_> {
         values: &mut EntryValues<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let bounds = self.bounds;
+        let bounds = self.bounds.clone();
         let is_full =
             |head: &Head| exceeds(head, &bounds, bytes) || limits::lacks_room(head, &bounds);
         if !is_full(self.head) {

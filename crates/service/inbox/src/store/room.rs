@@ -14,6 +14,9 @@
 //! at once. So the two steps for absent clients take hold of a growing share of them, until a further quarter of the free
 //! space is gone.
 
+use std::ops::Deref;
+use std::sync::Arc;
+
 use bifrust_storage::Headroom;
 
 use crate::QueueStandard;
@@ -45,6 +48,35 @@ pub(crate) struct Room {
     pub(crate) lots: u8,
     /// For all queues.
     pub(crate) connected: u64,
+}
+
+/// A [`Room`] in a command. Each command is copied a dozen times on its way, so it has only a pointer, and none for the
+/// usual [`Room::AMPLE`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PackedRoom(Option<Arc<Room>>);
+
+impl PackedRoom {
+    /// `None` for [`Room::AMPLE`].
+    #[inline]
+    pub(super) fn limited(&self) -> Option<&Room> {
+        self.0.as_deref()
+    }
+}
+
+impl From<Room> for PackedRoom {
+    #[inline]
+    fn from(room: Room) -> Self {
+        Self((room != Room::AMPLE).then(|| Arc::new(room)))
+    }
+}
+
+impl Deref for PackedRoom {
+    type Target = Room;
+
+    #[inline]
+    fn deref(&self) -> &Room {
+        self.limited().unwrap_or(&Room::AMPLE)
+    }
 }
 
 /// A queue before it gets a message.

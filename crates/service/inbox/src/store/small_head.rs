@@ -92,7 +92,7 @@ impl SmallHead {
     pub(super) fn outcome(
         self,
         (header, message): (&EntryHeader, &Message),
-        (bounds, incarnation): (Bounds, u64),
+        (bounds, incarnation): (&Bounds, u64),
         is_shared: bool,
     ) -> Option<Outcome> {
         let long_from = u64::from(bounds.now_ms.and(bounds.long_from)?);
@@ -133,7 +133,8 @@ impl SmallHead {
         if lacks_room(messages, bytes) {
             return None;
         }
-        let bounds = if is_qos0 { bounds.for_qos0() } else { bounds };
+        let lowered = is_qos0.then(|| bounds.clone().for_qos0());
+        let bounds = lowered.as_ref().unwrap_or(bounds);
         if messages > bounds.messages || bytes > bounds.bytes {
             let may_drop = has_index || is_qos0 && bounds.drops_oldest_qos0;
             return (!may_drop).then_some(Outcome::Full);

@@ -265,6 +265,11 @@ impl Registry {
         self.tenants.limits(tenant)
     }
 
+    /// One of these limits. Takes no lock, and allocates nothing.
+    pub fn limit(&self, tenant: TenantNumber, quota: crate::Quota) -> Option<u64> {
+        self.tenants.limit(tenant, quota)
+    }
+
     /// Increases when the limits of a tenant change, but not for a new or deleted tenant.
     pub fn limits_version(&self) -> u64 {
         self.tenants.versions.quotas.load(Ordering::Acquire)

@@ -30,14 +30,6 @@ impl Registry {
         self.setting(tenant, |it| it.message_origin)
     }
 
-    /// The expiry interval of a message in a persistent queue, given the interval that its publisher has `asked` for.
-    pub fn queued_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {
-        self.setting(tenant, |it| {
-            let wanted = asked.or(it.default_queued_expiry_seconds);
-            wanted.into_iter().chain(it.max_queued_expiry_seconds).min()
-        })
-    }
-
     /// The expiry interval of a retained message, given the interval that its publisher has `asked` for.
     pub fn retained_expiry(&self, tenant: TenantNumber, asked: Option<u32>) -> Option<u32> {
         self.setting(tenant, |it| {

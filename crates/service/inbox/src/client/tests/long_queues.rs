@@ -25,7 +25,6 @@ fn insert_copies(
         key: None,
         bounds: Bounds {
             drops_held: false,
-            now_ms: None,
             long_from: None,
             ..bed.inbox.hub().bounds_with(&Settings::default(), None)
         },

@@ -71,7 +71,7 @@ impl Groups {
             let refuses = |state: Box<PartitionState>| {
                 let is_connected = || state.seats.iter().any(|it| it.row.connection.is_some());
                 !state.head.declared.is_deleted
-                    && state.head.refuses_publishers(room.as_ref(), is_connected)
+                    && state.head.refuses_publishers(room.as_deref(), is_connected)
             };
             if state.is_ok_and(|state| !state.is_some_and(refuses)) {
                 hub.full_groups.change(|keys| keys.remove(&asked));

@@ -184,7 +184,7 @@ pub(crate) struct GroupInsert {
     /// Whether the tenant is at its quota, and the message has no publisher that could be refused.
     pub(crate) is_beyond_quota: bool,
     /// `None` before cluster version 8. A room also stands for `is_beyond_quota`.
-    pub(crate) room: Option<crate::store::Room>,
+    pub(crate) room: Option<crate::store::PackedRoom>,
 }
 
 impl Action {

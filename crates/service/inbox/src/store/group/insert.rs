@@ -28,7 +28,7 @@ impl Work<'_, '_> {
             is_beyond_quota,
             room,
         } = insert;
-        let room = room.as_ref();
+        let room = room.as_deref();
         let record = key.map(|key| self.record_with(&message.publisher, key));
         if matches!(record, Some(None)) && !planted(Fault::MessagesTakenAgain) {
             return self.fullness(room);

@@ -18,7 +18,7 @@ fn absent() -> (Bed<Store>, Attached) {
 
 fn lose_message(bed: &mut Bed<Store>, opened: &Attached) {
     let mut insert = insert(opened.incarnation, "lost", Qos::AtLeastOnce);
-    insert.bounds.room = Some(Room::AMPLE.below(0));
+    insert.bounds.room = Some(Room::AMPLE.below(0).into());
     bed.apply(Command::Insert(insert));
 }
 

@@ -40,7 +40,7 @@ impl Test {
         let message = Arc::make_mut(&mut command.message);
         message.topic = Topic::new(topic.to_owned().into()).unwrap();
         message.expiry_seconds = expiry_seconds;
-        command.bounds = self.bounds;
+        command.bounds = self.bounds.clone();
         command
     }
 
@@ -153,7 +153,7 @@ fn expired_messages_do_not_make_a_session_refuse_publishers() {
     let check = CheckRoom {
         session: session(),
         incarnation,
-        bounds: test.bounds,
+        bounds: test.bounds.clone(),
     };
     assert_eq!(test.bed.apply(Command::CheckRoom(check)).0, Reply::Done);
 }

@@ -76,7 +76,7 @@ impl Test {
         let mut command = insert(self.opened.incarnation, text, qos);
         Arc::make_mut(&mut command.message).expiry_seconds = Some(1);
         command.targets = vec![command.targets[0].clone(); copies];
-        command.bounds = self.bounds;
+        command.bounds = self.bounds.clone();
         self.bed.apply(Command::Insert(command)).1
     }
 
@@ -285,7 +285,7 @@ fn a_new_session_does_not_inherit_the_totals_of_a_lost_one() {
     test.settle(1..10);
     test.connect_without([(META, Prefix::new(&session()).meta())]);
     let mut command = insert(test.opened.incarnation, "m", Qos::AtLeastOnce);
-    command.bounds = test.bounds;
+    command.bounds = test.bounds.clone();
     test.bed.apply(Command::Insert(command));
     test.bed.reopen();
     let opened = attached(test.bed.apply(Command::Attach(Box::new(attach_at(1_003)))));

@@ -135,7 +135,7 @@ fn a_mark_outlasts_a_reconciliation_and_the_connect_of_an_operator() {
     let mut bed = Bed::new(Store::default());
     let first = connected(&mut bed, 10);
     let mut dropped = insert(first.incarnation, "lost", Qos::AtLeastOnce);
-    dropped.bounds.room = Some(Room::AMPLE.below(0));
+    dropped.bounds.room = Some(Room::AMPLE.below(0).into());
     apply(&mut bed, &Command::Insert(dropped));
     reconcile(&mut bed, 20);
     assert!(!connected(&mut bed, 30).is_untold);

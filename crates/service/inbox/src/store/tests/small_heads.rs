@@ -197,7 +197,7 @@ fn any_sending() -> impl Strategy<Value = Sending> {
             drops_held: long_from.is_some(),
             now_ms: None,
             long_from,
-            room: room.map(|bytes| Room::AMPLE.below(bytes.into())),
+            room: room.map(|bytes| Room::AMPLE.below(bytes.into()).into()),
         },
     );
     let sizes = (one_of(&[1, 1, 1, 2, 3, 62]), one_of(&[1, 1, 300, 1_500]));
@@ -285,7 +285,7 @@ impl Replicas {
         insert.is_stored_once = AtEnd(sending.is_stored_once);
         insert.bounds = Bounds {
             now_ms: sending.bounds.long_from.map(|_| self.now_ms),
-            ..sending.bounds
+            ..sending.bounds.clone()
         };
         // A second copy for one session, as for the member of a group.
         insert.targets.insert(1, insert.targets[1].clone());

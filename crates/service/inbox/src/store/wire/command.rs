@@ -11,7 +11,6 @@ use super::{decode, encode};
 use crate::schema::{
     Reader, message_len, put_address, put_byte, put_reason, take_address, take_reason,
 };
-use crate::store::Room;
 use crate::store::command::{
     Attach, AttachMode, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach,
     End, EndRetained, Expire, Extend, Forget, Hold, InboundContent, IndexQueue, Insert,
@@ -19,6 +18,7 @@ use crate::store::command::{
     Reconcile, ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe,
     Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
 };
+use crate::store::{PackedRoom, Room};
 use crate::{DormantMark, EndReport, SessionLimits};
 
 const VERSION: u8 = 1;
@@ -119,10 +119,10 @@ const HAS_LONG_FROM: u8 = 1 << 3;
 const HAS_ROOM: u8 = 1 << 4;
 
 /// Nearly every insert has ample room, which takes one byte. A size is written plus one, so that "none" takes one too.
-impl Field for Room {
+impl Field for PackedRoom {
     #[inline]
     fn put(&self, out: &mut BytesMut) {
-        let is_limited = *self != Self::AMPLE;
+        let is_limited = self.limited().is_some();
         is_limited.put(out);
         if is_limited {
             (self.standard_messages, self.standard_bytes, self.lots).put(out);
@@ -141,11 +141,11 @@ impl Field for Room {
     #[inline]
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         if !bool::take(from)? {
-            return Ok(Self::AMPLE);
+            return Ok(Self::default());
         }
         let (standard_messages, standard_bytes, lots) = Field::take(from)?;
         let mut size = || from.varint().map(|it| it.wrapping_sub(1));
-        Ok(Self {
+        Ok(Self::from(Room {
             standard_messages,
             standard_bytes,
             on_disk: size()?,
@@ -154,7 +154,7 @@ impl Field for Room {
             absent_in_lots: size()?,
             lots,
             connected: size()?,
-        })
+        }))
     }
 }
 
@@ -207,7 +207,7 @@ impl Field for Bounds {
             long_from: (flags & HAS_LONG_FROM != 0)
                 .then(|| u32::take(from))
                 .transpose()?,
-            room: has_room.then(|| Room::take(from)).transpose()?,
+            room: has_room.then(|| PackedRoom::take(from)).transpose()?,
         })
     }
 }

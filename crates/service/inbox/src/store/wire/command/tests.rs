@@ -69,8 +69,8 @@ fn any_bounds() -> impl Strategy<Value = Bounds> {
             long_from: messages.checked_mul(2),
             room: match messages % 3 {
                 0 => None,
-                1 => Some(crate::store::Room::AMPLE),
-                _ => Some(crate::store::Room::AMPLE.below(bytes)),
+                1 => Some(crate::store::Room::AMPLE.into()),
+                _ => Some(crate::store::Room::AMPLE.below(bytes).into()),
             },
         }
     })
