@@ -9,12 +9,16 @@
 //! | [`Thread::job`] | work that ends by itself | a panic |
 //! | [`supervised`] | an async task that the node depends on | a panic |
 //! | [`scoped`] | a part of one request | never: the caller gets the panic |
+//!
+//! Background work that can fail without failing the node reports to a [`JobStatus`].
 
+mod job_status;
 mod supervisor;
 mod thread;
 
 #[cfg(test)]
 mod tests;
 
+pub use job_status::{FailingJob, JobStatus};
 pub use supervisor::{Failure, Supervisor, contain, supervised};
 pub use thread::{Stop, Thread, scoped};

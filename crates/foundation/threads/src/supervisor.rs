@@ -10,6 +10,8 @@ use std::sync::{Arc, OnceLock};
 use bifrust_planted::panics::Trigger;
 use parking_lot::Mutex;
 
+use crate::job_status::Jobs;
+
 thread_local! {
     static CURRENT: RefCell<Supervisor> = const { RefCell::new(Supervisor(None)) };
 }
@@ -47,6 +49,7 @@ struct State {
     failure: OnceLock<Failure>,
     callbacks: Mutex<Vec<Callback>>,
     trigger: Trigger,
+    jobs: Jobs,
 }
 
 impl Supervisor {
@@ -56,6 +59,7 @@ impl Supervisor {
             failure: OnceLock::new(),
             callbacks: Mutex::default(),
             trigger: Trigger::take(),
+            jobs: Jobs::default(),
         })))
     }
 
@@ -102,6 +106,10 @@ impl Supervisor {
     /// The first failure.
     pub fn failure(&self) -> Option<&Failure> {
         self.0.as_ref()?.failure.get()
+    }
+
+    pub(crate) fn jobs(&self) -> Option<&Jobs> {
+        self.0.as_ref().map(|state| &state.jobs)
     }
 
     pub(crate) fn panic_if_planted(&self) {

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 use bifrust_api::ClusterSlot;
 use bifrust_mqtt::{ListenerKind, Tls, TlsError, TlsMaterial};
 use bifrust_plugin_api::{Counter, Meter, Meters};
-use bifrust_threads::Thread;
+use bifrust_threads::{JobStatus, Thread};
 use bifrust_tls_files::{FileError, RevocationList, client_check, identity};
 
 pub(crate) use self::revocations::Revocations;
@@ -100,8 +100,7 @@ struct Watched {
     lists: Vec<RevocationList>,
     validities: Vec<Lifetime>,
     stamps: Vec<Option<Stamp>>,
-    /// The file because of which the latest reload has failed.
-    unusable: Option<PathBuf>,
+    reload: JobStatus,
 }
 
 /// The files of all listeners, before [`Certificates::watch`] starts to watch them.
@@ -138,7 +137,7 @@ impl Certificates {
             lists,
             validities: validities(files),
             stamps,
-            unusable: None,
+            reload: JobStatus::of_reload("reloading certificates"),
         });
         Ok(tls)
     }
@@ -163,13 +162,11 @@ impl Certificates {
             meters.counter(meter.label("outcome", outcome))
         };
         let (taken, failed) = (counter("taken"), counter("failed"));
-        let mut reporter = Reporter::new(meters.clone(), slot.clone(), config);
+        let mut reporter = Reporter::new(meters.clone(), slot, config);
         let mut report = move |watched: &[Watched]| {
             let lists = watched.iter().flat_map(|it| &it.lists);
             let reloaded = watched.iter().flat_map(|it| &it.validities);
             reporter.look(lists, reloaded, &fixed, SystemTime::now());
-            let paths = watched.iter().filter_map(|it| it.unusable.as_ref());
-            slot.set_failed_reloads(paths.map(|path| path.display().to_string()).collect());
         };
         report(&self.watched);
         let (mut watched, revocations) = (self.watched, self.revocations);
@@ -199,18 +196,15 @@ impl Watched {
             let replaced = self.tls.replace(&material);
             replaced.map_err(unusable(&self.files)).map(|()| lists)
         });
+        self.reload.report(&result);
         match result {
             Ok(lists) => {
                 self.lists = lists;
                 self.validities = validities(&self.files);
-                self.unusable = None;
                 taken.add(1);
                 tracing::info!(%path, "certificates reloaded");
             }
             Err(error) => {
-                let (CertificateError::Io { path, .. } | CertificateError::Tls { path, .. }) =
-                    &error;
-                self.unusable = Some(path.clone());
                 failed.add(1);
                 tracing::error!(%error, "could not reload certificates; the previous ones stay in \
                                          use");

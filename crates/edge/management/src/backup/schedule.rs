@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use bifrust_backup_store::{Observer, Plan};
 use bifrust_kv::Clock;
 use bifrust_plugin_api::{Meter, Meters};
-use bifrust_threads::{Stop, Thread, contain};
+use bifrust_threads::{JobStatus, Stop, Thread, contain};
 use tokio::runtime::Runtime;
 
 use self::attempt::{Attempt, Failure, Reason, Unread};
@@ -71,16 +71,21 @@ impl Drop for Scheduler {
     }
 }
 
-/// Tells a transfer that the node stops.
-#[derive(Default)]
-struct Stopping(AtomicBool);
+/// Tells a transfer that the node stops, and tells the health about an attempt that does not advance.
+struct Watcher {
+    is_stopping: AtomicBool,
+    /// The result of an attempt is in the [`ScheduleStatus`] instead, because a success on any node ends a failure.
+    attempt: JobStatus,
+    deletion: JobStatus,
+}
 
-impl Observer for Stopping {
+impl Observer for Watcher {
     fn is_cancelled(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     fn will_retry(&self, error: &bifrust_backup_store::Error) {
+        self.attempt.fail(error);
         tracing::warn!(%error, "a request of the scheduled backup has failed, and is repeated for up to 10 minutes");
     }
 }
@@ -91,19 +96,21 @@ impl BackupSchedule {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()?;
-        let (turns, stopping) = (
-            Turns::serve(&self.folder, &self.nodes, self.section.clone()),
-            Arc::<Stopping>::default(),
-        );
-        let seen = stopping.clone();
+        let turns = Turns::serve(&self.folder, &self.nodes, self.section.clone());
+        let watcher = Arc::new(Watcher {
+            is_stopping: AtomicBool::new(false),
+            attempt: JobStatus::new("the scheduled backup"),
+            deletion: JobStatus::new("deleting old backups"),
+        });
+        let seen = watcher.clone();
         let thread = Thread::service("backup-schedule", move |stop| {
             self.run(&Arc::new(runtime), &turns, &seen, stop)
         })?;
-        let thread = thread.on_stop(move || stopping.0.store(true, Ordering::Relaxed));
+        let thread = thread.on_stop(move || watcher.is_stopping.store(true, Ordering::Relaxed));
         Ok(Scheduler(thread.without_join_on_drop()))
     }
 
-    fn run(&self, runtime: &Arc<Runtime>, turns: &Turns, stopping: &Arc<Stopping>, stop: &Stop) {
+    fn run(&self, runtime: &Arc<Runtime>, turns: &Turns, watcher: &Arc<Watcher>, stop: &Stop) {
         let gauge = |name, help| self.meters.gauge(Meter::new(name, help));
         let succeeded = gauge(
             "bifrust_backup_last_success_timestamp_seconds",
@@ -158,10 +165,14 @@ impl BackupSchedule {
                 runtime,
                 turn: &turn,
                 calendar: &calendar,
-                stopping,
+                watcher,
             };
+            // Another node may make the next backup, and delete what this one could not.
+            watcher.deletion.succeed();
+            watcher.attempt.begin();
             // Otherwise a fault in a library would end one node after the other.
             let result = contain(|| attempt.run(&mut status, &mut unread));
+            watcher.attempt.succeed();
             match result.unwrap_or_else(|| {
                 Err(Failure::of_node(
                     "the program has a fault; the log says more",

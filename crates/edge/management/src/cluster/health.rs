@@ -54,6 +54,7 @@ const LOW_MEMORY: &str = "low on memory, so new clients may be refused and publi
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OwnNode {
     pub(crate) has_listeners: bool,
+    pub(crate) expects_others: bool,
     pub(crate) is_disk_full: bool,
     pub(crate) is_disk_hanging: bool,
 }

@@ -12,6 +12,7 @@ use bifrust_objects::Objects;
 use bifrust_plugin_api::{Gauge, Meter, Meters as _};
 use bifrust_storage::Store;
 use bifrust_text::time;
+use bifrust_threads::Supervisor;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::calendar::agreed_time;
@@ -61,6 +62,10 @@ pub struct HealthWatch {
     pub store: Store,
     /// Whether the node has ports for clients.
     pub has_listeners: bool,
+    /// Whether the node's config means it to be one of several nodes.
+    pub expects_others: bool,
+    /// Knows the background jobs of the node.
+    pub supervisor: Supervisor,
     /// Lists the nodes that are low on memory, including this one.
     pub low_on_memory: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
     /// Has the counters of logins, and gets the metric of the health.
@@ -91,16 +96,26 @@ impl HealthWatch {
             let meter = Meter::new("bifrust_health", help).label("state", state.name());
             (state, self.meters.gauge(meter))
         });
+        let failing_jobs = self.meters.gauge(Meter::new(
+            "bifrust_failing_jobs",
+            "Background jobs of this node that keep failing or hang. The health names them.",
+        ));
         let mut noticer = Noticer::default();
         self.publish(None, Arc::default(), noticer.look(&self));
-        self.run(gauges, noticer)
+        self.run(gauges, failing_jobs, noticer)
     }
 
-    async fn run(self, gauges: [(HealthState, Gauge); 3], mut noticer: Noticer) {
+    async fn run(
+        self,
+        gauges: [(HealthState, Gauge); 3],
+        failing_jobs: Gauge,
+        mut noticer: Noticer,
+    ) {
         let (mut surveyor, mut starts) = (Surveyor::default(), Arc::<Starts>::default());
         loop {
             let cluster = membership(&self.slot).await.ok();
             let mut noticed = noticer.look(&self);
+            failing_jobs.set(noticer.failing_jobs as i64);
             if let Some(cluster) = &cluster {
                 noticer.exchange(&self.slot, &mut noticed).await;
                 starts = Arc::new(starts.updated(&self.nodes, cluster).await);
@@ -123,6 +138,7 @@ impl HealthWatch {
             health: self.health.clone(),
             own: OwnNode {
                 has_listeners: self.has_listeners,
+                expects_others: self.expects_others,
                 is_disk_full: !self.store.admits_writes(),
                 is_disk_hanging: self.store.busy_for() >= HANGING_AFTER,
             },
@@ -148,6 +164,8 @@ struct Noticer {
     unused_sections: UnusedSections,
     expired_of_tenants: usize,
     next_count_at: Option<Instant>,
+    /// Number of this node's jobs that keep failing.
+    failing_jobs: usize,
 }
 
 impl Noticer {
@@ -159,7 +177,8 @@ impl Noticer {
             self.next_count_at = Some(at + COUNT_OBJECTS_EVERY);
         }
         let files = watch.slot.certificates();
-        let failed_reloads = watch.slot.failed_reloads().into_iter();
+        let jobs = watch.supervisor.failing_jobs(at);
+        self.failing_jobs = jobs.len();
         let busy = logins::refused(&watch.meters).remove(logins::BUSY);
         let backup = watch.slot.last_backup();
         let finished = backup.and_then(|it| time::parse_since_1970(&it.finished_at).ok());
@@ -170,7 +189,8 @@ impl Noticer {
         self.own = Notices {
             expired_of_listeners: notices::expired(&files, true, now),
             expired_of_others: notices::expired(&files, false, now),
-            failed_reloads: failed_reloads.take(notices::FILES_MAX).collect(),
+            failing_reloads: notices::failing(&jobs, true),
+            failing_jobs: notices::failing(&jobs, false),
             busy_logins: self.busy.update(at, busy.unwrap_or(0)),
             slow_logins: self.slow.update(at, logins::slow(&watch.meters)),
             full_queues: notices::full_queues(&watch.services),

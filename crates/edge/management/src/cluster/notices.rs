@@ -1,4 +1,4 @@
-//! What only one node can notice, although devices or operators suffer from it: expired or unusable certificates, logins that wait or
+//! What only one node can notice, although devices or operators suffer from it: expired certificates, failing jobs, logins that wait or
 //! are refused, full queues, stalled members of groups, routes that do not fit into memory,
 //! sections of the config without their tenant, and the state of backups.
 //!
@@ -12,6 +12,7 @@ use bifrust_inbox::{FullQueue, RoomWarnings};
 use bifrust_model::{DEFAULT_TENANT, TenantName, TenantNumber};
 use bifrust_mqtt::Services;
 use bifrust_registry::{Occupancy, Registry};
+use bifrust_threads::FailingJob;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -23,6 +24,12 @@ const LOGINS_MIN: u64 = 5;
 
 /// Maximum number of files or members in one list that a node publishes.
 pub(crate) const FILES_MAX: usize = 5;
+
+/// Maximum number of failing jobs that a node publishes. An outage makes several fail at once.
+pub(crate) const JOBS_MAX: usize = 10;
+
+/// Longer causes of failing jobs are cut, because all nodes get the notices.
+const CAUSE_BYTES_MAX: usize = 300;
 
 /// Longer client ids and filters are cut, because all nodes get the notices.
 const NAME_BYTES_MAX: usize = 100;
@@ -48,8 +55,10 @@ pub(crate) struct Notices {
     pub(crate) expired_of_listeners: Vec<String>,
     /// The other files with an expired certificate.
     pub(crate) expired_of_others: Vec<String>,
-    /// The changed files of certificates, keys and revocation lists that the node cannot use.
-    pub(crate) failed_reloads: Vec<String>,
+    /// The reloads of changed files that have failed, each with its cause.
+    pub(crate) failing_reloads: Vec<(String, String)>,
+    /// Some other background jobs that keep failing, each with its cause.
+    pub(crate) failing_jobs: Vec<(String, String)>,
     /// Number of logins that were refused as busy within [`LOGINS_WITHIN`].
     pub(crate) busy_logins: u64,
     /// Number of slow logins within that time.
@@ -127,6 +136,14 @@ pub(crate) fn expired(files: &[FileCertificate], of_listeners: bool, now: u64) -
         |it: &&FileCertificate| it.is_of_listener == of_listeners && it.expires_at < now;
     let wanted = files.iter().filter(is_wanted).take(FILES_MAX);
     wanted.map(|it| it.path.clone()).collect()
+}
+
+/// The [`Notices::failing_reloads`] or the [`Notices::failing_jobs`] among these jobs.
+pub(crate) fn failing(jobs: &[FailingJob], are_reloads: bool) -> Vec<(String, String)> {
+    let wanted = jobs.iter().filter(|it| it.is_reload == are_reloads);
+    let cut = |why: &str| why[..why.floor_char_boundary(CAUSE_BYTES_MAX)].to_owned();
+    let named = wanted.map(|it| (it.name.clone(), cut(&it.why)));
+    named.take(JOBS_MAX).collect()
 }
 
 /// Finds the [`Notices::unused_sections`] of this node.

@@ -1,6 +1,5 @@
 //! What the running node reports about its cluster, and lets operations do to it.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +57,6 @@ struct Inner {
     stuck_replicas: Mutex<StuckReplicas>,
     running_copies: Mutex<Vec<RunningCopy>>,
     certificates: Mutex<Vec<FileCertificate>>,
-    failed_reloads: Mutex<BTreeSet<String>>,
     last_backup: Mutex<Option<LastBackup>>,
     schedule_status: Mutex<Option<ScheduleStatus>>,
     findings: Mutex<Findings>,
@@ -158,15 +156,6 @@ impl ClusterSlot {
 
     pub(crate) fn certificates(&self) -> Vec<FileCertificate> {
         self.0.certificates.lock().clone()
-    }
-
-    /// Sets the paths of the changed certificate files that this node cannot use.
-    pub fn set_failed_reloads(&self, paths: BTreeSet<String>) {
-        *self.0.failed_reloads.lock() = paths;
-    }
-
-    pub(crate) fn failed_reloads(&self) -> BTreeSet<String> {
-        self.0.failed_reloads.lock().clone()
     }
 
     pub(crate) fn set_last_backup(&self, backup: LastBackup) {

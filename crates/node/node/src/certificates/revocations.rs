@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bifrust_storage::write_durably;
+use bifrust_threads::JobStatus;
 use bifrust_tls_files::Revoked;
 use parking_lot::Mutex;
 
@@ -25,7 +26,7 @@ struct State {
     is_saved: bool,
     /// The listeners read their files before the node holds the lock of its data folder.
     may_write: bool,
-    has_failed: bool,
+    saving: JobStatus,
 }
 
 impl Revocations {
@@ -47,7 +48,7 @@ impl Revocations {
                 all: Arc::new(all),
                 is_saved: true,
                 may_write: false,
-                has_failed: false,
+                saving: JobStatus::new("storing revocations"),
             })))),
             Err(cause) => Err(CertificateError::Io { path, cause }),
         }
@@ -79,15 +80,17 @@ impl Revocations {
 }
 
 impl State {
-    /// A revocation applies even if the disk is full, so a failure is only logged.
+    /// A revocation applies even if the disk is full, so a failure is only reported.
     fn save(&mut self) {
         if self.is_saved || !self.may_write {
             return;
         }
         let written = write_durably(&self.path, self.all.to_string().as_bytes());
         self.is_saved = written.is_ok();
-        if let Err(error) = written
-            && !self.has_failed
+        if self.is_saved {
+            self.saving.succeed();
+        } else if let Err(error) = written
+            && self.saving.fail(&error)
         {
             tracing::error!(
                 path = %self.path.display(),
@@ -95,7 +98,6 @@ impl State {
                 "could not store the revocations, and keeps trying; until then, a restart forgets those that client_crl lacks"
             );
         }
-        self.has_failed = !self.is_saved;
     }
 }
 

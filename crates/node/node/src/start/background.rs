@@ -142,6 +142,8 @@ fn start_watches(
         nodes: nodes.clone(),
         store: store.clone(),
         has_listeners: !config.listeners.is_empty(),
+        expects_others: (config.cluster.as_ref()).is_some_and(|it| it.expect != Some(1)),
+        supervisor: node.supervisor.clone(),
         low_on_memory: memory_guard::share_state(services, cluster, background),
         meters: front.meters.clone(),
         objects: front.objects.clone(),

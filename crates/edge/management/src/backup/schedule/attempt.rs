@@ -8,7 +8,7 @@ use bifrust_kv::backup::{Next, Reader};
 use tokio::runtime::Runtime;
 
 use super::turns::{BegunUpload, Turn};
-use super::{BackupSchedule, ScheduleStatus, Stopping};
+use super::{BackupSchedule, ScheduleStatus, Watcher};
 use crate::backup::Wish;
 use crate::cluster::calendar::Calendar;
 
@@ -78,7 +78,7 @@ pub(super) struct Attempt<'a> {
     pub(super) runtime: &'a Arc<Runtime>,
     pub(super) turn: &'a Turn<'a>,
     pub(super) calendar: &'a Calendar,
-    pub(super) stopping: &'a Arc<Stopping>,
+    pub(super) watcher: &'a Arc<Watcher>,
 }
 
 impl Attempt<'_> {
@@ -91,7 +91,7 @@ impl Attempt<'_> {
     ) -> Result<(), Failure> {
         let BackupSchedule { plan, cluster, .. } = self.schedule;
         // Opened for each attempt, so that renewed credentials need no restart.
-        let store = BackupStore::open(&plan.target, &plan.s3, self.stopping.clone())?;
+        let store = BackupStore::open(&plan.target, &plan.s3, self.watcher.clone())?;
         let mut own = BackupName::all(&store.list_scheduled()?);
         own.retain(|name| name.cluster == *cluster);
         let mut note_success =
@@ -150,7 +150,9 @@ impl Attempt<'_> {
             );
         }
         for name in expired {
+            self.watcher.attempt.progress();
             if let Err(error) = store.delete(&name.to_string()) {
+                self.watcher.deletion.fail(&error);
                 return tracing::warn!(%error, %name, "could not delete an old backup; without that right, remove backup.keep_last and backup.keep_days");
             }
             tracing::info!(%name, "deleted a backup that neither backup.keep_last nor backup.keep_days keeps");
@@ -213,6 +215,7 @@ impl Attempt<'_> {
             let next = reader.read(&mut &piece[..]).map_err(Failure::of_node)?;
             output.write(&piece)?;
             self.turn.note_progress();
+            self.watcher.attempt.progress();
             if let Next::End(_) = next {
                 break;
             }

@@ -17,6 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// mistake has answered by then.
 const HOPELESS_AFTER: Duration = Duration::from_secs(2);
 
+const ADD_NODES: &str = "add nodes that store data";
+
 /// The service without which clients are still served.
 const OPTIONAL: &str = "retain";
 
@@ -215,15 +217,25 @@ impl ClusterView<'_> {
             return None;
         }
         let storing = self.running().filter(|node| node.stores_data).count();
-        let remedy = if storing < wanted {
-            "add nodes that store data"
-        } else {
-            "the cluster is making more"
+        let is_alone = self.members().count() == 1;
+        let (state, remedy) = match (is_alone, self.seen.own.expects_others) {
+            (true, true) => (Degraded, self.why_alone()),
+            // A cluster that is meant to have one node is as healthy as a node without a cluster.
+            (true, false) => (Healthy, ADD_NODES.to_owned()),
+            _ if storing < wanted => (Degraded, ADD_NODES.to_owned()),
+            _ => (Degraded, "the cluster is making more".to_owned()),
         };
         let message = format!("some data has only {copies} of {wanted} replicas; {remedy}");
-        // A cluster of one node is as healthy as a node without a cluster.
-        let is_alone = self.members().count() == 1;
-        Some(Kind::FewCopies.cause(if is_alone { Healthy } else { Degraded }, message))
+        Some(Kind::FewCopies.cause(state, message))
+    }
+
+    fn why_alone(&self) -> String {
+        let link = self.cluster.refused.last();
+        let link = link.map(|it| format!(", and its link with {} {}", it.address, it.reason));
+        format!(
+            "this node is alone{}; let the other nodes join it, or set cluster.expect = 1",
+            link.unwrap_or_default()
+        )
     }
 
     fn catching_up_cause(&self) -> Option<HealthCause> {

@@ -11,7 +11,7 @@ use bifrust_registry::Occupancy;
 
 use super::NAMED_MAX;
 use super::kind::Kind;
-use crate::cluster::notices::{AllNotices, Notices};
+use crate::cluster::notices::{AllNotices, JOBS_MAX, Notices};
 
 /// The age at which a backup is overdue unless a config says otherwise. It leaves a day for a weekly backup.
 const BACKUP_OVERDUE_SECONDS: u64 = 8 * 86_400;
@@ -22,29 +22,70 @@ const SCHEDULED_OVERDUE_SECONDS: u64 = 6 * 3600;
 /// The health warns from this percentage of a limit of the registry on.
 const REGISTRY_PERCENT: u64 = 80;
 
+/// One list of a node's notices.
+type List<T> = fn(&Notices) -> &Vec<T>;
+
+/// The warnings that name the entries of one list, each with the words before the names.
+const NAMED: [(List<String>, Kind, &str); 6] = [
+    (
+        |it| &it.full_queues,
+        Kind::FullQueue,
+        "full queues have dropped or refused messages in the last minute",
+    ),
+    (
+        |it| &it.filling,
+        Kind::Filling,
+        "these have used at least half of what the disk or the quota leaves to them",
+    ),
+    (
+        |it| &it.evicted,
+        Kind::EndedSessions,
+        "the broker has ended sessions in the last hour, because the disk was nearly full",
+    ),
+    (
+        |it| &it.never_resumed,
+        Kind::NeverResumed,
+        "sessions hold much, and their clients have never come back",
+    ),
+    (
+        |it| &it.marked_sessions,
+        Kind::MarkedSession,
+        "sessions are marked, because they have lost messages of which their clients do not know yet",
+    ),
+    (
+        |it| &it.stalled_members,
+        Kind::StalledMember,
+        "members hold up their group, because they do not acknowledge their oldest message",
+    ),
+];
+
 /// `name` names the nodes with some ids, as in "nodes a and b".
 pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<HealthCause> {
     let mut causes = Vec::new();
-    for (path, nodes) in files(all, |it| &it.expired_of_listeners) {
+    for (path, nodes) in entries(all, |it| &it.expired_of_listeners).take(NAMED_MAX) {
         let message = format!(
             "the certificate in {path} on {} has expired, so clients refuse its listener; renew the certificate",
             name(&nodes)
         );
         causes.push(Kind::ExpiredCertificate.cause(Degraded, message));
     }
-    for (path, nodes) in files(all, |it| &it.expired_of_others) {
+    for (path, nodes) in entries(all, |it| &it.expired_of_others).take(NAMED_MAX) {
         let message = format!(
             "a certificate in {path} on {} has expired, so peers may refuse it; renew the certificate",
             name(&nodes)
         );
         causes.push(Kind::ExpiredCertificate.warning(message));
     }
-    for (path, nodes) in files(all, |it| &it.failed_reloads) {
+    for ((job, why), nodes) in entries(all, |it| &it.failing_reloads).take(JOBS_MAX) {
         let message = format!(
-            "{path} on {} cannot be used, so the previous certificates stay in use and a restart would fail; the log says why",
+            "{job} has failed on {}, so the previous content stays in use and a restart may fail: {why}",
             name(&nodes)
         );
         causes.push(Kind::FailedReload.warning(message));
+    }
+    for ((job, why), nodes) in entries(all, |it| &it.failing_jobs).take(JOBS_MAX) {
+        let message = format!("{job} keeps failing on {}: {why}", name(&nodes));
+        causes.push(Kind::JobFailing.warning(message));
     }
     if all.expired_of_tenants > 0 {
         // No names, because a node that is cut off shows its health to keys that it cannot confirm.
@@ -65,38 +106,13 @@ pub(super) fn causes(all: &AllNotices, name: &dyn Fn(&[&str]) -> String) -> Vec<
             format!("{count} logins on {nodes} waited at least {seconds} s in the last minute");
         causes.push(Kind::SlowLogins.warning(message));
     }
-    causes.extend(names(all, |it| &it.full_queues).map(|queues| {
-        Kind::FullQueue.warning(format!(
-            "full queues have dropped or refused messages in the last minute: {queues}"
-        ))
-    }));
-    causes.extend(names(all, |it| &it.filling).map(|holders| {
-        Kind::Filling.warning(format!(
-            "these have used at least half of what the disk or the quota leaves to them: {holders}"
-        ))
-    }));
-    causes.extend(names(all, |it| &it.evicted).map(|sessions| {
-        Kind::EndedSessions.warning(format!(
-            "the broker has ended sessions in the last hour, because the disk was nearly full: {sessions}"
-        ))
-    }));
-    causes.extend(names(all, |it| &it.never_resumed).map(|sessions| {
-        Kind::NeverResumed.warning(format!(
-            "sessions hold much, and their clients have never come back: {sessions}"
-        ))
-    }));
-    causes.extend(names(all, |it| &it.marked_sessions).map(|sessions| {
-        Kind::MarkedSession.warning(format!(
-            "sessions are marked, because they have lost messages of which their clients do not know yet: {sessions}"
-        ))
-    }));
-    causes.extend(names(all, |it| &it.stalled_members).map(|members| {
-    Kind::StalledMember.warning(format!("members hold up their group, because they do not acknowledge their oldest message: {members}"))
-}));
+    for (list, kind, what) in NAMED {
+        causes.extend(names(all, list).map(|names| kind.warning(format!("{what}: {names}"))));
+    }
     causes.extend(partial_routes(all, name).map(|message| Kind::PartialRoutes.warning(message)));
     causes
         .extend(differing_sections(all, name).map(|message| Kind::ConfigDiffers.warning(message)));
-    for (warning, nodes) in files(all, |it| &it.unused_sections) {
+    for (warning, nodes) in entries(all, |it| &it.unused_sections).take(NAMED_MAX) {
         causes.push(Kind::UnusedSection.warning(format!("on {}, {warning}", name(&nodes))));
     }
     causes.extend(failed_backup(all, name).map(|message| Kind::BackupFailed.warning(message)));
@@ -120,7 +136,7 @@ fn full_registry(registry: &Occupancy) -> impl Iterator<Item = String> {
 }
 
 /// The first few names in one list of the notices; `None` without any. A node does not publish all that it knows.
-fn names(all: &AllNotices, list: fn(&Notices) -> &Vec<String>) -> Option<String> {
+fn names(all: &AllNotices, list: List<String>) -> Option<String> {
     let names = BTreeSet::from_iter(all.by_node.values().flat_map(list));
     let first = Vec::from_iter(names.iter().take(NAMED_MAX).map(|it| it.as_str())).join(", ");
     let rest = if names.len() >= NAMED_MAX {
@@ -131,15 +147,15 @@ fn names(all: &AllNotices, list: fn(&Notices) -> &Vec<String>) -> Option<String>
     (!names.is_empty()).then(|| first + rest)
 }
 
-/// The first few entries in one list of the notices, each with the ids of its nodes.
-fn files(all: &AllNotices, list: fn(&Notices) -> &Vec<String>) -> Vec<(&str, Vec<&str>)> {
-    let mut files = BTreeMap::<&str, Vec<&str>>::new();
+/// The entries in one list of the notices, each with the ids of its nodes.
+fn entries<T: Ord>(all: &AllNotices, list: List<T>) -> impl Iterator<Item = (&T, Vec<&str>)> {
+    let mut entries = BTreeMap::<&T, Vec<&str>>::new();
     for (node, notices) in &all.by_node {
-        for path in list(notices) {
-            files.entry(path.as_str()).or_default().push(node.as_str());
+        for entry in list(notices) {
+            entries.entry(entry).or_default().push(node.as_str());
         }
     }
-    files.into_iter().take(NAMED_MAX).collect()
+    entries.into_iter()
 }
 
 /// The sum of one number of the notices, and the ids of the nodes that add to it; `None` if none does.
@@ -176,9 +192,15 @@ fn differing_sections(
         }
     }
     sections.into_iter().filter_map(move |(section, by_hash)| {
-let fewest = by_hash.values().min_by_key(|nodes| nodes.len()).filter(|_| by_hash.len() > 1)?;
-Some(format!("the section [{section}] of {} is not the one that the other nodes have; correct the config, and restart the nodes that had the wrong one", name(fewest)))
-})
+        let fewest = by_hash.values().min_by_key(|nodes| nodes.len())?;
+        (by_hash.len() > 1).then(|| {
+            format!(
+                "the section [{section}] of {} is not the one that the other nodes have; correct the config, and \
+                 restart the nodes that had the wrong one",
+                name(fewest)
+            )
+        })
+    })
 }
 
 /// The latest failure of a scheduled backup, unless any node has succeeded since.

@@ -258,6 +258,32 @@ fn unfit_nodes_and_missing_copies_degrade_a_cluster() {
 }
 
 #[test]
+fn a_node_that_is_alone_but_expects_others_is_degraded_and_names_the_refusal() {
+    let mut scene = Scene::of(&[("a", "mqtt,store", "alive")]);
+    scene.cluster["fewest_copies"] = json!(1);
+    scene.cluster["refused"] = json!([{"address": "10.0.0.2:1", "reason": "was refused"}]);
+    let own = OwnNode {
+        expects_others: true,
+        ..OwnNode::default()
+    };
+    let health = scene.observe(|seen| assess(&Observation { own, ..*seen }));
+    assert_eq!(health.state, Degraded);
+    let message = &health.causes[0].message;
+    assert!(message.contains("with 10.0.0.2:1 was refused"), "{message}");
+}
+
+#[test]
+fn a_failing_job_is_one_warning_for_all_its_nodes() {
+    let mut scene = Scene::standard("alive", "alive");
+    for node in ["b", "c"] {
+        scene.notice(node, json!({"failing_jobs": [["metering", "no answer"]]}));
+    }
+    let warning = "metering keeps failing on nodes b and c: no answer";
+    scene.assert(Healthy, &[warning]);
+    assert!(scene.health().causes[0].is_warning);
+}
+
+#[test]
 fn a_running_node_that_is_low_on_memory_degrades_the_cluster() {
     let low_on_memory = &["b".to_owned(), "gone".to_owned()];
     let scene = Scene::standard("alive", "alive");
@@ -281,6 +307,7 @@ fn a_single_node_depends_on_its_readiness_and_its_disk() {
             readiness,
             own: OwnNode {
                 has_listeners: true,
+                expects_others: false,
                 is_disk_full,
                 is_disk_hanging,
             },
@@ -356,13 +383,13 @@ fn only_the_expired_certificate_of_a_listener_changes_the_state() {
     );
     scene.notice(
         "c",
-        json!({"busy_logins": 30, "slow_logins": 9, "failed_reloads": ["tls.key"]}),
+        json!({"busy_logins": 30, "slow_logins": 9, "failing_reloads": [["the reload", "no key"]]}),
     );
     scene.assert(
         Healthy,
         &[
             "a certificate in ca.pem on node b has expired, so peers may refuse it; renew the certificate",
-            "tls.key on node c cannot be used, so the previous certificates stay in use and a restart would fail; the log says why",
+            "the reload has failed on node c, so the previous content stays in use and a restart may fail: no key",
             "hosts or authorities of tenants have an expired certificate (2 in all); `bifrust dashboard` lists them",
             "nodes b and c refused 37 logins as busy in the last minute",
             "9 logins on node c waited at least 2 s in the last minute",
