@@ -4,8 +4,8 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bifrust_providers::decode_text;
 use bifrust_registry::{Object, Target};
+use bifrust_text::text_file::{decode_text, read_small};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use crate::{Fields, SECRET_FIELDS, stored_fields};
@@ -29,8 +29,9 @@ impl Keyring {
             return Ok(Self::default());
         };
         let read = || {
-            let bytes =
-                std::fs::read(path).map_err(|error| format!("it cannot be read: {error}"))?;
+            let bytes = std::fs::File::open(path)
+                .and_then(read_small)
+                .map_err(|error| format!("it cannot be read: {error}"))?;
             Self::parse(
                 &decode_text(bytes).map_err(|error| format!("line {}: {error}", error.line))?,
             )

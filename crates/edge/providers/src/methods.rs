@@ -20,7 +20,6 @@ mod share;
 mod tests;
 
 use std::fmt;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -205,14 +204,9 @@ fn read_text(path: &Path) -> Result<String, String> {
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
-    let (mut bytes, shown) = (Vec::new(), path.display());
     std::fs::File::open(path)
-        .and_then(|file| file.take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("{shown} cannot be read: {error}"))?;
-    if bytes.len() as u64 > INPUT_BYTES_MAX {
-        return Err(format!("{shown} is larger than {INPUT_BYTES_MAX} bytes"));
-    }
-    Ok(bytes)
+        .and_then(|file| bifrust_text::text_file::read_at_most(file, INPUT_BYTES_MAX))
+        .map_err(|error| format!("{} cannot be read: {error}", path.display()))
 }
 
 /// The beginning of a server's text, for an error or a refusal.

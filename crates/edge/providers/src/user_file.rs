@@ -226,7 +226,10 @@ impl UserFile {
             }
             Err(error) => return Err(self.io(error)),
         }
-        let bytes = fs::read(&self.path).map_err(|error| self.io(error))?;
+        // A pipe or a device has no length.
+        let bytes = File::open(&self.path)
+            .and_then(|file| bifrust_text::text_file::read_at_most(file, FILE_BYTES_MAX))
+            .map_err(|error| self.io(error))?;
         let text = decode_text(bytes)
             .map_err(|error| self.invalid(error.line, error.message.to_owned()))?;
         if text.trim().is_empty() {

@@ -1,5 +1,26 @@
 //! Reads text files as editors save them: UTF-8 with or without a byte-order mark, or UTF-16 with
-//! one.
+//! one. Limits the size of files that are read whole.
+
+use std::io::{self, Read};
+
+/// The limit for a key, a secret or another small file.
+const SMALL_BYTES_MAX: u64 = 4 << 20;
+
+/// Reads a key, a secret or another small file. A wrong path may name a backup, or a device without an end.
+pub fn read_small(file: impl Read) -> io::Result<Vec<u8>> {
+    read_at_most(file, SMALL_BYTES_MAX)
+}
+
+/// Reads a whole file, or fails as soon as it exceeds the limit, which is a multiple of 1 MiB.
+pub fn read_at_most(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if file.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        let mib = bytes_max >> 20;
+        let message = format!("the file is larger than {mib} MiB; check that it is the right one");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
 
 /// The first invalid place in a text file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,6 +105,14 @@ mod tests {
         ] {
             assert_eq!(decode_text(bytes).as_deref(), Ok(text));
         }
+    }
+
+    #[test]
+    fn a_file_may_reach_its_limit_but_not_exceed_it() {
+        let whole = read_small(io::repeat(1).take(SMALL_BYTES_MAX)).unwrap();
+        assert_eq!(whole.len() as u64, SMALL_BYTES_MAX);
+        let error = read_small(io::repeat(1)).unwrap_err();
+        assert!(error.to_string().contains("larger than 4 MiB"), "{error}");
     }
 
     #[test]

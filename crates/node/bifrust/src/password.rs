@@ -39,7 +39,9 @@ pub(crate) fn read_with_hint(file: Option<&Path>, hint: &str) -> anyhow::Result<
 
 /// The password in `file`, without its last line break.
 pub(crate) fn from_file(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
+    let bytes = std::fs::File::open(file)
+        .and_then(bifrust_text::text_file::read_small)
+        .with_context(|| file.display().to_string())?;
     Ok(without_line_end(without_mark(bytes)))
 }
 

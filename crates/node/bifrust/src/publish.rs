@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bifrust_mqtt_codec::{Ack, ForwardBuilder, Packet, PacketId, Publish, PublishProperties, Qos};
+use bifrust_text::text_file::read_at_most;
 use bytes::Bytes;
 use clap::Args;
 
@@ -17,8 +18,8 @@ use crate::{exit, signals};
 
 /// Maximum number of unacknowledged messages when lines are published.
 const WINDOW: usize = 100;
-/// Maximum length of a line, which becomes one message.
-const LINE_BYTES_MAX: u64 = 256 << 20;
+/// Maximum size of a file, of stdin or of a line, each of which becomes one message.
+const PAYLOAD_BYTES_MAX: u64 = 256 << 20;
 
 /// Publish messages
 #[derive(Args, Debug)]
@@ -151,14 +152,14 @@ fn payload(source: &Source) -> anyhow::Result<Option<Bytes>> {
         Source {
             file: Some(path), ..
         } => {
-            let bytes = std::fs::read(path).with_context(|| path.display().to_string())?;
+            let bytes = std::fs::File::open(path)
+                .and_then(|file| read_at_most(file, PAYLOAD_BYTES_MAX))
+                .with_context(|| path.display().to_string())?;
             Some(bytes.into())
         }
         Source { stdin: true, .. } => {
-            let mut bytes = Vec::new();
-            std::io::stdin()
-                .read_to_end(&mut bytes)
-                .context("cannot read stdin")?;
+            let bytes =
+                read_at_most(std::io::stdin(), PAYLOAD_BYTES_MAX).context("cannot read stdin")?;
             Some(bytes.into())
         }
         Source { lines: true, .. } => None,
@@ -260,7 +261,7 @@ impl Publisher<'_> {
                 for () in permitted {
                     let mut line = Vec::new();
                     let read = (&mut stdin)
-                        .take(LINE_BYTES_MAX)
+                        .take(PAYLOAD_BYTES_MAX)
                         .read_until(b'\n', &mut line);
                     let input = match read {
                         Ok(0) | Err(_) => Input::NoMoreLines,

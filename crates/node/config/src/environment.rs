@@ -82,7 +82,9 @@ fn value(
     if text.is_empty() && !key.restricts {
         return Ok(None);
     }
-    let content = std::fs::read(text).map_err(|error| error.to_string());
+    let content = std::fs::File::open(text)
+        .and_then(bifrust_text::text_file::read_small)
+        .map_err(|error| error.to_string());
     let content = content.and_then(|bytes| {
         bifrust_text::text_file::decode_text(bytes).map_err(|error| error.to_string())
     });

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::Read as _;
 
 use bifrust_model::{TenantName, tenant_of};
 use bifrust_registry::NAME_BYTES_MAX;
@@ -83,11 +82,8 @@ pub(crate) fn read(environment: &[(String, String)]) -> Result<Option<FirstUser>
 
 /// The text of a file, without the line breaks that editors add at its end.
 fn read_password(path: &str) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    // Enough to find out that a password in UTF-16 is too long.
-    let limit = 4 * (PASSWORD_BYTES_MAX as u64 + 1);
-    File::open(path)
-        .and_then(|file| file.take(limit).read_to_end(&mut bytes))
+    let bytes = File::open(path)
+        .and_then(bifrust_text::text_file::read_small)
         .map_err(|error| format!("{path} cannot be read: {error}"))?;
     let text = bifrust_providers::decode_text(bytes).map_err(|error| format!("{path}: {error}"))?;
     Ok(text.trim_end_matches(['\n', '\r']).to_owned())

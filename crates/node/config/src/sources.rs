@@ -11,6 +11,9 @@ use crate::{Config, Effective, assemble, document, environment, keys, retired};
 /// The config file that is read if none is named.
 pub const DEFAULT_FILE: &str = "/etc/bifrust/bifrust.toml";
 
+/// Room for the sections of thousands of tenants.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+
 /// Options of the command line.
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
@@ -71,7 +74,8 @@ impl Sources {
                 message,
             })
         };
-        let text = match std::fs::read(path) {
+        let read = |file| bifrust_text::text_file::read_at_most(file, FILE_BYTES_MAX);
+        let text = match std::fs::File::open(path).and_then(read) {
             Ok(bytes) => {
                 let text = bifrust_providers::decode_text(bytes);
                 let text = text.map_err(|error| problem(error.line, error.to_string()))?;

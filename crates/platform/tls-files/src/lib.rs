@@ -112,8 +112,13 @@ pub fn without_private_keys(text: &str) -> String {
     written.collect()
 }
 
+fn read_bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    // The revocation list of a large authority has millions of entries.
+    bifrust_text::text_file::read_at_most(std::fs::File::open(path)?, 128 << 20)
+}
+
 fn read<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, io::Error>) -> Result<T, FileError> {
-    let parsed = std::fs::read(path).and_then(|bytes| parse(&bytes));
+    let parsed = read_bytes(path).and_then(|bytes| parse(&bytes));
     parsed.map_err(|cause| FileError {
         path: path.to_owned(),
         cause,

@@ -25,7 +25,7 @@ pub fn system_authorities() -> Vec<CertificateDer<'static>> {
     let in_folders = entries.flat_map(|entry| fs::canonicalize(entry.path()));
     let files: BTreeSet<_> = in_folders.filter(|it| it.is_file()).chain(file).collect();
     let mut all = Vec::new();
-    for bytes in files.iter().flat_map(fs::read) {
+    for bytes in files.iter().flat_map(crate::read_bytes) {
         let text = pem::text(&bytes).unwrap_or_default();
         for block in pem::blocks(&text) {
             if let Ok(Entry::Trusted(certificate)) = of_block(&block, &[Purpose::ServerAuth]) {

@@ -18,7 +18,7 @@ mod topics;
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -127,18 +127,9 @@ pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 fn read(file: &Path) -> Result<String, Mistake> {
-    let mut bytes = Vec::new();
-    (File::open(file).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)))
+    let bytes = File::open(file)
+        .and_then(|file| bifrust_text::text_file::read_at_most(file, FILE_BYTES_MAX))
         .map_err(|error| (0, format!("cannot be read: {error}")))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err((
-            0,
-            format!(
-                "is larger than {} MiB; is it an acl.conf?",
-                FILE_BYTES_MAX >> 20
-            ),
-        ));
-    }
     decode_text(bytes).map_err(|error| (error.line, error.message.to_owned()))
 }
 

@@ -4,7 +4,7 @@ use std::path::{self, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow};
-use bifrust_text::text_file::decode_text;
+use bifrust_text::text_file::{decode_text, read_small};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
@@ -128,7 +128,11 @@ impl GivenCertificate {
     pub(super) fn read(cert: &Path, key: &Path) -> anyhow::Result<Self> {
         bifrust_tls_files::identity(cert, key)?;
         let text = |path: &Path| {
-            let text = || anyhow::Ok(decode_text(std::fs::read(path)?)?);
+            let text = || {
+                anyhow::Ok(decode_text(
+                    std::fs::File::open(path).and_then(read_small)?,
+                )?)
+            };
             text().with_context(|| path.display().to_string())
         };
         Ok(Self {

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use anyhow::Context as _;
-use bifrust_text::text_file::decode_text;
+use bifrust_text::text_file::{decode_text, read_small};
 use clap::{Args, Subcommand};
 use rcgen::KeyPair;
 
@@ -128,7 +128,11 @@ fn new_authority(folder: &Path) -> anyhow::Result<String> {
 }
 
 fn read_text(path: &Path) -> anyhow::Result<String> {
-    let text = || anyhow::Ok(decode_text(std::fs::read(path)?)?);
+    let text = || {
+        anyhow::Ok(decode_text(
+            std::fs::File::open(path).and_then(read_small)?,
+        )?)
+    };
     text().with_context(|| format!("cannot read {}", path.display()))
 }
 

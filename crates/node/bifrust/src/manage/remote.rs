@@ -60,7 +60,9 @@ pub(super) fn given_key(file: Option<&Path>) -> anyhow::Result<Option<String>> {
 }
 
 pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let bytes = std::fs::File::open(path)
+        .and_then(bifrust_text::text_file::read_small)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     let text = bifrust_providers::decode_text(bytes);
     text.map_err(|error| anyhow::anyhow!("{}:{}: {}", path.display(), error.line, error.message))
 }

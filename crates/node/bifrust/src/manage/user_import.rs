@@ -23,6 +23,9 @@ use crate::escape::printable;
 /// The size of a file that a node accepts.
 const FILE_BYTES_MAX: usize = 32 << 20;
 
+/// The limit for what is held in memory: a users file, or a pipe, which cannot be read twice.
+const HELD_BYTES_MAX: u64 = 512 << 20;
+
 /// Interval between two requests for the progress.
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
@@ -332,7 +335,7 @@ impl ImportArguments {
 /// The bytes of the file, or else the open file if it is too large for one request. A pipe is always read to its end,
 /// because it cannot be read twice, and its passwords must not reach a disk. So is TOML, which has no parts.
 fn read(path: &Path) -> std::io::Result<(Vec<u8>, Option<File>)> {
-    let mut source: Box<dyn Read> = if path == Path::new("-") {
+    let source: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
         let file = File::open(path)?;
@@ -343,8 +346,7 @@ fn read(path: &Path) -> std::io::Result<(Vec<u8>, Option<File>)> {
         }
         Box::new(file)
     };
-    let mut bytes = Vec::new();
-    source.read_to_end(&mut bytes)?;
+    let bytes = bifrust_text::text_file::read_at_most(source, HELD_BYTES_MAX)?;
     Ok((bytes, None))
 }
 

@@ -13,7 +13,9 @@ const REQUESTS_PER_SECOND: u64 = 1000;
 
 /// The error does not repeat the file's name, which may be the token itself by mistake.
 fn read_token(file: &str) -> Result<String, String> {
-    let bytes = std::fs::read(file).map_err(|error| format!("the file cannot be read: {error}"))?;
+    let bytes = std::fs::File::open(file)
+        .and_then(bifrust_text::text_file::read_small)
+        .map_err(|error| format!("the file cannot be read: {error}"))?;
     bifrust_providers::decode_text(bytes).map_err(|error| error.to_string())
 }
 

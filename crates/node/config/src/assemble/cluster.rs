@@ -234,7 +234,9 @@ impl Assembly<'_> {
             (None, None) => return None,
             (Some(secret), None) => (name, Ok(secret.to_owned())),
             (None, Some(file)) => {
-                let read = std::fs::read_to_string(file);
+                let read = std::fs::File::open(file)
+                    .and_then(bifrust_text::text_file::read_small)
+                    .and_then(|bytes| std::io::read_to_string(&bytes[..]));
                 (
                     file_name,
                     read.map_err(|error| unreadable_key(file, name, &error)),

@@ -238,7 +238,9 @@ impl Assembly<'_> {
     /// The text of the file that a key names.
     fn text_of(&mut self, key: &str) -> Option<String> {
         let path = self.values.text(key)?;
-        let bytes = std::fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"));
+        let bytes = std::fs::File::open(path)
+            .and_then(bifrust_text::text_file::read_small)
+            .map_err(|error| format!("{path} cannot be read: {error}"));
         let text = bytes.and_then(|bytes| {
             bifrust_providers::decode_text(bytes)
                 .map_err(|error| format!("{path}:{}: {error}", error.line))

@@ -3,13 +3,12 @@
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::fs::File;
-use std::io::Read as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bifrust_text::problem::{Place, Problem, Problems};
 use bifrust_text::suggest;
-use bifrust_text::text_file::{decode_text, explain_lookalike};
+use bifrust_text::text_file::{decode_text, explain_lookalike, read_at_most};
 use bifrust_text::units::Unit;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -34,12 +33,9 @@ pub(super) struct Document<'a> {
 
 /// The text of a file; otherwise the line of the mistake, or 0, and what it is.
 pub(super) fn read_text(path: &Path) -> Result<String, (usize, String)> {
-    let mut bytes = Vec::new();
-    let read =
-        File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| (0, format!("cannot be read: {error}")))? as u64 > FILE_BYTES_MAX {
-        return Err((0, format!("is larger than {} MiB", FILE_BYTES_MAX >> 20)));
-    }
+    let bytes = File::open(path)
+        .and_then(|file| read_at_most(file, FILE_BYTES_MAX))
+        .map_err(|error| (0, format!("cannot be read: {error}")))?;
     decode_text(bytes).map_err(|error| (error.line, error.message.to_owned()))
 }
 

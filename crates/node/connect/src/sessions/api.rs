@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use bifrust_http_client::{Client, Config, RequestError, Response};
-use bifrust_text::text_file::decode_text;
+use bifrust_text::text_file::{decode_text, read_small};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -25,8 +25,9 @@ impl Api {
             "this command needs the API of BifRust; add api = \"http://HOST:8091\" to [source] in the config",
         )?;
         if let Some(file) = key_file {
-            let key =
-                std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+            let key = std::fs::File::open(file)
+                .and_then(read_small)
+                .with_context(|| format!("cannot read {}", file.display()))?;
             let key = decode_text(key)
                 .map_err(|error| anyhow::anyhow!("{}: {}", file.display(), error.message))?;
             clients.headers = vec![("authorization".to_owned(), format!("Bearer {}", key.trim()))];

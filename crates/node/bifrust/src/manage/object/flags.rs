@@ -1,6 +1,5 @@
 //! The flags and columns of each kind of object.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -359,16 +358,10 @@ impl Flags for Ban {
 }
 
 fn read<E: Error>(path: &Path) -> Result<String, E> {
-    let (mut bytes, name) = (Vec::new(), path.display());
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| E::custom(format!("cannot read {name}: {error}")))? as u64
-        > FILE_BYTES_MAX
-    {
-        return Err(E::custom(format!(
-            "{name} is larger than {FILE_BYTES_MAX} bytes"
-        )));
-    }
+    let name = path.display();
+    let bytes = std::fs::File::open(path)
+        .and_then(|file| bifrust_text::text_file::read_at_most(file, FILE_BYTES_MAX))
+        .map_err(|error| E::custom(format!("cannot read {name}: {error}")))?;
     // A SEQUENCE with a long length begins all files in DER, and no text.
     if matches!(bytes[..], [0x30, 0x81..=0x83, ..]) {
         return Err(E::custom(format!(
