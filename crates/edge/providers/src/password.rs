@@ -43,7 +43,7 @@ use bifrust_plugin_api::{
     Access, Action, Answer, Auth, AuthAnswer, AuthError, AuthMethod, AuthRequest, ExchangeAnswer,
     ExchangeRequest, Granted, Refusal, Review,
 };
-use bifrust_threads::Thread;
+use bifrust_threads::{JobStatus, Thread};
 
 use self::account::Account;
 use self::accounts::Accounts;
@@ -96,6 +96,7 @@ pub struct PasswordAuth {
 #[derive(Debug)]
 struct Inner {
     file: UserFile,
+    reloading: JobStatus,
     accounts: Accounts,
     fingerprint: AtomicU64,
     /// Derives the SCRAM salts of users that do not exist.
@@ -121,6 +122,7 @@ impl PasswordAuth {
         let inner = Arc::new(Inner {
             fingerprint: UserFile::fingerprint(&content.users).into(),
             file,
+            reloading: JobStatus::of_reload("reloading the users file"),
             accounts: Accounts::new(&content.users),
             unknown_users_key,
             new_proofs: Arc::default(),

@@ -1,11 +1,11 @@
-//! Counts what each sink has sent and dropped, and writes its trouble to the log.
+//! Counts what each sink has sent and dropped, and tells the log and the health of its trouble.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bifrust_plugin_api::{Counter, Gauge, Meter, Meters};
-use bifrust_threads::Thread;
+use bifrust_threads::{JobStatus, Thread};
 use parking_lot::Mutex;
 
 use crate::pump::Failure;
@@ -24,6 +24,9 @@ pub(crate) struct Counters {
     pub(crate) name: String,
     pub(crate) queued: Gauge,
     pub(crate) full: Counter,
+    pub(crate) sending: JobStatus,
+    /// Fails while the queue overflows although the sink sends.
+    queueing: JobStatus,
     sent: Counter,
     refused: Counter,
     failed: Counter,
@@ -41,10 +44,22 @@ struct Log {
     /// The number of dropped items at the last line.
     dropped: u64,
     written_at: Option<Instant>,
+    /// The number of items that had found the queue full at the last check.
+    overflowed: u64,
 }
 
 impl Counters {
+    /// For a sink of the config.
     pub(crate) fn new(name: &str, meters: &dyn Meters) -> Arc<Self> {
+        Self::with_status(name, meters, || JobStatus::new(format!("the sink {name}")))
+    }
+
+    /// For the sinks of all tenants. Each tenant sees the trouble of its own, and none can raise a warning in the health.
+    pub(crate) fn of_tenants(name: &str, meters: &dyn Meters) -> Arc<Self> {
+        Self::with_status(name, meters, JobStatus::default)
+    }
+
+    fn with_status(name: &str, meters: &dyn Meters, status: impl Fn() -> JobStatus) -> Arc<Self> {
         let meter = |metric, help| Meter::new(metric, help).label("sink", name);
         Arc::new(Self {
             name: name.to_owned(),
@@ -63,6 +78,8 @@ impl Counters {
             full: dropped(name, "full", meters),
             refused: dropped(name, "refused", meters),
             failed: dropped(name, "failed", meters),
+            sending: status(),
+            queueing: status(),
             log: Mutex::default(),
         })
     }
@@ -71,10 +88,14 @@ impl Counters {
     pub(crate) fn count(&self, items: usize, result: Result<(), Failure>) {
         self.log.lock().retrying = None;
         let (counter, dropped, why) = match result {
-            Ok(()) => return self.sent.add(items as u64),
+            Ok(()) => {
+                self.sending.succeed();
+                return self.sent.add(items as u64);
+            }
             Err(Failure::Passing(why)) => (&self.failed, items, why),
             Err(Failure::Refused(count, why)) => (&self.refused, count.min(items), why),
         };
+        self.sending.fail(&why);
         self.log.lock().error = Some(why);
         counter.add(dropped as u64);
         self.sent.add((items - dropped) as u64);
@@ -82,7 +103,17 @@ impl Counters {
 
     pub(crate) fn count_retry(&self, why: &str) {
         self.log.lock().retrying = Some(why.to_owned());
+        self.sending.fail(why);
         self.retries.add(1);
+    }
+
+    fn check_queue(&self) {
+        let (mut log, full) = (self.log.lock(), self.full.value());
+        if std::mem::replace(&mut log.overflowed, full) < full && log.retrying.is_none() {
+            self.queueing.fail("it is too slow, so its queue is full");
+        } else {
+            self.queueing.succeed();
+        }
     }
 
     /// The number of items that were dropped since the last result, and the last error, unless a retry has overcome it.
@@ -143,10 +174,34 @@ pub(crate) fn dropped(sink: &str, reason: &str, meters: &dyn Meters) -> Counter 
 pub(crate) fn watch(sinks: Vec<Arc<Counters>>) -> io::Result<Thread> {
     let thread = Thread::service("sinks-watch", move |stop| {
         while stop.sleep(CHECK_EVERY) {
-            sinks
-                .iter()
-                .for_each(|counters| counters.log_trouble(LOG_EVERY));
+            for counters in &sinks {
+                counters.check_queue();
+                counters.log_trouble(LOG_EVERY);
+            }
         }
     })?;
     Ok(thread.without_join_on_drop())
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_management::metrics::meters::MeterRegistry;
+    use bifrust_threads::Supervisor;
+
+    use super::*;
+
+    #[test]
+    fn the_health_learns_of_a_full_queue_and_of_no_trouble_of_a_tenants_sink() {
+        let (node, meters) = (Supervisor::for_node(), MeterRegistry::default());
+        let failing = || node.failing_jobs(Instant::now() + Duration::from_secs(60));
+        let own = node.run(|| Counters::new("own", &meters));
+        let of_tenants = node.run(|| Counters::of_tenants("tenants", &meters));
+        of_tenants.count_retry("no answer");
+        own.full.add(1);
+        own.check_queue();
+        let names = Vec::from_iter(failing().into_iter().map(|it| it.name));
+        assert_eq!(names, ["the sink own"]);
+        own.check_queue();
+        assert!(failing().is_empty());
+    }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bifrust_model::NodeRef;
+use bifrust_threads::JobStatus;
 
 use crate::FileConfig;
 use crate::pump::{Failure, Target};
@@ -43,12 +44,14 @@ pub(crate) struct Appender {
     file: Option<File>,
     /// When a rotation last failed.
     unrotated_at: Option<Instant>,
+    rotation: JobStatus,
 }
 
 impl Appender {
     pub(crate) fn new(node: NodeRef, config: FileConfig) -> Self {
         Self {
             node,
+            rotation: JobStatus::new(format!("rotating {}", config.path.display())),
             config,
             file: None,
             unrotated_at: None,
@@ -72,9 +75,14 @@ impl Appender {
             let is_full =
                 size > 0 && *rotate_bytes > 0 && size + lines.len() as u64 > *rotate_bytes;
             let may_try = (self.unrotated_at).is_none_or(|at| at.elapsed() >= ROTATE_AGAIN_AFTER);
+            if !is_full {
+                self.rotation.succeed();
+            }
             // Renaming a link, such as /dev/stdout, would take it away from other programs.
             if is_full && may_try && !path.is_symlink() {
-                if let Err(error) = rotate(path, *keep_files) {
+                let rotated = rotate(path, *keep_files);
+                self.rotation.report(&rotated);
+                if let Err(error) = rotated {
                     self.unrotated_at = Some(Instant::now());
                     tracing::warn!(
                         path = %path.display(),

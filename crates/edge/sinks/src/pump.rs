@@ -56,6 +56,7 @@ impl Pump {
             move || {
                 let batches = std::iter::repeat_with(|| queue.next_batch());
                 for batch in batches.take_while(|batch| !batch.is_empty()) {
+                    queue.counters.sending.begin();
                     let sent = send(&queue, &mut target, &batch, retry_for);
                     queue.counters.count(batch.len(), sent);
                     queue.counters.queued.add(-(batch.len() as i64));

@@ -50,12 +50,12 @@ pub(crate) struct TenantSinks {
 
 impl TenantSinks {
     pub(crate) fn new(objects: &Arc<Objects>, weights: &Weights, meters: &dyn Meters) -> Arc<Self> {
-        let counters = Counters::new("tenants:webhook", meters);
+        let counters = Counters::of_tenants("tenants:webhook", meters);
         let queue = Queue::new(
             TOPIC_BYTES_MAX,
             topic::BATCHING,
             weights,
-            Counters::new("tenants:topic", meters),
+            Counters::of_tenants("tenants:topic", meters),
         );
         Arc::new(Self {
             objects: objects.clone(),

@@ -13,6 +13,7 @@ use bifrust_kv::Clock;
 use bifrust_mqtt::Services;
 use bifrust_objects::{Accounts, Objects};
 use bifrust_registry::{MeteringError, Registry};
+use bifrust_threads::JobStatus;
 use bifrust_usage::{Ledger, REPORT_EVERY, ROUND};
 use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -130,14 +131,13 @@ impl Reporter {
     }
 
     async fn report_regularly(&mut self) -> Infallible {
-        let mut reports = every(REPORT_EVERY);
+        let (mut reports, status) = (every(REPORT_EVERY), JobStatus::new("metering"));
         loop {
             reports.tick().await;
             let rows = self.own_budget().await;
             self.backlog.allow(rows);
-            if let Err(error) = self.report().await {
-                tracing::debug!(%error, "metering waits");
-            }
+            status.begin();
+            status.report(&self.report().await);
         }
     }
 

@@ -6,6 +6,7 @@ mod kept_sessions;
 mod old_passwords;
 mod removed_users;
 mod rollbacks;
+mod rounds;
 mod weak_hashes;
 
 use std::sync::Arc;

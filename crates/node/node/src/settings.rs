@@ -7,7 +7,7 @@ use bifrust_model::{Settings, TenantName};
 use bifrust_plugin_api::SettingsSource;
 use bifrust_providers::ConfigSettings;
 use bifrust_registry::Registry;
-use bifrust_threads::contain;
+use bifrust_threads::{JobStatus, contain};
 use parking_lot::Mutex;
 
 /// Time between two checks of the provider's version.
@@ -21,6 +21,8 @@ pub(crate) struct ProvidedSettings {
     first_version: u64,
     /// The last version that was reported as invalid. One report is enough for thousands of tenants.
     reported: Mutex<Option<u64>>,
+    /// Fails until the provider has a new version.
+    status: JobStatus,
 }
 
 impl ProvidedSettings {
@@ -30,6 +32,7 @@ impl ProvidedSettings {
             provider,
             config,
             reported: Mutex::default(),
+            status: JobStatus::new("the settings provider"),
         })
     }
 
@@ -43,6 +46,7 @@ impl ProvidedSettings {
         loop {
             let version = self.provided_version();
             if std::mem::replace(&mut applied, version) != version {
+                self.status.succeed();
                 registry.refresh_settings();
             }
             tokio::time::sleep(INTERVAL).await;
@@ -53,6 +57,7 @@ impl ProvidedSettings {
 impl SettingsSource for ProvidedSettings {
     fn settings(&self, tenant: &TenantName) -> Arc<Settings> {
         let Some(settings) = contain(|| self.provider.settings(tenant)) else {
+            self.status.fail("it has panicked");
             return self.config.settings(tenant);
         };
         let Err(error) = settings.check() else {
@@ -65,6 +70,7 @@ impl SettingsSource for ProvidedSettings {
                 Arc::new(guarded)
             };
         };
+        self.status.fail(&error);
         let version = self.provided_version();
         let mut reported = self.reported.lock();
         if reported.replace(version) != Some(version) {

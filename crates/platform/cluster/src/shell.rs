@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bifrust_model::{NodeId, NodeRef};
-use bifrust_threads::supervised;
+use bifrust_threads::{JobStatus, supervised};
 use bytes::Bytes;
 use tokio::{
     net::UdpSocket,
@@ -301,14 +301,18 @@ impl Shell {
 
 /// Resolves the seeds' names regularly until the last handle of the cluster is dropped.
 async fn resolve(seeds: Vec<String>, mailbox: mpsc::WeakSender<Mail>) {
+    let status = JobStatus::new("looking up cluster.seeds");
     loop {
-        let mut addresses = Vec::new();
+        let (mut addresses, mut failure) = (Vec::new(), None);
         for seed in &seeds {
             // A name that cannot be resolved now may be resolved later.
-            if let Ok(found) = tokio::net::lookup_host(seed).await {
-                addresses.extend(found);
+            match tokio::net::lookup_host(seed).await {
+                Ok(found) => addresses.extend(found),
+                Err(error) => failure = Some(format!("{seed}: {error}")),
             }
         }
+        // One seed is enough, and a seed that is down may have no address.
+        status.report(&failure.filter(|_| addresses.is_empty()).map_or(Ok(()), Err));
         addresses.sort_unstable();
         addresses.dedup();
         let Some(mailbox) = mailbox.upgrade() else {

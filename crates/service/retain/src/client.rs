@@ -353,18 +353,19 @@ impl Retain {
         };
         let key = from.clone().unwrap_or_default();
         let retain = self.clone();
-        let go_on = Box::new(move |found: Result<_, bifrust_kv::QueryError>| {
-            let (found, end) = found.unwrap_or_else(|error| {
-                tracing::debug!(
-                    %error,
-                    "could not search for expired retained messages; the next sweep starts over"
-                );
-                (Found::default(), None)
-            });
-            retain.remove_expired(OWN_LANE, found.expired);
-            retain.0.sweeper.finish(found.next.or(end));
-            done(());
-        });
+        let go_on = Box::new(
+            move |found: Result<(Found, Option<Bytes>), bifrust_kv::QueryError>| {
+                // A page with expired messages succeeds with their deletion.
+                if !matches!(&found, Ok((Found { expired, .. }, _)) if !expired.is_empty()) {
+                    retain.0.sweeper.status.report(&found);
+                }
+                // After a failure, the next sweep starts over.
+                let (found, end) = found.unwrap_or_default();
+                retain.remove_expired(OWN_LANE, found.expired);
+                retain.0.sweeper.finish(found.next.or(end));
+                done(());
+            },
+        );
         let query = Query::Expired { from, now_ms };
         self.0.range.query_range(&key, query, go_on);
     }
@@ -402,13 +403,10 @@ impl Retain {
         let Some(key) = topics.first().map(|topic| topic.key.clone()) else {
             return;
         };
-        let done = Box::new(|reply: Result<Reply, bifrust_kv::ExecuteError>| {
-            if let Err(error) = reply {
-                tracing::debug!(
-                    %error,
-                    "could not delete expired retained messages, or old records of topics whose retained message was cleared; they stay for now"
-                );
-            }
+        // After a failure, the rows stay for now.
+        let status = self.0.sweeper.status.clone();
+        let done = Box::new(move |reply: Result<Reply, bifrust_kv::ExecuteError>| {
+            status.report(&reply);
         });
         self.0
             .range

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bifrust_kv::Clock;
-use bifrust_threads::Thread;
+use bifrust_threads::{JobStatus, Thread};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -20,6 +20,7 @@ pub(crate) struct Sweeper {
     expiring: Arc<AtomicI64>,
     place: Mutex<Place>,
     thread: OnceLock<Thread>,
+    pub(crate) status: JobStatus,
 }
 
 #[derive(Default)]
@@ -33,6 +34,7 @@ impl Sweeper {
         Self {
             expiring,
             thread: OnceLock::new(),
+            status: JobStatus::new("deleting expired retained messages"),
             place: Mutex::default(),
         }
     }
@@ -41,7 +43,11 @@ impl Sweeper {
     /// or the previous page is still in progress.
     pub(crate) fn begin(&self) -> Option<Option<Bytes>> {
         let mut place = self.lock();
-        if place.is_running || self.expiring.load(Ordering::Relaxed) <= 0 {
+        if self.expiring.load(Ordering::Relaxed) <= 0 {
+            self.status.succeed();
+            return None;
+        }
+        if place.is_running {
             return None;
         }
         place.is_running = true;

@@ -130,12 +130,13 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Opens the file for each batch of lines, so that it can be rotated by renaming it.
 fn append_all(path: &Path, mut records: mpsc::Receiver<Vec<u8>>) {
+    let status = bifrust_threads::JobStatus::new("writing api.audit_file");
     let mut lines = Vec::new();
     while records.blocking_recv_many(&mut lines, QUEUE) > 0 {
         let batch = std::mem::take(&mut lines).concat();
-        let mut has_failed = false;
+        status.begin();
         while let Err(error) = append(path, &batch) {
-            if !std::mem::replace(&mut has_failed, true) {
+            if status.fail(&error) {
                 tracing::error!(path = %path.display(), %error, "could not write the audit log; trying again each second");
             }
             if records.is_closed() {
@@ -143,6 +144,7 @@ fn append_all(path: &Path, mut records: mpsc::Receiver<Vec<u8>>) {
             }
             std::thread::sleep(RETRY);
         }
+        status.succeed();
     }
 }
 

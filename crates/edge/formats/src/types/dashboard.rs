@@ -66,7 +66,7 @@ pub struct RecentTraffic {
     pub step_seconds: u64,
     /// False for a step of which no node has a record, as when all were stopped. The other lists then have a 0.
     pub known: Vec<bool>,
-    /// Number of logged-in clients at the end of each step.
+    /// Number of logged-in clients when each step began, and at present for the last step.
     pub clients: Vec<u64>,
     pub messages_in_per_second: Vec<f32>,
     pub messages_out_per_second: Vec<f32>,

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bifrust_formats::types::AuditRecord;
 use bifrust_model::{TenantName, TenantNumber};
 use bifrust_registry::{AuditSection, Registry};
+use bifrust_threads::JobStatus;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
@@ -98,6 +99,7 @@ impl AuditRecords {
 
     /// Stores the records as they come, one batch at a time, for ever. `registry` gives `None` while the node starts.
     pub async fn store_all(self, registry: impl Fn() -> Option<Registry>) {
+        let status = JobStatus::new("storing the audit log");
         let mut all_due = Instant::now();
         loop {
             if self.waiting().is_empty() {
@@ -110,7 +112,10 @@ impl AuditRecords {
                 None => drop(timeout_at(all_due, self.0.added.notified()).await),
                 Some(is_stored) => {
                     self.0.is_stalled.store(!is_stored, Ordering::Relaxed);
-                    if !is_stored {
+                    if is_stored {
+                        status.succeed();
+                    } else {
+                        status.fail("the registry does not store the records");
                         sleep(PAUSE).await;
                     }
                 }

@@ -62,8 +62,9 @@ impl AbsentMembers {
     /// Runs until it is dropped.
     pub async fn run(self) {
         let (services, mut all) = (&self.services, BTreeMap::<TenantNumber, Judged>::new());
+        let status = bifrust_threads::JobStatus::new("applying join rules to absent members");
         loop {
-            let mut earlier = std::mem::take(&mut all);
+            let (mut earlier, mut result) = (std::mem::take(&mut all), Ok(()));
             for (name, rules_version) in services.join_rules.tenants() {
                 let tenant = services.registry.known(&name);
                 let Some(tenant) = tenant.filter(|it| it.settings.load().qos0_offline_queue) else {
@@ -73,11 +74,15 @@ impl AbsentMembers {
                 let mut judged = earlier.remove(&tenant.number);
                 if !judged.as_ref().is_some_and(|it| it.is_valid(versions)) {
                     // After a failed read, the earlier judgement holds until the next look.
-                    judged = self.judge(&tenant, versions).await.or(judged);
+                    match self.judge(&tenant, versions).await {
+                        None => result = Err("routes or sessions cannot be read"),
+                        new => judged = new,
+                    }
                 }
                 all.extend(judged.map(|it| (tenant.number, it)));
             }
             drop(earlier);
+            status.report(&result);
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }

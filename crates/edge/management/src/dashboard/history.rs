@@ -97,7 +97,8 @@ pub(super) struct Sample {
 #[serde(default)]
 struct Step {
     counts: Counts,
-    /// At the last sample.
+    /// When the step began; 0 if the node did not run then. A later count would be wrong after a kill, because the
+    /// clients move to other nodes within the step.
     clients: u64,
 }
 
@@ -113,7 +114,7 @@ pub struct Recent {
     pub dropped: BTreeMap<String, u64>,
     /// Whether the node has a record of each step.
     pub known: Vec<bool>,
-    /// The logged-in clients of each step.
+    /// The logged-in clients when each step began, and at present for the last one.
     pub clients: Vec<u64>,
     /// The logins per second that are refused at present.
     pub refusal_rate: f64,
@@ -154,7 +155,9 @@ impl History {
         }
         let step = self.steps.entry(sample.step).or_default();
         step.counts.include(&new);
-        step.clients = sample.clients;
+        if sample.step != self.last.step {
+            step.clients = sample.clients;
+        }
         (self.steps).retain(|number, _| number.abs_diff(sample.step) < u64::from(STEPS));
         self.last = sample;
     }
@@ -187,7 +190,7 @@ impl History {
             let Step { counts, clients } = step.unwrap_or(&unknown);
             let refusals = counts.rate_of_all(&counts.refused_logins);
             recent.known.push(step.is_some());
-            recent.clients.push(*clients);
+            (recent.clients).push(if age == 0 { last.clients } else { *clients });
             recent
                 .steps
                 .push(counts.message_rates().map(|it| it as f32));
@@ -263,7 +266,7 @@ mod tests {
         };
         let recent = restarted(120, &saved);
         assert_eq!(recent.known[114..], [false, true, true, false, false, true]);
-        assert_eq!(recent.clients[114..], [0, 25, 25, 0, 0, 25]);
+        assert_eq!(recent.clients[114..], [0, 0, 25, 0, 0, 25]);
         assert_eq!(recent.dropped["full"], 50);
         assert_eq!(
             restarted(45, &saved).dropped["full"],
@@ -272,6 +275,27 @@ mod tests {
         );
         assert_eq!(restarted(3700, &saved).dropped["full"], 10, "an hour later");
         assert_eq!(restarted(120, &saved[..20]).dropped["full"], 10, "damaged");
+    }
+
+    #[test]
+    fn clients_that_leave_a_killed_node_count_once() {
+        let at = |start, seconds, clients| Sample {
+            clients,
+            ..sample(start, seconds)
+        };
+        let [mut killed, mut other] = [(); 2].map(|()| History::new(at(0, 0, 0), b""));
+        for seconds in [30, 40] {
+            killed.record(at(0, seconds, 25));
+            other.record(at(0, seconds, 0));
+        }
+        let mut restarted = History::new(at(70, 0, 0), &killed.to_json().unwrap());
+        restarted.record(at(70, 20, 0));
+        for seconds in [50, 60, 90] {
+            other.record(at(0, seconds, 25));
+        }
+        let [first, second] = [restarted, other].map(|it| it.recent().clients);
+        let sums = [117, 118, 119].map(|step| first[step] + second[step]);
+        assert_eq!(sums, [25; 3]);
     }
 
     #[test]

@@ -3,11 +3,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
 use bifrust_formats::fields::Time;
 use bifrust_mqtt::Mailboxes;
+use bifrust_threads::JobStatus;
 use bifrust_usage::STEP;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -17,7 +18,7 @@ use crate::metrics::{logins, process};
 
 const FILE: &str = "last-hour.json";
 
-/// Time between two samples of the counters while no request reads the dashboard.
+/// Time between two samples of the counters while no request reads the dashboard. A step is a multiple of it.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
 /// A node's traffic, clients, drops and refused logins of the last hour.
@@ -50,6 +51,13 @@ impl Counters {
             },
         }
     }
+}
+
+/// All nodes take a sample when a step begins, so that a client which moves between them counts once.
+fn until_next_sample() -> Duration {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let every = SAMPLE_EVERY.as_secs();
+    Duration::from_secs((now.as_secs() / every + 1) * every).saturating_sub(now)
 }
 
 impl LastHour {
@@ -88,19 +96,22 @@ impl LastHour {
 
     /// Samples the counters and saves the history until the future is dropped.
     pub(super) async fn run(self: Arc<Self>) {
-        let mut has_failed = false;
+        let status = JobStatus::new("saving the dashboard's history");
         loop {
-            tokio::time::sleep(SAMPLE_EVERY).await;
+            tokio::time::sleep(until_next_sample()).await;
             if !self.needs_saving() {
                 continue;
             }
             let this = self.clone();
             let saved = tokio::task::spawn_blocking(move || this.save()).await;
-            let error = saved.ok().and_then(Result::err);
-            if let Some(error) = error.as_ref().filter(|_| !has_failed) {
-                tracing::warn!(%error, "could not save the dashboard's figures of the last hour");
+            match saved.ok().and_then(Result::err) {
+                None => status.succeed(),
+                Some(error) => {
+                    if status.fail(&error) {
+                        tracing::warn!(%error, "could not save the dashboard's figures of the last hour");
+                    }
+                }
             }
-            has_failed = error.is_some();
         }
     }
 

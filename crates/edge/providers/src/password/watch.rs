@@ -105,9 +105,11 @@ impl Inner {
                 let users = content.users.len();
                 let fingerprint = UserFile::fingerprint(&content.users);
                 self.fingerprint.store(fingerprint, Ordering::Relaxed);
+                self.reloading.succeed();
                 tracing::info!(%path, users, "users reloaded");
             }
             Ok(None) => {
+                (self.reloading).fail(format_args!("{path} is missing or empty"));
                 tracing::error!(
                     %path,
                     "the users file is missing or empty; the users read last stay in force. Restore it, or write \
@@ -115,6 +117,8 @@ impl Inner {
                 );
             }
             Err(error) => {
+                // The error may quote the file.
+                (self.reloading).fail(format_args!("{path} is not valid; the log says why"));
                 tracing::error!(%error, "the users file is not valid; the users read last stay in force");
             }
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bifrust_cluster::Cluster;
 use bifrust_config::internal::{AdvertisedName, is_of_this_machine};
+use bifrust_threads::JobStatus;
 
 /// Time between two look-ups.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(3);
@@ -45,17 +46,16 @@ pub(super) async fn follow(name: AdvertisedName, current: SocketAddr, cluster: C
         is_behind_nat: !is_of_this_machine(current),
         candidate: None,
     };
+    let status = JobStatus::new("looking up cluster.advertise");
     loop {
         tokio::time::sleep(LOOK_UP_EVERY).await;
-        let (name, old) = (name.clone(), choice.current);
+        let (name, status, old) = (name.clone(), status.clone(), choice.current);
         // A failed look-up keeps the address.
         let look_up = move || {
-            Vec::from_iter(
-                name.resolve()
-                    .into_iter()
-                    .flatten()
-                    .map(|it| (it, is_of_this_machine(it))),
-            )
+            let found = name.resolve();
+            status.report(&found);
+            let found = found.into_iter().flatten();
+            Vec::from_iter(found.map(|it| (it, is_of_this_machine(it))))
         };
         let found = tokio::task::spawn_blocking(look_up)
             .await

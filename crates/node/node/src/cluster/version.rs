@@ -15,6 +15,7 @@ use bifrust_cluster::{
 use bifrust_kv::{RangeSummary, Replica, Role};
 use bifrust_registry::Registry;
 use bifrust_storage::Store;
+use bifrust_threads::JobStatus;
 use bifrust_versions::{CURRENT, NO_RULE_NO_RIGHT, OLDEST};
 use tokio::sync::oneshot;
 
@@ -206,6 +207,7 @@ pub(crate) struct Version {
     started: Instant,
     said: Instant,
     published: Option<Published>,
+    storing: JobStatus,
 }
 
 impl Version {
@@ -228,6 +230,7 @@ impl Version {
             started: Instant::now(),
             said: Instant::now(),
             published: None,
+            storing: JobStatus::new("storing the cluster version"),
         }
     }
 
@@ -294,6 +297,7 @@ impl Version {
         let store = self.store.clone();
         let stored = tokio::task::spawn_blocking(move || store.raise_version(version)).await;
         let stored = stored.unwrap_or_else(|error| Err(error.into()));
+        self.storing.report(&stored);
         match &stored {
             Ok(()) => log_raised(version),
             Err(error) if self.is_time_to_say() => {

@@ -18,6 +18,7 @@ use bifrust_registry::{
     CHANGES_MAX, Change, ChangeError, Converter, Item, Kind, ReadItems, Registry, Target,
     TenantState, steps,
 };
+use bifrust_threads::JobStatus;
 use tokio::sync::{mpsc, oneshot};
 
 use super::old_rights::{
@@ -110,11 +111,13 @@ impl Lists {
     async fn make_passes(self, tell: SyncSender<Result<(), String>>) {
         let mut said: Option<Instant> = None;
         let mut tell = Some(tell);
+        let status = JobStatus::new("the upgrade of users and CAs");
         while !self.registry.is_converted() {
             if let Some(wanted) = self.pending() {
                 match self.pass().await {
                     Ok(()) => {
                         self.passes.done.store(wanted, Ordering::SeqCst);
+                        status.succeed();
                         tell = None;
                     }
                     Err(error)
@@ -126,6 +129,7 @@ impl Lists {
                         let why = format!(
                             "cannot store the rules of users and CAs that have none: {error}"
                         );
+                        status.fail(&error);
                         if said.is_none_or(|at| at.elapsed() >= SAY_EVERY) {
                             said = Some(Instant::now());
                             tracing::warn!("the upgrade waits, because this node {why}");
@@ -138,7 +142,7 @@ impl Lists {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        drop(tell);
+        drop((tell, status));
         // The operator may now remove the key. A node that then joins must not open the users that the key has closed, and
         // any change tells the registry so.
         while self.closers.deny_without_rules

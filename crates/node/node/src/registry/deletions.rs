@@ -10,6 +10,7 @@ use bifrust_kv::{Clock, Then};
 use bifrust_model::{Tenant, TenantNumber};
 use bifrust_registry::Registry;
 use bifrust_retain::Retain;
+use bifrust_threads::JobStatus;
 use tokio::sync::oneshot;
 
 /// Interval between two rounds. Within it, all nodes have disconnected the clients of a newly deleted tenant.
@@ -38,10 +39,12 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 impl Deletions {
     pub(crate) async fn run(self) {
         let mut steps: HashMap<TenantNumber, Step> = HashMap::new();
+        let status = JobStatus::new("removing the data of deleted tenants");
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let before = std::mem::take(&mut steps);
+            let (before, mut result) = (std::mem::take(&mut steps), Ok(()));
             if !self.registry.is_leader() {
+                status.succeed();
                 continue;
             }
             for tenant in self.registry.unfinished_deletions() {
@@ -51,10 +54,13 @@ impl Deletions {
                 };
                 let next = next.unwrap_or_else(|error| {
                     tracing::warn!(tenant = %tenant.name, %error, "could not remove the data of a deleted tenant; trying again");
+                    status.fail(&error);
+                    result = Err(error);
                     Step::Remove
                 });
                 steps.insert(tenant.number, next);
             }
+            status.report(&result);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Removes the marks of pruned users that have no session any more, so that these marks do not fill the registry.
 //!
-//! A mark that stays too long does no harm. So this work is rare, and a failure waits for the next round.
+//! A mark that stays too long does no harm. So this work is rare.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,25 +12,28 @@ use bifrust_registry::{Kind, Mark, Registry, steps};
 use parking_lot::Mutex;
 
 use super::deletions::{Failure, ask};
+use super::rounds::repeat;
 
 /// Time before each round.
 const INTERVAL: Duration = Duration::from_secs(1800);
 
 /// Never ends.
 pub(crate) async fn forget_ended_sessions(registry: Registry, inbox: Inbox) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        if !registry.is_leader() {
-            continue;
-        }
+    let round = || forget_all(&registry, &inbox);
+    repeat("forgetting pruned users", INTERVAL, INTERVAL, round).await;
+}
+
+/// A failure does not hold up the other tenants.
+async fn forget_all(registry: &Registry, inbox: &Inbox) -> Result<(), Failure> {
+    let mut result = Ok(());
+    if registry.is_leader() {
         for tenant in registry.tenants(None, usize::MAX) {
-            if registry.count(tenant.number, Kind::Mark) > 0
-                && let Err(error) = forget(&registry, &inbox, &tenant).await
-            {
-                tracing::debug!(tenant = %tenant.name, %error, "could not forget pruned users");
+            if registry.count(tenant.number, Kind::Mark) > 0 {
+                result = forget(registry, inbox, &tenant).await.and(result);
             }
         }
     }
+    result
 }
 
 async fn forget(registry: &Registry, inbox: &Inbox, tenant: &Tenant) -> Result<(), Failure> {

@@ -1,12 +1,13 @@
 //! Deletes the hashes of old passwords that have ended, so that later backups do not have them.
 //!
-//! Each node stops accepting such a password by itself. So this work is rare, and a failure waits for the next round.
+//! Each node stops accepting such a password by itself. So this work is rare.
 
 use std::time::{Duration, SystemTime};
 
 use bifrust_registry::{CHANGES_MAX, Change, Item, Registry, Target, User};
 
-use super::deletions::ask;
+use super::deletions::{Failure, ask};
+use super::rounds::repeat;
 
 /// Time from the start to the first round, and between two rounds.
 const FIRST_AFTER: Duration = Duration::from_secs(600);
@@ -17,32 +18,29 @@ const FAILURES_MAX: u32 = 10;
 
 /// Never ends.
 pub(crate) async fn delete_ended_passwords(registry: Registry) {
-    tokio::time::sleep(FIRST_AFTER).await;
-    loop {
-        if registry.is_leader() {
-            let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-            let now = since.unwrap_or_default().as_secs();
-            delete_ended(&registry, now).await;
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
+    let round = || delete_ended(&registry);
+    repeat("deleting ended passwords", FIRST_AFTER, INTERVAL, round).await;
 }
 
 /// A change is in this node's copy when it is answered, so each step gets other users.
-async fn delete_ended(registry: &Registry, now: u64) {
-    let mut failures = 0;
-    while failures < FAILURES_MAX {
+async fn delete_ended(registry: &Registry) -> Result<(), Failure> {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    let (now, mut failures) = (since.unwrap_or_default().as_secs(), 0);
+    while registry.is_leader() {
         let users = registry.with_ended_password(now, CHANGES_MAX).into_iter();
         let changes = users.filter_map(|(target, item)| without_ended(target, item, now));
         let changes: Vec<_> = changes.collect();
         if changes.is_empty() {
-            return;
+            break;
         }
         if let Err(error) = ask(|done| registry.change(changes, done)).await {
-            tracing::debug!(%error, "could not delete the hashes of ended passwords");
             failures += 1;
+            if failures == FAILURES_MAX {
+                return Err(error);
+            }
         }
     }
+    Ok(())
 }
 
 fn without_ended(target: Target, item: Item, now: u64) -> Option<Change> {

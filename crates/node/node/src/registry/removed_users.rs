@@ -11,9 +11,10 @@ use bifrust_kv::Clock;
 use bifrust_model::{Hlc, Tenant, TenantName};
 use bifrust_providers::PasswordAuth;
 use bifrust_registry::{Mark, Registry};
+use bifrust_threads::JobStatus;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::deletions::ask;
+use super::deletions::{Failure, ask};
 
 /// Interval between two looks for new removals.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -62,8 +63,9 @@ impl RemovedUsers {
     }
 
     pub(crate) async fn run(self, registry: Registry, inbox: Inbox, passwords: Arc<PasswordAuth>) {
+        let status = JobStatus::new("ending the sessions of removed users");
         loop {
-            let all = std::mem::take(&mut *self.waiting());
+            let (all, mut result) = (std::mem::take(&mut *self.waiting()), Ok(()));
             let pause = if all.is_empty() { INTERVAL } else { PAUSE };
             for (name, mut removals) in all {
                 let Some(tenant) = registry.known(&name) else {
@@ -73,11 +75,15 @@ impl RemovedUsers {
                     !registry.has_mark(&Mark::KeptSessions(name.clone(), user.clone()))
                 });
                 let begun = Instant::now();
-                if !removals.is_empty()
-                    && registry.is_leader()
-                    && end_sessions(&inbox, &passwords, tenant, removals.clone()).await
-                {
-                    removals.retain(|_, removal| begun < removal.since + SETTLED_AFTER);
+                if !removals.is_empty() && registry.is_leader() {
+                    match end_sessions(&inbox, &passwords, tenant, removals.clone()).await {
+                        Ok(true) => removals.retain(|_, it| begun < it.since + SETTLED_AFTER),
+                        Ok(false) => {}
+                        Err(error) => {
+                            tracing::warn!(tenant = %name, %error, "could not end the sessions of removed users; trying again");
+                            result = Err(error);
+                        }
+                    }
                 }
                 removals.retain(|_, removal| removal.since.elapsed() < KEPT_FOR);
                 if !removals.is_empty() {
@@ -86,6 +92,7 @@ impl RemovedUsers {
                     waiting.insert(name, removals);
                 }
             }
+            status.report(&result);
             tokio::time::sleep(pause).await;
         }
     }
@@ -101,7 +108,7 @@ async fn end_sessions(
     passwords: &Arc<PasswordAuth>,
     tenant: Arc<Tenant>,
     removals: Removals,
-) -> bool {
+) -> Result<bool, Failure> {
     let (passwords, name) = (passwords.clone(), tenant.name.clone());
     let is_chosen = move |session: &StoredSession| {
         let user = session.user.as_deref().unwrap_or_default();
@@ -111,11 +118,5 @@ async fn end_sessions(
     };
     let which = Sessions::Of(tenant.number, String::new());
     let ended = ask(|done| inbox.end_chosen_sessions(which, Box::new(is_chosen), done));
-    match ended.await {
-        Ok(sessions) => sessions.connected == 0,
-        Err(error) => {
-            tracing::warn!(tenant = %tenant.name, %error, "could not end the sessions of removed users; trying again");
-            false
-        }
-    }
+    Ok(ended.await?.connected == 0)
 }

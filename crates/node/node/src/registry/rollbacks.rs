@@ -13,6 +13,7 @@ use bifrust_model::TenantNumber;
 use bifrust_registry::{NodeLease, Registry, Rollback};
 use bifrust_retain::Retain;
 use bifrust_storage::Store;
+use bifrust_threads::JobStatus;
 
 use super::deletions::{Failure, ask};
 use crate::{StartError, waiting};
@@ -69,8 +70,11 @@ impl Rollbacks {
     async fn reconcile(&self, mut rollback: Rollback) {
         let mut progress = self.inbox.reconciliation(rollback.number);
         let (mut progressed, mut said) = (Instant::now(), Instant::now());
+        let status = JobStatus::new("reconciling sessions and subscriptions");
         while self.is_responsible() {
-            match self.step(rollback, &mut progress).await {
+            let result = self.step(rollback, &mut progress).await;
+            status.report(&result);
+            match result {
                 Ok(true) => return,
                 Ok(false) => progressed = Instant::now(),
                 Err(error) => {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bifrust_threads::{Stop, Thread};
+use bifrust_threads::{JobStatus, Stop, Thread};
 use fjall::{AbstractTree as _, Database, SeqNo};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
@@ -96,6 +96,7 @@ struct Tree {
     may_merge_levels: bool,
     scans: Arc<AtomicU64>,
     leftovers: Arc<Leftovers>,
+    compacting: JobStatus,
 }
 
 impl Compactions {
@@ -112,6 +113,7 @@ impl Compactions {
             may_merge_levels: table.may_merge_levels,
             scans: table.scans.clone(),
             leftovers: table.leftovers.clone(),
+            compacting: JobStatus::new("compaction"),
         });
         let scheduler = Arc::new(Scheduler {
             db: db.clone(),
@@ -166,7 +168,9 @@ impl Scheduler {
             let compact = || {
                 let replaced = tree.replaced_by(turn.task);
                 let task = || self.compact(tree, turn.task);
-                (self.trickle).while_compacting(|| tree.leftovers.run(&tree.rows, task))?;
+                let had_room =
+                    (self.trickle).while_compacting(|| tree.leftovers.run(&tree.rows, task))?;
+                (tree.compacting).report(&had_room.then_some(()).ok_or("the disk has no room"));
                 drop(turn);
                 reclaim::delete_slowly(&self.db, &tree.rows, replaced, || {
                     let mut versions = tree.rows.tree.get_version_history_lock();

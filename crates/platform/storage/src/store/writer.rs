@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bifrust_threads::Thread;
+use bifrust_threads::{JobStatus, Thread};
 
 use super::{Done, FreeSpaceFloor, Inner, SpaceProbe, abandoned};
 use crate::headroom::HeadroomMeter;
@@ -46,6 +46,7 @@ pub(super) struct Writer {
     headroom: HeadroomMeter,
     /// The last maintenance thread. At most one runs at a time.
     maintenance: Option<Thread>,
+    maintaining: JobStatus,
     reclaimed_at: Option<Instant>,
     /// The empty list of the last round, to reuse its memory.
     reusable: Vec<Done>,
@@ -69,6 +70,7 @@ impl Writer {
             checked_at: None,
             headroom: HeadroomMeter::default(),
             maintenance: None,
+            maintaining: JobStatus::new("freeing disk space"),
             reclaimed_at: None,
             reusable: Vec::new(),
         }
@@ -234,10 +236,12 @@ impl Writer {
         name: &'static str,
         maintenance: impl FnOnce(&dyn Engine) -> Result<(), StorageError> + Send + 'static,
     ) {
-        let inner = self.inner.clone();
+        let (inner, status) = (self.inner.clone(), self.maintaining.clone());
         // If the thread cannot start, a later check tries again.
         self.maintenance = Thread::job(name, move |_| {
-            if let Err(error) = maintenance(&*inner.engine) {
+            let result = maintenance(&*inner.engine);
+            status.report(&result);
+            if let Err(error) = result {
                 tracing::warn!(%error, chore = name, "maintenance of the storage engine failed");
             }
         })

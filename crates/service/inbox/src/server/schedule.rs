@@ -24,6 +24,9 @@ const NEAR_MS: u64 = 300_000;
 /// Delay before the next scan if a task did not fit, in milliseconds.
 const SCAN_SOON_MS: u64 = 30_000;
 
+/// A task is stuck after this many failures in a row.
+const STUCK_FROM: u32 = 3;
+
 const FIRST_RETRY_MS: u64 = 500;
 const LAST_RETRY_MS: u64 = 60_000;
 
@@ -171,6 +174,17 @@ impl Task {
         }
     }
 
+    /// What the task is for, in words for operators.
+    pub(super) fn purpose(&self) -> &'static str {
+        match self {
+            Self::Lose { .. } | Self::SendWill { .. } | Self::ForgetWill { .. } => "send a will",
+            Self::Expire { .. } | Self::Sweep { .. } | Self::Evict => "end a session",
+            Self::Purge { .. } => "delete expired messages",
+            Self::Route { .. } | Self::Enroll { .. } => "repair the routes of a session",
+            _ => "check a session or the queue of a group",
+        }
+    }
+
     /// Whether a later scan finds the task again.
     fn is_found_again(&self) -> bool {
         !matches!(
@@ -227,6 +241,8 @@ pub(crate) struct Schedule {
     route_calls: Waiting,
     running: HashSet<Task, RandomState>,
     failures: HashMap<Task, u32, RandomState>,
+    /// One task that was stuck at its last failure.
+    stuck: Option<Task>,
     is_scan_due_soon: bool,
 }
 
@@ -241,6 +257,7 @@ impl Schedule {
             route_calls: Waiting::default(),
             running: HashSet::default(),
             failures: HashMap::default(),
+            stuck: None,
             is_scan_due_soon: false,
         }
     }
@@ -332,7 +349,19 @@ impl Schedule {
             .saturating_mul(1 << (*failures).min(20))
             .min(LAST_RETRY_MS);
         *failures += 1;
+        let stuck = (*failures >= STUCK_FROM).then(|| task.clone());
         self.add(now_ms + delay_ms, task, now_ms);
+        if self.stuck().is_none() {
+            self.stuck = stuck;
+        }
+    }
+
+    /// A task that has failed again and again, and is still being tried.
+    pub(crate) fn stuck(&self) -> Option<&Task> {
+        self.stuck.as_ref().filter(|task| {
+            self.failures.contains_key(*task)
+                && (self.running.contains(*task) || self.ordinary.contains(task))
+        })
     }
 
     /// Schedules the next scan after the current one has read all rows.
@@ -375,6 +404,21 @@ mod tests {
             client: ClientId::new("c").unwrap(),
         };
         Task::Expire { session, epoch }
+    }
+
+    #[test]
+    fn a_task_is_stuck_from_its_third_failure_until_it_is_done() {
+        let mut schedule = Schedule::new(&Config::default());
+        schedule.add(0, expire(1), 0);
+        let outcomes = [false, false, false, false, true].map(Outcome::of);
+        let mut now_ms = 0;
+        let stuck = outcomes.map(|outcome| {
+            now_ms += LAST_RETRY_MS;
+            let task = schedule.next(now_ms).unwrap();
+            schedule.finish(task, outcome, now_ms);
+            schedule.stuck().is_some()
+        });
+        assert_eq!(stuck, [false, false, true, true, false]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bifrust_kv::Clock;
-use bifrust_threads::{Stop, Thread};
+use bifrust_threads::{JobStatus, Stop, Thread};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Outcome, Schedule, Task};
@@ -136,6 +136,7 @@ impl Timer {
 
 impl Inner {
     fn run(&self, stop: &Stop, begin: &dyn Fn(Task)) {
+        let status = JobStatus::new("the upkeep of sessions and groups");
         loop {
             let mut state = self.lock();
             let task = loop {
@@ -146,6 +147,9 @@ impl Inner {
                 if let Some(task) = state.next(now_ms) {
                     break task;
                 }
+                let stuck = state.schedule.stuck();
+                let stuck = stuck.map(|task| format!("the node cannot {}", task.purpose()));
+                status.report(&stuck.map_or(Ok(()), Err));
                 self.wait(&mut state, now_ms);
             };
             drop(state);

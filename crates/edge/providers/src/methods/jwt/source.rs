@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use bifrust_plugin_api::Counter;
-use bifrust_threads::Thread;
+use bifrust_threads::{JobStatus, Thread};
 use tokio::sync::watch;
 
 use super::fetch::{KeyUrl, fetcher};
@@ -165,9 +165,13 @@ impl Reader {
     }
 
     fn run(mut self) {
+        let status = JobStatus::new(format!("reading the keys of {}", self.owner.section));
         loop {
             let begun = Instant::now();
-            let error = (self.read)().map(|found| self.take(found)).err();
+            status.begin();
+            let result = (self.read)().map(|found| self.take(found));
+            status.report(&result);
+            let error = result.err();
             self.owner.failures.add(error.is_some().into());
             let (_, before) = self.last_read.send_replace((begun, error.clone()));
             let Owner { what, method, .. } = &self.owner;

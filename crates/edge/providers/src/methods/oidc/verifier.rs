@@ -22,8 +22,9 @@ pub const TOKEN_AGE_MAX: Duration = Duration::from_secs(3600);
 /// The time by which the issuer's clock may be ahead.
 const LEEWAY: Duration = Duration::from_secs(60);
 
-/// Time between two requests for the keys while all tokens have known keys.
-const KEYS_INTERVAL: Duration = Duration::from_secs(300);
+/// Time between two requests for the keys while all tokens have known keys. These requests also tell the health
+/// within a minute that the issuer is down.
+const KEYS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Claims that ID tokens and logout tokens have, and access tokens do not.
 const OF_ID_TOKENS: [&str; 4] = ["nonce", "at_hash", "c_hash", "events"];
