@@ -8,6 +8,7 @@ mod groups;
 mod growth;
 mod libraries;
 mod marks;
+mod order;
 mod packet_ids;
 mod rewind;
 mod small_disk;

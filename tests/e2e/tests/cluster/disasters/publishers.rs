@@ -1,5 +1,4 @@
-//! Publishers keep trying while the routes have no leader, or `bifrust cluster recover` or `--accept-data-loss` takes them
-//! back in time.
+//! Publishers keep trying while `bifrust cluster recover` or `--accept-data-loss` takes the routes back in time.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -215,62 +214,4 @@ fn no_node_acknowledges_a_message_that_misses_the_routes_of_an_accepted_loss() {
     let texts = acknowledged_during(&nodes, || damaged.wait_ready());
     assert!(damaged.log().contains("goes on without its damaged data"));
     expect_all(&nodes[3], &texts);
-}
-
-#[test]
-fn a_clean_publisher_that_repeats_its_messages_in_order_is_delivered_in_order() {
-    const UNDELIVERED: &str = "bifrust_messages_dropped_total{reason=\"undelivered\"}";
-    const WINDOW: usize = 100;
-    let (nodes, _) = five_nodes();
-    let mut subscriber = nodes[4].connect(&Connect::v5("subscriber").keep_alive(0));
-    subscriber.subscribe("numbers", 1);
-    let connect = Connect::v5("publisher").keep_alive(0);
-    let mut publisher = nodes[3].connect(&connect);
-    let message = |number: usize| Publish::new("numbers", number.to_string()).qos(1);
-    let (mut sent, mut acknowledged) = (0, 0);
-    // The routes get a leader again after the oldest message has given up on them, and before the others do.
-    nodes[1].pause(0, |_| {
-        nodes[2].pause(0, |_| {
-            let deadline = Instant::now() + START_WITHIN;
-            while nodes[3].metric(UNDELIVERED) == 0.0 {
-                assert!(Instant::now() < deadline, "no message was given up");
-                if sent < acknowledged + WINDOW {
-                    // The node closes the connection when the oldest message has no answer in time.
-                    let packet = message(sent).id(publisher.take_id());
-                    let _ = publisher.try_send(&packet.encode(Version::V5));
-                    sent += 1;
-                }
-                let next = Instant::now() + Duration::from_millis(250);
-                while let Received::Packet(Packet::Ack(ack)) = publisher.poll(next) {
-                    assert_eq!(ack.code, 0);
-                    acknowledged += 1;
-                }
-                thread::sleep(next.saturating_duration_since(Instant::now()));
-            }
-        });
-    });
-    publisher.cut();
-    let deadline = Instant::now() + START_WITHIN;
-    let mut publisher = loop {
-        let mut client = Client::dial(nodes[3].tcp(), Version::V5);
-        if let Some(Packet::Connack { code: 0, .. }) = exchange(&mut client, &connect.encode()) {
-            break client;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "the publisher is not served again"
-        );
-        thread::sleep(PAUSE);
-    };
-    for number in acknowledged..sent {
-        assert_eq!(publisher.publish(&message(number)), 0);
-    }
-    let mut first_deliveries = Vec::new();
-    while first_deliveries.len() < sent {
-        let number: usize = subscriber.receive().text().parse().expect("a number");
-        if !first_deliveries.contains(&number) {
-            first_deliveries.push(number);
-        }
-    }
-    assert!(first_deliveries.is_sorted(), "{first_deliveries:?}");
 }
