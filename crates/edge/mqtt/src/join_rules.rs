@@ -117,9 +117,8 @@ impl JoinRules {
 }
 
 /// The detail of the event for a subscription that a rule refuses.
-pub(crate) fn refused_by_join_rule(filter: &TopicFilter) -> String {
-    format!("{filter}: the group's join rule does not admit this client, or needs a higher QoS")
-}
+pub(crate) const NOT_ADMITTED: &str =
+    "the group's join rule does not admit this client, or needs a higher QoS";
 
 /// Why a subscription with QoS 0 to a declared group is refused.
 pub(crate) const NEEDS_QOS: &str = "the members of a declared group must subscribe with QoS 1 or 2";

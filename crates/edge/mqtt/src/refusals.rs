@@ -133,7 +133,7 @@ impl Refusals {
         }
     }
 
-    /// A filter of a SUBSCRIBE was refused.
+    /// A filter of a SUBSCRIBE was refused. `limit` names the setting or quota that has caused that.
     #[cold]
     pub(crate) fn filter(
         &self,
@@ -142,8 +142,10 @@ impl Refusals {
         filter: &str,
         code: ReasonCode,
         reason: &str,
+        limit: Option<&str>,
     ) {
         if admit(&self.filters, "SUBSCRIBE", now_ms, sender, code.0) {
+            let reason = limit.map_or_else(|| reason.to_owned(), |it| format!("{reason} ({it})"));
             tracing::info!(
                 tenant = sender.tenant,
                 user = &*short(sender.user),
@@ -151,7 +153,7 @@ impl Refusals {
                 peer = %Peer(sender.peer),
                 filter = &*short(filter),
                 code = %Code(code),
-                reason,
+                reason = reason.as_str(),
                 "refused SUBSCRIBE"
             );
         }

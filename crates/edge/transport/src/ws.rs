@@ -159,13 +159,15 @@ impl Ws {
         self.answer.extend_from_slice(status.answer().as_bytes());
         self.state = State::Ended;
         let (why, event) = match status {
-            Status::Forbidden(_) => (Refused::Forbidden, EventKind::NotAuthorizedClient),
+            Status::Forbidden(_) | Status::ForeignPage(_) => {
+                (Refused::Forbidden, EventKind::NotAuthorizedClient)
+            }
             _ => (Refused::Http, EventKind::ProtocolError),
         };
         Fed::Refused(Refusal {
             why,
             event,
-            detail: status.detail().into(),
+            detail: status.detail(),
         })
     }
 

@@ -21,7 +21,7 @@ pub enum TopicError {
     #[error("topic contains U+0000")]
     Nul,
     /// The topic is longer than `MaxTopicLength`.
-    #[error("topic is {actual} bytes long, {max} are allowed")]
+    #[error("topic is {actual} bytes long, {max} are allowed (MaxTopicLength)")]
     TooLong {
         /// Bytes of the topic.
         actual: usize,
@@ -29,13 +29,13 @@ pub enum TopicError {
         max: usize,
     },
     /// The topic has more levels than `MaxTopicLevels`.
-    #[error("topic has more than {max} levels")]
+    #[error("topic has more than {max} levels (MaxTopicLevels)")]
     TooDeep {
         /// Levels allowed.
         max: usize,
     },
     /// A level is longer than `MaxTopicLevelLength`.
-    #[error("a topic level is longer than {max} bytes")]
+    #[error("a topic level is longer than {max} bytes (MaxTopicLevelLength)")]
     LevelTooLong {
         /// Bytes allowed in one level.
         max: usize,

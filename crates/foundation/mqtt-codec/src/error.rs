@@ -2,7 +2,11 @@
 
 use crate::frame::PacketType;
 use crate::packet::Version;
+use crate::primitive::Reader;
 use crate::reason::ReasonCode;
+
+/// Maximum number of bytes of a string that an error quotes.
+const QUOTE_MAX: usize = 100;
 
 /// Why bytes are not a valid packet. `field` and `packet` tell where the error is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,12 +45,16 @@ pub enum DecodeError {
     InvalidUtf8 {
         /// Which string.
         field: &'static str,
+        /// Where its length is in the packet's body.
+        at: u32,
     },
     /// A string contains U+0000.
     #[error("{field} contains U+0000")]
     NulCharacter {
         /// Which string.
         field: &'static str,
+        /// Where its length is in the packet's body.
+        at: u32,
     },
     /// DUP is set on a QoS 0 PUBLISH.
     #[error("DUP is set on a QoS 0 PUBLISH")]
@@ -132,6 +140,19 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
+    /// The error in words, with the beginning of a string that is wrong. `body` is what was decoded.
+    pub fn describe(&self, body: &[u8]) -> String {
+        if let Self::InvalidUtf8 { field, at } | Self::NulCharacter { field, at } = *self
+            && let mut reader = Reader::borrowed(body.get(at as usize..).unwrap_or_default())
+            && let Ok(range) = reader.block(field)
+        {
+            let text = reader.bytes(range);
+            let quoted = text[..text.len().min(QUOTE_MAX)].escape_ascii();
+            return format!("{self}: {quoted}");
+        }
+        self.to_string()
+    }
+
     /// The v5 reason code for this error.
     pub fn reason(&self) -> ReasonCode {
         match self {

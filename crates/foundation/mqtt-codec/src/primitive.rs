@@ -137,11 +137,11 @@ impl<'a> Reader<'a> {
     /// Reads a UTF-8 string (MQTT-1.5.4-1, MQTT-1.5.4-2) to keep.
     #[inline]
     pub(crate) fn string(&mut self, field: &'static str) -> Result<ByteString, DecodeError> {
-        let range = self.block(field)?;
+        let (at, range) = (self.at as u32, self.block(field)?);
         if self.data[range.clone()].contains(&0) {
-            return Err(DecodeError::NulCharacter { field });
+            return Err(DecodeError::NulCharacter { field, at });
         }
-        ByteString::try_from(self.keep(range)).map_err(|_| DecodeError::InvalidUtf8 { field })
+        ByteString::try_from(self.keep(range)).map_err(|_| DecodeError::InvalidUtf8 { field, at })
     }
 
     /// Skips the next string if it is `text`, and returns whether it was.
@@ -162,12 +162,12 @@ impl<'a> Reader<'a> {
     /// Reads a UTF-8 string without keeping it.
     #[inline]
     pub(crate) fn str(&mut self, field: &'static str) -> Result<&'a str, DecodeError> {
-        let range = self.block(field)?;
+        let (at, range) = (self.at as u32, self.block(field)?);
         let bytes = &self.data[range];
         if bytes.contains(&0) {
-            return Err(DecodeError::NulCharacter { field });
+            return Err(DecodeError::NulCharacter { field, at });
         }
-        std::str::from_utf8(bytes).map_err(|_| DecodeError::InvalidUtf8 { field })
+        std::str::from_utf8(bytes).map_err(|_| DecodeError::InvalidUtf8 { field, at })
     }
 
     /// Reads binary data (1.5.6) to keep.

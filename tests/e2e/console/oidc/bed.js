@@ -1,7 +1,9 @@
 // Three nodes with single sign-on, their issuer, a load balancer and a browser.
 
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { launch, open } from "../browser.js";
-import { Cluster } from "../cluster.js";
+import { Cluster, PROGRAM, until } from "../cluster.js";
 import { CLIENT_SECRET, Issuer } from "./issuer.js";
 import { startProxy } from "./proxy.js";
 
@@ -103,3 +105,16 @@ export async function withBearer(bearer, method, path, { url = bed.cluster.nodes
   const text = await response.text();
   return { status: response.status, text, ...(text.startsWith("{") && JSON.parse(text)) };
 }
+
+/** Starts a command without blocking the issuer, which runs in this process. */
+export function command(words, variables = {}) {
+  const env = { ...process.env, XDG_CONFIG_HOME: bed.cluster.folder, ...variables };
+  const child = spawn(PROGRAM, words.split(" "), { env, timeout: 60_000 });
+  const run = { output: "" };
+  for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (run.output += text));
+  run.ended = once(child, "close").then(([code]) => ({ code, output: run.output }));
+  return run;
+}
+
+/** The link that a running `bifrust login` prints. */
+export const linkOf = (run) => until("the link is printed", () => run.output.match(/^http.*$/m)?.[0], 30);

@@ -1,31 +1,18 @@
 // Access tokens: those of programs, and those of `bifrust login`.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import mqtt from "mqtt";
-import { PROGRAM, until } from "../cluster.js";
-import { PROGRAMS, bed, enterAccount, newTab, withBearer } from "./bed.js";
+import { PROGRAMS, bed, command, enterAccount, linkOf, newTab, withBearer } from "./bed.js";
 import { CLIENT_SECRET } from "./issuer.js";
-
-/** Starts a command without blocking the issuer, which runs in this process. */
-function command(words, variables = {}) {
-  const env = { ...process.env, XDG_CONFIG_HOME: bed.cluster.folder, ...variables };
-  const child = spawn(PROGRAM, words.split(" "), { env, timeout: 60_000 });
-  const run = { output: "" };
-  for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (run.output += text));
-  run.ended = once(child, "close").then(([code]) => ({ code, output: run.output }));
-  return run;
-}
 
 /** Runs `bifrust login`, and presses a button of the issuer's page. */
 async function deviceLogin(words, button, account) {
   const run = command(words);
-  const tab = await newTab(await until("the link is printed", () => run.output.match(/^http.*$/m)?.[0], 30));
+  const tab = await newTab(await linkOf(run));
   await tab.click(button, "body");
   if (account) await enterAccount(tab, account);
   const result = await run.ended;

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::totals::when_known;
 use crate::client::subscribe::add::refusal_of;
 use crate::exports::Activity;
-use crate::join_rules::{NEEDS_QOS, refused_by_join_rule};
+use crate::join_rules::{NEEDS_QOS, NOT_ADMITTED};
 use crate::mailbox::Then;
 use crate::operator::{BY_OPERATOR, SubscriptionChange, SubscriptionOutcome};
 use crate::services::Services;
@@ -54,7 +54,7 @@ async fn subscribe_stored(
         ..options
     };
     let records_origin = services.registry.records_origin(tenant.number);
-    if let Some(reason) = refusal_of(&filter, &options, &settings, records_origin) {
+    if let Some((reason, _)) = refusal_of(&filter, &options, &settings, records_origin) {
         return Ok(SubscriptionOutcome::refused(reason));
     }
     let client = client_of(tenant, session);
@@ -67,7 +67,7 @@ async fn subscribe_stored(
             services,
             EventKind::SubActionDisallow,
             &client,
-            refused_by_join_rule(&filter),
+            format!("{filter}: {NOT_ADMITTED}"),
         );
         return Ok(SubscriptionOutcome::refused(ReasonCode::NOT_AUTHORIZED));
     }

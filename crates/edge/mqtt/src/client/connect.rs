@@ -47,10 +47,10 @@ impl Client<'_, Phase> {
     pub(super) fn handle_connect(&mut self, frame: Frame, body: &[u8]) -> Result<(), Ending> {
         let mut connect = match decode_connect(frame.first, body) {
             Ok(connect) => connect,
-            Err(error) => return Err(self.refuse_bytes(error.version, &error.source)),
+            Err(error) => return Err(self.refuse_bytes(error.version, &error.source, body)),
         };
         if let Err(error) = frame.check_length(connect.version) {
-            return Err(self.refuse_bytes(Some(connect.version), &error));
+            return Err(self.refuse_bytes(Some(connect.version), &error, body));
         }
         self.connection.version = connect.version;
         let habits = self.cx.edge.habits(self.connection.listener);
@@ -371,5 +371,6 @@ fn assigned_id(rng: &mut fastrand::Rng) -> Result<ClientId, bifrust_model::Clien
 
 /// The client has not sent its CONNECT, or its next AUTH, within `connect_timeout`.
 pub(super) fn timeout() -> Ending {
-    Ending::silent(EventKind::ConnectTimeout, "no CONNECT in time")
+    let detail = "no CONNECT in time (limits.connect_timeout_seconds)";
+    Ending::silent(EventKind::ConnectTimeout, detail)
 }

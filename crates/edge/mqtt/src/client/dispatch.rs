@@ -1,6 +1,6 @@
 //! Passes each packet of a client, and each answer of a service, to its handler.
 
-use bifrust_mqtt_codec::{Frame, Packet, PacketType, decode, decode_publish};
+use bifrust_mqtt_codec::{Frame, Packet, PacketType, decode, decode_owned, decode_publish};
 use bifrust_planted::planted;
 use bifrust_planted::protocol::Fault;
 
@@ -81,15 +81,15 @@ impl Client<'_, Connected> {
                 let known = (self.state.last_topic.as_ref()).map(|it| it.topic.as_bytestring());
                 return match decode_publish(version, frame.first, body, known) {
                     Ok(publish) => self.handle_publish(publish),
-                    Err(error) => Err(malformed(&error)),
+                    Err(error) => Err(malformed(&error, body)),
                 };
             }
             PacketBody::Borrowed(body) => decode(version, frame.first, body),
-            PacketBody::Owned(body) => bifrust_mqtt_codec::decode_owned(version, frame.first, body),
+            PacketBody::Owned(ref body) => decode_owned(version, frame.first, body.clone()),
         };
         match decoded {
             Ok(packet) => self.handle_packet(packet),
-            Err(error) => Err(malformed(&error)),
+            Err(error) => Err(malformed(&error, body.as_slice())),
         }
     }
 

@@ -194,7 +194,7 @@ impl Client<'_, Phase> {
         if !self.connection.pauses.is_empty() {
             return Ok(Framed::Stopped(Stop::Held));
         }
-        let frame = peek(buffer).map_err(|error| malformed(&error))?;
+        let frame = peek(buffer).map_err(|error| malformed(&error, &[]))?;
         if matches!(self.state, Phase::Fresh(_)) && !starts_connect(buffer) {
             return Err(protocol_error("the first packet is not CONNECT"));
         }
@@ -204,7 +204,7 @@ impl Client<'_, Phase> {
         (frame.check_length(self.connection.version)).or_else(|error| match self.state {
             // The version is not known before CONNECT is decoded.
             Phase::Fresh(_) => Ok(()),
-            _ => Err(malformed(&error)),
+            _ => Err(malformed(&error, &[])),
         })?;
         let (total, max) = (frame.total_len(), self.connection.packet_max);
         if total > max as usize {

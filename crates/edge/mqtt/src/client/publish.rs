@@ -140,7 +140,7 @@ impl Client<'_, Connected> {
             return Err(Ending::of(
                 EventKind::ExceedReceivingLimit,
                 ReasonCode::RECEIVE_MAXIMUM_EXCEEDED,
-                "more publishes in flight than the receive maximum",
+                "more publishes in flight than the receive maximum (ReceivingMaximum)",
             ));
         }
         let token = reserve_answer(self.state, packet_id, qos, now_ms);
@@ -148,7 +148,11 @@ impl Client<'_, Connected> {
             self.cx.time_publish(self.id, token, qos);
         }
         if is_too_long {
-            return Ok(Some((token, Verdict::Refused(Refusal::no_topic(None)))));
+            let why = "the topic of this alias is too long (MaxTopicLength)".to_owned();
+            return Ok(Some((
+                token,
+                Verdict::Refused(Refusal::no_topic(Some(why))),
+            )));
         }
         match self.judge(publish, qos, &settings) {
             Ok(verdict) => Ok(Some((token, verdict))),
@@ -309,7 +313,7 @@ fn resolve_alias(
         // MQTT-3.3.2-8, -9.
         return Err(Ending::violation(
             ReasonCode::TOPIC_ALIAS_INVALID,
-            "a topic alias above the maximum",
+            "a topic alias above the maximum (MaxTopicAlias)",
         ));
     }
     let aliases = session.topic_aliases.get_or_insert_default();

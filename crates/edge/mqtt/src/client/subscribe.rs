@@ -21,7 +21,7 @@ use super::{Client, Connected, explain};
 use crate::connection::Pause;
 use crate::connection::ending::Ending;
 use crate::context::scheduler::FILTER_WORK;
-use crate::join_rules::{NEEDS_QOS, refused_by_join_rule};
+use crate::join_rules::{NEEDS_QOS, NOT_ADMITTED};
 use crate::mailbox::backlogs::Work;
 use crate::mailbox::{Completion, Then};
 use crate::refusals::Sender;
@@ -142,12 +142,14 @@ impl Client<'_, Connected> {
         let Some(filter) = item.undecided().filter(|it| !may_join(it)) else {
             return;
         };
+        let code = ReasonCode::NOT_AUTHORIZED;
         if !matches!(asker, Asker::Waking { .. }) {
             self.emit(EventKind::SubActionDisallow, |event| {
-                event.detail(refused_by_join_rule(filter))
+                event.detail(format!("{filter}: {NOT_ADMITTED}"))
             });
+            self.log_refused_filter(filter.as_str(), code, NOT_ADMITTED, None);
         }
-        *item = Item::refused(ReasonCode::NOT_AUTHORIZED);
+        *item = Item::refused(code);
     }
 
     /// Refuses a subscription with QoS 0 to a declared group, or returns the answer that is still to come.
@@ -170,8 +172,12 @@ impl Client<'_, Connected> {
         self.emit(EventKind::SubActionDisallow, |event| {
             event.detail(format!("{filter}: {NEEDS_QOS}"))
         });
+        self.log_refused_filter(filter.as_str(), code, NEEDS_QOS, None);
+    }
+
+    fn log_refused_filter(&self, filter: &str, code: ReasonCode, why: &str, limit: Option<&str>) {
         let sender = Sender::of(&self.state.client);
-        (self.cx.edge.refusals).filter(self.cx.now_ms, sender, filter.as_str(), code, NEEDS_QOS);
+        (self.cx.edge.refusals).filter(self.cx.now_ms, sender, filter, code, why, limit);
     }
 
     pub(super) fn filter_qos(&mut self, at: usize, access: &Access) -> Result<(), Ending> {
@@ -238,13 +244,7 @@ impl Client<'_, Connected> {
         });
         let code = ReasonCode::NOT_AUTHORIZED;
         let why = missing.unwrap_or_else(|| explain::filter(code));
-        (edge.refusals).filter(
-            self.cx.now_ms,
-            Sender::of(client),
-            filter.as_str(),
-            code,
-            why,
-        );
+        self.log_refused_filter(filter.as_str(), code, why, None);
     }
 
     fn filter_request(&mut self) -> Option<&mut FilterRequest> {

@@ -231,6 +231,8 @@ pub(crate) fn protocol_error(detail: &'static str) -> Ending {
     Ending::violation(ReasonCode::PROTOCOL_ERROR, detail)
 }
 
-pub(crate) fn malformed(error: &DecodeError) -> Ending {
-    Ending::bad_packet(error.reason(), error.to_string())
+/// `body` is empty if the error is in the fixed header.
+#[cold]
+pub(crate) fn malformed(error: &DecodeError, body: &[u8]) -> Ending {
+    Ending::bad_packet(error.reason(), error.describe(body))
 }

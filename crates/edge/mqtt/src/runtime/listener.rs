@@ -213,7 +213,8 @@ pub(crate) fn hand_over(edge: &Edge, stream: Stream, peer: SocketAddr, index: us
     if edge.per_listener[index].fetch_add(1, Ordering::Relaxed) >= listener.max_connections {
         edge.leave(index);
         let event = EventKind::ServerBusy;
-        return turn_away(edge, peer, Refused::Full, event, "the listener is full");
+        let detail = "the listener is full (max_connections)";
+        return turn_away(edge, peer, Refused::Full, event, detail);
     }
     let shard = edge.mailboxes.emptiest();
     edge.mailboxes.count_connections(shard, 1);
@@ -228,6 +229,8 @@ pub(crate) fn hand_over(edge: &Edge, stream: Stream, peer: SocketAddr, index: us
 fn turn_away(edge: &Edge, peer: SocketAddr, why: Refused, kind: EventKind, detail: &str) {
     let services = &edge.services;
     refused_counter(&*services.meters, why).add(1);
+    let now_ms = u64::try_from(edge.time.elapsed().as_millis()).unwrap_or(u64::MAX);
+    edge.refusals.connection(now_ms, Some(peer), detail);
     if kind == EventKind::ServerBusy {
         edge.mailboxes.admissions().refuse_as_busy();
     }

@@ -103,6 +103,8 @@ pub(crate) struct Item {
     pub(crate) options: SubscriptionOptions,
     /// The reason code for the filter, once known.
     pub(crate) reason: Option<ReasonCode>,
+    /// The name of the setting or quota that has refused the filter.
+    pub(crate) limit: Option<&'static str>,
     pub(crate) is_new: bool,
     /// Index of the shard's filter whose route is being changed.
     pub(crate) route: Option<usize>,
@@ -130,11 +132,24 @@ impl Item {
         self.filter.as_ref().filter(|it| asks && !it.is_shared())
     }
 
+    pub(crate) fn beyond((reason, limit): (ReasonCode, &'static str)) -> Self {
+        Self {
+            limit: Some(limit),
+            ..Self::refused(reason)
+        }
+    }
+
+    /// Refuses a filter that was permitted.
+    pub(crate) fn exceed(&mut self, limit: &'static str) {
+        (self.reason, self.limit) = (Some(ReasonCode::QUOTA_EXCEEDED), Some(limit));
+    }
+
     pub(crate) fn refused(reason: ReasonCode) -> Self {
         Self {
             filter: None,
             options: SubscriptionOptions::default(),
             reason: Some(reason),
+            limit: None,
             is_new: false,
             route: None,
         }
@@ -145,6 +160,7 @@ impl Item {
             filter: Some(filter),
             options,
             reason: None,
+            limit: None,
             is_new: false,
             route: None,
         }

@@ -1,5 +1,6 @@
 //! Checks and answers the HTTP request that opens a WebSocket (RFC 6455, 4.2).
 
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 
 use tungstenite::handshake::derive_accept_key;
@@ -18,6 +19,8 @@ pub(super) const REQUEST_MAX: usize = 16 << 10;
 const FIELDS_MAX: usize = 64;
 /// Length of 16 bytes in Base64.
 const KEY_LEN: usize = 24;
+/// Maximum number of bytes of a request that a refusal quotes.
+const QUOTE_MAX: usize = 100;
 
 /// The result of checking a request.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,22 +40,25 @@ pub(super) enum Upgrade {
 }
 
 /// The HTTP status for a refused request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Status {
     BadRequest(&'static str),
     Forbidden(&'static str),
-    NotFound,
+    /// With the page's origin.
+    ForeignPage(String),
+    /// With the path.
+    NotFound(String),
     MethodNotAllowed,
     UpgradeRequired(&'static str),
     TooLarge,
 }
 
 impl Status {
-    pub(super) fn answer(self) -> String {
+    pub(super) fn answer(&self) -> String {
         let (line, field) = match self {
             Self::BadRequest(_) => ("400 Bad Request", ""),
-            Self::Forbidden(_) => ("403 Forbidden", ""),
-            Self::NotFound => ("404 Not Found", ""),
+            Self::Forbidden(_) | Self::ForeignPage(_) => ("403 Forbidden", ""),
+            Self::NotFound(_) => ("404 Not Found", ""),
             Self::MethodNotAllowed => ("405 Method Not Allowed", "Allow: GET\r\n"),
             Self::UpgradeRequired(_) => (
                 "426 Upgrade Required",
@@ -63,16 +69,25 @@ impl Status {
         format!("HTTP/1.1 {line}\r\n{field}Connection: close\r\nContent-Length: 0\r\n\r\n")
     }
 
-    pub(super) fn detail(self) -> &'static str {
+    pub(super) fn detail(self) -> Cow<'static, str> {
         match self {
             Self::BadRequest(detail) | Self::Forbidden(detail) | Self::UpgradeRequired(detail) => {
-                detail
+                detail.into()
             }
-            Self::NotFound => "HTTP 404: another path than /mqtt and /",
-            Self::MethodNotAllowed => "HTTP 405: another method than GET",
-            Self::TooLarge => "HTTP 431: a request of more than 16 KiB or 64 fields",
+            Self::ForeignPage(origin) => {
+                format!("HTTP 403: a page of the origin {origin}; if it may connect, add that to allowed_origins").into()
+            }
+            Self::NotFound(path) => format!("HTTP 404: the path is {path}, not /mqtt or /").into(),
+            Self::MethodNotAllowed => "HTTP 405: another method than GET".into(),
+            Self::TooLarge => "HTTP 431: a request of more than 16 KiB or 64 fields".into(),
         }
     }
+}
+
+fn quote(bytes: &[u8]) -> String {
+    bytes[..bytes.len().min(QUOTE_MAX)]
+        .escape_ascii()
+        .to_string()
 }
 
 /// Checks the request at the start of `bytes`. `has_certificate`: the client has shown one in the TLS handshake.
@@ -110,7 +125,7 @@ fn accept(
     let path = request.path.unwrap_or_default();
     let path = path.split_once('?').map_or(path, |(path, _)| path);
     if !PATHS.contains(&path) {
-        return Err(Status::NotFound);
+        return Err(Status::NotFound(quote(path.as_bytes())));
     }
     if request.method != Some("GET") {
         return Err(Status::MethodNotAllowed);
@@ -164,8 +179,12 @@ fn protocol(
             return Ok(known);
         }
     }
-    if has_offered || needs_protocol {
+    if has_offered {
         Err(Status::BadRequest("HTTP 400: no MQTT sub-protocol"))
+    } else if needs_protocol {
+        Err(Status::BadRequest(
+            "HTTP 400: no sub-protocol, which the listener's key subprotocol requires",
+        ))
     } else {
         Ok(None)
     }
@@ -185,12 +204,10 @@ fn check_origin(
             has_certificate,
         )
     };
-    if fields(request, "Origin").all(is_allowed) {
-        return Ok(());
+    match fields(request, "Origin").find(|page| !is_allowed(page)) {
+        Some(page) => Err(Status::ForeignPage(quote(page))),
+        None => Ok(()),
     }
-    Err(Status::Forbidden(
-        "HTTP 403: a page of another origin; if it may connect, add its origin to allowed_origins",
-    ))
 }
 
 /// The client's address from trusted proxies: the last address in the header that is not a proxy.

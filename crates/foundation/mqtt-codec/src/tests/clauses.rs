@@ -141,6 +141,17 @@ fn fixed_header() {
 }
 
 #[test]
+fn an_error_quotes_the_string_that_is_wrong() {
+    let error = E::InvalidUtf8 { field: "it", at: 1 };
+    let words = "it is not well-formed UTF-8";
+    let described = error.describe(b"x\0\x03a\xe4\nrest");
+    assert_eq!(described, format!(r"{words}: a\xe4\n"));
+    assert_eq!(error.describe(&[]), words);
+    let long = [&[0, 1, 0][..], &[b'a'; 256]].concat();
+    assert_eq!(error.describe(&long).len(), words.len() + 102);
+}
+
+#[test]
 fn strings() {
     let field = "topic name";
     let publish = |topic: &[u8]| packet(0x30, &[&[0, topic.len() as u8], topic].concat());
@@ -157,7 +168,7 @@ fn strings() {
             clause,
             V311,
             &publish(topic),
-            E::InvalidUtf8 { field },
+            E::InvalidUtf8 { field, at: 0 },
             MALFORMED,
         );
     }
@@ -165,7 +176,7 @@ fn strings() {
         "MQTT-1.5.4-2",
         V311,
         &publish(b"a\0b"),
-        E::NulCharacter { field },
+        E::NulCharacter { field, at: 0 },
         MALFORMED,
     );
     // All other characters are allowed: control characters, non-characters, a byte-order mark
@@ -196,6 +207,7 @@ fn strings() {
     );
     let name = E::NulCharacter {
         field: "user property name",
+        at: 5,
     };
     refused(
         "MQTT-1.5.4-2",
@@ -206,6 +218,7 @@ fn strings() {
     );
     let value = E::InvalidUtf8 {
         field: "user property value",
+        at: 7,
     };
     refused(
         "MQTT-1.5.4-1",

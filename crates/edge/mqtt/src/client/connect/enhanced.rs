@@ -67,7 +67,7 @@ impl Client<'_, Connecting> {
         let Some(exchange) = &mut self.state.exchange else {
             return Err(protocol_error("a packet before CONNACK"));
         };
-        let packet = decode(version, frame.first, body).map_err(|error| malformed(&error))?;
+        let packet = decode(version, frame.first, body).map_err(|error| malformed(&error, body))?;
         match packet {
             Packet::Auth(auth)
                 if auth.reason == ReasonCode::CONTINUE_AUTHENTICATION

@@ -17,6 +17,7 @@ use crate::convert::model_qos;
 use crate::habits::Habits;
 use crate::hints::{control_character_in, refusal_of};
 use crate::publication::{DURABLE_MAX, is_bridge_state, is_reserved};
+use crate::refusals::short;
 use crate::services::Services;
 
 /// Checks that need only the packet itself.
@@ -46,7 +47,7 @@ fn will_packet(will: &Will) -> Result<(), Refused> {
         return Err(Refused::new(
             ReasonCode::TOPIC_NAME_INVALID,
             EventKind::InvalidTopic,
-            format!("will: {error}"),
+            format!("will: {error}: {:?}", short(&will.topic)),
         ));
     }
     for property in ForwardProperties::new(&will.forward) {
@@ -63,14 +64,6 @@ fn will_packet(will: &Will) -> Result<(), Refused> {
     Ok(())
 }
 
-fn version_refused(detail: &'static str) -> Refused {
-    Refused::new(
-        ReasonCode::UNSUPPORTED_PROTOCOL_VERSION,
-        EventKind::UnacceptedProtocolVer,
-        detail,
-    )
-}
-
 /// Checks against the tenant's settings. `named_id` is the client identifier that the credentials name.
 pub(super) fn settings(
     connect: &Connect,
@@ -78,20 +71,24 @@ pub(super) fn settings(
     packet_len: usize,
     settings: &Settings,
 ) -> Result<(), Refused> {
-    let is_served = match connect.version {
-        Version::V31 => settings.mqtt3_enabled,
-        Version::V311 => settings.mqtt4_enabled,
-        Version::V5 => settings.mqtt5_enabled,
+    let (is_served, setting) = match connect.version {
+        Version::V31 => (settings.mqtt3_enabled, "MQTT3Enabled"),
+        Version::V311 => (settings.mqtt4_enabled, "MQTT4Enabled"),
+        Version::V5 => (settings.mqtt5_enabled, "MQTT5Enabled"),
     };
     if !is_served {
-        return Err(version_refused("the tenant does not use this version"));
+        return Err(Refused::new(
+            ReasonCode::UNSUPPORTED_PROTOCOL_VERSION,
+            EventKind::UnacceptedProtocolVer,
+            format!("the tenant does not use this version ({setting})"),
+        ));
     }
     let client_id = named_id.map_or(&*connect.client_id, ClientId::as_str);
     if client_id.len() > settings.max_client_id_length as usize {
         return Err(Refused::new(
             ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
             EventKind::IdentifierRejected,
-            "client identifier is too long",
+            "client identifier is too long (MaxClientIdLength)",
         ));
     }
     if packet_len > settings.max_user_payload_bytes as usize {
@@ -127,14 +124,14 @@ fn will_settings(will: &Will, settings: &Settings) -> Result<(), Refused> {
         // MQTT-3.2.2-12.
         return Err(throttled(
             ReasonCode::QOS_NOT_SUPPORTED,
-            "the will's QoS is too high",
+            "the will's QoS is too high (MaximumQoS)",
         ));
     }
     if will.retain && !settings.retain_enabled {
         // MQTT-3.2.2-13.
         return Err(throttled(
             ReasonCode::RETAIN_NOT_SUPPORTED,
-            "the will is retained, which the tenant does not allow",
+            "the will is retained, which the tenant does not allow (RetainEnabled)",
         ));
     }
     let wrong_topic = match settings.topic_limits().check(&will.topic) {
@@ -147,7 +144,7 @@ fn will_settings(will: &Will, settings: &Settings) -> Result<(), Refused> {
         return Err(Refused::new(
             ReasonCode::TOPIC_NAME_INVALID,
             EventKind::InvalidTopic,
-            format!("will: {wrong}"),
+            format!("will: {wrong}: {:?}", short(&will.topic)),
         ));
     }
     let says_utf8 = ForwardProperties::new(&will.forward)

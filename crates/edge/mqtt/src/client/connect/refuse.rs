@@ -109,19 +109,24 @@ impl Client<'_, Connecting> {
 impl Client<'_, Phase> {
     /// Refuses a CONNECT that cannot be decoded. The client gets a CONNACK only if there is one
     /// that its protocol version defines for this case.
-    pub(super) fn refuse_bytes(&mut self, version: Option<Version>, error: &DecodeError) -> Ending {
+    pub(super) fn refuse_bytes(
+        &mut self,
+        version: Option<Version>,
+        error: &DecodeError,
+        body: &[u8],
+    ) -> Ending {
         let version = match (version, error) {
             // MQTT-3.1.2-2: answer in a version that the client may know. Bridges set the highest
             // bit of the protocol level.
             (None, DecodeError::UnsupportedVersion { level }) if level & 0x7F > 5 => Version::V5,
             (None, DecodeError::UnsupportedVersion { .. }) => Version::V311,
             (Some(version), _) => version,
-            (None, _) => return self.refuse_malformed(error),
+            (None, _) => return self.refuse_malformed(error, body),
         };
         let is_version = matches!(error, DecodeError::UnsupportedVersion { .. });
         if version != Version::V5 && !is_version {
             // 3.1.1, 3.1.4: closed without CONNACK.
-            return self.refuse_malformed(error);
+            return self.refuse_malformed(error, body);
         }
         self.connection.version = version;
         let event = if is_version {
@@ -129,13 +134,13 @@ impl Client<'_, Phase> {
         } else {
             EventKind::ProtocolError
         };
-        let refused = Refused::new(error.reason(), event, error.to_string());
+        let refused = Refused::new(error.reason(), event, error.describe(body));
         self.refuse_packet(None, &refused)
     }
 
-    fn refuse_malformed(&mut self, error: &DecodeError) -> Ending {
+    fn refuse_malformed(&mut self, error: &DecodeError, body: &[u8]) -> Ending {
         let event = EventKind::ProtocolError;
-        let refused = Refused::new(error.reason(), event, error.to_string());
+        let refused = Refused::new(error.reason(), event, error.describe(body));
         self.refuse_silently(None, &refused)
     }
 

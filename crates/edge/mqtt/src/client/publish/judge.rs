@@ -211,14 +211,14 @@ pub(super) fn check_features(
         // MQTT-3.2.2-11.
         return Err(Ending::violation(
             ReasonCode::QOS_NOT_SUPPORTED,
-            "QoS above the maximum",
+            "QoS above the maximum (MaximumQoS)",
         ));
     }
     if publish.retain && !settings.retain_enabled && !is_exempt() {
         // MQTT-3.2.2-14.
         return Err(Ending::violation(
             ReasonCode::RETAIN_NOT_SUPPORTED,
-            "retained messages are not available",
+            "retained messages are not available (RetainEnabled)",
         ));
     }
     if let Some(topic) = &properties.response_topic

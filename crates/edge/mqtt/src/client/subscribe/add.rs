@@ -3,7 +3,7 @@
 use bifrust_inbox::{InboxError, Subscribed};
 use bifrust_model::{
     EventKind, FilterScope, Hlc, Qos, RetainHandling, Settings, Subscription, SubscriptionOptions,
-    TenantNumber, TopicFilter,
+    TenantNumber, TopicError, TopicFilter,
 };
 use bifrust_mqtt_codec::origin::REQUEST;
 use bifrust_mqtt_codec::{ReasonCode, Subscribe, Version};
@@ -57,15 +57,14 @@ impl Client<'_, Connected> {
             }
             let text = filter.clone();
             let item = if items.len() >= max {
-                Item::refused(ReasonCode::QUOTA_EXCEEDED)
+                Item::beyond((ReasonCode::QUOTA_EXCEEDED, "MaxTopicFiltersPerSub"))
             } else if habits.refuses_filter(&filter) {
-                Item::refused(ReasonCode::TOPIC_FILTER_INVALID)
+                Item::beyond((ReasonCode::TOPIC_FILTER_INVALID, "emqx_prefixes"))
             } else {
                 judge(filter, options, version, (&settings, may_ask))?
             };
             if let Some(reason) = item.reason {
-                let (sender, why) = (Sender::of(&self.state.client), explain::filter(reason));
-                (self.cx.edge.refusals).filter(self.cx.now_ms, sender, &text, reason, why);
+                self.log_refused_filter(&text, reason, explain::filter(reason), item.limit);
             }
             items.push(item);
         }
@@ -114,12 +113,12 @@ impl Client<'_, Connected> {
             };
             // A dormant subscription that wakes was granted earlier, and its client would not learn of a refusal.
             if matches!(request.asker, Asker::Client { .. }) && self.lacks_memory_for(filter) {
-                item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
+                item.exceed("limits.memory_limit");
                 continue;
             }
             let filter = &self.cx.subscriptions.own(tenant, filter);
             let Some(added) = self.state.subscriptions.add(filter, item.options, max) else {
-                item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
+                item.exceed("MaxTopicFiltersPerInbox");
                 continue;
             };
             item.is_new = added == Added::New;
@@ -193,6 +192,14 @@ impl Client<'_, Connected> {
     ) -> Result<(), Ending> {
         self.filters_changed(result, |item, outcome| {
             item.is_new = outcome == Subscribed::New;
+            if outcome == Subscribed::QuotaExceeded {
+                let is_shared = item.filter.as_ref().is_some_and(TopicFilter::is_shared);
+                item.limit = Some(if is_shared {
+                    "MaxTopicFiltersPerInbox or MaxSharedGroupMembers"
+                } else {
+                    "MaxTopicFiltersPerInbox"
+                });
+            }
             item.reason = Some(match outcome {
                 Subscribed::New | Subscribed::Replaced => granted(item.options.qos),
                 Subscribed::QuotaExceeded => ReasonCode::QUOTA_EXCEEDED,
@@ -241,33 +248,49 @@ fn judge(
     }
     Ok(
         match refusal_of(&filter, &options, settings, records_origin) {
-            Some(reason) => Item::refused(reason),
+            Some(refusal) => Item::beyond(refusal),
             None => Item::open(filter, options),
         },
     )
 }
 
-/// Why the tenant's settings do not allow a subscription; `None` if they do.
+/// The reason code and the setting, if the tenant's settings do not allow a subscription.
 pub(crate) fn refusal_of(
     filter: &TopicFilter,
     options: &SubscriptionOptions,
     settings: &Settings,
     records_origin: bool,
-) -> Option<ReasonCode> {
+) -> Option<(ReasonCode, &'static str)> {
     let is_group_too_long = matches!(filter.scope(), FilterScope::Share(group) | FilterScope::OrderedShare(group)
         if group.len() > settings.max_topic_length as usize);
     if filter.is_shared() && !settings.shared_subscription_enabled {
-        Some(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED)
-    } else if settings.topic_limits().check(filter.plain()).is_err() || is_group_too_long {
-        Some(ReasonCode::TOPIC_FILTER_INVALID)
+        Some((
+            ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED,
+            "SharedSubscriptionEnabled",
+        ))
+    } else if let Err(error) = settings.topic_limits().check(filter.plain()) {
+        let setting = match error {
+            TopicError::TooDeep { .. } => "MaxTopicLevels",
+            TopicError::LevelTooLong { .. } => "MaxTopicLevelLength",
+            _ => "MaxTopicLength",
+        };
+        Some((ReasonCode::TOPIC_FILTER_INVALID, setting))
+    } else if is_group_too_long {
+        Some((ReasonCode::TOPIC_FILTER_INVALID, "MaxTopicLength"))
     } else if filter.has_wildcard() && !settings.wildcard_subscription_enabled {
-        Some(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED)
+        Some((
+            ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED,
+            "WildcardSubscriptionEnabled",
+        ))
     } else if origin::subscription_id(options).is_some()
         && !settings.subscription_identifier_enabled
     {
-        Some(ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED)
+        Some((
+            ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED,
+            "SubscriptionIdentifierEnabled",
+        ))
     } else if origin::is_asked(options) && !records_origin {
-        Some(ReasonCode::NOT_AUTHORIZED)
+        Some((ReasonCode::NOT_AUTHORIZED, "MessageOrigin"))
     } else {
         None
     }

@@ -13,7 +13,6 @@ use crate::connection::ending::Ending;
 use crate::diagnosis::Step;
 use crate::exports::Activity;
 use crate::operator::BY_OPERATOR;
-use crate::refusals::Sender;
 use crate::session::acks::AckKind;
 use crate::session::request::{Asker, Item, Operation};
 use crate::session::seats::Seats;
@@ -112,14 +111,10 @@ impl Client<'_, Connected> {
                 && reason.is_error()
                 && request.operation == Operation::Subscribe
             {
-                let (sender, why) = (Sender::of(&self.state.client), explain::filter(reason));
-                (self.cx.edge.refusals).filter(
-                    self.cx.now_ms,
-                    sender,
-                    filter.as_str(),
-                    reason,
-                    why,
-                );
+                // The route of a group answers only with a reason code.
+                let is_full = reason == ReasonCode::QUOTA_EXCEEDED;
+                let limit = item.limit.or(is_full.then_some("MaxSharedGroupMembers"));
+                self.log_refused_filter(filter.as_str(), reason, explain::filter(reason), limit);
             }
             if item.reason == Some(ReasonCode::TOPIC_FILTER_INVALID) {
                 let reason = ReasonCode::TOPIC_FILTER_INVALID.0;

@@ -38,7 +38,7 @@ impl Client<'_, Connected> {
                     &self.state.tenant.settings.load(),
                     records_origin,
                 ) {
-                    Some(reason) => Item::refused(reason),
+                    Some(refusal) => Item::beyond(refusal),
                     None => Item::open(filter, options),
                 };
                 (Operation::Subscribe, item)

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 
 use bifrust_inbox::{InboxError, ListedSubscription};
 use bifrust_model::{RetainHandling, TopicFilter};
-use bifrust_mqtt_codec::ReasonCode;
 use bifrust_registry::Quota;
 use bifrust_usage::{Level, Levels, NoRoom};
 
@@ -55,7 +54,7 @@ impl Client<'_, Connected> {
             let search = is_searching.then_some(Quota::TotalRetainMatchPerSeconds);
             let mut rates = [rate].into_iter().chain(search);
             if let Some(quota) = rates.find(|quota| !limited.take(*quota)) {
-                item.reason = Some(ReasonCode::QUOTA_EXCEEDED);
+                item.exceed(quota.name());
                 refused.push(quota);
             }
         }
@@ -146,8 +145,8 @@ impl Client<'_, Connected> {
                 (Err(_), _) => full.push((at, quota)),
             }
         }
-        for (at, _) in &full {
-            request.items[*at].reason = Some(ReasonCode::QUOTA_EXCEEDED);
+        for (at, quota) in &full {
+            request.items[*at].exceed(quota.name());
         }
         // The filters of a transient session count as soon as they are added, which happens below.
         if !matches!(held, Held::InSession) {

@@ -186,7 +186,10 @@ fn connect_payload() {
         packet: PacketType::Connect,
     };
     refused("3.1.3", V311, &connect4(2, &[0, 0, 7]), trailing, MALFORMED);
-    let nul = E::NulCharacter { field: "user name" };
+    let nul = E::NulCharacter {
+        field: "user name",
+        at: 12,
+    };
     refused(
         "MQTT-3.1.3-12",
         V311,
@@ -196,6 +199,7 @@ fn connect_payload() {
     );
     let id = E::InvalidUtf8 {
         field: "client identifier",
+        at: 10,
     };
     refused(
         "MQTT-3.1.3-4",

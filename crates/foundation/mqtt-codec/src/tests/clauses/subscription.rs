@@ -98,6 +98,7 @@ fn subscribe() {
     );
     let utf8 = E::InvalidUtf8 {
         field: "topic filter",
+        at: 2,
     };
     refused("MQTT-3.8.3-1", V311, &v4(&[0, 1, 0xff, 0]), utf8, MALFORMED);
 }
