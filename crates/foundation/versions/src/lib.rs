@@ -47,3 +47,6 @@ pub const LOSS_MARKS: u16 = 8;
 
 /// A message that is set aside leaves the history of its group, and a rewind counts only what members will get.
 pub const HISTORY_ORIGINS: u16 = 8;
+
+/// An audit log has sections for logins.
+pub const LOGIN_SECTIONS: u16 = 8;

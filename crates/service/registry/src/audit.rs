@@ -11,20 +11,35 @@ pub enum AuditSection {
     OperatorChanges = 0,
     /// Changes with the key of one tenant.
     TenantChanges = 1,
-    /// Logins, and requests that were denied or invalid.
+    /// Requests that were denied or invalid. Anybody can cause these.
     Attempts = 2,
     /// Messages that were published through the API.
     Messages = 3,
+    /// Logins and logouts of those who manage all tenants, and their links.
+    OperatorLogins = 4,
+    /// The same with the rights of one tenant.
+    TenantLogins = 5,
 }
 
 impl AuditSection {
     /// All sections, in the order of their numbers.
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 6] = [
         Self::OperatorChanges,
         Self::TenantChanges,
         Self::Attempts,
         Self::Messages,
+        Self::OperatorLogins,
+        Self::TenantLogins,
     ];
+
+    /// The section that takes these records at a cluster version.
+    pub(crate) fn at_version(self, version: u16) -> Self {
+        let has_logins = matches!(self, Self::OperatorLogins | Self::TenantLogins);
+        if has_logins && version < bifrust_versions::LOGIN_SECTIONS {
+            return Self::Attempts;
+        }
+        self
+    }
 
     /// Whether the section has changes.
     pub fn has_changes(self) -> bool {
@@ -55,4 +70,18 @@ pub struct AuditAppend {
     pub section: AuditSection,
     /// From old to new.
     pub records: Vec<Bytes>,
+}
+
+#[cfg(test)]
+mod tests {
+    use bifrust_versions::LOGIN_SECTIONS;
+
+    use super::*;
+
+    #[test]
+    fn a_node_of_the_previous_release_gets_only_the_sections_that_it_knows() {
+        let numbers = |version| AuditSection::ALL.map(|it| it.at_version(version) as u8);
+        assert_eq!(numbers(LOGIN_SECTIONS - 1), [0, 1, 2, 3, 2, 2]);
+        assert_eq!(numbers(LOGIN_SECTIONS), [0, 1, 2, 3, 4, 5]);
+    }
 }

@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use bifrust_e2e::api::Answer;
 use bifrust_e2e::authority::Authority;
 use bifrust_e2e::broker::run_command;
+use bifrust_e2e::client::PATIENCE;
 use bifrust_e2e::nodes::free_address;
 use bifrust_e2e::{Api, Broker, tools};
 use serde_json::{Value, json};
@@ -272,4 +274,31 @@ fn views_of_the_login_page_and_renewals_take_no_room_from_logins_in_the_audit_lo
     let paths = records.iter().map(|it| it["path"].as_str());
     let paths = Vec::from_iter(paths.flatten().filter(|it| *it != "/v1/keys"));
     assert_eq!(paths, ["/v1/login"]);
+}
+
+#[test]
+fn denied_requests_push_no_login_out_of_the_audit_log() {
+    let broker = Broker::builder().nodes(1).start();
+    let api = Api::of(&broker);
+    api.post("/v1/tenants", &json!({"name": "acme"})).ok();
+    for tenant in [None, Some("acme")] {
+        assert_eq!(log_in(&api, &api.create_key("viewer", tenant)).status, 204);
+    }
+    // A node records only a few denials of one address or key in a period, but all invalid requests, which share their section.
+    let stranger = api.over_tcp().with_key("bfr_wrong");
+    stranger.post("/v1/login", &json!({})).problem(401);
+    for _ in 0..200 {
+        api.post("/v1/tenants", &json!({"name": "/"})).problem(400);
+    }
+    let statuses = || {
+        let records = api.list("/v1/audit?limit=1000");
+        let logins = records.iter().filter(|it| it["path"] == "/v1/login");
+        Vec::from_iter(logins.filter_map(|it| it["status"].as_u64()))
+    };
+    let deadline = Instant::now() + PATIENCE;
+    while statuses().contains(&401) {
+        assert!(Instant::now() < deadline, "the section has not overflowed");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert_eq!(statuses(), [204, 204]);
 }

@@ -27,8 +27,8 @@ pub(super) fn routes() -> Routes {
 
 /// List the newest records of the audit log
 ///
-/// The cluster stores the last 1,000 changes by operators, 1,000 by tenants, 200 published messages, and 200 logins and
-/// denied or invalid requests; fewer if the records are large. `api.audit_file` has all of them. The list has only one page.
+/// The cluster stores the last 1,000 changes by operators, 1,000 by tenants, 200 logins of each, 200 published messages, and
+/// 200 denied or invalid requests; fewer if the records are large. `api.audit_file` has all of them. The list has only one page.
 #[utoipa::path(get, path = "/v1/audit", tag = "keys", security(("key" = ["admin"])), params(Longest),
     responses((status = 200, description = "The records, newest first", body = ClusterPage<AuditRecord>)))]
 async fn list_audit_records(

@@ -13,7 +13,10 @@ use crate::{AuditAppend, Registry, Then};
 
 impl Registry {
     /// Stores records durably, and tells `done` whether that is certain. A repetition may store them a second time.
-    pub fn append_audit_records(&self, appends: Vec<AuditAppend>, done: Then<bool>) {
+    pub fn append_audit_records(&self, mut appends: Vec<AuditAppend>, done: Then<bool>) {
+        for append in &mut appends {
+            append.section = append.section.at_version(self.cluster_version());
+        }
         let replied = Box::new(move |reply| done(matches!(reply, Ok(Reply::Done))));
         let command = Command::Audit(appends);
         (self.range).execute(OWN_LANE, &tenant::PREFIX, command, Ack::Durable, replied);

@@ -226,7 +226,7 @@ impl Record {
         matches!(self.holder, Holder::Account(Account::Tenant(_)))
     }
 
-    /// Browsers and monitors repeat some requests by themselves. Stored, those would push the logins out of their section.
+    /// Browsers and monitors repeat some requests by themselves. Stored, those would push the others out of their section.
     pub(super) fn kept(&self) -> Kept {
         let is_login = self.path == LOGIN_PATH;
         match (self.method.as_str(), self.status) {
@@ -242,7 +242,12 @@ impl Record {
 
     pub(super) fn section(&self, is_change: bool) -> AuditSection {
         let is_invalid = (400..500).contains(&self.status) && self.what.changes.is_empty();
-        if !is_change || is_invalid {
+        let is_login = !is_change && self.status < 400;
+        if is_login && self.is_of_tenant() {
+            AuditSection::TenantLogins
+        } else if is_login {
+            AuditSection::OperatorLogins
+        } else if !is_change || is_invalid {
             AuditSection::Attempts
         } else if self.is_publish {
             AuditSection::Messages
@@ -327,6 +332,25 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_login_that_has_succeeded_takes_room_from_logins() {
+        let tenant = || Holder::Account(Account::Tenant(TenantName::new("acme").unwrap()));
+        let operator = || Holder::Account(Account::Key("ops".to_owned()));
+        for (holder, status, expected) in [
+            (operator(), 204, AuditSection::OperatorLogins),
+            (tenant(), 204, AuditSection::TenantLogins),
+            (operator(), 400, AuditSection::Attempts),
+            (tenant(), 403, AuditSection::Attempts),
+            (Holder::User(7), 401, AuditSection::Attempts),
+            (operator(), 503, AuditSection::Attempts),
+        ] {
+            let (request, ()) = axum::http::Request::new(()).into_parts();
+            let mut record = Record::of(holder, None, &request);
+            record.status = status;
+            assert_eq!(record.section(false), expected, "{status}");
+        }
+    }
 
     #[test]
     fn what_browsers_and_monitors_repeat_is_not_stored() {
