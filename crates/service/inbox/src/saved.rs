@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 pub use self::groups::{GROUP_MESSAGES, GROUPS, SavedGroupMessage, SavedPartition};
 use crate::schema::{self, Entry, EntryRow, Meta, Prefix, SubscriptionRow};
-use crate::{EndedConnection, SessionLimits};
+use crate::{EndReason, EndedConnection, SessionLimits};
 
 /// The keyspace with a row for each session, among others.
 pub const SESSIONS: Keyspace = schema::META;
@@ -35,10 +35,9 @@ pub struct SavedSession {
     pub limits: SessionLimits,
     /// The [certificates](crate::Open::certificates) of its latest connection.
     pub certificates: Vec<u128>,
-    /// Its latest connection, if that had ended when the backup was taken.
-    pub last_end: Option<EndedConnection>,
     /// Whether its client must get Session Present 0, because the session has lost messages or is new to it.
     pub is_marked: bool,
+    last_end: EndedConnection,
     incarnation: u64,
     expiry_seconds: u32,
     expires_ms: Option<u64>,
@@ -53,6 +52,11 @@ impl SavedSession {
     /// Decodes the value of the row.
     pub fn decode(client: ClientId, value: Bytes) -> Result<Self, RecordError> {
         let meta = Meta::decode(value)?;
+        let ended = meta.last_end.filter(|_| meta.owner.is_none());
+        let open = EndedConnection {
+            address: None,
+            ..meta.ended(meta.attached_at, EndReason::Restored, None)
+        };
         Ok(Self {
             client,
             is_marked: meta.is_untold || meta.marked_ms().is_some(),
@@ -60,11 +64,20 @@ impl SavedSession {
             window: meta.window,
             limits: meta.limits,
             certificates: meta.certificates,
-            last_end: meta.last_end.filter(|_| meta.owner.is_none()),
+            last_end: ended.unwrap_or(open),
             incarnation: meta.incarnation,
             expiry_seconds: meta.expiry_seconds,
             expires_ms: meta.expires_ms,
         })
+    }
+
+    /// Its latest connection. If the backup has no end of that, the restore ends it now.
+    pub fn last_end(&self, now_ms: u64) -> EndedConnection {
+        let mut ended = self.last_end;
+        if ended.reason == EndReason::Restored {
+            ended.ended_ms = now_ms;
+        }
+        ended
     }
 
     /// What the keys of its [`SUBSCRIPTIONS`] and [`MESSAGES`] begin with.
@@ -172,7 +185,14 @@ mod tests {
             window: 1,
             limits: SessionLimits::default(),
             certificates: Vec::new(),
-            last_end: None,
+            last_end: EndedConnection {
+                connected_ms: 0,
+                ended_ms: 0,
+                reason: EndReason::Restored,
+                reason_code: None,
+                address: None,
+                node: bifrust_model::NodeId(1),
+            },
             is_marked: false,
             incarnation: 7,
             expiry_seconds,

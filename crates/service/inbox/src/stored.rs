@@ -23,7 +23,7 @@ pub struct StoredSession {
     pub owner: Option<ConnectionRef>,
     /// The node of the latest connection.
     pub node: NodeRef,
-    /// When the latest connection began.
+    /// When the latest connection began, which may be that of a restore.
     pub connected_at: Hlc,
     /// How long the session outlives its connection, in seconds; `u32::MAX` means forever.
     pub expiry_seconds: u32,
@@ -43,6 +43,12 @@ pub struct StoredSession {
 }
 
 impl StoredSession {
+    /// When the client's latest connection began, in milliseconds. A restore keeps that time.
+    pub fn connected_ms(&self) -> u64 {
+        let ended = self.last_end.filter(|_| self.owner.is_none());
+        ended.map_or(self.connected_at.millis(), |it| it.connected_ms)
+    }
+
     /// When the latest connection ended, in milliseconds. Old rows of sessions that never expire do not have this.
     pub fn disconnected_ms(&self) -> Option<u64> {
         if let Some(ended) = self.last_end.filter(|_| self.owner.is_none()) {

@@ -309,6 +309,11 @@ fn a_survivor_is_backed_up_while_stopped_and_recovers_while_it_waits_in_its_star
     let (lost, _) = (unconfirmed.stdout.split_once("would restart")).expect("two lists");
     assert!(lost.contains(&ids[1]) && lost.contains(&ids[2]) && !lost.contains(&ids[0]));
     assert_eq!(survivor.ask_api("GET", "/readyz"), "starting\n");
+    let ranges = Api::of(survivor).cli(&["status", "--ranges"], "");
+    assert!(
+        ranges.code == 1 && ranges.stdout.contains("registry"),
+        "{ranges:?}"
+    );
     // With this node, the survivor's start goes on for seconds after the recovery, until the data has a second copy.
     let seeds = [address_of(survivor)];
     let empty = begin(config(free_address(), &seeds, Some(3), KEY), None);

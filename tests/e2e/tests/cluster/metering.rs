@@ -282,6 +282,8 @@ fn records_are_listed_exported_and_kept_apart() {
 
     // The bill outlives the tenant, and a new tenant of its name starts at zero.
     api.delete("/v1/tenants/acme").ok();
+    let hint = api.cli(&["usage", "--tenant", "acme"], "").stderr;
+    assert!(hint.contains("usage export --tenant acme"), "{hint}");
     Tenant::with_quotas(&broker, "acme", &json!({}));
     assert_eq!(sums(&api.list("/v1/usage/records")), [3, 2]);
     assert_eq!(sums(&api.list("/v1/usage/records?tenant=acme")), [0, 0]);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_e2e::broker::{Output, START_WITHIN, bifrust, run_command};
 use bifrust_e2e::wire::{Filter, Properties, Property};
-use bifrust_e2e::{Broker, Client, Connect, Publish, Version, nodes, tools};
+use bifrust_e2e::{Api, Broker, Client, Connect, Publish, Version, nodes, tools};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -468,4 +468,26 @@ fn a_session_keeps_its_own_limits_and_a_queue_that_exceeds_them() {
         target.connect(&kept("acme", "archive")).receive_texts(4),
         ["before"; 4]
     );
+}
+
+#[test]
+fn a_restored_session_shows_when_its_client_has_last_connected() {
+    let (broker, home) = (
+        Broker::builder().nodes(1).start(),
+        TempDir::new().expect("a folder"),
+    );
+    broker.connect(&kept("acme", "away")).disconnect();
+    let _online = broker.connect(&kept("acme", "online"));
+    let times = |broker: &Broker| {
+        let clients = Api::of(broker).list("/v1/tenants/acme/clients");
+        Vec::from_iter(clients.iter().map(|it| it["connected_at"].to_string()))
+    };
+    let before = times(&broker);
+    assert_eq!(before.len(), 2);
+    let file = backup(&broker, &home);
+    // The API shows whole seconds.
+    thread::sleep(Duration::from_secs(1));
+    let new = Broker::builder().nodes(1).start();
+    restored(&new, &file, &[]);
+    assert_eq!(times(&new), before);
 }

@@ -217,6 +217,13 @@ fn a_listener_can_understand_the_user_names_of_azure_and_aws() {
     assert_eq!(user(cloud, None, &aws.password("wrong")), None);
     assert_eq!(user(cloud, None, &azure), None);
 
+    let accepted = [cloud, plain].map(|address| {
+        let trial =
+            json!({"user_name": "acme/fan?SDK=C", "password": "pw", "port": address.port()});
+        api.post("/v1/auth/test", &trial).ok()["accepted"] == true
+    });
+    assert_eq!(accepted, [true, false]);
+
     assert!(!broker.log().contains("sdk_user_names = true"));
     assert_eq!(user(plain, Some(&pump), &azure), None);
     assert_eq!(user(plain, None, &right), None);

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bifrust_management::broker::Broker;
-use bifrust_management::clients::{Found, wall_ms, wall_ms_of};
+use bifrust_management::clients::{Found, wall_ms};
 use bifrust_text::time::format_seconds;
 
 use crate::types::Client;
@@ -51,7 +51,7 @@ pub(super) fn client_of(broker: &Broker, found: Found) -> Option<Client> {
         connected: stored.owner.is_some(),
         persistent: true,
         node: stored.owner.map(|owner| owner.node.id.to_string()),
-        connected_at: time(wall_ms_of(clock, stored.connected_at.0)),
+        connected_at: time(wall_ms(clock, stored.connected_ms())),
         disconnected_at: stored.disconnected_ms().map(|at| time(wall_ms(clock, at))),
         session_expiry_seconds: stored.expiry_seconds,
         expires_at: stored.expires_ms.map(|at| time(wall_ms(clock, at))),

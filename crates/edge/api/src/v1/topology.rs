@@ -1,12 +1,14 @@
 //! The nodes and ranges of the cluster.
 
+use axum::extract::State;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::cluster::replicas::Replicas;
 use bifrust_management::cluster::survey::{AskRanges, AskState};
 use bifrust_management::node_names;
 
 use crate::extract::{Json, Running};
-use crate::handler::{Routes, routes};
+use crate::handler::{ApiState, Routes, routes};
+use crate::problem::Problem;
 use crate::types::{MissingNode, NodeList, NodeNames, NodeReport, RangeList};
 
 pub(super) fn routes() -> Routes {
@@ -51,15 +53,24 @@ async fn list_node_names(caller: Caller) -> Json<NodeNames> {
 
 /// List the ranges with their leaders and replicas
 ///
-/// A node without a cluster has one range per service.
+/// A node without a cluster has one range per service. A node whose start waits for the cluster's data answers too.
 #[utoipa::path(get, path = "/v1/ranges", tag = "cluster", security(("key" = ["viewer"])),
     responses((status = 200, description = "The ranges", body = RangeList)))]
-async fn list_ranges(Running(broker): Running) -> Json<RangeList> {
-    let answers = broker.nodes.ask_all(&AskRanges).await;
+async fn list_ranges(State(api): State<ApiState>) -> Result<Json<RangeList>, Problem> {
+    let nodes = match (Running::of(&api), api.broker.sharing_nodes()) {
+        (Ok(Running(broker)), _) => broker.nodes.clone(),
+        (Err(_), Some(nodes)) if api.broker.get().is_none() => nodes,
+        (Err(problem), _) => return Err(problem),
+    };
+    let answers = nodes.ask_all(&AskRanges).await;
     let mut items: Vec<_> = Replicas::new(answers.answered).ranges().cloned().collect();
+    if items.is_empty() {
+        // A script would take an empty list for one in which every range has a leader.
+        Running::of(&api)?;
+    }
     items.sort_by(|a, b| (&a.service, &a.start).cmp(&(&b.service, &b.start)));
-    Json(RangeList {
+    Ok(Json(RangeList {
         items,
         missing_nodes: MissingNode::all(&answers.missing),
-    })
+    }))
 }

@@ -88,7 +88,11 @@ async fn get_usage(
 ) -> Result<Json<Usage>, Problem> {
     let registry = &broker.services.registry;
     let all = period.wanted()?;
-    let tenant = number_of(registry, &name)?;
+    let tenant = number_of(registry, &name).map_err(|_| {
+        Problem::not_found(format!(
+            "there is no tenant {name}; if it was deleted, `bifrust usage export --tenant {name}` prints its records"
+        ))
+    })?;
     let (mut metered, mut from) = (MeteredUse::default(), period.from.map(|_| all.first.0));
     let mut next = Some(RecordsWanted {
         tenant: Some(tenant),

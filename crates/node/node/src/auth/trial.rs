@@ -163,8 +163,10 @@ fn request(
         tls
     });
     let tenant = listener.tenant_of(tls.as_ref());
+    let sent = test.user_name.as_deref().filter(|name| !name.is_empty());
+    let meant = sent.and_then(|name| listener.habits.user_name(name.into()));
     let credentials = Credentials {
-        user_name: test.user_name.clone().filter(|name| !name.is_empty()),
+        user_name: meant.map(|name| name.to_string()),
         password: test.password.clone().map(Into::into),
     };
     let peer = (Ipv4Addr::LOCALHOST, 0).into();

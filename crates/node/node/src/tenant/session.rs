@@ -94,7 +94,7 @@ pub(super) struct Restoring {
     expiry_seconds: u32,
     limits: SessionLimits,
     /// The client's last connection, as the backup has it.
-    last_end: Option<EndedConnection>,
+    last_end: EndedConnection,
     is_complete: bool,
     /// Released last.
     _claimed: Claimed,
@@ -209,6 +209,7 @@ impl Restoring {
         expiry_seconds: u32,
         claimed: Claimed,
     ) -> Result<Self, IntakeError> {
+        let last_end = saved.last_end(services.clock.now_ms());
         let mut open = Open {
             tenant: tenant.clone(),
             client: Arc::new(ClientInfo::new(
@@ -242,7 +243,7 @@ impl Restoring {
             is_marked: saved.is_marked,
             expiry_seconds,
             limits: saved.limits,
-            last_end: saved.last_end,
+            last_end,
             is_complete: false,
             _claimed: claimed,
         };
@@ -372,7 +373,10 @@ impl Restoring {
                 })?;
             }
             insist(TRY_FOR, |done| {
-                let how = leaving(self.expiry_seconds, self.last_end);
+                let how = leaving(
+                    self.expiry_seconds,
+                    EndReport::Saved(Box::new(self.last_end)),
+                );
                 self.services.inbox.detach(&self.session, how, done);
             })?;
             self.is_complete = true;
@@ -423,7 +427,11 @@ impl Restoring {
                     ended => ended,
                 });
             });
-            (self.services.inbox).detach(&self.session, leaving(0, None), done);
+            (self.services.inbox).detach(
+                &self.session,
+                leaving(0, EndReason::Restored.into()),
+                done,
+            );
         })
     }
 
@@ -451,13 +459,12 @@ impl Drop for Restoring {
 }
 
 /// A connection ends, and leaves its session with this expiry.
-fn leaving(expiry_seconds: u32, last_end: Option<EndedConnection>) -> Detach {
-    let saved = last_end.map(Box::new).map(EndReport::Saved);
+fn leaving(expiry_seconds: u32, report: EndReport) -> Detach {
     Detach {
         cause: Cause::Normal,
         expiry_seconds: Some(expiry_seconds),
         sent_before: 0,
         routed: Vec::new(),
-        report: saved.unwrap_or_else(|| EndReason::Restored.into()),
+        report,
     }
 }
