@@ -64,10 +64,7 @@ pub(crate) fn has_full_queues(seed: u64) -> bool {
 /// Halves an ordinary plan, because a seed costs processor time for each second, also without messages.
 pub(crate) fn shorten(plan: &mut Plan) {
     let earlier = |at: Duration| at.min(LEFT_OUT.start) + at.saturating_sub(LEFT_OUT.end);
-    // The pause that begins at the end of this part is for transient sessions. It would follow a broken link at once, and
-    // a node that wakes up counts the node that it had excluded as lost until its next probes are answered.
-    let left_out = LEFT_OUT.start..=LEFT_OUT.end;
-    plan.faults.retain(|it| !left_out.contains(&it.from));
+    plan.faults.retain(|it| !LEFT_OUT.contains(&it.from));
     for planned in &mut plan.faults {
         (planned.from, planned.until) = (earlier(planned.from), earlier(planned.until));
     }

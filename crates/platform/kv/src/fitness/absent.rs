@@ -13,6 +13,12 @@ const SUSPECTED_MS: u64 = 2_000;
 /// How long a node with broken links may keep its clients after the others have excluded it, in milliseconds.
 const STILL_SERVES_MS: u64 = 5_000;
 
+/// This much time between two calls of [`Absent::has_ended`] shows that this node has stood still.
+const STOOD_STILL: Duration = Duration::from_secs(2);
+
+/// How long this node then gives up no other one, so that its probes can find those that have returned meanwhile.
+const CATCHES_UP: Duration = Duration::from_secs(3);
+
 /// Maximum number of nodes in [`State::unseen`]. Further ones count as lost.
 const UNSEEN_MAX: usize = 1_024;
 
@@ -33,8 +39,17 @@ struct State<A> {
     unseen: BTreeMap<NodeRef, Instant>,
     /// Time of the last call of [`Absent::has_ended`].
     checked: Option<Instant>,
-    /// When this node was last cut off itself.
-    cut_off: Option<Instant>,
+    /// No time of grace for wills begins earlier, because this node was cut off or stood still itself.
+    earliest: Option<Instant>,
+}
+
+impl<A> State<A> {
+    /// Includes a standstill since the last call of [`Absent::has_ended`].
+    fn earliest(&self, now: Instant, grace: Duration) -> Option<Instant> {
+        let has_woken = (self.checked).is_some_and(|checked| now >= checked + STOOD_STILL);
+        let after_standstill = (now + CATCHES_UP).checked_sub(grace).filter(|_| has_woken);
+        self.earliest.max(after_standstill)
+    }
 }
 
 impl<A: Copy> Absent<A> {
@@ -48,7 +63,7 @@ impl<A: Copy> Absent<A> {
                 away: BTreeMap::new(),
                 unseen: BTreeMap::new(),
                 checked: None,
-                cut_off: None,
+                earliest: None,
             }),
         }
     }
@@ -123,7 +138,7 @@ impl<A: Copy> Absent<A> {
 
     /// This node is cut off itself, so the silence of others says nothing about their clients.
     pub fn handle_cut_off(&self, now: Instant) {
-        self.lock().cut_off = Some(now);
+        self.lock().earliest = Some(now);
     }
 
     /// Whether a node has ended, or has been out of reach for the time of grace.
@@ -133,9 +148,10 @@ impl<A: Copy> Absent<A> {
 
     /// Whether the wills of a node's connections are due. Unlike in [`Self::is_gone`], the time of grace begins again
     /// when this node is no longer cut off: it may lead sessions whose clients the other nodes have served meanwhile.
+    /// For the same reason, no time of grace is over just after a standstill.
     pub fn is_given_up(&self, now: Instant, node: &NodeRef) -> bool {
-        let cut_off = self.lock().cut_off;
-        self.is_gone_since(now, node, cut_off)
+        let earliest = self.lock().earliest(now, self.grace);
+        self.is_gone_since(now, node, earliest)
     }
 
     /// The time of grace begins no earlier than `earliest`.
@@ -168,14 +184,15 @@ impl<A: Copy> Absent<A> {
         now.saturating_duration_since(since) >= self.grace
     }
 
-    /// Whether the time of grace of some node has ended since the last call.
+    /// Whether the time of grace of some node has ended since the last call. Call this at least once a second.
     pub fn has_ended(&self, now: Instant) -> bool {
         let mut state = self.lock();
+        state.earliest = state.earliest(now, self.grace);
         let checked = state.checked.replace(now).unwrap_or(self.started);
         let away = state.away.values().map(|(_, since)| since);
         // From the start on, sessions may belong to nodes that are never seen.
         let begun = away.chain(state.unseen.values()).chain([&self.started]);
-        let mut begun = begun.chain(&state.cut_off);
+        let mut begun = begun.chain(&state.earliest);
         begun.any(|since| checked < *since + self.grace && *since + self.grace <= now)
     }
 
@@ -258,8 +275,26 @@ mod tests {
         absent.handle_present(at(130), &[(node(2, 2), address)]);
         assert!(absent.is_gone(at(130), &silent) && absent.is_given_up(at(130), &restarted));
         absent.has_ended(at(130));
-        assert!(!absent.is_given_up(at(144), &silent) && !absent.has_ended(at(144)));
+        for now in (131..145).map(at) {
+            assert!(!absent.is_given_up(now, &silent) && !absent.has_ended(now));
+        }
         assert!(absent.is_given_up(at(145), &silent) && absent.has_ended(at(145)));
+    }
+
+    #[test]
+    fn a_node_that_stood_still_gives_up_no_node_before_it_can_know_of_its_return() {
+        let start = Instant::now();
+        let absent = Absent::new(start, GRACE);
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let silent = node(1, 1);
+        absent.handle_present(at(0), &[(silent, ())]);
+        absent.handle_present(at(100), &[]);
+        absent.has_ended(at(114));
+        for now in (120..123).map(at) {
+            assert!(!absent.is_given_up(now, &silent));
+            absent.has_ended(now);
+        }
+        assert!(absent.is_given_up(at(123), &silent) && absent.has_ended(at(123)));
     }
 
     #[test]
