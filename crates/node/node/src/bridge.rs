@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use bifrust_dist::{Deliverer, Group, Matched, Pick, Publication, PublishError, RoutingKey, Then};
+use bifrust_dist::{Deliverer, Matched, Pick, Publication, PublishError, RoutingKey, Then};
 use bifrust_inbox::{Will, WillClaim, WillSender};
 use bifrust_model::Tenant;
 
@@ -49,12 +49,6 @@ impl Deliverer for Bridge<dyn Deliverer> {
         match &*self.0.load() {
             Some(target) => target.deliver_in(manner, publication, matched, picks, done),
             None => done(Err(PublishError::Refused)),
-        }
-    }
-
-    fn leave_out(&self, publication: &Publication, groups: &[Group]) {
-        if let Some(target) = &*self.0.load() {
-            target.leave_out(publication, groups);
         }
     }
 

@@ -84,7 +84,7 @@ pub trait Deliverer: Send + Sync {
         self.deliver(publication, matched, picks, done);
     }
 
-    /// Lets the members of these groups learn that they miss a message of QoS 1 or 2, because of `MaxGroupFanout`.
+    /// Lets the live members of these groups learn that they miss a message of QoS 1 or 2, because of `MaxGroupFanout`.
     fn leave_out(&self, _: &Publication, _: &[Group]) {}
 
     /// Whether messages are accepted at present. If not, do not deliver to sessions of the other

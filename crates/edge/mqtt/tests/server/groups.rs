@@ -132,8 +132,8 @@ fn a_group_beyond_the_fanout_loses_a_member_and_readers_with_qos_0_push_out_no_o
     reader.expect_nothing();
 }
 
-#[test]
-fn a_queue_beyond_the_fanout_marks_the_session_of_its_member() {
+/// A node with two groups of one absent member each. Messages leave out that of the client "left-out".
+fn with_queue_beyond_fanout() -> Node {
     let node = Node::with_one_shard(Settings::default().with(|it| it.max_group_fanout = 1));
     (node.services.registry).set_cluster_version(bifrust_versions::LOSS_MARKS);
     for (id, filter) in [("served", GROUP), ("left-out", "$share/z/t")] {
@@ -141,8 +141,44 @@ fn a_queue_beyond_the_fanout_marks_the_session_of_its_member() {
             .client
             .send(&goodbye());
     }
-    publish(&mut node.client("p"), 1..=3);
-    node.pass(2_000);
-    let is_present = |id| node.connect(staying(Version::V5, id)).1.session_present;
-    assert_eq!(["served", "left-out"].map(is_present), [true, false]);
+    node
+}
+
+/// Connects a member, and lets it confirm its CONNACK.
+fn is_present(node: &Node, id: &str) -> bool {
+    let (mut client, connack) = node.connect(staying(Version::V5, id));
+    client.send(&Packet::Pingreq);
+    node.pass(10);
+    client.send(&goodbye());
+    connack.session_present
+}
+
+#[test]
+fn a_queue_beyond_the_fanout_marks_its_member_also_for_losses_that_need_no_command() {
+    let node = with_queue_beyond_fanout();
+    let mut publisher = node.client("p");
+    publish(&mut publisher, 1..=3);
+    node.pass(500);
+    let are_present = || ["served", "left-out", "left-out"].map(|id| is_present(&node, id));
+    assert_eq!(are_present(), [true, false, true]);
+    publish(&mut publisher, 4..=4);
+    node.pass(10_000);
+    assert_eq!(are_present(), [true, false, true]);
+    node.pass(10_000);
+    assert!(is_present(&node, "left-out"), "the marks go on");
+}
+
+#[test]
+fn a_publisher_waits_for_the_first_loss_of_a_queue_beyond_the_fanout_only() {
+    let node = with_queue_beyond_fanout();
+    let mut publisher = node.client("p");
+    // The loss is the first command of the message.
+    node.hold_command_of(|| publisher.publish("t", Qos::AtLeastOnce, 1, "1"));
+    publisher.expect_nothing();
+    node.release_command();
+    publisher.expect_pubacks(1..=1);
+    // Only the served queue gets a command now, so the message has no second one that could be lost.
+    node.lose_reply(1, false);
+    publisher.publish("t", Qos::AtLeastOnce, 2, "2");
+    publisher.expect_pubacks(2..=2);
 }

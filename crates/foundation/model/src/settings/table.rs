@@ -121,7 +121,7 @@ settings! {
     1 "MaxTopicAlias" max_topic_alias: u32 = 32, 0..=65_535;
     /// Connected members of one shared group. With absent members, it may have ten times as many.
     1 "MaxSharedGroupMembers" max_shared_group_members: u32 = 1000, 1..=100_000;
-    /// Maximum number of shared subscriptions that get one message.
+    /// Maximum number of shared subscriptions that get one message. Declared groups do not count.
     1 "MaxGroupFanout" max_group_fanout: u32 = 1000, 1..=100_000;
     /// Treat an error of the permission check as allowed.
     1 "ByPassPermCheckError" by_pass_perm_check_error: bool = false;

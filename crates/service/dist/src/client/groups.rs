@@ -144,7 +144,8 @@ impl Dist {
         }
     }
 
-    /// Treats the groups beyond `groups_max` as full, so that their members learn of the gap. Returns their number.
+    /// Returns the number of groups beyond `groups_max`, and treats those without a queue as full, so that their members learn of
+    /// the gap. The deliverer for persistent sessions finds the other ones, which have a queue and no pick.
     #[inline]
     pub fn leave_out(
         &self,
@@ -154,13 +155,11 @@ impl Dist {
     ) -> usize {
         let groups = matched.groups_left_out(groups_max);
         if !groups.is_empty() && publication.message.qos > Qos::AtMostOnce {
-            let queues = groups.iter().take_while(|it| it.queue.is_some()).count();
-            let (with_queue, others) = groups.split_at(queues);
-            self.durable().leave_out(publication, with_queue);
             // The member that is told loses its route, which ends this match. So only a lost notice needs a repetition.
             let second = (publication.message.stamp.millis() / 1_000) as u32;
             if matched.left_out_second.fetch_max(second, Ordering::Relaxed) < second {
-                self.live().leave_out(publication, others);
+                let queues = groups.iter().take_while(|it| it.queue.is_some()).count();
+                self.live().leave_out(publication, &groups[queues..]);
             }
         }
         groups.len()

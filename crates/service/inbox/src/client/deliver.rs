@@ -69,12 +69,6 @@ impl Deliverer for Inbox {
         self.deliver_in_order(manner, publication, matched, picks, done);
     }
 
-    fn leave_out(&self, publication: &Publication, groups: &[Group]) {
-        for group in groups {
-            self.hub().left_out(partition(publication, group, 0));
-        }
-    }
-
     /// Returns false while free disk space is below its minimum, unless fitter nodes lead all ranges.
     fn admits(&self) -> bool {
         self.inner.admission.admits_writes()
@@ -123,6 +117,11 @@ impl Inbox {
         picks: &[Pick],
         done: Then<Result<(), PublishError>>,
     ) {
+        let done = if matched.groups.len() > picks.len() {
+            self.after_left_out(publication, matched, picks, done)
+        } else {
+            done
+        };
         if matched.inboxes.len() > self.broadcast_window() || self.waits_for_broadcast(publication)
         {
             return self.deliver_in_line(Request {
@@ -137,6 +136,28 @@ impl Inbox {
             });
         }
         self.sort_and_insert(manner, publication, Receivers::all(matched, picks), done);
+    }
+
+    /// Lets `done` also wait until the queues beyond `MaxGroupFanout` have stored their loss.
+    #[cold]
+    fn after_left_out(
+        &self,
+        publication: &Publication,
+        matched: &Arc<Matched>,
+        picks: &[Pick],
+        done: Then<Result<(), PublishError>>,
+    ) -> Then<Result<(), PublishError>> {
+        let tenant = &publication.tenant;
+        if publication.message.qos == Qos::AtMostOnce
+            || matched.groups.len() <= tenant.settings.load().max_group_fanout as usize
+            || !self.hub().marks_losses()
+        {
+            return done;
+        }
+        let mut both = bifrust_dist::share_done(done, 2);
+        let mut next = || both.pop().unwrap_or_else(|| Box::new(|_| ()));
+        (self.groups()).leave_out(tenant.number, matched, picks, next());
+        next()
     }
 
     pub(super) fn sort_and_insert(

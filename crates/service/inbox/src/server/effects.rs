@@ -40,6 +40,7 @@ pub(crate) struct Hub {
     pub(crate) full: FullSessions,
 
     pub(crate) full_groups: FullGroups,
+    pub(crate) left_out: super::groups::LeftOut,
     pub(crate) watched: Watched,
     pub(crate) overflows: Overflows,
     pub(crate) marked: MarkedSessions,
@@ -92,6 +93,7 @@ impl Hub {
             full: Default::default(),
 
             full_groups: Default::default(),
+            left_out: Default::default(),
             watched: Default::default(),
             overflows: Default::default(),
             marked: Default::default(),

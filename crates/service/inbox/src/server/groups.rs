@@ -4,6 +4,7 @@ mod backlog;
 mod effects;
 mod expiry;
 mod full;
+mod left_out;
 mod losses;
 mod members;
 mod publishers;
@@ -24,6 +25,7 @@ use bifrust_planted::{planted, ranges::Fault};
 pub use backlog::{BACKLOG_STEP_MS, BACKLOG_STEPS};
 pub(crate) use effects::Lending;
 pub(crate) use full::FullGroups;
+pub(crate) use left_out::LeftOut;
 pub(crate) use watch::Watched;
 
 use super::Hub;

@@ -84,8 +84,6 @@ pub(crate) enum Task {
     CheckMark { session: SessionKey },
     /// Mark the persistent members of an automatic queue for what this partition has lost.
     MarkMembers(PartitionKey),
-    /// Tell partition 0 of an automatic queue that it has not got a message.
-    LeaveOut(PartitionKey),
     /// Tell the queue of a group what a session has to do with the group.
     Enroll {
         session: SessionKey,
@@ -163,7 +161,6 @@ impl Task {
             Self::CallRoutes { tenant } => Some(*tenant),
             Self::ReviewGroup(key)
             | Self::MarkMembers(key)
-            | Self::LeaveOut(key)
             | Self::WatchGroup(key)
             | Self::TendGroup(key)
             | Self::TrimGroup(key)
@@ -202,7 +199,6 @@ impl Task {
                 | Self::FindGroups { .. }
                 | Self::CheckMark { .. }
                 | Self::MarkMembers(_)
-                | Self::LeaveOut(_)
                 | Self::WatchGroup(_)
                 | Self::TendGroup(_)
                 | Self::TrimGroup(_)

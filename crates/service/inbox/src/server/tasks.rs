@@ -84,7 +84,6 @@ impl Tasks {
             ),
             Task::CheckMark { session } => self.check_mark(session, self.reporting(task)),
             Task::MarkMembers(key) => self.groups().mark_members(key, self.reporting(task)),
-            Task::LeaveOut(key) => self.groups().leave_out(key, self.reporting(task)),
             Task::ReviewGroup(key) => self.groups().review(key, self.reporting(task)),
             Task::Forget {
                 session,

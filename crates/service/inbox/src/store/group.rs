@@ -222,6 +222,7 @@ impl Work<'_, '_> {
             Action::Forget(records) => self.forget(&records),
             Action::MembersMarked(count) => self.members_marked(count),
             Action::Missed => self.note_missed(),
+            Action::LeftOut { until_ms } => self.note_left_out(until_ms),
             Action::Upgrade { stamp } => self.upgrade(stamp),
         };
         self.lend();

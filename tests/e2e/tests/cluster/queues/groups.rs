@@ -13,6 +13,7 @@ const JOBS: &str = "$share/workers/jobs/#";
 on_one_node_and_three!(
     the_groups_of_a_reader_do_not_push_out_a_declared_one,
     the_members_of_groups_beyond_the_fanout_are_told,
+    a_crash_hides_no_loss_of_a_group_beyond_the_fanout,
     refused_jobs_can_be_requeued,
     a_job_with_qos_2_outlasts_the_session_of_its_member,
     mosquitto_sub_takes_no_job,
@@ -92,6 +93,22 @@ fn the_members_of_groups_beyond_the_fanout_are_told(nodes: usize) {
         left_out.expect_disconnect(0x97);
     }
     assert!(!client(&broker, 0, persistent("b")).is_present);
+}
+
+fn a_crash_hides_no_loss_of_a_group_beyond_the_fanout(nodes: usize) {
+    let (mut broker, _) = start(Broker::builder().setting("MaxGroupFanout", 1), nodes);
+    let persistent = |id| Connect::persistent(Version::V5, id);
+    for id in ["a", "b"] {
+        let mut member = client(&broker, 0, persistent(id));
+        member.subscribe(&format!("$share/{id}/jobs/#"), 1);
+        member.disconnect();
+    }
+    publish_jobs(&broker, 1);
+    broker.kill_and_restart(0, |_| {});
+    until("the member of the group that was left out is told", || {
+        let member = client(&broker, 0, persistent("b"));
+        !member.is_present
+    });
 }
 
 fn refused_jobs_can_be_requeued(nodes: usize) {

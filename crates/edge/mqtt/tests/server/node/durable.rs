@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bifrust_dist::{Deliverer, Group, Manner, Matched, Pick, Publication, PublishError, Then};
+use bifrust_dist::{Deliverer, Manner, Matched, Pick, Publication, PublishError, Then};
 use parking_lot::Mutex;
 
 /// Publishes that wait until a test completes them.
@@ -47,10 +47,6 @@ impl Deliverer for Refusing {
                 .inbox
                 .deliver_in(manner, publication, matched, picks, done),
         }
-    }
-
-    fn leave_out(&self, publication: &Publication, groups: &[Group]) {
-        self.inbox.leave_out(publication, groups);
     }
 
     fn admits(&self) -> bool {

@@ -8,42 +8,27 @@ use bifrust_model::SessionKey;
 use super::Groups;
 use crate::gather::{Start, gather};
 use crate::schema::Prefix;
-use crate::server::{Hub, Outcome, Task};
-use crate::store::group::{Action, GroupAnswer, GroupQuery, HeadRow, Losses};
+use crate::server::Outcome;
+use crate::store::group::{Action, GroupAnswer, GroupQuery, HeadRow, LossCount, Losses};
 use crate::store::{Command, MarkLoss};
 use crate::{PartitionKey, SeatKey};
 
-/// Milliseconds for which the messages that leave out a group are collected for one command.
-const LEFT_OUT_MS: u64 = 250;
-
-impl Hub {
-    /// Has an automatic queue mark its persistent members, because a message has left the group out.
-    pub(crate) fn left_out(&self, first: PartitionKey) {
-        if self.marks_losses() {
-            (self.timer).add(self.clock.now_ms() + LEFT_OUT_MS, Task::LeaveOut(first));
-        }
-    }
-}
+/// A partition that expects losses for more milliseconds than this has got the time from a wrong clock.
+const EXPECTED_MAX_MS: u64 = 60_000;
 
 impl Groups {
-    /// The task ends at once, because the schedule would drop that of a further message while this one runs.
-    pub(crate) fn leave_out(&self, first: PartitionKey, done: Then<Outcome>) {
-        done(Outcome::Done);
-        let (hub, key) = (self.hub.clone(), first.clone());
-        let replied = move |reply: Result<_, _>| {
-            if reply.is_err() {
-                hub.left_out(first);
-            }
-        };
-        self.execute(&key, Action::Missed, Box::new(replied));
-    }
-
     /// A failed step ends the task, and the schedule repeats all of it.
     pub(crate) fn mark_members(&self, key: PartitionKey, done: Then<Outcome>) {
         let (groups, asked) = (self.clone(), key.clone());
         let read = move |head: Result<Option<HeadRow>, _>| match head {
             Ok(Some(head)) if head.losses.are_unmarked() => {
-                groups.mark_page(key, head.losses, None, done);
+                let mut finished = head.losses.counted;
+                // Messages are still left out without a command, so a later round has to mark the members again.
+                let ahead_ms = (head.losses.until_ms).saturating_sub(groups.hub.clock.now_ms());
+                if (1..=EXPECTED_MAX_MS).contains(&ahead_ms) {
+                    finished.messages = finished.messages.saturating_sub(1);
+                }
+                groups.mark_page(key, (head.losses, finished), None, done);
             }
             other => done(Outcome::of(other.is_ok())),
         };
@@ -53,7 +38,7 @@ impl Groups {
     fn mark_page(
         self,
         key: PartitionKey,
-        losses: Losses,
+        (losses, finished): (Losses, LossCount),
         after: Option<SeatKey>,
         done: Then<Outcome>,
     ) {
@@ -64,7 +49,7 @@ impl Groups {
             };
             let Some(last) = rows.last().map(|(member, _)| member.clone()) else {
                 let replied = move |reply: Result<_, _>| done(Outcome::of(reply.is_ok()));
-                let action = Action::MembersMarked(losses.counted);
+                let action = Action::MembersMarked(finished);
                 return self.execute(&key, action, Box::new(replied));
             };
             let subscribed = rows.into_iter().filter(|(_, row)| row.left_at.is_none());
@@ -72,7 +57,7 @@ impl Groups {
             let mark = self.marking(&key, losses);
             let marked = move |all: Vec<bool>| match all.contains(&false) {
                 true => done(Outcome::Failed),
-                false => self.mark_page(key, losses, Some(last), done),
+                false => self.mark_page(key, (losses, finished), Some(last), done),
             };
             gather(members, mark, Box::new(marked));
         };

@@ -120,6 +120,10 @@ pub(crate) enum Action {
     MembersMarked(LossCount),
     /// Counts a loss of an automatic queue that none of its inserts has seen.
     Missed,
+    /// Like `Missed`, and stands for further losses until this time.
+    LeftOut {
+        until_ms: u64,
+    },
     /// Makes a declaration from before cluster version 8 an [upgraded](Declaration::upgraded) one. Only for partition 0.
     Upgrade {
         stamp: u64,

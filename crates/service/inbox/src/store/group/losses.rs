@@ -25,6 +25,8 @@ pub(crate) struct Losses {
     pub(crate) marked: LossCount,
     /// The time of the last loss that no draining has followed.
     pub(crate) last_ms: u64,
+    /// Until this time, messages may leave the queue out without a command.
+    pub(crate) until_ms: u64,
     /// Whether the partition takes no messages until it is below half of its room.
     pub(crate) is_draining: bool,
 }
@@ -114,6 +116,14 @@ impl Work<'_, '_> {
             );
         }
         GroupReply::Done
+    }
+
+    pub(super) fn note_left_out(&mut self, until_ms: u64) -> GroupReply {
+        if self.queue.declaration().is_automatic {
+            let losses = &mut self.queue.head.losses;
+            losses.until_ms = losses.until_ms.max(until_ms);
+        }
+        self.note_missed()
     }
 
     /// Lets the partition take messages again. Members that have connected meanwhile learn of the later losses now.

@@ -148,6 +148,7 @@ by_kind! {
         22 => MembersMarked(count)
         23 => Missed
         24 => Upgrade { stamp }
+        25 => LeftOut { until_ms }
     }
     Membership, "kind of membership" {
         1 => Subscribed(row)

@@ -34,7 +34,7 @@ const IS_SUSPECT: u8 = 4;
 
 in_order! {
     GroupOptions { drops_oldest, is_paused, sets_aside_refused, ack_timeout_seconds, keep_seconds, keep_bytes; has_old_defaults }
-    Losses { counted, marked, last_ms, is_draining }
+    Losses { counted, marked, last_ms, until_ms, is_draining }
     LossCount { messages, closings }
     Failure { has_timed_out, blame }
     Blame { loan, is_alone }
