@@ -24,7 +24,8 @@ async function start() {
   const secretFile = join(keycloak.folder, "oidc.secret");
   writeFileSync(secretFile, PASSWORD, { mode: 0o600 });
   await keycloak.admin("POST", "", realm());
-  bed.cluster = await Cluster.start(1, { sections: sections(issuer, secretFile, keycloak.caFile) });
+  const options = { hasSelfService: false, sections: sections(issuer, secretFile, keycloak.caFile) };
+  bed.cluster = await Cluster.start(1, options);
   bed.proxy = await startProxy(bed.cluster);
   await admin("PUT", `/clients/${IDS["bifrust-console"]}`, { redirectUris: [`${bed.proxy.url}/console/`] });
   await bed.cluster.api("POST", "/v1/tenants", { name: "acme" });
@@ -47,7 +48,9 @@ async function logIn(account) {
 
 /** Runs `bifrust login`, and confirms it in a new browser, or in that of a tab that is logged in at Keycloak. */
 async function deviceLogin(context, accountOrTab) {
-  const run = command(`login --context ${context} --api ${bed.cluster.nodes[0].api} --issuer-cafile ${keycloak.caFile}`);
+  const run = command(
+    `login --context ${context} --api ${bed.cluster.nodes[0].api} --issuer-cafile ${keycloak.caFile}`,
+  );
   const isNew = typeof accountOrTab === "string";
   const tab = await (isNew ? newTab(await linkOf(run)) : accountOrTab.context().newPage());
   await (isNew ? enterPassword(tab, accountOrTab) : tab.goto(await linkOf(run)));
@@ -99,7 +102,12 @@ describe("single sign-on with Keycloak", () => {
   });
 
   it("accepts the access token of a pipeline, and not its ID token", async () => {
-    const fields = { grant_type: "client_credentials", client_id: "pipeline", client_secret: PASSWORD, scope: "openid" };
+    const fields = {
+      grant_type: "client_credentials",
+      client_id: "pipeline",
+      client_secret: PASSWORD,
+      scope: "openid",
+    };
     const { access_token, id_token } = await keycloak.tokens(REALM, fields);
     const { url, api } = bed.cluster.nodes[0];
     assert.match(await succeeds(`tenant list --api ${api}`, { BIFRUST_API_KEY: access_token }), /acme/);
@@ -132,20 +140,27 @@ describe("single sign-on with Keycloak", () => {
   });
 
   it("renews logins beyond a short idle limit, until the person is disabled", async () => {
-    await admin("PUT", "", { ssoSessionIdleTimeout: IDLE_SECONDS });
-    // The node accepts a token only until its end, so each later command has to renew it.
-    await admin("PUT", `/clients/${IDS["bifrust-cli"]}`, { attributes: { "access.token.lifespan": "20" } });
+    // Keycloak names the end of an offline session only if that has a maximum.
+    const offline = { offlineSessionIdleTimeout: IDLE_SECONDS, offlineSessionMaxLifespanEnabled: true };
+    await admin("PUT", "", { ssoSessionIdleTimeout: IDLE_SECONDS, ...offline });
     await deviceLogin("idle", "sam");
     const tab = await logIn("sam");
     await tab.sees("Log out");
-    await sleep((IDLE_SECONDS + 5) * 1000);
-    // Only the console's own renewals can have kept the refresh token alive.
-    const renewInTurn = () => navigator.locks.request("bifrust-renewed", async () => (await import("./login.js")).logIn());
+    const work = async (seconds) => {
+      for (const end = Date.now() + seconds * 1000; Date.now() < end; await sleep(2000))
+        await succeeds("client list --context idle");
+    };
+    await work(IDLE_SECONDS + 5);
+    // Only the console's own renewals can have kept its refresh token alive.
+    const renewInTurn = () =>
+      navigator.locks.request("bifrust-renewed", async () => (await import("./login.js")).logIn());
     await tab.evaluate(renewInTurn);
-    await succeeds("client list --context idle");
 
+    // The first access token would outlast this test. The command line gets a short one only if it still renews.
+    await admin("PUT", `/clients/${IDS["bifrust-cli"]}`, { attributes: { "access.token.lifespan": "15" } });
+    await work(IDLE_SECONDS / 3 + 10);
     await admin("PUT", `/users/${IDS.sam}`, { enabled: false });
-    await sleep(21_000);
+    await sleep(16_000);
     await tab.sees("Your login has ended");
     const { code, output } = await command("client list --context idle").ended;
     assert.ok(code === 1 && output.includes("run `bifrust login --context idle`"), output);
@@ -156,6 +171,9 @@ describe("single sign-on with Keycloak", () => {
   it("has caused no warning in the node's log", () => {
     const lines = readFileSync(`${bed.cluster.nodes[0].folder}.log`, "utf8").split("\n");
     assert.ok(lines.some((it) => / INFO /.test(it)));
-    assert.deepEqual(lines.filter((it) => / (WARN|ERROR) /.test(it)), []);
+    assert.deepEqual(
+      lines.filter((it) => / (WARN|ERROR) /.test(it)),
+      [],
+    );
   });
 });

@@ -17,7 +17,10 @@ const ruleForAll = (claim, value, role) =>
 
 /** The examples of the manual, changed as its table says for Keycloak. */
 export function sections(issuer, secretFile, caFile) {
-  const page = readFileSync(new URL("../../../../docs/tenants-and-security/single-sign-on.md", import.meta.url), "utf8");
+  const page = readFileSync(
+    new URL("../../../../docs/tenants-and-security/single-sign-on.md", import.meta.url),
+    "utf8",
+  );
   const [ofConsole, ofApi] = Array.from(page.matchAll(/```toml\n(.*?)```/gs), (it) => it[1]);
   const scopes = page.match(/^\| Keycloak .*?`(cli_scopes = .*?)`/m);
   assert.ok(ofApi && scopes, "the manual has two examples, and a row for Keycloak");

@@ -28,7 +28,8 @@ export class Keycloak {
 
   #issueCertificate() {
     const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-    const openssl = (words) => execFileSync("openssl", `${request} ${words}`.split(" "), { cwd: this.folder, stdio: "pipe" });
+    const openssl = (words) =>
+      execFileSync("openssl", `${request} ${words}`.split(" "), { cwd: this.folder, stdio: "pipe" });
     openssl("-subj /CN=ca -keyout ca.key -out ca.pem");
     const extensions = `-addext subjectAltName=IP:${this.host} -addext basicConstraints=CA:FALSE`;
     openssl(`-subj /CN=keycloak -CA ca.pem -CAkey ca.key ${extensions} -keyout server.key -out server.pem`);

@@ -125,7 +125,8 @@ fn a_log_that_is_not_read_costs_lines_and_stops_no_client() {
 fn each_reason_for_which_a_client_loops_has_a_line() {
     let broker = start(
         "[limits]\nconnect_timeout_seconds = 2\n[listen]\nallowed_origins = [\"https://app.example\"]\n\
-         [settings]\nSharedSubscriptionEnabled = false\nMaxTopicLevels = 3\n",
+         [settings]\nSharedSubscriptionEnabled = false\nMaxTopicLevels = 3\nMaximumQoS = 1\n\
+         MaxTopicFiltersPerInbox = 1\nMaxClientIdLength = 30\n",
     );
     let silent = TcpStream::connect(broker.tcp()).unwrap();
     let send = |id: &str, bytes: &[u8]| {
@@ -137,10 +138,14 @@ fn each_reason_for_which_a_client_loops_has_a_line() {
     send("wild", &publish("home/+/lamp"));
     send("deep", &publish("a/b/c/d"));
     send("short", &wire::packet(0x30, &[0, 9, b'a']));
+    send("latin", &wire::packet(0x30, b"\0\x05k\xfcche"));
+    send("nul", &wire::packet(0x82, b"\0\x01\0\x04tea\0\0"));
     send("twice", &Connect::v3("twice").encode());
     let mut client = broker.connect(&Connect::v3("filters"));
-    let filters = ["$share/g/t", "a/b/c/d"].map(|it| Filter::new(it, 0));
-    assert_eq!(client.subscribe_all(&filters), [0x80; 2]);
+    let filters = ["$share/g/t", "a/b/c/d", "first", "second"].map(|it| Filter::new(it, 0));
+    assert_eq!(client.subscribe_all(&filters), [0x80, 0x80, 0, 0x80]);
+    send("exact", &wire::packet(0x34, b"\0\x01t\0\x01"));
+    broker.refuse(&Connect::v5("x".repeat(31)));
     let mut page = TcpStream::connect(broker.ws()).unwrap();
     let request = "GET /mqtt HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\
@@ -151,15 +156,67 @@ fn each_reason_for_which_a_client_loops_has_a_line() {
     assert_eq!(&status, b"HTTP/1.1 403");
 
     let [silent, page] = [&silent, &page].map(|it| format!("peer={} ", it.local_addr().unwrap()));
-    let wanted: [&[&str]; 8] = [
+    let wanted: [&[&str]; 13] = [
         &["refused", "client=\"wild\"", "home/+/lamp"],
-        &["refused PUBLISH", "client=\"deep\"", "a/b/c/d"],
+        &[
+            "refused PUBLISH",
+            "client=\"deep\"",
+            "a/b/c/d",
+            "MaxTopicLevels",
+        ],
         &["refused packet", "client=\"short\""],
         &["refused packet", "client=\"twice\""],
-        &["refused SUBSCRIBE", "filter=\"$share/g/t\"", "code=0x9E"],
-        &["refused SUBSCRIBE", "filter=\"a/b/c/d\"", "code=0x8F"],
-        &["refused connection", &silent, "no CONNECT in time"],
-        &["refused connection", &page, "origin"],
+        &["refused packet", "client=\"latin\"", r"k\\xfcche"],
+        &["refused packet", "client=\"nul\"", r"tea\\x00"],
+        &["refused PUBLISH", "client=\"exact\"", "MaximumQoS"],
+        &["refused CONNECT", "MaxClientIdLength"],
+        &["refused SUBSCRIBE", "\"second\"", "MaxTopicFiltersPerInbox"],
+        &[
+            "refused SUBSCRIBE",
+            "filter=\"$share/g/t\"",
+            "code=0x9E",
+            "SharedSubscriptionEnabled",
+        ],
+        &[
+            "refused SUBSCRIBE",
+            "filter=\"a/b/c/d\"",
+            "code=0x8F",
+            "MaxTopicLevels",
+        ],
+        &[
+            "refused connection",
+            &silent,
+            "limits.connect_timeout_seconds",
+        ],
+        &["refused connection", &page, "origin https://other.example;"],
+    ];
+    let missing = missing_lines(&broker, &wanted);
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+fn a_forbidden_filter_and_a_full_listener_have_a_line() {
+    Carrier::none_is_asked_for();
+    let builder = Broker::builder().nodes(1).strict();
+    let broker = builder.config("[limits]\nmax_connections = 1\n").start();
+    let add = [
+        "user",
+        "add",
+        "--user",
+        "fan",
+        "--publish",
+        "up",
+        "--subscribe",
+        "down",
+    ];
+    let added = Api::of(&broker).cli(&add, "pw");
+    assert_eq!(added.code, 0, "{added:?}");
+    let mut client = broker.connect(&Connect::v5("only").user("fan").password("pw"));
+    assert_eq!(client.subscribe_all(&[Filter::new("other", 0)]), [0x87]);
+    let _late = TcpStream::connect(broker.tcp()).unwrap();
+    let wanted: [&[&str]; 2] = [
+        &["refused SUBSCRIBE", "filter=\"other\"", "code=0x87"],
+        &["refused connection", "max_connections"],
     ];
     let missing = missing_lines(&broker, &wanted);
     assert!(missing.is_empty(), "{missing:#?}");

@@ -131,6 +131,11 @@ fn a_join_rule_holds_on_all_nodes_and_outlasts_its_group_and_a_restart() {
         Client::connect(broker.tcp_of(node), &connect).subscribe_all(&[Filter::new(JOBS, qos)])[0]
     };
     assert_eq!(code(1, "other", 1), 0x87);
+    let deadline = Instant::now() + START_WITHIN;
+    while !broker.log().contains("join rule does not admit") {
+        assert!(Instant::now() < deadline, "the log lacks the refusal");
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
     let wait_for_codes = |expected: [u8; 3]| {
         let deadline = Instant::now() + START_WITHIN;
         while (0..3).any(|node| {
