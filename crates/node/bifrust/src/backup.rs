@@ -12,12 +12,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
-use bifrust_backup_store::{Location, Output, Recipients, Upload};
+use bifrust_backup_store::{Location, Output, Recipients};
 use bifrust_kv::backup::{Next, Reader, Totals};
 use bifrust_node::TenantBackup;
 use hyper::Method;
 
 use self::progress::{MIB, TOLD_EVERY, in_words};
+use self::target::Target;
 use crate::arguments::{BackupArguments, BackupCommand};
 use crate::manage::Unread;
 
@@ -52,14 +53,14 @@ fn make(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
         );
         eprintln!("the backup is encrypted to backup.recipients of the config");
     }
-    let upload = target::open(&to, arguments)?;
+    let target = target::open(&to, arguments)?;
     let name = match to.to_string() {
         name if name == "-" => "stdout".to_owned(),
         name => name,
     };
     let transfer = Transfer {
         arguments,
-        upload,
+        target,
         recipients,
         name,
     };
@@ -82,7 +83,7 @@ fn make(arguments: &BackupArguments) -> anyhow::Result<ExitCode> {
 /// The way of a backup to its destination.
 struct Transfer<'a> {
     arguments: &'a BackupArguments,
-    upload: Box<dyn Upload>,
+    target: Target,
     recipients: Recipients,
     /// The destination in messages.
     name: String,
@@ -98,7 +99,9 @@ impl Transfer<'_> {
         let (client, folder) = (node.clone(), path.clone());
         let piece = move |number| client.bytes(Method::GET, &format!("{folder}/{number}"), &[]);
         let ping = piece.clone();
-        self.upload.keep_alive_by(Box::new(move || drop(ping(0))));
+        self.target
+            .upload
+            .keep_alive_by(Box::new(move || drop(ping(0))));
         let copied = self.run(&head, piece, &mut reader);
         // A part must not count as the cluster's last backup.
         let is_partial = copied.is_err() || arguments.tenant.is_some();
@@ -125,7 +128,7 @@ impl Transfer<'_> {
     ) -> anyhow::Result<Totals> {
         let Self {
             arguments,
-            upload,
+            target: Target { mut upload, object },
             recipients,
             name,
         } = self;
@@ -133,6 +136,7 @@ impl Transfer<'_> {
         let (mut of_tenant, own_head) = (arguments.tenant.as_ref())
             .map(|it| TenantBackup::begin(reader.header(), it, reader.cluster_version()))
             .unzip();
+        upload.prepare_for(reader.header().disk_bytes);
         let mut output = Output::new(upload, &recipients).map_err(failed)?;
         let mut write = |bytes: &[u8]| output.write(bytes).map_err(failed);
         write(own_head.as_deref().unwrap_or(head))?;
@@ -161,7 +165,11 @@ impl Transfer<'_> {
                 thread::sleep(due.saturating_sub(began.elapsed()).min(PAUSE_MAX));
             }
         };
-        output.finish().map_err(failed)?;
+        let ends = output.finish().map_err(failed)?;
+        if let Some((store, key)) = object {
+            let read = store.read_back(&key, &ends);
+            read.with_context(|| format!("{name} is stored, but may be of no use"))?;
+        }
         Ok(totals)
     }
 }

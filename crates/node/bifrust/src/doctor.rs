@@ -107,7 +107,7 @@ pub(crate) fn run(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     });
     all.extend(seeds.map(|found| ("cluster", found)));
     let plan = config.backup.plan.as_ref();
-    all.extend(plan.map(|plan| ("backup", backups::check(plan))));
+    all.extend(plan.map(|plan| ("backup", backups::check(plan, bytes_in(&config.data)))));
     let issuer = config.oidc.as_ref().map(|oidc| &oidc.client.issuer);
     all.extend(issuer.map(|issuer| ("single sign-on", discover(issuer))));
     all.extend(of_upgrade(Some(config)));

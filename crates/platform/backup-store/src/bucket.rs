@@ -9,12 +9,13 @@ mod download;
 mod refusal;
 mod upload;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use object_store::aws::AmazonS3;
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::multipart::MultipartStore as _;
 use object_store::path::Path;
@@ -26,9 +27,6 @@ use self::credentials::Variables;
 use crate::error::{Error, ErrorKind};
 use crate::names::Entry;
 use crate::store::Observer;
-
-/// The default size of the parts of an upload.
-pub const PART_BYTES: u64 = 16 << 20;
 
 /// How often a waiting request asks whether to go on.
 const TICK: Duration = Duration::from_millis(100);
@@ -49,8 +47,16 @@ pub struct S3Config {
     pub ca_file: Option<PathBuf>,
     /// Whether the cloud's metadata service may be asked for credentials.
     pub uses_metadata_service: bool,
-    /// The size of the parts of an upload, instead of [`PART_BYTES`].
+    /// The size of the parts of an upload, instead of one that suits the data.
     pub part_bytes: Option<u64>,
+    /// Whether the bucket is named in the host name instead of the path.
+    pub has_bucket_in_host: bool,
+    /// Whether parts are sent without a checksum, which a bucket with Object Lock requires.
+    pub omits_checksums: bool,
+    /// How the server is asked to encrypt, such as `AES256` or `aws:kms`.
+    pub server_side_encryption: Option<String>,
+    /// The key for `aws:kms`, instead of the account's default.
+    pub kms_key: Option<String>,
 }
 
 impl std::fmt::Debug for S3Config {
@@ -85,9 +91,12 @@ pub(crate) struct Bucket(Arc<Inner>);
 
 struct Inner {
     client: AmazonS3,
+    /// Begins uploads. The library would send the headers for encryption with an abort too, for which S3 has none.
+    encrypting_client: AmazonS3,
+    connector: Connector,
     name: String,
     prefix: Path,
-    part_bytes: usize,
+    part_bytes: Option<u64>,
     observer: Arc<dyn Observer>,
     /// `None` only during the drop.
     runtime: Option<Runtime>,
@@ -112,19 +121,27 @@ impl Bucket {
     ) -> Result<Self, Error> {
         let ca_file =
             (config.ca_file.clone()).or_else(|| variables("AWS_CA_BUNDLE").map(PathBuf::from));
-        let builder = credentials::builder(config, variables)?
+        let connector = Connector::new(ca_file, credentials::container_token(variables)?);
+        let mut builder = credentials::builder(name, config, variables)?
             .with_bucket_name(name)
-            .with_http_connector(Connector::new(ca_file, LONG.attempt))
+            .with_http_connector(connector.clone())
             .with_disable_bulk_delete(true)
             .with_retry(RetryConfig {
                 max_retries: 0,
                 ..RetryConfig::default()
             });
+        if !config.omits_checksums {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        let client = builder.clone().build().map_err(|error| cause_of(&error))?;
+        let builder = builder.with_credentials(client.credentials().clone());
         Ok(Self(Arc::new(Inner {
-            client: builder.build().map_err(|error| cause_of(&error))?,
+            client,
+            encrypting_client: encrypting(builder, config).map_err(|error| cause_of(&error))?,
+            connector,
             name: name.to_owned(),
             prefix: Path::parse(prefix).map_err(|error| Error::config(error.to_string()))?,
-            part_bytes: config.part_bytes.unwrap_or(PART_BYTES) as usize,
+            part_bytes: config.part_bytes,
             observer,
             runtime: Some(
                 tokio::runtime::Builder::new_current_thread()
@@ -207,14 +224,22 @@ _ => error,
         F: Future<Output = object_store::Result<T>>,
     {
         let (began, mut pause) = (Instant::now(), TICK);
+        let (sent, has_failed) = (Cell::new(self.0.connector.bytes_sent()), Cell::new(false));
         let go_on = || {
             on_tick();
+            // A request that the server takes and then refuses, again and again, is no progress.
+            if sent.replace(self.0.connector.bytes_sent()) < sent.get() && !has_failed.get() {
+                self.0.observer.note_progress();
+            }
             !self.0.observer.is_cancelled()
         };
         let cancelled = || Error::new(ErrorKind::Cancelled, "it was interrupted");
         loop {
             let error = match self.wait(request(), patience.attempt, &go_on) {
-                Some(Ok(answer)) => return Ok(answer),
+                Some(Ok(answer)) => {
+                    self.0.observer.note_progress();
+                    return Ok(answer);
+                }
                 Some(Err(error)) => cause_of(&error),
                 None if !go_on() => return Err(cancelled()),
                 None => {
@@ -228,7 +253,7 @@ _ => error,
             if error.kind != ErrorKind::Unavailable || began.elapsed() + pause > patience.total {
                 return Err(error);
             }
-            if pause == TICK && patience.total > SHORT.total {
+            if !has_failed.replace(true) && patience.total > SHORT.total {
                 self.0.observer.will_retry(&error);
             }
             self.wait(std::future::pending::<()>(), pause, &go_on);
@@ -253,6 +278,16 @@ _ => error,
         }
         None
     }
+}
+
+fn encrypting(mut builder: AmazonS3Builder, config: &S3Config) -> object_store::Result<AmazonS3> {
+    if let Some(key) = &config.kms_key {
+        builder = builder.with_sse_kms_encryption(key);
+    }
+    if let Some(kind) = &config.server_side_encryption {
+        builder = builder.with_config("aws_server_side_encryption".parse()?, kind);
+    }
+    builder.build()
 }
 
 /// The innermost cause, because the library's outer messages contain the URL of the request.

@@ -1,12 +1,13 @@
 //! Encrypts backups in the format of the program `age`, to public keys.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, fs};
 
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
+use bifrust_text::text_file::{decode_text, read_small};
 
 use crate::ends::{Ends, Recorder};
 use crate::error::Error;
@@ -14,6 +15,13 @@ use crate::store::{Input, Upload};
 
 /// The beginning of each encrypted file.
 const MAGIC: &[u8] = b"age-encryption.org/";
+
+/// Each key in a header costs the reader a key exchange.
+const HEADER_BYTES_MAX: usize = 128 << 10;
+
+/// What fits into a header: an X25519 key takes 98 bytes there, and a post-quantum one 1,557.
+const RECIPIENTS_MAX: usize = 1_000;
+const POST_QUANTUM_RECIPIENTS_MAX: usize = 80;
 
 const DAMAGED: &str =
     "the encrypted file is cut off or damaged; take another copy of it, or an older backup";
@@ -66,6 +74,11 @@ impl Recipients {
                 "age cannot encrypt to post-quantum and other keys together; use one kind",
             ));
         }
+        if recipients.0.len() > RECIPIENTS_MAX || post_quantum > POST_QUANTUM_RECIPIENTS_MAX {
+            return Err(Error::config(format!(
+                "a backup can have at most {RECIPIENTS_MAX} recipients, or {POST_QUANTUM_RECIPIENTS_MAX} post-quantum ones"
+            )));
+        }
         Ok(recipients)
     }
 
@@ -89,13 +102,15 @@ fn read_keys(path: &Path) -> Result<String, Error> {
         }
         Error::config(format!("{}: {why}", path.display()))
     };
-    let bytes = fs::read(path).map_err(|error| failed(&error))?;
+    let bytes = fs::File::open(path)
+        .and_then(read_small)
+        .map_err(|error| failed(&error))?;
     if bytes.starts_with(MAGIC) || bytes.starts_with(b"-----BEGIN AGE") {
         return Err(failed(
             &"this file is encrypted; decrypt it with `age -d` first",
         ));
     }
-    let text = bifrust_text::text_file::decode_text(bytes).map_err(|error| failed(&error))?;
+    let text = decode_text(bytes).map_err(|error| failed(&error))?;
     Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
@@ -167,7 +182,7 @@ pub fn decrypt(
     let mut start = Vec::new();
     (input.by_ref().take(MAGIC.len() as u64)).read_to_end(&mut start)?;
     let is_encrypted = start == MAGIC;
-    let input = Peeked { start, input };
+    let mut input = Peeked { start, input };
     match (is_encrypted, identities.0.is_empty()) {
         (false, _) => return Ok(Box::new(input)),
         (true, true) => {
@@ -177,8 +192,9 @@ pub fn decrypt(
         }
         (true, false) => {}
     }
+    input.peek_header()?;
     let keys = identities.0.iter().map(|key| &**key as &dyn Identity);
-    match Decryptor::new(input).and_then(|decryptor| decryptor.decrypt(keys)) {
+    match Decryptor::new_buffered(input).and_then(|decryptor| decryptor.decrypt(keys)) {
         Ok(reader) => Ok(Box::new(Decrypted(reader))),
         Err(DecryptError::NoMatchingKeys) => Err(Error::config(
             "the backup was not encrypted to a key of --identity, or its header is damaged; `age-keygen -y FILE` prints the \
@@ -195,13 +211,54 @@ struct Peeked {
     input: Box<dyn Input>,
 }
 
+impl Peeked {
+    /// Reads up to the end of the line that begins with `---`.
+    fn peek_header(&mut self) -> Result<(), Error> {
+        let mut line_start = 0;
+        while self.start.len() < HEADER_BYTES_MAX {
+            let mut byte = [0];
+            self.input.read_exact(&mut byte).map_err(explain)?;
+            self.start.extend(byte);
+            if byte == *b"\n" {
+                if self.start[line_start..].starts_with(b"---") {
+                    return Ok(());
+                }
+                line_start = self.start.len();
+            }
+        }
+        Err(Error::config(format!(
+            "the header of the encrypted file is larger than {} KiB; the file is damaged, or has so many recipients that \
+             `age -d` has to decrypt it first",
+            HEADER_BYTES_MAX >> 10
+        )))
+    }
+}
+
+/// Only for the header. The library parses a header from its beginning after each line, which takes minutes for a long
+/// one. So it gets the whole header as the first line.
+impl BufRead for Peeked {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        Ok(&self.start)
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.start.drain(..count);
+    }
+
+    fn read_until(&mut self, _: u8, line: &mut Vec<u8>) -> io::Result<usize> {
+        let count = self.start.len();
+        line.append(&mut self.start);
+        Ok(count)
+    }
+}
+
 impl Read for Peeked {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.start.is_empty() {
             return self.input.read(buffer);
         }
         let count = self.start.as_slice().read(buffer)?;
-        self.start.drain(..count);
+        self.consume(count);
         Ok(count)
     }
 }

@@ -17,7 +17,7 @@ mod names;
 mod plan;
 mod store;
 
-pub use bucket::{PART_BYTES, S3Config};
+pub use bucket::S3Config;
 pub use encryption::{Identities, Output, Recipients, decrypt};
 pub use ends::Ends;
 pub use error::{Error, ErrorKind};

@@ -24,6 +24,9 @@ pub trait Upload: Write {
         ""
     }
 
+    /// Tells the upload, before its first byte, how much space the data takes on the node's disk.
+    fn prepare_for(&mut self, _disk_bytes: u64) {}
+
     /// Sets a function that is called every few seconds while a server delays the upload.
     fn keep_alive_by(&mut self, _ping: Box<dyn Fn()>) {}
 
@@ -38,6 +41,9 @@ pub trait Observer: Send + Sync {
 
     /// A request has failed for the first time, and will be repeated for some minutes.
     fn will_retry(&self, error: &Error);
+
+    /// The server has taken more bytes of a request that has not failed yet, or a request has succeeded.
+    fn note_progress(&self) {}
 }
 
 /// A folder of backups.
@@ -81,11 +87,12 @@ impl BackupStore {
         }
     }
 
-    /// Checks that the target takes data. Leaves nothing behind, also in a bucket from which nothing can be deleted.
-    pub fn try_upload(&self, name: &str) -> Result<(), Error> {
+    /// Checks that the target takes the backup of this much data. Leaves nothing behind, also in a bucket from which nothing
+    /// can be deleted.
+    pub fn try_upload(&self, name: &str, disk_bytes: u64) -> Result<(), Error> {
         match &self.0 {
             Kind::Folder(path) => folder::try_write(&path.join(name)),
-            Kind::Bucket(bucket) => bucket.try_upload(name),
+            Kind::Bucket(bucket) => bucket.try_upload(name, disk_bytes),
         }
     }
 

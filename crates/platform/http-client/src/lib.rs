@@ -260,6 +260,11 @@ impl Client {
         self.pool.exchanges.load(Ordering::Relaxed)
     }
 
+    /// The bytes that this client and its clones have written, also of requests that are still being sent.
+    pub fn bytes_sent(&self) -> u64 {
+        self.pool.bytes_sent.load(Ordering::Relaxed)
+    }
+
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
         self.paused_until.lock()
     }

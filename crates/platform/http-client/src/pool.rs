@@ -46,6 +46,7 @@ pub struct Pool {
     /// Each with the time of its last response, the oldest first.
     idle: Mutex<Vec<(Link, Instant)>>,
     pub(crate) exchanges: AtomicU64,
+    pub(crate) bytes_sent: AtomicU64,
 }
 
 impl Pool {
@@ -59,6 +60,7 @@ impl Pool {
             limits,
             idle: Mutex::default(),
             exchanges: AtomicU64::new(0),
+            bytes_sent: AtomicU64::new(0),
         }
     }
 
@@ -85,7 +87,9 @@ impl Pool {
         };
         self.exchanges.fetch_add(1, Ordering::Relaxed);
         link.wire.limit(deadline);
-        let result = at_once(async { link.exchange(request, limits.body_bytes_max, on_head) })?;
+        let result = at_once(async {
+            link.exchange(request, limits.body_bytes_max, &self.bytes_sent, on_head)
+        })?;
         match &result {
             Ok(_) if !link.http.is_closed() => {
                 let mut idle = idle();
@@ -141,6 +145,7 @@ impl Link {
         &mut self,
         request: Request<Bytes>,
         body_bytes_max: u64,
+        bytes_sent: &AtomicU64,
         on_head: impl FnOnce(u16, &HeaderMap),
     ) -> Result<Response, ExchangeError> {
         let woken = Arc::new(Woken(AtomicBool::new(false)));
@@ -167,6 +172,7 @@ impl Link {
             if !output.filled().is_empty() {
                 self.wire.stream.write_all(output.filled())?;
                 self.wire.stream.flush()?;
+                bytes_sent.fetch_add(output.filled().len() as u64, Ordering::Relaxed);
             } else if !woken.0.swap(false, Ordering::Relaxed) {
                 match self.wire.stream.read(&mut self.buffer) {
                     // hyper waits for input, so the pipe is empty.

@@ -18,6 +18,7 @@
 mod contents;
 mod excerpt;
 pub(crate) mod exports;
+pub mod fields;
 mod format;
 pub(crate) mod part;
 mod restore;

@@ -88,6 +88,10 @@ impl Observer for Watcher {
         self.attempt.fail(error);
         tracing::warn!(%error, "a request of the scheduled backup has failed, and is repeated for up to 10 minutes");
     }
+
+    fn note_progress(&self) {
+        self.attempt.progress();
+    }
 }
 
 impl BackupSchedule {

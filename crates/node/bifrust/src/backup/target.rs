@@ -5,24 +5,32 @@ use std::io::{self, IsTerminal as _, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use bifrust_backup_store::{Error, Identities, Location, PartialFile, Upload, decrypt};
+use bifrust_backup_store::{
+    BackupStore, Error, Identities, Location, PartialFile, Upload, decrypt,
+};
 use bifrust_kv::backup::{ReadError, Reader};
 
 use super::stored::{User, open_store};
 use crate::arguments::BackupArguments;
 use crate::signals;
 
-pub(super) fn open(to: &Location, arguments: &BackupArguments) -> anyhow::Result<Box<dyn Upload>> {
-    match to {
+pub(super) struct Target {
+    pub(super) upload: Box<dyn Upload>,
+    /// The bucket and the name from which the backup is read back.
+    pub(super) object: Option<(BackupStore, String)>,
+}
+
+pub(super) fn open(to: &Location, arguments: &BackupArguments) -> anyhow::Result<Target> {
+    let (upload, object): (Box<dyn Upload>, _) = match to {
         Location::Local(path) if path == Path::new("-") => {
             ensure!(
                 !io::stdout().is_terminal(),
                 "stdout is a terminal, which would damage the backup; redirect it to a file, and run `docker exec` or \
                  `kubectl exec` without -t, or `docker compose exec` with -T"
             );
-            Ok(Box::new(Stdout))
+            (Box::new(Stdout), None)
         }
-        Location::Local(path) => Ok(Box::new(open_file(path)?)),
+        Location::Local(path) => (Box::new(open_file(path)?), None),
         Location::Bucket { .. } => {
             let (folder, name) = to
                 .split_name()
@@ -30,9 +38,11 @@ pub(super) fn open(to: &Location, arguments: &BackupArguments) -> anyhow::Result
             // An upload that is not aborted costs money until a lifecycle rule deletes it.
             let wishes = signals::of_server().context("could not register signal handlers")?;
             let store = open_store(&folder, || arguments.sources(), User(Some(wishes)))?;
-            store.upload(&name).with_context(|| folder.to_string())
+            let upload = store.upload(&name).with_context(|| folder.to_string())?;
+            (upload, Some((store, name)))
         }
-    }
+    };
+    Ok(Target { upload, object })
 }
 
 fn open_file(path: &Path) -> anyhow::Result<PartialFile> {

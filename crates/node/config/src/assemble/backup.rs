@@ -2,9 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bifrust_backup_store::{
-    Error, Location, PART_BYTES, Plan, Recipients, Retention, S3Config, Schedule,
-};
+use bifrust_backup_store::{Error, Location, Plan, Recipients, Retention, S3Config, Schedule};
 
 use crate::assemble::Assembly;
 use crate::keys;
@@ -35,7 +33,11 @@ impl Assembly<'_> {
             credentials_file: text(keys::BACKUP_CREDENTIALS_FILE).map(PathBuf::from),
             ca_file: text(keys::BACKUP_CA_FILE).map(PathBuf::from),
             uses_metadata_service: self.values.switch(keys::BACKUP_METADATA_SERVICE),
-            part_bytes: Some(self.values.number(keys::BACKUP_PART_BYTES, PART_BYTES)),
+            part_bytes: number(keys::BACKUP_PART_BYTES),
+            has_bucket_in_host: self.values.switch(keys::BACKUP_BUCKET_IN_HOST),
+            omits_checksums: !self.values.switch_or(keys::BACKUP_CHECKSUMS, true),
+            server_side_encryption: text(keys::BACKUP_SERVER_SIDE_ENCRYPTION),
+            kms_key: text(keys::BACKUP_KMS_KEY),
         };
         let retention = Retention {
             last: number(keys::BACKUP_KEEP_LAST),
@@ -64,6 +66,11 @@ impl Assembly<'_> {
         if schedule.is_some() && recipients.is_none() {
             let message = "it needs backup.recipients; `age-keygen -o backup.key` makes a key, and prints its public part";
             self.tell(keys::BACKUP_SCHEDULE, message.to_owned());
+        }
+        if s3.kms_key.is_some() && s3.server_side_encryption.as_deref() == Some("AES256") {
+            let message =
+                "\"AES256\" uses no KMS key; remove this key or backup.server_side_encryption";
+            self.tell(keys::BACKUP_KMS_KEY, message.to_owned());
         }
         self.checked(keys::BACKUP_ENDPOINT, s3.check());
         let schedule =

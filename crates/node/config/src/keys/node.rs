@@ -159,7 +159,13 @@ keys! {
     BACKUP_CA_FILE = "backup.ca_file", Path, "the authorities for the S3 server, instead of the system's";
     BACKUP_METADATA_SERVICE = "backup.metadata_service", Switch, "whether the cloud's metadata service is asked if there are no other credentials";
     BACKUP_PART_BYTES = "backup.part_bytes", Bytes(5 << 20..=GIB),
-        "size of the parts of an upload, of which one is in memory; S3 allows 10,000 for a backup";
+        "size of the parts of an upload, of which one is in memory",
+        default("1/2500 of the node's data, at least 16 MiB");
+    BACKUP_BUCKET_IN_HOST = "backup.bucket_in_host", Switch, "whether requests name the bucket in the host name instead of the path";
+    BACKUP_CHECKSUMS = "backup.checksums", Switch, "whether each part has a SHA-256 checksum, which Object Lock needs and some servers refuse";
+    BACKUP_SERVER_SIDE_ENCRYPTION = "backup.server_side_encryption", Word(&["AES256", "aws:kms", "aws:kms:dsse"]),
+        "the encryption that an upload asks of the server", default("\"aws:kms\" with backup.kms_key, else that of the bucket");
+    BACKUP_KMS_KEY = "backup.kms_key", Text("an id, an alias or an ARN in quotes"), "the KMS key for that encryption";
 }
 
 keys! {

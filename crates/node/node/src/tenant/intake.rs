@@ -282,6 +282,10 @@ impl Intake {
 
 impl TenantIntake for Intake {
     fn store(&mut self, piece: Bytes) -> Result<(), IntakeError> {
+        if bifrust_kv::backup::fields::are_too_many(&piece, None) {
+            let why = "this piece of the backup has too many rows";
+            return Err(IntakeError::Invalid(why.to_owned()));
+        }
         let piece = Piece::decode(piece).map_err(|error| unreadable(error.into()))?;
         let open = self.open.take().map(Beginning::Continues);
         let (mut retained, mut parts, mut groups) = (Vec::new(), Vec::new(), Vec::new());

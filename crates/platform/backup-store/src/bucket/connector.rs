@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bifrust_http_client::{Client, Config, RequestError};
 use bytes::Bytes;
@@ -18,6 +17,7 @@ use object_store::client::{
 };
 use parking_lot::Mutex;
 
+use super::LONG;
 use super::download::RANGE_BYTES_MAX;
 use super::refusal::{Server, refusal};
 use crate::error::{Error, ErrorKind};
@@ -26,7 +26,8 @@ use crate::error::{Error, ErrorKind};
 #[derive(Clone)]
 pub(super) struct Connector {
     ca_file: Option<PathBuf>,
-    timeout: Duration,
+    /// Replaces an empty header `Authorization`; see [`super::credentials::NO_TOKEN_FILE`].
+    container_token: Option<header::HeaderValue>,
     /// By origin: one for the bucket, and one for the service that gives credentials.
     clients: Arc<Mutex<HashMap<String, Client>>>,
 }
@@ -46,7 +47,15 @@ impl HttpConnector for Connector {
 #[async_trait::async_trait]
 impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        let authorization = head.headers.remove(header::AUTHORIZATION);
+        let authorization = match authorization {
+            Some(value) if value.is_empty() => self.container_token.clone(),
+            other => other,
+        };
+        if let Some(value) = authorization {
+            head.headers.insert(header::AUTHORIZATION, value);
+        }
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let connector = self.clone();
         let sent = tokio::task::spawn_blocking(move || connector.send(request)).await;
@@ -57,13 +66,20 @@ impl HttpService for Connector {
 }
 
 impl Connector {
-    pub(super) fn new(ca_file: Option<PathBuf>, timeout: Duration) -> Self {
+    pub(super) fn new(
+        ca_file: Option<PathBuf>,
+        container_token: Option<header::HeaderValue>,
+    ) -> Self {
         let clients = Arc::default();
         Self {
             ca_file,
-            timeout,
+            container_token,
             clients,
         }
+    }
+
+    pub(super) fn bytes_sent(&self) -> u64 {
+        self.clients.lock().values().map(Client::bytes_sent).sum()
     }
 
     fn client(&self, origin: String) -> Result<Client, Error> {
@@ -75,7 +91,7 @@ impl Connector {
             url: origin,
             ca_file: self.ca_file.clone(),
             headers: Vec::new(),
-            timeout: self.timeout,
+            timeout: LONG.attempt,
             idle_connections_max: 1,
             response_bytes_max: RANGE_BYTES_MAX,
         };

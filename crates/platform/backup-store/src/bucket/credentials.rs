@@ -3,9 +3,12 @@
 //! The library gets only the values that are chosen here. With none, it would ask the cloud's metadata service.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
+use bifrust_text::text_file::{decode_text, read_small};
+use hyper::header::HeaderValue;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
 use super::S3Config;
 use crate::error::Error;
@@ -19,7 +22,16 @@ type Profile = HashMap<String, String>;
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 
 const NONE: &str = "there are no credentials for S3; set backup.credentials_file, or AWS_ACCESS_KEY_ID and \
-                    AWS_SECRET_ACCESS_KEY, or backup.metadata_service for the role of this machine";
+                    AWS_SECRET_ACCESS_KEY, or backup.metadata_service for the role of this machine or container";
+
+/// For profiles that get their keys from a login, a role or a program.
+const ONLY_KEYS: &str = "; ~/.aws/config is not read, so use `aws configure export-credentials --format env` for its profiles";
+
+const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
+
+/// The library takes a container's token only from a file, and without one it would ask the service of EC2 instead. So
+/// it gets this empty file, and the connector puts the token into the request.
+pub(super) const NO_TOKEN_FILE: &str = "/dev/null";
 
 const WEB_IDENTITY: [(&str, Key); 3] = [
     ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
@@ -44,7 +56,19 @@ const METADATA: [(&str, Key); 4] = [
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
 ];
 
+/// The token for `AWS_CONTAINER_CREDENTIALS_FULL_URI`, unless a file has it.
+pub(super) fn container_token(variables: Variables<'_>) -> Result<Option<HeaderValue>, Error> {
+    let token = variables(CONTAINER_TOKEN).filter(|it| !it.trim().is_empty());
+    let token = token.map(|it| HeaderValue::from_str(it.trim())).transpose();
+    token.map_err(|_| {
+        Error::config(format!(
+            "{CONTAINER_TOKEN} has a line break or a control character"
+        ))
+    })
+}
+
 pub(super) fn builder(
+    bucket: &str,
     config: &S3Config,
     variables: Variables<'_>,
 ) -> Result<AmazonS3Builder, Error> {
@@ -64,9 +88,11 @@ pub(super) fn builder(
             variable(KEY_ID).is_none() && !has_web_identity && !config.uses_metadata_service
         })
     };
-    let profile_name = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    let profile_name = variable("AWS_PROFILE");
     let file = config.credentials_file.clone().or_else(usual_file);
-    let profile = file.map(|path| read(&path, &profile_name)).transpose()?;
+    let profile = file
+        .map(|path| read(&path, profile_name.as_deref()))
+        .transpose()?;
     let setting = |names: &[&str]| {
         let in_file = names
             .iter()
@@ -92,17 +118,11 @@ pub(super) fn builder(
     }
     let endpoint = || setting(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);
     let endpoint = config.endpoint.clone().or_else(endpoint);
-    let endpoint = endpoint.as_deref().map(checked_url).transpose()?;
-    // A bucket with Object Lock refuses parts without a checksum. R2 needs none, and is reported to refuse this one.
-    if !endpoint
-        .as_ref()
-        .is_some_and(|url| url.contains(".r2.cloudflarestorage.com/"))
-    {
-        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    if let Some(endpoint) = endpoint {
+        let host_of = config.has_bucket_in_host.then_some(bucket);
+        builder = builder.with_endpoint(checked_url(&endpoint, host_of)?);
     }
-    builder = endpoint
-        .into_iter()
-        .fold(builder, AmazonS3Builder::with_endpoint);
+    builder = builder.with_virtual_hosted_style_request(config.has_bucket_in_host);
 
     // The parts of one credential never come from two places.
     let secret = |name: &str| {
@@ -114,6 +134,11 @@ pub(super) fn builder(
     let pass_on = |builder: AmazonS3Builder, (name, key): &(&str, Key)| match variable(name) {
         Some(value) => builder.with_config(*key, value.trim_end_matches('/')),
         None => builder,
+    };
+    // The library reads these files whole.
+    let check_file = |name: &str| {
+        let read = variable(name).map(|path| File::open(path).and_then(read_small));
+        (read.transpose()).map_err(|error| Error::config(format!("{name}: {error}")))
     };
     match (id, key) {
         (Some(id), Some(key)) => {
@@ -128,14 +153,22 @@ pub(super) fn builder(
         }
         (None, None) if profile.is_none() && has_web_identity => {
             if let Some(endpoint) = setting(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]) {
-                builder = builder.with_config(Key::StsEndpoint, checked_url(&endpoint)?);
+                builder = builder.with_config(Key::StsEndpoint, checked_url(&endpoint, None)?);
             }
+            check_file(WEB_IDENTITY[0].0)?;
             Ok(WEB_IDENTITY.iter().fold(builder, pass_on))
         }
         (None, None) if profile.is_none() && config.uses_metadata_service => {
+            check_file(METADATA[2].0)?;
+            let builder = builder.with_config(Key::ContainerAuthorizationTokenFile, NO_TOKEN_FILE);
             Ok(METADATA.iter().fold(builder, pass_on))
         }
-        (None, None) => Err(Error::config(NONE)),
+        (None, None) => Err(Error::config(match profile_name {
+            Some(name) => format!(
+                "{NONE}; AWS_PROFILE names [{name}], but there is no ~/.aws/credentials{ONLY_KEYS}"
+            ),
+            None => NONE.to_owned(),
+        })),
         _ => Err(Error::config(
             "the credentials need both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         )),
@@ -145,15 +178,14 @@ pub(super) fn builder(
 impl S3Config {
     /// Checks the values without reading a file or sending a request.
     pub fn check(&self) -> Result<(), Error> {
-        self.endpoint
-            .as_deref()
-            .map(checked_url)
-            .transpose()
-            .map(drop)
+        let host_of = self.has_bucket_in_host.then_some("bucket");
+        let url = (self.endpoint.as_deref()).map(|it| checked_url(it, host_of));
+        url.transpose().map(drop)
     }
 }
 
-fn checked_url(text: &str) -> Result<String, Error> {
+/// The URL of a server, or of the host of this bucket on it.
+fn checked_url(text: &str, host_of: Option<&str>) -> Result<String, Error> {
     let is_plain = |url: &url::Url| {
         let has_login = !url.username().is_empty() || url.password().is_some();
         matches!(url.scheme(), "http" | "https")
@@ -161,21 +193,30 @@ fn checked_url(text: &str) -> Result<String, Error> {
             && url.query().is_none()
             && url.fragment().is_none()
     };
-    let url = url::Url::parse(text)
-        .ok()
-        .filter(is_plain)
-        .map(String::from);
-    url.ok_or_else(|| {
+    let mut url = url::Url::parse(text).ok().filter(is_plain).ok_or_else(|| {
         Error::config("the endpoint is not a URL such as https://s3.example.com:9000")
-    })
+    })?;
+    if let Some(bucket) = host_of {
+        let host = url.domain().map(|domain| format!("{bucket}.{domain}"));
+        if host.is_none_or(|host| url.set_host(Some(&host)).is_err()) {
+            return Err(Error::config(
+                "backup.bucket_in_host needs an endpoint with a host name, not an address",
+            ));
+        }
+        return Ok(url.as_str().trim_end_matches('/').to_owned());
+    }
+    Ok(url.into())
 }
 
 /// Reads one profile of a file like `~/.aws/credentials`. Lines before the first profile count for all, so that a file
 /// with `NAME=value` lines for a shell works too.
-fn read(path: &Path, wanted: &str) -> Result<Profile, Error> {
+fn read(path: &Path, named: Option<&str>) -> Result<Profile, Error> {
+    let wanted = named.unwrap_or("default");
     let failed = |why: &dyn std::fmt::Display| Error::config(format!("{}: {why}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
-    let text = bifrust_text::text_file::decode_text(bytes).map_err(|error| failed(&error))?;
+    let bytes = File::open(path)
+        .and_then(read_small)
+        .map_err(|error| failed(&error))?;
+    let text = decode_text(bytes).map_err(|error| failed(&error))?;
     let (mut profile, mut is_wanted) = (Profile::new(), true);
     for line in text
         .lines()
@@ -203,8 +244,12 @@ fn read(path: &Path, wanted: &str) -> Result<Profile, Error> {
         }
     }
     if !profile.contains_key(KEY_ID) {
+        let (choice, others) = match named {
+            Some(_) => ("AWS_PROFILE names this profile", ONLY_KEYS),
+            None => ("set AWS_PROFILE to use another one", ""),
+        };
         return Err(failed(&format_args!(
-            "the profile [{wanted}] has no line `aws_access_key_id = ...`"
+            "the profile [{wanted}] has no line `aws_access_key_id = ...`; {choice}{others}"
         )));
     }
     Ok(profile)

@@ -119,7 +119,18 @@ fn advise(server: Server, status: u16, code: &str) -> (ErrorKind, &'static str) 
             Refused,
             "; set backup.region to the bucket's region, and check the endpoint",
         ),
-        _ if code.starts_with("KMS.") => (Refused, "; check the bucket's KMS key"),
+        _ if code.starts_with("KMS.") => {
+            (Refused, "; check backup.kms_key, or the bucket's KMS key")
+        }
+        // Alibaba, Tencent and Huawei.
+        (
+            "SecondLevelDomainForbidden" | "PathStyleDomainForbidden" | "VirtualHostDomainRequired",
+            _,
+        ) => (Refused, "; set backup.bucket_in_host = true"),
+        ("NotImplemented" | "InvalidArgument" | "InvalidRequest", _) | (_, 501) => (
+            Refused,
+            "; the server may need another value of backup.checksums, backup.server_side_encryption or backup.bucket_in_host",
+        ),
         ("" | "AccessDenied" | "Forbidden" | "Unauthorized" | "UnauthorizedAccess", 401 | 403) => {
             (Refused, LACKS_RIGHT)
         }
@@ -159,6 +170,12 @@ mod tests {
                 400,
                 "<Code>KMS.DisabledException</Code>",
                 "KMS.DisabledException; check",
+            ),
+            (501, "<Code>NotImplemented</Code>", "backup.checksums"),
+            (
+                403,
+                "<Code>SecondLevelDomainForbidden</Code>",
+                "bucket_in_host = true",
             ),
             (403, "<Code>UserSuspended</Code>", "403 UserSuspended"),
         ] {

@@ -339,7 +339,10 @@ fn a_trial_sends_a_part_of_the_real_size() {
         part_bytes: Some(5 << 20),
         ..server.config()
     };
-    let error = open(&config, &KEYS).unwrap().try_upload("x").unwrap_err();
+    let error = open(&config, &KEYS)
+        .unwrap()
+        .try_upload("x", 1 << 40)
+        .unwrap_err();
     assert!(error.message.contains("lower backup.part_bytes"), "{error}");
     assert_eq!(server.requests.lock()[1].1, 5 << 20);
     assert!(server.head(2).starts_with("DELETE /b/daily/x?uploadId=7 "));
@@ -373,4 +376,111 @@ fn a_refusal_of_pod_identity_is_not_one_of_the_bucket() {
             && !text.contains("hidden"),
         "{text}"
     );
+}
+
+#[test]
+fn a_container_gets_its_credentials_with_a_token_from_a_variable_or_without_one() {
+    let answer = r#"{"AccessKeyId":"of-task","SecretAccessKey":"s","Token":"t","Expiration":"2100-01-01T00:00:00Z"}"#;
+    for (token, sent) in [("Basic a=\n", Some("Basic a=")), ("", None)] {
+        let server = Server::start(&[(200, answer), (200, EMPTY_LIST)]);
+        let uri = format!("{}/keys", server.url);
+        let all = [
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*uri),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN", token),
+            // If the library missed the first one, its request would still go to this server.
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*server.url),
+        ];
+        let config = S3Config {
+            uses_metadata_service: true,
+            ..server.config()
+        };
+        open(&config, &all).unwrap().list("").unwrap();
+        let head = server.head(0);
+        let found = head
+            .lines()
+            .find_map(|it| it.strip_prefix("authorization: "));
+        assert!(head.starts_with("GET /keys ") && found == sent, "{head}");
+        assert!(server.head(1).contains("Credential=of-task/"));
+    }
+}
+
+#[test]
+fn the_error_for_a_missing_profile_names_its_variable() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for credentials_file in [None, Some(file.path().to_owned())] {
+        let config = S3Config {
+            credentials_file,
+            ..S3Config::default()
+        };
+        let text = open(&config, &[("AWS_PROFILE", "work")])
+            .err()
+            .unwrap()
+            .message;
+        assert!(
+            text.contains("AWS_PROFILE") && text.contains("[work]"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn only_the_beginning_of_an_upload_asks_for_encryption_and_checksums_can_be_left_out() {
+    for (kind, key, sent) in [
+        (Some("AES256"), None, "AES256"),
+        (None, Some("alias/k"), "aws:kms"),
+        (Some("aws:kms:dsse"), Some("alias/k"), "aws:kms:dsse"),
+    ] {
+        let server = Server::start(&[(200, BEGUN), (200, ""), (204, "")]);
+        let config = S3Config {
+            server_side_encryption: kind.map(str::to_owned),
+            kms_key: key.map(str::to_owned),
+            omits_checksums: true,
+            ..server.config()
+        };
+        let bucket = open(&config, &KEYS).unwrap();
+        let mut upload = bucket.upload("x").unwrap();
+        upload.write_all(b"01234").unwrap();
+        bucket.abort("x", upload.id()).unwrap();
+        let [begun, part, abort] = [0, 1, 2].map(|index| server.head(index));
+        assert!(
+            begun.contains(&format!("x-amz-server-side-encryption: {sent}\r")),
+            "{begun}"
+        );
+        assert_eq!(begun.contains("kms-key-id: alias/k\r"), key.is_some());
+        assert!(!part.contains("encryption") && !abort.contains("encryption"));
+        assert!(!begun.contains("checksum") && !part.contains("checksum"));
+    }
+}
+
+#[test]
+fn the_parts_of_an_upload_suit_the_data() {
+    let server = Server::start(&[(200, BEGUN), (413, ""), (204, "")]);
+    let config = S3Config {
+        part_bytes: None,
+        ..server.config()
+    };
+    let bucket = open(&config, &KEYS).unwrap();
+    let error = bucket.try_upload("x", 42 << 30).unwrap_err();
+    assert!(error.message.contains("a part of 18 MiB"), "{error}");
+    assert_eq!(server.requests.lock()[1].1, 18 << 20);
+}
+
+#[test]
+fn a_request_that_hangs_fails_at_its_time_limit() {
+    // The kernel accepts the connections, and nobody answers.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = S3Config {
+        endpoint: Some(format!("http://{}", silent.local_addr().unwrap())),
+        ..S3Config::default()
+    };
+    let bucket = open(&config, &KEYS).unwrap();
+    let patience = Patience {
+        attempt: TICK,
+        total: 5 * TICK,
+    };
+    let (key, id) = (bucket.key("x").unwrap(), "7".to_owned());
+    let part = || bucket.0.client.put_part(&key, &id, 0, "0123".into());
+    let error = bucket.call(patience, &|| {}, part).unwrap_err();
+    assert_eq!(error.kind, ErrorKind::Unavailable);
+    assert!(error.message.contains("has not answered"), "{error}");
 }

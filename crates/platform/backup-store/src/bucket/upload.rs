@@ -16,6 +16,18 @@ use crate::store::Upload;
 /// The limit of S3.
 const PARTS_MAX: usize = 10_000;
 
+/// The range from which the size of parts is chosen. One part is in memory.
+const PART_BYTES_MIN: u64 = 16 << 20;
+const PART_BYTES_MAX: u64 = 1 << 30;
+
+/// The data on disk fills at most this many parts. The others are for what the disk has compressed, or other nodes store.
+const PARTS_PLANNED: u64 = 2_500;
+
+/// If these many parts are not enough, the size doubles after every [`PARTS_PER_DOUBLING`] further ones. That is the last
+/// resort, because R2 requires one size for all parts but the last.
+const PARTS_OF_ONE_SIZE: usize = 9_000;
+const PARTS_PER_DOUBLING: usize = 100;
+
 /// A node ends a backup after a minute without a request.
 const PING_EVERY: Duration = Duration::from_secs(10);
 
@@ -26,7 +38,8 @@ pub(crate) struct MultipartUpload {
     bucket: Bucket,
     key: Path,
     id: String,
-    /// The next part. All parts but the last have one size, which R2 requires.
+    first_part_bytes: u64,
+    /// The next part.
     part: Vec<u8>,
     parts: Vec<PartId>,
     bytes: u64,
@@ -35,10 +48,23 @@ pub(crate) struct MultipartUpload {
     is_complete: bool,
 }
 
+fn planned_part_bytes(disk_bytes: u64) -> u64 {
+    let bytes = (disk_bytes / PARTS_PLANNED).next_multiple_of(1 << 20);
+    bytes.clamp(PART_BYTES_MIN, PART_BYTES_MAX)
+}
+
+fn bytes_of_part(index: usize, first_part_bytes: u64) -> usize {
+    let beyond = index.checked_sub(PARTS_OF_ONE_SIZE);
+    let doublings = beyond.map_or(0, |parts| 1 + parts / PARTS_PER_DOUBLING);
+    (first_part_bytes << doublings).min(PART_BYTES_MAX) as usize
+}
+
 impl Bucket {
     /// Sends a part of the real size, which a proxy or a quota may refuse, and aborts the upload.
-    pub(crate) fn try_upload(&self, name: &str) -> Result<(), Error> {
-        let (upload, bytes) = (self.upload(name)?, self.0.part_bytes);
+    pub(crate) fn try_upload(&self, name: &str, disk_bytes: u64) -> Result<(), Error> {
+        let mut upload = self.upload(name)?;
+        upload.prepare_for(disk_bytes);
+        let bytes = upload.first_part_bytes as usize;
         let part = PutPayload::from(vec![0_u8; bytes]);
         let request = || {
             self.0
@@ -56,11 +82,21 @@ impl Bucket {
 
     pub(crate) fn upload(&self, name: &str) -> Result<MultipartUpload, Error> {
         let key = self.key(name)?;
-        let id = self.call(SHORT, &|| {}, || self.0.client.create_multipart(&key));
+        let id = self.call(SHORT, &|| {}, || {
+            self.0.encrypting_client.create_multipart(&key)
+        });
+        let id = id.map_err(|mut error| {
+            if error.is_denied {
+                error.message +=
+                    ", and whether the bucket's policy demands backup.server_side_encryption";
+            }
+            error
+        });
         Ok(MultipartUpload {
             id: id.map_err(|error| error.during(format_args!("begin the upload of {name}")))?,
             bucket: self.clone(),
             key,
+            first_part_bytes: self.0.part_bytes.unwrap_or(PART_BYTES_MIN),
             part: Vec::new(),
             parts: Vec::new(),
             bytes: 0,
@@ -77,6 +113,10 @@ impl MultipartUpload {
             (self.ping)();
             self.pinged_at.set(Instant::now());
         }
+    }
+
+    fn room(&self) -> usize {
+        bytes_of_part(self.parts.len(), self.first_part_bytes) - self.part.len()
     }
 
     fn send_part(&mut self) -> Result<(), Error> {
@@ -98,11 +138,10 @@ impl MultipartUpload {
 
 impl Write for MultipartUpload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part_bytes = self.bucket.0.part_bytes;
-        if self.part.len() == part_bytes {
+        if self.room() == 0 {
             self.send_part()?;
         }
-        let room = part_bytes - self.part.len();
+        let room = self.room();
         self.part.reserve_exact(room);
         self.part.write(&bytes[..bytes.len().min(room)])
     }
@@ -115,6 +154,11 @@ impl Write for MultipartUpload {
 impl Upload for MultipartUpload {
     fn id(&self) -> &str {
         &self.id
+    }
+
+    fn prepare_for(&mut self, disk_bytes: u64) {
+        let configured = self.bucket.0.part_bytes;
+        self.first_part_bytes = configured.unwrap_or_else(|| planned_part_bytes(disk_bytes));
     }
 
     fn keep_alive_by(&mut self, ping: Box<dyn Fn()>) {
@@ -150,5 +194,27 @@ impl Drop for MultipartUpload {
             let abort = self.bucket.0.client.abort_multipart(&self.key, &self.id);
             let _ = self.bucket.wait(abort, ABORT_WITHIN, &|| true);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn bytes_in(parts: usize, disk_bytes: u64) -> u64 {
+        let first = planned_part_bytes(disk_bytes);
+        (0..parts).map(|it| bytes_of_part(it, first) as u64).sum()
+    }
+
+    #[test]
+    fn the_parts_hold_a_backup_that_is_far_larger_than_the_data_on_disk() {
+        assert_eq!(planned_part_bytes(30 * GIB), PART_BYTES_MIN);
+        for disk_bytes in [40 * GIB, 200 * GIB, 2_000 * GIB] {
+            assert!(bytes_in(PARTS_OF_ONE_SIZE, disk_bytes) > 3 * disk_bytes);
+        }
+        // A node of 0.5.0 does not tell the size.
+        assert!(bytes_in(PARTS_MAX, 0) > 700 * GIB);
     }
 }

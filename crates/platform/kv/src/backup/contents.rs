@@ -11,6 +11,10 @@ use super::format::{Header, Next, ReadError, Reader, Totals};
 use super::restore::RestoreError;
 use crate::replica::RowRecord;
 
+/// Beyond this many marks, those of small pieces are left out, or a file of such pieces would fill the memory.
+const DENSE_MARKS_MAX: usize = 1024;
+const MARK_EVERY_BYTES: u64 = 512 << 10;
+
 trait Input: Read + Seek + Send {}
 
 impl<T: Read + Seek + Send> Input for T {}
@@ -22,7 +26,7 @@ type File = Mutex<(Box<dyn Input>, u64)>;
 pub struct Contents {
     file: Arc<File>,
     header: Arc<Header>,
-    /// All pieces, in order.
+    /// In order.
     marks: Vec<Mark>,
 }
 
@@ -50,13 +54,18 @@ impl Contents {
             at: 0,
         };
         let mut reader = Reader::begin(&mut from)?;
-        let mut marks = Vec::new();
+        let mut marks = Vec::<Mark>::new();
         loop {
             let (at, checksum, seen) = (from.at, reader.checksum(), reader.seen());
             let Next::Piece(piece) = reader.read(&mut from)? else {
                 break;
             };
-            if let Some(first) = piece.rows.first() {
+            let is_near = marks
+                .last()
+                .is_some_and(|last| at - last.at < MARK_EVERY_BYTES);
+            if let Some(first) = piece.rows.first()
+                && (marks.len() < DENSE_MARKS_MAX || !is_near)
+            {
                 marks.push(Mark {
                     at,
                     checksum,
@@ -105,7 +114,7 @@ impl Contents {
         let keyspace = names.position(|name| name == keyspace.0);
         let keyspace = keyspace.map_or(u32::MAX, |index| index as u32); // No row has this one.
         let wanted = (range, keyspace, first.to_vec());
-        // The first of these rows can be in the last piece that begins before them.
+        // The first of these rows can follow the last mark before them.
         let behind = self.marks.partition_point(|mark| mark.place <= wanted);
         let mark = self.marks.get(behind.saturating_sub(1));
         Rows {

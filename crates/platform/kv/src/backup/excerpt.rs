@@ -31,6 +31,7 @@ impl Excerpt {
         let header = Header {
             ranges: ranges.chain([mark]).collect(),
             users: None,
+            disk_bytes: 0,
             ..whole.clone()
         };
         let (mut writer, totals) = (Writer::default(), Totals::default());

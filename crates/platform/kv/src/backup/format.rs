@@ -17,6 +17,7 @@ use bifrust_versions::{backup_format, of_backup_format};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::fields;
 use crate::replica::RowRecord;
 
 /// The newest format version that this program reads.
@@ -33,6 +34,9 @@ const HEAD_BYTES: usize = 12;
 
 /// Longest accepted part: the largest row, and 16 MiB for other rows and encoding.
 const FRAME_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX + 16 * 1024 * 1024;
+
+/// The tag of [`Header::ranges`].
+const RANGES_TAG: u32 = 6;
 
 /// Describes a backup.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -61,6 +65,9 @@ pub struct Header {
     /// The node's own time at that moment, which deadlines in the rows belong to; 0: `made_ms`.
     #[prost(uint64, tag = "8")]
     pub node_ms: u64,
+    /// The space that all data of the node took on its disk, as a hint for the size of the backup; 0 if unknown.
+    #[prost(uint64, tag = "9")]
+    pub disk_bytes: u64,
 }
 
 /// A range in a backup.
@@ -257,6 +264,9 @@ impl Reader {
         };
         let (checksum, body) = reader.frame(from, 0)?;
         reader.header = match body.split_first() {
+            Some((&HEADER, record)) if fields::are_too_many(record, Some(RANGES_TAG)) => {
+                return Err(damaged(0, "it has too many ranges or keyspaces"));
+            }
             Some((&HEADER, _)) => Arc::new(decode(&body, 0)?),
             _ => return Err(damaged(0, "it is not a header")),
         };
@@ -304,6 +314,9 @@ impl Reader {
         let number = self.seen.pieces + 1;
         let (checksum, body) = self.frame(from, number)?;
         let next = match body.first() {
+            Some(&PIECE) if fields::are_too_many(&body[1..], None) => {
+                return Err(damaged(number, "it has too many rows"));
+            }
             Some(&PIECE) => {
                 let piece: Piece = decode(&body, number)?;
                 let last = self.check_rows(&piece);

@@ -43,6 +43,7 @@ impl Source {
             node: store.manifest().node_id.to_string(),
             made_ms: clock.wall_ms(),
             node_ms: clock.now_ms(),
+            disk_bytes: store.disk_bytes(),
             ..Header::default()
         };
         let id = Id::random().map_err(|error| StorageError::Engine(error.to_string()))?;

@@ -207,6 +207,7 @@ impl Attempt<'_> {
         let id = reader.header().id.clone();
         let piece = move |number| runtime.block_on(backups.ask(id.clone(), Wish::Piece(number)));
         let ping = piece.clone();
+        upload.prepare_for(reader.header().disk_bytes);
         upload.keep_alive_by(Box::new(move || drop(ping(0))));
         let mut output = Output::new(upload, &self.schedule.plan.recipients)?;
         output.write(head)?;
