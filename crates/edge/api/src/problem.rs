@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use bifrust_formats::paging::PagingError;
 use bifrust_management::error::{Error, ErrorKind};
 use bifrust_registry::ChangeError;
+use bifrust_text::brief::brief;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -23,8 +24,12 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
+    /// The text may quote input of any length.
     pub(crate) fn new(status: StatusCode, detail: impl Into<Cow<'static, str>>) -> Self {
-        let detail = detail.into();
+        let mut detail = detail.into();
+        if let Cow::Owned(shortened) = brief(&detail) {
+            detail = shortened.into();
+        }
         Self { status, detail }
     }
 

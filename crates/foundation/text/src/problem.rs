@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use crate::brief::brief;
+
 /// The place where a value was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
@@ -43,9 +45,9 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.place)?;
         if !self.key.is_empty() {
-            write!(f, "{}: ", self.key)?;
+            write!(f, "{}: ", brief(&self.key))?;
         }
-        f.write_str(&self.message)
+        f.write_str(&brief(&self.message))
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use bifrust_node::config::Problems;
+use bifrust_text::brief::brief;
 
 use crate::escape;
 
@@ -45,7 +46,7 @@ pub(crate) fn tell(error: &anyhow::Error) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let code = code(error);
-    eprintln!("error: {}", escape::lines(&in_words(error)));
+    eprintln!("error: {}", escape::lines(&brief(&in_words(error))));
     if code == PORT_TAKEN {
         eprintln!(
             "another program listens there, perhaps another node: stop it, or choose another port \

@@ -35,6 +35,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use bifrust_log_lines::Targets;
+use bifrust_text::brief::brief;
 use bifrust_text::escape;
 use bifrust_text::problem::Problems;
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -129,7 +130,10 @@ fn main() -> ExitCode {
         }
         return WRONG_CONFIG.into();
     }
-    eprintln!("error: {}", escape::printable(&format!("{error:#}")));
+    eprintln!(
+        "error: {}",
+        escape::printable(&brief(&format!("{error:#}")))
+    );
     match error.downcast_ref::<std::io::Error>() {
         Some(error) if error.kind() == std::io::ErrorKind::AddrInUse => PORT_TAKEN.into(),
         _ => ExitCode::FAILURE,

@@ -3,6 +3,7 @@
 mod escaped;
 mod node_names;
 mod queue;
+mod short;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
@@ -22,6 +23,7 @@ use self::escaped::{JsonLines, TextFields};
 pub use self::node_names::NameOfNode;
 use self::node_names::NamedLines;
 use self::queue::LineQueue;
+use self::short::ShortLines;
 
 /// Maximum time that a program waits for a reader of its log.
 const FLUSH_WITHIN: Duration = Duration::from_secs(1);
@@ -104,8 +106,10 @@ fn lines<W: io::Write + 'static>(
     let lines = tracing_subscriber::fmt::layer().with_ansi(has_colours);
     if is_json {
         let lines = lines.json().flatten_event(true);
-        lines.with_writer(move || JsonLines(out())).boxed()
+        let out = move || ShortLines(JsonLines(out()));
+        lines.with_writer(out).boxed()
     } else {
+        let out = move || ShortLines(out());
         lines.fmt_fields(TextFields).with_writer(out).boxed()
     }
 }
@@ -181,6 +185,18 @@ mod tests {
         let first: serde_json::Value = serde_json::from_str(log.lines().next().unwrap()).unwrap();
         assert_eq!(first["message"], STRANGE);
         assert_eq!(first["quoted"], STRANGE);
+    }
+
+    #[test]
+    fn a_line_that_quotes_a_large_input_is_shortened() {
+        let text = format!("{}{STRANGE} is no name", "x".repeat(300 << 10));
+        let [plain, json] = [false, true].map(|is_json| ours(&text, is_json, false));
+        for log in [&plain, &json] {
+            assert!(log.len() < 20 << 10, "{} bytes", log.len());
+            assert_three_plain_lines(log);
+        }
+        let first: serde_json::Value = serde_json::from_str(json.lines().next().unwrap()).unwrap();
+        assert!(first["quoted"].as_str().unwrap().ends_with(" is no name"));
     }
 
     #[test]

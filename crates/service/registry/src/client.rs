@@ -20,6 +20,7 @@ use crate::{Config, OpenError, RegistryError, Then};
 mod audit;
 pub(crate) mod conversion;
 pub(crate) mod declare;
+pub(crate) mod forecast;
 pub(crate) mod maintenance;
 pub(crate) mod metering;
 pub(crate) mod rollback;

@@ -440,6 +440,11 @@ impl Change {
         }
     }
 
+    /// The size of its items in a command, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.before.iter().chain(&self.after).map(item::size).sum()
+    }
+
     pub(crate) fn is_valid(&self) -> bool {
         let mut items = self.before.iter().chain(&self.after);
         self.target.is_valid() && items.all(|item| item.kind() == self.target.kind)

@@ -9,11 +9,11 @@ use bifrust_model::{Tenant, TenantName, TenantNumber};
 
 use super::OWN_LANE;
 use crate::schema::command::{Bounds, Command};
-use crate::schema::item::{self, CLUSTER, Id};
+use crate::schema::item::{CLUSTER, Id};
 use crate::schema::tenant;
 use crate::store::{Refusal, Reply};
 use crate::{
-    ApiKey, Change, ChangeError, Item, Kind, Limits, Plan, Registry, Target, TenantState,
+    ApiKey, Change, ChangeError, Config, Item, Kind, Limits, Plan, Registry, Target, TenantState,
     TenantStatus, Then, Watcher,
 };
 
@@ -23,24 +23,33 @@ pub const ITEM_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of changes in one call of [`Registry::change`]. That many items of that size fit into a command.
 pub const CHANGES_MAX: usize = 200;
 
+/// Number of items that [`Registry::each_where`] looks at under one lock.
+const READ_AT_ONCE: usize = 64;
+
 /// Divides changes into steps, each of which fits into one call of [`Registry::change`].
 pub fn steps(mut changes: &[Change]) -> impl Iterator<Item = &[Change]> {
     std::iter::from_fn(move || {
-        let mut bytes = 0;
+        let (mut bytes, mut is_open) = (0, true);
         let fitting = changes.iter().take(CHANGES_MAX).take_while(|change| {
-            let has_room = bytes < 2 * CHANGES_MAX * ITEM_BYTES_MAX;
-            bytes += change
-                .before
-                .iter()
-                .chain(&change.after)
-                .map(item::size)
-                .sum::<usize>();
+            let has_room = is_open && bytes < 2 * CHANGES_MAX * ITEM_BYTES_MAX;
+            bytes += change.bytes();
+            // The bounds of a command are those from before its changes.
+            is_open = !raises_room(change);
             has_room
         });
         changes
             .split_off(..fitting.count())
             .filter(|step| !step.is_empty())
     })
+}
+
+/// Whether the change gives a tenant a quota of users that raises the limits of size.
+fn raises_room(change: &Change) -> bool {
+    let room = |item: &Option<Item>| match item {
+        Some(Item::Tenant(state)) => Config::default().raised_room(Some(state)),
+        _ => 0,
+    };
+    room(&change.after) > room(&change.before)
 }
 
 /// On whose behalf changes are made.
@@ -71,15 +80,8 @@ impl Registry {
         {
             return done(Err(error));
         }
-        if changes.len() > CHANGES_MAX {
-            return done(Err(ChangeError::Invalid));
-        }
-        if let Err(error) = changes.iter().try_for_each(Change::check) {
+        if let Err(error) = self.check_step(&changes) {
             return done(Err(error));
-        }
-        let mut stored = changes.iter().flat_map(|change| &change.after);
-        if stored.any(|item| item.protocol() > self.cluster_version()) {
-            return done(Err(ChangeError::OlderNode));
         }
         if let Some(bounds) = self.bounds_of_bans(author, &changes) {
             return self.declare(changes, bounds, done);
@@ -101,6 +103,19 @@ impl Registry {
             result => done(result),
         };
         self.declare(changes, of_any, Box::new(declared));
+    }
+
+    /// Checks what no item in the registry can make right.
+    pub(super) fn check_step(&self, changes: &[Change]) -> Result<(), ChangeError> {
+        if changes.len() > CHANGES_MAX {
+            return Err(ChangeError::Invalid);
+        }
+        changes.iter().try_for_each(Change::check)?;
+        let mut stored = changes.iter().flat_map(|change| &change.after);
+        if stored.any(|item| item.protocol() > self.cluster_version()) {
+            return Err(ChangeError::OlderNode);
+        }
+        Ok(())
     }
 
     fn declare(&self, changes: Vec<Change>, bounds: Bounds, done: Then<Result<(), ChangeError>>) {
@@ -192,6 +207,26 @@ impl Registry {
         is_wanted: impl FnMut(&str) -> bool,
     ) -> Vec<(String, Item)> {
         (self.id(after)).map_or_else(Vec::new, |after| self.items.page(&after, limit, is_wanted))
+    }
+
+    /// Like [`Self::list_where`] without a limit, for any number of items: only a few are copied at a time.
+    pub fn each_where<F: FnMut(&str) -> bool>(
+        &self,
+        after: Target,
+        mut is_wanted: F,
+    ) -> impl Iterator<Item = (String, Item)> {
+        let mut next = Some(after);
+        let pages = std::iter::from_fn(move || {
+            let (after, mut count) = (next.take()?, 0);
+            Some(self.list_where(&after, READ_AT_ONCE, |name| {
+                count += 1;
+                if count == READ_AT_ONCE {
+                    next = Some(Target::new(after.tenant.as_ref(), after.kind, name));
+                }
+                is_wanted(name)
+            }))
+        });
+        pages.flatten()
     }
 
     /// Up to `limit` tenants whose names follow `after`.
@@ -292,7 +327,7 @@ impl Registry {
     }
 }
 
-fn refused(target: Target, why: Refusal, bounds: Bounds) -> ChangeError {
+pub(super) fn refused(target: Target, why: Refusal, bounds: Bounds) -> ChangeError {
     match why {
         Refusal::Conflict => ChangeError::Conflict(target),
         Refusal::Taken => ChangeError::Taken(target),

@@ -12,6 +12,7 @@ use super::*;
 
 mod conversion;
 mod follow;
+mod forecast;
 mod http_use;
 mod marks;
 mod metering;

@@ -96,7 +96,7 @@ struct Record {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct ChangeRecord {
+pub(crate) struct ChangeRecord {
     #[prost(string, optional, tag = "1")]
     tenant: Option<String>,
     #[prost(uint32, tag = "2")]
@@ -222,7 +222,7 @@ impl Wire for Command {
     }
 }
 
-fn change_record(change: &Change) -> ChangeRecord {
+pub(crate) fn change_record(change: &Change) -> ChangeRecord {
     ChangeRecord {
         tenant: change.target.tenant.as_ref().map(ToString::to_string),
         kind: change.target.kind as u32,
@@ -232,7 +232,7 @@ fn change_record(change: &Change) -> ChangeRecord {
     }
 }
 
-fn change(record: ChangeRecord) -> Result<Change, RecordError> {
+pub(crate) fn change(record: ChangeRecord) -> Result<Change, RecordError> {
     let change = Change {
         target: Target {
             tenant: item::owner(record.tenant)?,
