@@ -148,7 +148,10 @@ fn names(all: &AllNotices, list: List<String>) -> Option<String> {
 }
 
 /// The entries in one list of the notices, each with the ids of its nodes.
-fn entries<T: Ord>(all: &AllNotices, list: List<T>) -> impl Iterator<Item = (&T, Vec<&str>)> {
+fn entries<T: Ord + 'static>(
+    all: &AllNotices,
+    list: List<T>,
+) -> impl Iterator<Item = (&T, Vec<&str>)> {
     let mut entries = BTreeMap::<&T, Vec<&str>>::new();
     for (node, notices) in &all.by_node {
         for entry in list(notices) {
