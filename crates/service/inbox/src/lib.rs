@@ -57,8 +57,8 @@ pub use seat::{
 pub use server::{BACKLOG_STEP_MS, BACKLOG_STEPS, FullQueue, OtherNodes, RoomWarnings, WillClaim};
 
 pub use session::{
-    Cause, Detach, DormantMark, InboundId, ListedSubscription, Open, Opened, SessionRef, Settle,
-    Subscribed,
+    Cause, Detach, DormantMark, InboundId, ListedSubscription, Open, Opened, ReservedId,
+    SessionRef, Settle, Subscribed,
 };
 pub use session_ranges::SessionRanges;
 pub use stored::{

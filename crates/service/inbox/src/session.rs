@@ -33,6 +33,16 @@ pub struct Open {
     pub begins_untold: bool,
 }
 
+/// The packet identifier of an entry whose own identifier also belongs to an earlier entry, of a dormant subscription. The
+/// client may hold the identifier until the entry is finished, so no other entry may have it before then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReservedId {
+    /// The entry's position.
+    pub seq: u64,
+    /// The identifier with which every connection sends the entry.
+    pub packet_id: u16,
+}
+
 /// The session for a CONNECT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
@@ -65,6 +75,8 @@ pub struct Opened {
     pub inbound: Vec<InboundId>,
     /// Positions of messages for which PUBREC was received. Send their PUBREL again, in this order.
     pub released: Vec<u64>,
+    /// The latest result of [`crate::Inbox::reserve_id`]. Its entry may be finished.
+    pub reserved: Option<ReservedId>,
     /// Position of the first entry to fetch. Entries above it may already have been sent.
     pub next_seq: u64,
     /// Position after the last entry in the queue.

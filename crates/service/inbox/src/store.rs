@@ -67,7 +67,7 @@ pub(crate) use command::{
     AtEnd, Attach, AttachMode, Attached, BeginInbound, Bounds, CheckRoom, ClaimWill, Command,
     ConfirmRoutes, Detach, End, EndRetained, Expire, Extend, Forget, Hold, InboundContent,
     IndexQueue, Insert, InsertRetained, Keyed, MarkLoss, MarkMember, MarkSeated, PublisherRecord,
-    Purge, Reconcile, ReleaseInbound, ReleaseWill, Reply, SetDormant, SetLimits, Settle,
+    Purge, Reconcile, ReleaseInbound, ReleaseWill, Reply, ReserveId, SetDormant, SetLimits, Settle,
     SettleMode, StorePicks, Subscribe, Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
 };
 pub(crate) use insert::sort_by_key;
@@ -361,6 +361,7 @@ impl Coprocessor for Store {
             Command::SetDormant(command) => dormant::set(heads, rows, &command, effects),
             Command::MarkLoss(command) => loss_mark::apply(heads, rows, &command, effects),
             Command::Hold(command) => dormant::hold(heads, rows, &command),
+            Command::ReserveId(command) => dormant::reserve_id(heads, rows, &command),
             Command::Forget(command) => tidy::forget(rows, &command),
             Command::MarkSeated(command) => subscribe::mark_seated(heads, rows, &command),
             Command::MarkMember(command) => subscribe::mark_member(heads, rows, &command),

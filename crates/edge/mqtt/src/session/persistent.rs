@@ -4,6 +4,7 @@
 mod loaded;
 mod passing;
 mod read_ahead;
+mod reserved;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
@@ -21,6 +22,7 @@ use super::window::Window;
 use loaded::Loaded;
 use passing::Passing;
 use read_ahead::ReadAhead;
+use reserved::Progress;
 
 /// Maximum number of loaded messages, unless the session [reads ahead](read_ahead); the rest stays in the queue on disk.
 const READY_MAX: usize = 256;
@@ -246,7 +248,7 @@ impl Persistent {
             && self.is_low()
             && self.has_memory(pace)
             // Otherwise a loaded entry could wait for the packet identifier of a later one that is skipped.
-            && (self.ready.is_empty() || !self.wants_to_skip())
+            && (self.ready.is_empty() || !(self.wants_to_skip() || self.is_reserved_due()))
     }
 
     /// The next fetch, if one is needed.
@@ -266,7 +268,10 @@ impl Persistent {
             messages: PAGE,
             bytes,
         };
-        self.enlarge(&mut fetch);
+        match self.reserved(Progress::Due) {
+            Some(due) => (fetch.from, fetch.messages) = (due.seq, 1),
+            None => self.enlarge(&mut fetch),
+        }
         Some(fetch)
     }
 
@@ -281,6 +286,9 @@ impl Persistent {
         let (pushed, left) = (self.end_fetch(), self.ready.len());
         if self.take_stale_fetch() {
             return;
+        }
+        if let Some(due) = self.reserved(Progress::Due) {
+            return self.take_reserved(due.seq, deliveries, next, more);
         }
         self.is_behind |= more;
         for delivery in deliveries {
@@ -352,7 +360,9 @@ impl Persistent {
 
     /// Sequence number of the first entry that was neither written to the socket nor dropped.
     pub(crate) fn first_unsent(&self) -> u64 {
-        self.front().map_or(self.next, |front| front.seq)
+        // An entry with a reserved identifier can be loaded ahead of its turn.
+        self.front()
+            .map_or(self.next, |front| front.seq.min(self.next))
     }
 
     /// The next entry, and those that this connection has not sent although an earlier one may have. The earlier
@@ -361,7 +371,9 @@ impl Persistent {
         let next = self.first_unsent();
         match self.passing {
             // Held entries are passed over.
-            Some(_) if self.first < sent_before => self.first..sent_before,
+            Some(_) if self.first < sent_before => {
+                self.first.min(self.reserved_number().unwrap_or(u64::MAX))..sent_before
+            }
             _ => next..sent_before.max(next + 1),
         }
     }

@@ -3,8 +3,8 @@
 //! The packet identifier of a message follows from its sequence number, `(seq - 1) % 65535 + 1`. So
 //! the identifiers of a persistent session survive restarts without being stored.
 //!
-//! In a long queue, an entry can need the identifier of a message that the client has passed over. An entry of QoS 1 is
-//! then in flight under a [stand-in](stand_in) for its number.
+//! In a long queue, an entry can need the identifier of an unfinished message. An entry that gets another identifier is in
+//! flight under a [stand-in](stand_in) for its number.
 
 use bifrust_model::Qos;
 use bifrust_planted::{planted, ranges::Fault};
@@ -13,7 +13,7 @@ use super::fifo::Fifo;
 use super::flight_limit::FlightLimit;
 
 /// Number of packet identifiers.
-const SPAN: u64 = 65_535;
+pub(crate) const SPAN: u64 = 65_535;
 
 /// Number of finished messages behind an unfinished one that are kept in any case.
 const FINISHED_KEPT: usize = 64;
@@ -254,7 +254,7 @@ impl Window {
             }
             Progress::AwaitPubrec => {
                 *progress = Progress::Receiving;
-                Ok(Pubrec::New(*seq))
+                Ok(Pubrec::New(seq_of(*seq)))
             }
             Progress::AwaitPubcomp => Ok(Pubrec::Repeated),
             Progress::Receiving => Ok(Pubrec::Pending),
@@ -263,9 +263,9 @@ impl Window {
         }
     }
 
-    /// Records that PUBREC is stored, so that PUBREL may be sent. False if the message is gone.
-    pub(crate) fn received(&mut self, seq: u64) -> bool {
-        match self.position(seq) {
+    /// Records that PUBREC is stored for the message under this number, so that PUBREL may be sent. False if the message is gone.
+    pub(crate) fn received(&mut self, number: u64) -> bool {
+        match self.position(number) {
             Some(at) if self.entries[at].1 == Progress::Receiving => {
                 self.entries[at].1 = Progress::AwaitPubcomp;
                 true

@@ -132,7 +132,7 @@ fn a_queued_message_of_qos_2_that_needs_its_packet_identifier_ends_the_connectio
 
 /// The client still holds the identifier of "first", and would take "second" for a repetition.
 #[test]
-fn a_message_waits_for_the_packet_identifier_of_a_dormant_one() {
+fn a_message_waits_for_the_packet_identifier_of_a_dormant_one_until_the_cluster_is_upgraded() {
     let node = Node::start();
     let mut client = resume(&node, 1_000);
     client.subscribe("a", Qos::ExactlyOnce);
@@ -150,6 +150,81 @@ fn a_message_waits_for_the_packet_identifier_of_a_dormant_one() {
     allow(&node);
     assert_eq!(client.expect("a", "first").packet_id, id);
     assert_eq!(client.expect("t", "second").packet_id, id);
+}
+
+/// Reads a message, and does not answer it. Returns its packet identifier.
+fn read_unanswered(client: &mut Client, payload: &str) -> u16 {
+    let publish = client.read_publish();
+    assert_eq!(publish.payload, payload);
+    publish.packet_id.unwrap().get()
+}
+
+/// The dormant subscription has "open", whose identifier the client holds, and the unsent "held" and "last". The messages "one",
+/// "two" and "three" have the same three identifiers. The connection ends in each step of their exchanges.
+#[test]
+fn messages_of_qos_2_overtake_dormant_ones_with_their_packet_identifiers_exactly_once() {
+    let node = Node::start();
+    node.set(Settings::default().with(|it| it.session_inbox_size = Some(100_000)));
+    let mut client = resume(&node, 1_000);
+    client.subscribe("a", Qos::ExactlyOnce);
+    client.subscribe("t", Qos::ExactlyOnce);
+    let mut publisher = node.client("p");
+    publisher.publish_acked("a", Qos::ExactlyOnce, 1, "open");
+    assert_eq!(read_unanswered(&mut client, "open"), 1);
+    client.reset();
+    forbid(&node);
+    let mut client = resume(&node, 1_000);
+    for payload in ["held", "last"] {
+        publisher.publish_acked("a", Qos::ExactlyOnce, 1, payload);
+    }
+    let mut batches = roll_back(&node, 1);
+    batches[0] -= 2;
+    for count in &batches {
+        publish_batch(&mut publisher, *count);
+    }
+    for payload in ["one", "two", "three"] {
+        publisher.publish_acked("t", Qos::ExactlyOnce, 1, payload);
+    }
+    (node.services.registry).set_cluster_version(bifrust_versions::LOSS_MARKS);
+    for count in batches {
+        acknowledge_batch(&mut client, count);
+    }
+    let reconnect = |client: Client| {
+        client.reset();
+        resume(&node, 9)
+    };
+
+    let spare = read_unanswered(&mut client, "one");
+    assert_ne!(spare, 1);
+    let mut client = reconnect(client);
+    assert_eq!(client.expect("t", "one").packet_id.unwrap().get(), spare);
+    assert_eq!(client.read(), Packet::Pubrel(ack(spare)));
+    let mut client = reconnect(client);
+    assert_eq!(client.read(), Packet::Pubrel(ack(spare)));
+    client.send(&Packet::Pubcomp(ack(spare)));
+    assert_eq!(client.expect("t", "two").packet_id.unwrap().get(), 2);
+    assert_eq!(client.read(), Packet::Pubrel(ack(2)));
+    client.send(&Packet::Pubcomp(ack(2)));
+    assert_eq!(read_unanswered(&mut client, "three"), 3);
+
+    // The client holds the identifier of "last" for "three", whose own subscription is dormant for a while.
+    client.reset();
+    node.provider.forbid("t");
+    allow(&node);
+    let mut client = resume(&node, 9);
+    client.expect("a", "open");
+    client.expect("a", "held");
+    node.pass(61_000);
+    client.expect_nothing();
+    client.expect_nothing();
+    node.provider.allow("t");
+    node.pass(1_000);
+    let three = client.expect("t", "three");
+    assert_eq!((three.dup, three.packet_id.unwrap().get()), (true, 3));
+    client.expect("a", "last");
+    client.expect_nothing();
+    client.expect_nothing();
+    reconnect(client).expect_nothing();
 }
 
 #[test]

@@ -108,6 +108,7 @@ impl Inbox {
             seated: Vec::new(),
             inbound: Vec::new(),
             released: Vec::new(),
+            reserved: None,
             next_seq: 1,
             queue_end: 1,
         }
@@ -449,6 +450,7 @@ fn opened(attached: Attached, held: Held) -> Opened {
             })
             .collect(),
         released: attached.released,
+        reserved: attached.reserved,
         next_seq: attached.first_seq,
         queue_end: attached.next_seq,
     }

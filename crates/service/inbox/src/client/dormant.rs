@@ -4,8 +4,8 @@ use bifrust_kv::{ExecuteError, Then};
 use bifrust_model::TopicFilter;
 
 use super::{Inbox, refusal};
-use crate::store::{Command, Hold, Reply, SetDormant};
-use crate::{DormantMark, InboxError, SessionRef};
+use crate::store::{Command, Hold, Reply, ReserveId, SetDormant};
+use crate::{DormantMark, InboxError, ReservedId, SessionRef};
 
 impl Inbox {
     /// Gives subscriptions this mark; `None` wakes them. They go on collecting messages in both states.
@@ -48,6 +48,36 @@ impl Inbox {
             sent_before,
             marks,
         });
+        self.change_entries(session, command, done);
+    }
+
+    /// Whether all nodes know [`Self::reserve_id`].
+    pub fn can_reserve_ids(&self) -> bool {
+        self.hub().marks_losses()
+    }
+
+    /// Stores the packet identifier of an entry, in place of the session's former reservation, whose entry must be finished.
+    /// The result names the entry if it is no longer in the queue.
+    pub fn reserve_id(
+        &self,
+        session: &SessionRef,
+        reserved: ReservedId,
+        done: Then<Result<Vec<u64>, InboxError>>,
+    ) {
+        let command = Command::ReserveId(ReserveId {
+            session: session.key(),
+            epoch: session.epoch,
+            reserved,
+        });
+        self.change_entries(session, command, done);
+    }
+
+    fn change_entries(
+        &self,
+        session: &SessionRef,
+        command: Command,
+        done: Then<Result<Vec<u64>, InboxError>>,
+    ) {
         let replied = move |result: Result<Reply, ExecuteError>| {
             done(match result {
                 Ok(Reply::Gone(gone)) => Ok(gone),

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use super::connection::{ConnectionRecord, NodeRecord};
 use super::{Reader, put_address, put_ended, take_address, take_ended};
 use super::{connection_from_record, connection_record, node_from_record, node_record};
-use crate::{EndReason, EndedConnection, SessionLimits};
+use crate::{EndReason, EndedConnection, ReservedId, SessionLimits};
 
 const VERSION: u8 = 1;
 
@@ -58,6 +58,7 @@ pub(crate) struct Meta {
     /// The latest connection that has ended. `None` in old rows.
     pub(crate) last_end: Option<EndedConnection>,
     pub(crate) loss_mark: LossMark,
+    pub(crate) reserved: Option<ReservedId>,
 }
 
 /// What a session has lost without anybody's choice. `store/loss_mark.rs` has the rules.
@@ -121,6 +122,11 @@ struct MetaRecord {
     mark_flags: u32,
     #[prost(bool, tag = "22")]
     drops_oldest: bool,
+    /// 0 without a [`ReservedId`].
+    #[prost(uint64, tag = "23")]
+    reserved_seq: u64,
+    #[prost(uint32, tag = "24")]
+    reserved_id: u32,
 }
 
 const IS_NEW: u32 = 1;
@@ -167,6 +173,8 @@ impl Meta {
             marked_ms: self.marked_ms().unwrap_or(0),
             mark_flags: self.loss_mark.flags(),
             drops_oldest: self.limits.drops_oldest,
+            reserved_seq: self.reserved.map_or(0, |it| it.seq),
+            reserved_id: self.reserved.map_or(0, |it| it.packet_id.into()),
         };
         record::encode(VERSION, &record)
     }
@@ -222,6 +230,11 @@ impl Meta {
             address: address.transpose()?.flatten(),
             last_end: last_end.transpose()?,
             loss_mark: LossMark::of_record(record.marked_ms, record.mark_flags),
+            reserved: (record.reserved_seq > 0).then_some(ReservedId {
+                seq: record.reserved_seq,
+                packet_id: u16::try_from(record.reserved_id)
+                    .map_err(|_| RecordError::Invalid("packet identifier"))?,
+            }),
         })
     }
 
@@ -289,6 +302,7 @@ mod tests {
                 address,
                 last_end,
                 loss_mark: LossMark::of_record(numbers[5], slot),
+                reserved: expires_ms.filter(|it| *it > 0).map(|seq| ReservedId { seq, packet_id: window }),
             };
             prop_assert_eq!(Meta::decode(meta.encode()).unwrap(), meta);
         }

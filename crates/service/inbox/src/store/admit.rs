@@ -60,6 +60,7 @@ pub(super) fn frees_space(command: &Command) -> bool {
         | Command::Purge(_)
         | Command::SetDormant(_)
         | Command::Hold(_)
+        | Command::ReserveId(_)
         | Command::Forget(_)
         | Command::MarkSeated(_)
         | Command::MarkMember(_)

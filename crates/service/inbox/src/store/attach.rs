@@ -176,6 +176,7 @@ fn transient(rows: &mut Rows<'_>, prefix: &Prefix, command: Attach) -> Reply {
         is_durable: false,
         inbound: Vec::new(),
         released: Vec::new(),
+        reserved: None,
         first_seq: 1,
         next_seq: 1,
         sent_before: 1,
@@ -203,6 +204,7 @@ fn begin(prefix: Prefix, command: &Attach, incarnation: u64) -> Head {
         address: command.address,
         last_end: None,
         loss_mark: Default::default(),
+        reserved: None,
     };
     let deadline = SessionDeadline::of(&meta);
     Head::new(prefix, meta, deadline)
@@ -329,6 +331,7 @@ fn attached(head: &Head) -> Attached {
             .map(|(id, inbound)| (*id, inbound.generation, inbound.is_routed))
             .collect(),
         released: head.received.iter().copied().collect(),
+        reserved: (head.meta.reserved).filter(|it| it.seq >= head.oldest_unfinished()),
         first_seq: head.first_seq(),
         next_seq: head.tail.next_seq(),
         sent_before: head.meta.sent_before,

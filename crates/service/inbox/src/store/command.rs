@@ -15,7 +15,7 @@ use bytes::Bytes;
 pub(crate) use self::reply::{Attached, Reply, Sessions};
 use super::group::GroupCommand;
 use crate::schema::{EntryHeader, Prefix};
-use crate::{Cause, DormantMark, EndReport, SessionLimits, Will};
+use crate::{Cause, DormantMark, EndReport, ReservedId, SessionLimits, Will};
 
 /// An entry of the range's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +56,7 @@ pub(crate) enum Command {
     Extend(Extend),
     Told(Told),
     MarkLoss(MarkLoss),
+    ReserveId(ReserveId),
 }
 
 /// Gives a session to a connection.
@@ -479,6 +480,14 @@ pub(crate) struct Hold {
     pub(crate) sent_before: u64,
     /// The number of each entry, and whether it is held from now on.
     pub(crate) marks: Vec<(u64, bool)>,
+}
+
+/// Replaces the session's [`ReservedId`]. The entry of the former one is finished.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ReserveId {
+    pub(crate) session: SessionKey,
+    pub(crate) epoch: u64,
+    pub(crate) reserved: ReservedId,
 }
 
 /// [Marks](super::loss_mark) a session for a loss outside its own queue.

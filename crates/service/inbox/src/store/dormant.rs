@@ -9,7 +9,7 @@ use bifrust_model::{Topic, TopicFilter};
 use bifrust_storage::Direction;
 use bytes::Bytes;
 
-use super::command::{Hold, SetDormant};
+use super::command::{Hold, ReserveId, SetDormant};
 use super::head::{Head, readable};
 use super::heads::Heads;
 use super::{Effect, Reply, subscribe};
@@ -65,6 +65,21 @@ pub(super) fn hold(heads: &mut Heads, rows: &mut Rows<'_>, command: &Hold) -> Re
         head.doubt_marks(rows, last.saturating_add(1));
     }
     Reply::Gone(gone)
+}
+
+/// A late repetition finds its entry finished, so it cannot replace a later reservation.
+pub(super) fn reserve_id(heads: &mut Heads, rows: &mut Rows<'_>, command: &ReserveId) -> Reply {
+    let Some(head) = heads.owned(rows, &command.session, command.epoch) else {
+        return Reply::Fenced;
+    };
+    let seq = command.reserved.seq;
+    if head.entry(rows, seq).is_none() {
+        return Reply::Gone(vec![seq]);
+    }
+    head.meta.reserved = Some(command.reserved);
+    head.meta.sent_before = head.meta.sent_before.max(seq + 1);
+    head.write_meta(rows);
+    Reply::Gone(Vec::new())
 }
 
 impl Head {

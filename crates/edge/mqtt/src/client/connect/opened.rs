@@ -185,7 +185,8 @@ impl Client<'_, Connected> {
             return;
         }
         for seq in released {
-            self.send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
+            let number = (self.state.persistent.as_ref()).map_or(seq, |it| it.number_of(seq));
+            self.send_pubrel(packet_id(number), ReasonCode::SUCCESS);
         }
     }
 
@@ -219,9 +220,6 @@ fn session(
         true => FlightLimit::fixed(accepted.window),
         false => FlightLimit::following(accepted.window),
     });
-    for seq in &opened.released {
-        window.released(*seq);
-    }
     let reference = SessionRef {
         tenant: accepted.tenant.clone(),
         client: accepted.client.client.clone(),
@@ -232,6 +230,12 @@ fn session(
         let mut persistent = Persistent::new(reference, incarnation, queued, clock.stamp(), loan);
         persistent.confirmed = Confirmed::of(opened);
         persistent.reports_loss = opened.is_marked;
+        if let Some(id) = opened.reserved {
+            persistent.resume_reserved(id, opened.released.contains(&id.seq));
+        }
+        for seq in &opened.released {
+            window.released(persistent.number_of(*seq));
+        }
         Box::new(persistent)
     });
     Session {

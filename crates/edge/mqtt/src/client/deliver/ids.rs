@@ -4,6 +4,7 @@
 //! A client that acknowledges in order (MQTT-4.6.0-2) frees the identifier next, so the entry waits as for a full window. A
 //! client that has passed the other message over may never free it. An entry of QoS 1 then takes a spare identifier.
 //! An entry of QoS 2 cannot, because the client would get it twice if a later connection repeated it with its own one.
+//! An entry of a dormant subscription may keep its identifier for a day, so the later entry gets a reserved one.
 
 use std::num::NonZeroU64;
 
@@ -13,6 +14,7 @@ use bifrust_mqtt_codec::ReasonCode;
 use crate::client::{Client, Connected};
 use crate::connection::ending::Ending;
 use crate::context::timer::Timer;
+use crate::mailbox::Completion;
 use crate::session::window::{packet_id, stand_in};
 
 /// Milliseconds that an entry waits for the packet identifier of a message that the client has passed over.
@@ -76,7 +78,33 @@ impl Client<'_, Connected> {
                 .is_some_and(|it| state.window.awaits_before(id, it.finished))
     }
 
-    pub(super) fn wait_for_id(&mut self, seq: u64) {
+    /// Reserves an identifier for the next entry, whose own one also belongs to an entry of a dormant subscription.
+    #[cold]
+    pub(super) fn reserve_id(&mut self, seq: u64) {
+        self.wait_for_id(seq);
+        let Some(persistent) = &mut self.state.persistent else {
+            return;
+        };
+        // The other entry may have expired or been dropped, which only the queue can tell.
+        if persistent.note_reread(true) {
+            return self.rewind();
+        }
+        let edge = self.cx.edge.clone();
+        let inbox = &edge.services.inbox;
+        if self.state.window.in_flight() > 0
+            || !persistent.may_reserve()
+            || !inbox.can_reserve_ids()
+        {
+            return;
+        }
+        let sent_before = inbox.sent_before(&persistent.session);
+        if let Some(reserved) = persistent.reserve(seq, sent_before) {
+            let done = self.cx.reply(self.id, Completion::Marked);
+            inbox.reserve_id(&persistent.session, reserved, done);
+        }
+    }
+
+    fn wait_for_id(&mut self, seq: u64) {
         if let Some(persistent) = &mut self.state.persistent
             && persistent.blocked.is_none()
         {
@@ -87,18 +115,23 @@ impl Client<'_, Connected> {
         }
     }
 
-    /// Ends a connection whose next entry still waits for the identifier of a message that the client has passed over. The
-    /// next connection gets that message again. An entry that waits for one of a dormant subscription is checked again.
+    /// Ends a connection whose next entry still waits for a message that the client has passed over. The next connection
+    /// gets that message again.
     pub(crate) fn check_blocked(&mut self) -> Result<(), Ending> {
         let Some(persistent) = &mut self.state.persistent else {
             return Ok(());
         };
         let (blocked, seq) = (persistent.blocked.take(), persistent.first_unsent());
-        persistent.note_reread(None);
+        persistent.note_reread(false);
         let (is_blocked, id) = (blocked == NonZeroU64::new(seq), packet_id(seq));
-        if is_blocked && self.is_id_passed_over(seq) {
+        // A reservation waits for all messages in flight.
+        let reserves =
+            (persistent.front()).is_some_and(|it| persistent.has_passed_id_of(seq, it.qos));
+        let awaited = (self.state.window.oldest().filter(|_| reserves)).unwrap_or(seq);
+        if is_blocked && self.is_id_passed_over(awaited) {
             let why = format!(
-                "the client has not acknowledged packet {id}, whose identifier is needed again"
+                "the client has not acknowledged packet {}, for which later messages wait",
+                packet_id(awaited)
             );
             return Err(Ending::of(
                 EventKind::Overflowed,

@@ -138,6 +138,13 @@ impl Client<'_, Connected> {
             let Some(front) = persistent.front().filter(|_| !is_busy) else {
                 return;
             };
+            if persistent.is_reserved_due() {
+                let number = persistent.number_of(front.seq);
+                if self.handle_reserved(number, verdict) {
+                    continue;
+                }
+                return;
+            }
             if front.is_held != (verdict == Verdict::Hold && !front.possibly_sent) {
                 return self.correct_marks();
             }
@@ -147,11 +154,7 @@ impl Client<'_, Connected> {
             }
             let (seq, qos) = (front.seq, front.qos);
             if persistent.has_passed_id_of(seq, qos) {
-                // The passed entry may have expired or been dropped, which only the queue can tell.
-                if persistent.note_reread(Some(seq)) {
-                    return self.rewind();
-                }
-                return self.wait_for_id(seq);
+                return self.reserve_id(seq);
             }
             if is_full {
                 return;
@@ -162,13 +165,36 @@ impl Client<'_, Connected> {
             let Some(delivery) = self.persistent().and_then(Persistent::pop) else {
                 return;
             };
-            self.cx.work += DELIVERY_WORK;
-            if verdict == Verdict::Send {
-                self.write_entry(&delivery, number);
-            } else {
-                self.report_forbidden(&delivery.message, delivery.qos);
-                self.skip(&delivery, number, true);
-            }
+            self.send_or_drop(&delivery, number, verdict);
+        }
+    }
+
+    /// Sends, drops or passes the entry with a reserved identifier. Returns false if the entry has to wait.
+    #[cold]
+    fn handle_reserved(&mut self, number: u64, verdict: Verdict) -> bool {
+        let is_passed = verdict == Verdict::Hold;
+        // As with QoS 2, the entry must not take a spare identifier.
+        let may_go = is_passed
+            || self.connection.has_room()
+                && self.number_in_flight(number, Qos::ExactlyOnce).is_some();
+        let persistent = self.persistent().filter(|_| may_go);
+        let Some(delivery) = persistent.and_then(|it| it.pop_reserved(is_passed)) else {
+            return false;
+        };
+        if !is_passed {
+            self.send_or_drop(&delivery, number, verdict);
+        }
+        true
+    }
+
+    #[inline]
+    fn send_or_drop(&mut self, delivery: &Delivery, number: u64, verdict: Verdict) {
+        self.cx.work += DELIVERY_WORK;
+        if verdict == Verdict::Send {
+            self.write_entry(delivery, number);
+        } else {
+            self.report_forbidden(&delivery.message, delivery.qos);
+            self.skip(delivery, number, true);
         }
     }
 
@@ -227,8 +253,7 @@ impl Client<'_, Connected> {
         // The client may hold its identifier, and would take a later message for a duplicate. PUBREL frees it.
         let needs_release =
             is_forbidden && delivery.possibly_sent && delivery.qos == Qos::ExactlyOnce;
-        let settle = match needs_release.then(|| self.state.window.pubrec(packet_id(delivery.seq)))
-        {
+        let settle = match needs_release.then(|| self.state.window.pubrec(packet_id(number))) {
             Some(Ok(Pubrec::New(seq))) => Settle::Received(seq),
             _ => Settle::Done(delivery.seq),
         };
@@ -415,8 +440,9 @@ impl Client<'_, Connected> {
                     }
                 }
                 Settle::Received(seq) => {
-                    if self.state.window.received(seq) {
-                        self.send_pubrel(packet_id(seq), ReasonCode::SUCCESS);
+                    let number = self.persistent().map_or(seq, |it| it.number_of(seq));
+                    if self.state.window.received(number) {
+                        self.send_pubrel(packet_id(number), ReasonCode::SUCCESS);
                     }
                 }
             }

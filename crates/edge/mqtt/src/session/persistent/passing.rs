@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bifrust_inbox::{Delivery, Skipped};
 use bifrust_model::Qos;
 
+use super::reserved::{Progress, Reservation};
 use super::{Persistent, READY_LOW, READY_MAX};
 use crate::session::window::packet_id;
 
@@ -15,14 +16,15 @@ pub(super) struct Passing {
     first: Option<u64>,
     /// The number of entries that were passed or skipped since then.
     count: usize,
-    /// The packet identifiers of the entries passed since then, each with its highest QoS.
-    ids: BTreeMap<u16, Qos>,
+    /// The packet identifiers of the entries passed since then, each with whether the client may hold it for a QoS 2 exchange.
+    ids: BTreeMap<u16, bool>,
     /// The entries behind `first` that fetches have left out.
     skipped: Skipped,
     /// Whether entries were passed or skipped since the last fetch began.
     has_just_passed: bool,
-    /// The waiting entry for which `ids` were last read again.
-    reread_for: Option<u64>,
+    /// Whether `ids` were read again lately, for an entry that has one of them.
+    has_reread: bool,
+    pub(super) reservation: Option<Reservation>,
     /// Passed entries without the mark "held": an earlier connection may have sent them, or they were just released.
     pub(super) unheld: BTreeSet<u64>,
     /// The marks that are being stored, in ascending order.
@@ -35,6 +37,19 @@ impl Passing {
     /// Estimated memory in bytes.
     pub(super) fn bytes(&self) -> usize {
         (self.unheld.len() + self.marks.len() + self.ids.len()) * 16 + self.skipped.bytes()
+    }
+
+    /// Whether the client may hold the packet identifier of this number for a passed entry; `None` if no passed entry has it.
+    pub(super) fn may_client_hold(&self, number: u64) -> Option<bool> {
+        let id = packet_id(number);
+        if (self.reservation)
+            .is_some_and(|it| it.progress == Progress::Passed && it.id.packet_id == id)
+        {
+            return Some(true);
+        }
+        // Skipped entries are held, so they were never sent.
+        let skipped = self.skipped.qos_with_id_of(number).map(|_| false);
+        self.ids.get(&id).copied().or(skipped)
     }
 }
 
@@ -49,11 +64,8 @@ impl Persistent {
             passing.count += 1;
             passing.has_just_passed = true;
             if delivery.qos > Qos::AtMostOnce {
-                let qos = passing
-                    .ids
-                    .entry(packet_id(delivery.seq))
-                    .or_insert(delivery.qos);
-                *qos = delivery.qos.max(*qos);
+                let may_hold = passing.ids.entry(packet_id(delivery.seq)).or_default();
+                *may_hold |= delivery.qos == Qos::ExactlyOnce && !delivery.is_held;
             }
             passing
                 .unheld
@@ -73,6 +85,7 @@ impl Persistent {
             .as_ref()
             .is_some_and(|it| it.has_just_passed && it.first.is_some())
             && self.end.saturating_sub(self.next) > READY_MAX as u64
+            && !self.is_reserved_due()
     }
 
     /// Whether the fetch that has just begun may leave out held entries.
@@ -94,29 +107,33 @@ impl Persistent {
         }
     }
 
-    /// Whether the entry `seq` has to wait because a passed one has its packet identifier. A client keeps the identifier of a
-    /// QoS 2 message across connections, so it could take either message for a repetition of the other.
+    /// Whether the entry `seq` needs a [reservation](super::reserved), because a passed one has its packet identifier. A
+    /// client keeps no identifier of a QoS 1 message.
     pub(crate) fn has_passed_id_of(&self, seq: u64, qos: Qos) -> bool {
-        let passed = self.passing.as_ref().and_then(|it| {
-            let passed = it.ids.get(&packet_id(seq)).copied();
-            passed.max(it.skipped.qos_with_id_of(seq))
-        });
-        passed.is_some_and(|passed| qos > Qos::AtMostOnce && qos.max(passed) == Qos::ExactlyOnce)
+        let passed = self.passing.as_ref().and_then(|it| it.may_client_hold(seq));
+        passed.is_some_and(|may_hold| qos == Qos::ExactlyOnce || may_hold && qos > Qos::AtMostOnce)
     }
 
-    /// Records the entry for which the passed ones are read again. Returns false if it was already recorded.
-    pub(crate) fn note_reread(&mut self, seq: Option<u64>) -> bool {
+    /// Records whether the passed entries were read again lately. Returns false if that was already recorded.
+    pub(crate) fn note_reread(&mut self, has_reread: bool) -> bool {
         self.passing
             .as_mut()
-            .is_some_and(|it| std::mem::replace(&mut it.reread_for, seq) != seq)
+            .is_some_and(|it| std::mem::replace(&mut it.has_reread, has_reread) != has_reread)
     }
 
     /// Reads the queue again from the first entry that was passed over. Returns false if there is none.
     pub(crate) fn rewind(&mut self) -> bool {
+        let mut first = None;
+        let unsent = self.first_unsent();
         let Some(passing) = &mut self.passing else {
             return false;
         };
-        let Some(first) = passing.first.take() else {
+        if let Some(reservation) = &mut passing.reservation
+            && reservation.progress == Progress::Passed
+        {
+            (reservation.progress, first) = (Progress::Due, Some(unsent));
+        }
+        let Some(first) = passing.first.take().or(first) else {
             return false;
         };
         passing.count = 0;
@@ -139,14 +156,15 @@ impl Persistent {
         is_stale
     }
 
-    /// False if a fetch after a rewind has found an entry that this connection has already sent or dropped.
+    /// False if a fetch after a rewind has found an entry that this connection has already sent or dropped, or that has a
+    /// fetch of its own.
     pub(super) fn is_unsent(&self, delivery: &Delivery) -> bool {
-        delivery.seq >= self.sent_before
-            || delivery.is_held
-            || self
-                .passing
-                .as_ref()
-                .is_some_and(|it| it.unheld.contains(&delivery.seq))
+        let is_new = delivery.seq >= self.sent_before || delivery.is_held;
+        let Some(passing) = &self.passing else {
+            return is_new;
+        };
+        (passing.reservation).is_none_or(|it| it.id.seq != delivery.seq)
+            && (is_new || passing.unheld.contains(&delivery.seq))
     }
 
     /// The first loaded entries, as many as one command may mark.
@@ -168,6 +186,9 @@ impl Persistent {
         let passing = self.passing.get_or_insert_default();
         for (seq, is_held) in std::mem::take(&mut passing.marks) {
             let is_gone = gone.binary_search(&seq).is_ok();
+            passing
+                .reservation
+                .take_if(|it| is_gone && it.id.seq == seq);
             if is_held || is_gone {
                 passing.unheld.remove(&seq);
             } else {

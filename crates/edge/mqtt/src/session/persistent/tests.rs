@@ -219,7 +219,7 @@ fn skipped_entries_keep_their_packet_identifiers_until_a_rewind() {
         session.take_skipped(&skipped);
         session.take_fetched(Vec::new(), 100, true, KeepsUp);
         assert_eq!(
-            session.has_passed_id_of(65_538, delivery(65_538).qos),
+            session.has_passed_id_of(65_538, Qos::ExactlyOnce),
             !is_rewound
         );
     }

@@ -13,9 +13,6 @@ use crate::store::group::{Action, GroupAnswer, GroupQuery, HeadRow, LossCount, L
 use crate::store::{Command, MarkLoss};
 use crate::{PartitionKey, SeatKey};
 
-/// A partition that expects losses for more milliseconds than this has got the time from a wrong clock.
-const EXPECTED_MAX_MS: u64 = 60_000;
-
 impl Groups {
     /// A failed step ends the task, and the schedule repeats all of it.
     pub(crate) fn mark_members(&self, key: PartitionKey, done: Then<Outcome>) {
@@ -24,8 +21,7 @@ impl Groups {
             Ok(Some(head)) if head.losses.are_unmarked() => {
                 let mut finished = head.losses.counted;
                 // Messages are still left out without a command, so a later round has to mark the members again.
-                let ahead_ms = (head.losses.until_ms).saturating_sub(groups.hub.clock.now_ms());
-                if (1..=EXPECTED_MAX_MS).contains(&ahead_ms) {
+                if head.losses.expects_more(groups.hub.clock.now_ms()) {
                     finished.messages = finished.messages.saturating_sub(1);
                 }
                 groups.mark_page(key, (head.losses, finished), None, done);

@@ -4,7 +4,7 @@ use bifrust_model::{ClientId, Hlc};
 use bytes::Bytes;
 
 use crate::store::group::GroupReply;
-use crate::{EarlierWill, Subscribed};
+use crate::{EarlierWill, ReservedId, Subscribed};
 
 /// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(crate) enum Reply {
     /// Like `Done`, and these sessions, each with its incarnation, are full and refuse publishers. If the reply is
     /// lost, the next insert has it again.
     Full(Sessions),
-    /// These entries of a [`Hold`](super::Hold) are no longer in the queue.
+    /// These entries of a [`Hold`](super::Hold) or a [`ReserveId`](super::ReserveId) are no longer in the queue.
     Gone(Vec<u64>),
     Group(GroupReply),
 }
@@ -102,6 +102,7 @@ pub(crate) struct Attached {
     /// Packet identifier, generation, and whether the message was routed.
     pub(crate) inbound: Vec<(u16, u64, bool)>,
     pub(crate) released: Vec<u64>,
+    pub(crate) reserved: Option<ReservedId>,
     pub(crate) first_seq: u64,
     pub(crate) next_seq: u64,
     pub(crate) sent_before: u64,

@@ -17,6 +17,9 @@ const PAUSE_MS: u64 = 60_000;
 /// Milliseconds between two rounds of marks while losses go on. Each round costs a command for each member.
 const MARK_EVERY_MS: u64 = 1_000;
 
+/// A partition that expects losses for more milliseconds than this has got the time from a wrong clock.
+const EXPECTED_MAX_MS: u64 = 60_000;
+
 /// The losses of a partition of an automatic queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Losses {
@@ -42,6 +45,11 @@ impl Losses {
     /// Whether the members have yet to be marked.
     pub(crate) fn are_unmarked(&self) -> bool {
         self.counted != self.marked
+    }
+
+    /// Whether messages may leave the queue out after this time without a command.
+    pub(crate) fn expects_more(&self, now_ms: u64) -> bool {
+        (1..=EXPECTED_MAX_MS).contains(&self.until_ms.saturating_sub(now_ms))
     }
 }
 
@@ -121,7 +129,9 @@ impl Work<'_, '_> {
     pub(super) fn note_left_out(&mut self, until_ms: u64) -> GroupReply {
         if self.queue.declaration().is_automatic {
             let losses = &mut self.queue.head.losses;
-            losses.until_ms = losses.until_ms.max(until_ms);
+            if !losses.expects_more(until_ms) {
+                losses.until_ms = until_ms;
+            }
         }
         self.note_missed()
     }

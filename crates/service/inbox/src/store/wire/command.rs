@@ -15,11 +15,11 @@ use crate::store::command::{
     Attach, AttachMode, BeginInbound, Bounds, CheckRoom, ClaimWill, Command, ConfirmRoutes, Detach,
     End, EndRetained, Expire, Extend, Forget, Hold, InboundContent, IndexQueue, Insert,
     InsertMoved, InsertRetained, Keyed, MarkLoss, MarkMember, MarkSeated, PublisherRecord, Purge,
-    Reconcile, ReleaseInbound, ReleaseWill, SetDormant, SetLimits, Settle, StorePicks, Subscribe,
-    Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
+    Reconcile, ReleaseInbound, ReleaseWill, ReserveId, SetDormant, SetLimits, Settle, StorePicks,
+    Subscribe, Sweep, Target, Tidy, Told, Unsubscribe, WillFate, WillSent,
 };
 use crate::store::{PackedRoom, Room};
-use crate::{DormantMark, EndReport, SessionLimits};
+use crate::{DormantMark, EndReport, ReservedId, SessionLimits};
 
 const VERSION: u8 = 1;
 
@@ -108,6 +108,8 @@ in_order! {
     DormantMark { counted_ms, repeats }
     IndexQueue { session, long_from }
     Hold { session, epoch, sent_before, marks }
+    ReserveId { session, epoch, reserved }
+    ReservedId { seq, packet_id }
     Forget { session, incarnation, records }
     PublisherRecord { publisher, is_of_wills, value }
 }

@@ -77,6 +77,7 @@ in_order! {
 const SESSION_PRESENT: u8 = 1;
 const IS_UNTOLD: u8 = 1 << 1;
 const IS_MARKED: u8 = 1 << 2;
+const HAS_RESERVED: u8 = 1 << 3;
 
 /// Before cluster version 8, the flags were the truth value `session_present`.
 impl Field for Attached {
@@ -86,7 +87,8 @@ impl Field for Attached {
             out,
             flag(self.session_present, SESSION_PRESENT)
                 | flag(self.is_untold, IS_UNTOLD)
-                | flag(self.is_marked, IS_MARKED),
+                | flag(self.is_marked, IS_MARKED)
+                | flag(self.reserved.is_some(), HAS_RESERVED),
         );
         self.epoch.put(out);
         self.incarnation.put(out);
@@ -97,11 +99,14 @@ impl Field for Attached {
         self.next_seq.put(out);
         self.sent_before.put(out);
         self.floor.put(out);
+        if let Some(reserved) = &self.reserved {
+            reserved.put(out);
+        }
     }
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         let flags = from.u8()?;
-        if flags & !(SESSION_PRESENT | IS_UNTOLD | IS_MARKED) != 0 {
+        if flags & !(SESSION_PRESENT | IS_UNTOLD | IS_MARKED | HAS_RESERVED) != 0 {
             return Err(RecordError::Invalid("flags"));
         }
         Ok(Self {
@@ -117,6 +122,9 @@ impl Field for Attached {
             next_seq: Field::take(from)?,
             sent_before: Field::take(from)?,
             floor: Field::take(from)?,
+            reserved: (flags & HAS_RESERVED != 0)
+                .then(|| Field::take(from))
+                .transpose()?,
         })
     }
 }
@@ -144,6 +152,10 @@ mod tests {
                 is_durable: flags[1],
                 inbound,
                 released,
+                reserved: flags[0].then_some(crate::ReservedId {
+                    seq: numbers[3],
+                    packet_id: 7,
+                }),
                 first_seq: numbers[2],
                 next_seq: numbers[3],
                 sent_before: numbers[4],

@@ -80,6 +80,7 @@ impl Field for Command {
             Self::MarkMember(it) => put(out, 42, it),
             Self::MarkLoss(it) => put(out, 45, it),
             Self::Told(it) => put(out, 44, it),
+            Self::ReserveId(it) => put(out, 47, it),
         }
     }
 
@@ -149,6 +150,7 @@ impl Field for Command {
             42 => Self::MarkMember(Field::take(from)?),
             45 => Self::MarkLoss(Field::take(from)?),
             44 => Self::Told(Field::take(from)?),
+            47 => Self::ReserveId(Field::take(from)?),
             _ => return Err(RecordError::Invalid("kind of command")),
         })
     }

@@ -205,6 +205,7 @@ fn commands_with_one_number_keep_it() {
         (42, "MarkMember", &[SESSION, &[3, 1, b'f']]),
         (44, "Told", &[SESSION, &[3]]),
         (46, "EndMarked", &[SESSION, &[3, 4]]),
+        (47, "ReserveId", &[SESSION, &[3, 4, 5]]),
     ];
     for (kind, name, fields) in all {
         let bytes = entry(*kind, fields);
