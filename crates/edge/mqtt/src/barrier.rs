@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::mailbox::Then;
 
-/// Retained copies of each tenant: started and finished, in order.
+/// Retained copies of each tenant that has any under way: started and finished, in order.
 #[derive(Default)]
 pub(crate) struct Barrier {
     tenants: Mutex<HashMap<TenantNumber, Copies, RandomState>>,
@@ -51,6 +51,9 @@ impl Barrier {
                 .partition(|(mark, _)| *mark <= arrived);
             (due, copies.waiting) = (passed, waiting);
         }
+        if arrived == copies.begun {
+            tenants.remove(&tenant);
+        }
         drop(tenants);
         for (_, done) in due {
             done(());
@@ -59,21 +62,18 @@ impl Barrier {
 
     /// Whether no copy of the tenant is under way.
     pub(crate) fn is_idle(&self, tenant: TenantNumber) -> bool {
-        (self.lock().get(&tenant)).is_none_or(|copies| copies.arrived == copies.begun)
+        !self.lock().contains_key(&tenant)
     }
 
     /// Calls `done` once all copies started so far have finished. Returns false, without a call, if
     /// none is under way. Call this after the subscriber's route has been added.
     pub(crate) fn wait(&self, tenant: TenantNumber, done: Then<()>) -> bool {
         let mut tenants = self.lock();
-        match tenants.get_mut(&tenant) {
-            Some(copies) if copies.arrived < copies.begun => {
-                let mark = copies.begun;
-                copies.waiting.push((mark, done));
-                true
-            }
-            _ => false,
-        }
+        let Some(copies) = tenants.get_mut(&tenant) else {
+            return false;
+        };
+        copies.waiting.push((copies.begun, done));
+        true
     }
 }
 
@@ -104,5 +104,7 @@ mod tests {
         assert!(!has_passed.load(Ordering::Relaxed));
         barrier.end(tenant);
         assert!(has_passed.load(Ordering::Relaxed));
+        barrier.end(tenant);
+        assert!(barrier.lock().is_empty(), "idle tenants take no memory");
     }
 }

@@ -9,6 +9,7 @@
 mod members;
 mod numbers;
 mod route;
+mod tenants;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trie;
@@ -27,7 +28,7 @@ use smallvec::SmallVec;
 
 use crate::id::ConnectionId;
 use numbers::Numbers;
-use trie::Trie;
+use tenants::Tenants;
 
 pub(crate) use route::Route;
 pub(crate) use route::RouteStep;
@@ -35,7 +36,7 @@ pub(crate) use route::RouteStep;
 /// For the fuzz targets: the indexes of the matching filters.
 #[cfg(feature = "testing")]
 pub(crate) fn matching(filters: &[TopicFilter], topic: &str) -> Vec<usize> {
-    let mut trie = Trie::default();
+    let mut trie = trie::Trie::default();
     for (number, filter) in filters.iter().enumerate() {
         trie.insert(filter.plain(), number);
     }
@@ -126,12 +127,6 @@ struct Filter {
 /// Connections whose SUBACK or UNSUBACK waits for a change of the route.
 type Waiters = SmallVec<ConnectionId, 1>;
 
-#[derive(Default)]
-struct Tenant {
-    trie: Trie,
-    wildcards: Arc<AtomicU64>,
-}
-
 /// The subscriptions of all transient sessions of a shard.
 pub(crate) struct Subscriptions {
     filters: Slab<Filter>,
@@ -140,7 +135,7 @@ pub(crate) struct Subscriptions {
     /// Those after [`Filter::waiter`], by index of the filter.
     more_waiters: HashMap<usize, Waiters, RandomState>,
     hasher: RandomState,
-    tenants: HashMap<TenantNumber, Tenant, RandomState>,
+    tenants: Tenants,
     cache: HashMap<Key, Arc<LocalMatch>, RandomState>,
     recent: Recent,
     /// Filters of shared subscriptions: one for each member.
@@ -166,7 +161,7 @@ impl Subscriptions {
             by_text: Numbers::default(),
             more_waiters: HashMap::default(),
             hasher: RandomState::new(),
-            tenants: HashMap::default(),
+            tenants: Tenants::default(),
             cache: HashMap::default(),
             recent,
             members: HashMap::default(),
@@ -229,8 +224,7 @@ impl Subscriptions {
             waiter: None,
         });
         if filter.has_wildcard() {
-            let tenant = self.tenants.entry(tenant).or_default();
-            tenant.trie.insert(text, at);
+            self.tenants.open(tenant).trie.insert(text, at);
         }
         let number = u32::try_from(at).expect("the number of filters in memory fits into 32 bits");
         (self.by_text).insert(self.hasher.hash_one((tenant, text)), number);
@@ -319,7 +313,7 @@ impl Subscriptions {
         let hash = self.hasher.hash_one((tenant, text));
         self.by_text.remove(hash, at as u32); // `entry` has checked that it fits
         if entry.filter.has_wildcard()
-            && let Some(of_tenant) = self.tenants.get_mut(&tenant)
+            && let Some(of_tenant) = self.tenants.get(tenant)
         {
             of_tenant.trie.remove(text);
         }
@@ -332,7 +326,7 @@ impl Subscriptions {
 
     fn outdate(&mut self, tenant: TenantNumber, filter: &TopicFilter) {
         if filter.has_wildcard() {
-            if let Some(tenant) = self.tenants.get(&tenant) {
+            if let Some(tenant) = self.tenants.get(tenant) {
                 tenant
                     .wildcards
                     .store(tenant.wildcards.load(Relaxed) + 1, Relaxed);
@@ -360,7 +354,7 @@ impl Subscriptions {
         }
         let mut found: SmallVec<usize, 8> = SmallVec::new();
         found.extend(self.find(tenant, topic));
-        let of_tenant = self.tenants.entry(tenant).or_default();
+        let of_tenant = self.tenants.open(tenant);
         let visited = of_tenant.trie.find(topic, &mut found);
         let subscribers = found.iter().map(|at| self.filters[*at].subscribers.len());
         self.steps += (visited + subscribers.sum::<usize>()) as u64;

@@ -11,17 +11,21 @@ mod rule;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ahash::RandomState;
 use bifrust_model::{ClientInfo, TenantName};
 use bifrust_plugin_api::Action;
+use parking_lot::Mutex;
 
 pub use self::decision::Decision;
 pub use self::role::{ROLE_RULES_MAX, TopicRole};
 pub use self::rule::{RoleRule, quote_rule_word};
+
+/// Maximum number of tenants that are remembered after they have lost their last role.
+const EMPTIED_MAX: usize = 1_024;
 
 /// A role has changed: its tenant and name, and the role unless it was deleted.
 pub type RoleChange = (TenantName, String, Option<Arc<TopicRole>>);
@@ -121,7 +125,7 @@ impl TenantRoles {
     }
 
     /// Whether a client may have lost rights after this version.
-    pub fn has_changed(&self, held: Held<'_>, version: u64) -> bool {
+    fn has_changed(&self, held: Held<'_>, version: u64) -> bool {
         let is_newer = |name| (self.by_name.get(name)).is_none_or(|(_, since)| *since > version);
         let named = held.names.unwrap_or_default();
         self.defaults_since > version || named.iter().chain(&self.defaults).any(is_newer)
@@ -148,6 +152,10 @@ pub struct Roles {
     none: Arc<TenantRoles>,
     /// Saves the lookup in `tenants` for each publish while no role was ever there.
     is_used: AtomicBool,
+    /// The tenants that have lost their last role, each with its `defaults_since`, from old to new.
+    emptied: Mutex<VecDeque<(TenantName, u64)>>,
+    /// The latest `defaults_since` of the tenants that were forgotten.
+    forgotten: AtomicU64,
 }
 
 impl Roles {
@@ -162,7 +170,13 @@ impl Roles {
         look(&self.none)
     }
 
-    /// Applies changes. [`TenantRoles::has_changed`] reports them for all versions before this one.
+    /// Whether a client of the tenant may have lost rights after this version.
+    pub fn has_changed(&self, tenant: &TenantName, held: Held<'_>, version: u64) -> bool {
+        self.with(tenant, |roles| roles.has_changed(held, version))
+            || self.forgotten.load(Ordering::SeqCst) > version
+    }
+
+    /// Applies changes. [`Self::has_changed`] reports them for all versions before this one.
     pub fn change(&self, changes: &[RoleChange], version: u64) {
         let mut changed = BTreeMap::new();
         for (tenant, name, role) in changes {
@@ -173,9 +187,26 @@ impl Roles {
             // `defaults_since` must outlive the last role, because clients may not have been reviewed yet.
             if roles.by_name.is_empty() && roles.defaults_since == 0 {
                 self.tenants.pin().remove(tenant);
-            } else {
-                self.tenants.pin().insert(tenant.clone(), Arc::new(roles));
-                self.is_used.store(true, Ordering::Release);
+                continue;
+            }
+            if roles.by_name.is_empty() {
+                (self.emptied.lock()).push_back((tenant.clone(), roles.defaults_since));
+            }
+            self.tenants.pin().insert(tenant.clone(), Arc::new(roles));
+            self.is_used.store(true, Ordering::Release);
+        }
+        self.forget_emptied();
+    }
+
+    /// Deleted tenants must not stay for ever. Forgetting one at once would have the clients of all tenants checked again.
+    fn forget_emptied(&self) {
+        let (mut emptied, tenants) = (self.emptied.lock(), self.tenants.pin());
+        let excess = emptied.len().saturating_sub(EMPTIED_MAX);
+        for (tenant, since) in emptied.drain(..excess) {
+            let roles = tenants.get(&tenant);
+            if roles.is_some_and(|it| it.by_name.is_empty() && it.defaults_since == since) {
+                self.forgotten.fetch_max(since, Ordering::SeqCst);
+                tenants.remove(&tenant);
             }
         }
     }

@@ -179,6 +179,11 @@ pub(crate) enum Effect {
         epoch: u64,
         at_ms: u64,
     },
+    /// A client has returned before its will was due.
+    WillCancelled {
+        session: SessionKey,
+        epoch: u64,
+    },
     /// A session has ended without a connection that could report it.
     Ended {
         session: SessionKey,

@@ -91,6 +91,10 @@ impl LastHour {
         });
     }
 
+    pub(crate) fn forget(&mut self, tenant: TenantNumber) {
+        self.tenants.remove(&tenant);
+    }
+
     /// All steps from old to new. The last one is not over yet.
     pub(crate) fn of(&self, tenant: TenantNumber) -> Vec<Activity> {
         let mut all = vec![Activity::default(); STEPS as usize];

@@ -4,7 +4,7 @@
 
 pub(crate) mod unreported;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -56,6 +56,8 @@ pub(crate) struct Book {
     sum: Levels,
     /// The tenants whose levels have changed in each of the last rounds, from old to new.
     changed: VecDeque<Vec<TenantNumber>>,
+    /// The deleted tenants that are not forgotten yet.
+    deleted: BTreeSet<TenantNumber>,
     unreported: Unreported,
     largest: Largest,
     last_hour: LastHour,
@@ -96,6 +98,7 @@ impl Ledger {
             connected: Vec::new(),
             sum: Levels::default(),
             changed: VecDeque::new(),
+            deleted: BTreeSet::new(),
             unreported: Unreported::default(),
             largest: Largest::default(),
             statistics: Totals::default(),
@@ -134,6 +137,7 @@ impl Ledger {
         if book.round.is_multiple_of(CHECK_EVERY) {
             book.close_unused();
         }
+        book.forget_deleted();
     }
 
     /// Takes the use that is due for metering: all traffic, and a turn of the tenants that have only connections or
@@ -279,6 +283,34 @@ impl Book {
         collected.is_changed
     }
 
+    /// Forgets each tenant whose deletion is finished. The usual time limits would keep its figures for an hour.
+    fn forget_deleted(&mut self) {
+        let mut deleted = std::mem::take(&mut self.deleted);
+        deleted.extend(self.usage.deleted_tenants());
+        deleted.retain(|tenant| self.usage.name(*tenant).is_some() || !self.forget(*tenant));
+        self.deleted = deleted;
+    }
+
+    /// Returns false, and keeps everything, if the tenant's account is still in use.
+    fn forget(&mut self, tenant: TenantNumber) -> bool {
+        let mut part = self.usage.table().part_of(tenant);
+        if let Some(slot) = part.slot_mut(tenant) {
+            if slot.account.as_ref().is_some_and(is_in_use) {
+                return false;
+            }
+            slot.account = None;
+            if slot.stored.is_some() {
+                // Its last stored bytes get a turn, and need not wait for the full hour.
+                self.unreported.note_large(tenant);
+            }
+        }
+        part.remove_if_empty(tenant);
+        self.entries.remove(&tenant);
+        self.statistics.forget(tenant);
+        self.last_hour.forget(tenant);
+        true
+    }
+
     /// Closes the accounts that are empty, and that only the table and the ledger have held for some time.
     fn close_unused(&mut self) {
         let (table, round) = (self.usage.table(), self.round);
@@ -288,10 +320,7 @@ impl Book {
                 return false;
             };
             let account = &entry.account;
-            if round - entry.collected < CHECK_EVERY
-                || Arc::strong_count(account) > 2
-                || !account.is_empty()
-            {
+            if round - entry.collected < CHECK_EVERY || is_in_use(account) {
                 slot.idle_checks = 0;
                 return true;
             }
@@ -311,4 +340,9 @@ impl Book {
                 || (are_few && table.part_of(tenant).slot(tenant).is_some())
         });
     }
+}
+
+/// Whether more than the table and the ledger hold the account, or closing it would lose something.
+fn is_in_use(account: &Arc<Account>) -> bool {
+    Arc::strong_count(account) > 2 || !account.is_empty()
 }

@@ -89,6 +89,10 @@ impl Totals {
         found.map_or_else(Statistics::default, |(_, total)| Statistics::clone(total))
     }
 
+    pub(crate) fn forget(&mut self, tenant: TenantNumber) {
+        self.0.remove(&tenant);
+    }
+
     /// Forgets the tenants that have no account, and whose statistics have not changed for a long time.
     pub(crate) fn forget_idle(&mut self, round: u64, has_account: impl Fn(TenantNumber) -> bool) {
         self.0.retain(|tenant, (changed, _)| {

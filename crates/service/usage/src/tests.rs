@@ -9,7 +9,7 @@ use bifrust_kv::testing::wait;
 use bifrust_kv::{Clock, Node, RangeId};
 use bifrust_model::{NodeId, TenantName, TenantNumber};
 use bifrust_plugin_api::{DefaultSettings, NoMeters};
-use bifrust_registry::{Metered, Registry};
+use bifrust_registry::{Change, Metered, Registry, Target};
 use bifrust_storage::Store;
 
 use crate::largest::{CHOOSE_EVERY, NAMED_MAX};
@@ -289,4 +289,35 @@ fn each_tenant_has_statistics_which_outlast_its_account_by_an_hour() {
     assert_eq!(ledger.statistics(TenantNumber(tenants)).failed_logins, 2);
     rounds(&ledger, CHECK_EVERY);
     assert_eq!(ledger.statistics(ONE), Statistics::default());
+}
+
+#[test]
+fn a_deleted_tenant_is_forgotten_at_once_and_its_use_is_still_metered() {
+    let registry = registry(1);
+    let usage = Usage::new(registry.clone(), &NoMeters);
+    let (ledger, account) = (Ledger::new(usage.clone()), usage.account(ONE));
+    account.count(|it| it.failed_logins += 1);
+    account.meter(&Metered {
+        messages_in: 9,
+        ..Metered::default()
+    });
+    let target = Target::tenant(&TenantName::new("t1").unwrap());
+    let (before, after) = (registry.get(&target), None);
+    let deletion = vec![Change {
+        target,
+        before,
+        after,
+    }];
+    wait(|done| registry.change(deletion, done)).unwrap();
+    rounds(&ledger, 1);
+    while !wait(|done| registry.finish_deletion(ONE, done)).unwrap() {}
+    rounds(&ledger, 1);
+    assert!(usage.find(ONE).is_some(), "the account is held");
+
+    drop(account);
+    rounds(&ledger, 1);
+    assert!(usage.find(ONE).is_none() && ledger.lock().entries.is_empty());
+    assert_eq!(ledger.statistics(ONE), Statistics::default());
+    assert!((ledger.last_hour(ONE).iter()).all(|it| *it == Activity::default()));
+    assert_eq!(ledger.take_due(true)[0].1.metered.messages_in, 9);
 }

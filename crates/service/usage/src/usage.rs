@@ -203,6 +203,12 @@ impl Usage {
         (self.0.registry.by_number(tenant)).map(|tenant| tenant.name.clone())
     }
 
+    /// The deleted tenants whose data may still exist.
+    pub(crate) fn deleted_tenants(&self) -> Vec<TenantNumber> {
+        let deleted = self.0.registry.unfinished_deletions();
+        Vec::from_iter(deleted.iter().map(|tenant| tenant.number))
+    }
+
     pub(crate) fn set_contended(&self, is_contended: bool) {
         self.0.registry.weights().set_contended(is_contended);
     }

@@ -188,7 +188,7 @@ fn what_ends_leaves_no_memory_behind() {
     }
     assert!(slots(&mut subscriptions, "a/3/x/35").is_empty());
     assert_eq!(subscriptions.filters.capacity(), 0);
-    assert_eq!(subscriptions.tenants[&TENANT].trie.memory(), 0);
+    assert_eq!(subscriptions.tenants.open(TENANT).trie.memory(), 0);
 }
 
 #[test]

@@ -55,6 +55,10 @@ impl Node {
 }
 
 impl Trie {
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes.is_empty() && self.root.multi.is_none()
+    }
+
     pub(crate) fn insert(&mut self, filter: &str, number: usize) {
         // The number of filters never exceeds 32 bits; `find` returns the numbers given here.
         let number = u32::try_from(number).ok();

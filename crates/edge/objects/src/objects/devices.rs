@@ -467,7 +467,8 @@ impl Permissions for Device {
         }
         let (version, _) =
             std::mem::replace(&mut self.roles, self.objects.roles_now(&self.entry.tenant));
-        let has_new_roles = self.roles.1.has_changed(self.authority.held(), version);
+        let has_new_roles =
+            (self.objects.roles).has_changed(&self.entry.tenant, self.authority.held(), version);
         if rules == self.authority.rules_hash && !has_new_roles {
             Review::Same
         } else {

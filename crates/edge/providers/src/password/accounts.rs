@@ -197,14 +197,13 @@ impl Accounts {
         }
         let version = self.version() + 1;
         self.has_registry.store(true, Ordering::Release);
-        registry.insert(
-            key,
-            if is_removed {
-                Entry::Barred
-            } else {
-                Entry::Removed(version)
-            },
-        );
+        if is_removed {
+            registry.insert(key, Entry::Barred);
+        } else if self.file.load().find(&key.0, user).is_some() {
+            registry.insert(key, Entry::Removed(version));
+        } else {
+            registry.remove(&key);
+        }
         self.version.store(version, Ordering::Release);
     }
 
@@ -225,8 +224,7 @@ impl Accounts {
         let Some(user) = client.user.as_deref() else {
             return Review::Revoked;
         };
-        let has_new_roles =
-            |held: Held<'_>| (self.roles).with(&client.tenant, |it| it.has_changed(held, version));
+        let has_new_roles = |held: Held<'_>| self.roles.has_changed(&client.tenant, held, version);
         let review = self.with(&client.tenant, user, |account| {
             match account.review(client, version) {
                 Review::Same if has_new_roles(account.held()) => Review::NewRules,
@@ -337,5 +335,19 @@ impl Accounts {
         }
         self.registry_changes.fetch_add(1, Ordering::Release);
         self.version.store(version, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cleared_removal_leaves_nothing_unless_the_file_has_the_name() {
+        let (accounts, tenant) = (Accounts::new(&[]), TenantName::new("acme").unwrap());
+        accounts.set_removed(tenant.clone(), "bob", false, true);
+        assert!(accounts.hides(&tenant, "bob"));
+        accounts.set_removed(tenant, "bob", false, false);
+        assert!(accounts.registry.is_empty() && accounts.removed.is_empty());
     }
 }

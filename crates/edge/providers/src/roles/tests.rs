@@ -231,6 +231,24 @@ fn only_the_clients_of_a_changed_role_are_reviewed() {
     assert_eq!(changed(&all, 4), [false, true]);
 }
 
+#[test]
+fn tenants_without_roles_are_forgotten_and_their_clients_are_still_reviewed() {
+    let (all, count) = (Roles::default(), 2 * EMPTIED_MAX as u64);
+    let name = |number: u64| TenantName::new(&format!("t{number}")).unwrap();
+    let base = Arc::new(role(&[], true));
+    for number in 1..=count {
+        all.change(
+            &[(name(number), "base".into(), Some(base.clone()))],
+            2 * number,
+        );
+        all.change(&[(name(number), "base".into(), None)], 2 * number + 1);
+    }
+    assert_eq!(all.tenants.len(), EMPTIED_MAX);
+    let has_changed = |number, version| all.has_changed(&name(number), Held::default(), version);
+    assert!(has_changed(1, 2) && has_changed(count, 2 * count));
+    assert!(!has_changed(0, 2 * count), "another tenant's clients");
+}
+
 proptest! {
     #[test]
     fn filters_overlap_if_a_topic_matches_both(rule in "[ab+](/[ab+]){0,2}(/#)?|#", asked in "[ab+](/[ab+]){0,2}(/#)?|#") {

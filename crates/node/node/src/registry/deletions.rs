@@ -11,10 +11,15 @@ use bifrust_model::{Tenant, TenantNumber};
 use bifrust_registry::Registry;
 use bifrust_retain::Retain;
 use bifrust_threads::JobStatus;
+use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 /// Interval between two rounds. Within it, all nodes have disconnected the clients of a newly deleted tenant.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Deletions that take a step at the same time. A step mostly waits for syncs, so one at a time would fall ever further behind
+/// an operator who deletes many tenants.
+const AT_ONCE: usize = 64;
 
 /// The services that have data of tenants.
 pub(crate) struct Deletions {
@@ -47,27 +52,36 @@ impl Deletions {
                 status.succeed();
                 continue;
             }
+            let mut due = Vec::new();
             for tenant in self.registry.unfinished_deletions() {
-                let next = match before.get(&tenant.number) {
-                    Some(step) => self.take(*step, &tenant).await,
-                    None => Ok(Step::Remove),
-                };
-                let next = next.unwrap_or_else(|error| {
+                match before.get(&tenant.number).copied() {
+                    Some(step) if self.is_due(step) => due.push((step, tenant)),
+                    step => drop(steps.insert(tenant.number, step.unwrap_or(Step::Remove))),
+                }
+            }
+            for some in due.chunks(AT_ONCE) {
+                let taken =
+                    Vec::from_iter(some.iter().map(|(step, tenant)| self.take(*step, tenant)));
+                let taken = join_all(taken).await;
+                for ((_, tenant), next) in some.iter().zip(taken) {
+                    let next = next.unwrap_or_else(|error| {
                     tracing::warn!(tenant = %tenant.name, %error, "could not remove the data of a deleted tenant; trying again");
                     status.fail(&error);
                     result = Err(error);
                     Step::Remove
                 });
-                steps.insert(tenant.number, next);
+                    steps.insert(tenant.number, next);
+                }
             }
             status.report(&result);
         }
     }
 
+    fn is_due(&self, step: Step) -> bool {
+        !matches!(step, Step::Confirm(since) if since.elapsed() < self.quiet_for)
+    }
+
     async fn take(&self, step: Step, tenant: &Tenant) -> Result<Step, Failure> {
-        if matches!(step, Step::Confirm(since) if since.elapsed() < self.quiet_for) {
-            return Ok(step);
-        }
         let number = tenant.number;
         if self.remove_data(number).await? > 0 {
             return Ok(Step::Remove);

@@ -161,8 +161,6 @@ impl Hub {
                     epoch,
                     delivery,
                 } if self.is_elsewhere(&to) => away.add(session, to, epoch, delivery),
-                // The reply tells the node of the connection.
-                Effect::Attached { ownership, .. } if self.is_elsewhere(&ownership.owner) => {}
                 // `count_effects` has handled these.
                 Effect::Changed(..) | Effect::Uncounted(_) => {}
                 Effect::Resigned => self.resign(range),
@@ -182,6 +180,11 @@ impl Hub {
                     pushes.add(to, epoch, delivery);
                 }
                 Effect::Attached { ownership, is_new } => {
+                    (self.timer)
+                        .cancel(|it| it.cancel_expiries(&ownership.session, ownership.epoch));
+                    if self.is_elsewhere(&ownership.owner) {
+                        continue; // The reply tells the node of the connection.
+                    }
                     self.note_run(durable.take());
                     if is_new {
                         self.presence.begun(&ownership.session);
@@ -230,11 +233,14 @@ impl Hub {
                     self.presence.will_left(&session, epoch);
                     self.look_at_will((session, epoch), at_ms);
                 }
+                // The task finds the will gone, and need not wait for that until the end of the delay.
+                Effect::WillCancelled { session, epoch } => self.look_at_will((session, epoch), 0),
                 Effect::SweepDue {
                     session,
                     incarnation,
                 } => {
                     self.presence.ended(&session);
+                    (self.timer).cancel(|it| it.cancel_session(&session, incarnation));
                     self.timer.add_now(Task::Sweep {
                         session,
                         incarnation,

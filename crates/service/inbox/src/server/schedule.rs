@@ -1,6 +1,8 @@
 //! The schedule of tasks, without a clock or threads. All tasks follow from rows, so those that
 //! do not fit can be left out: a later scan finds them again.
 
+use std::ops::RangeBounds;
+
 use ahash::RandomState;
 use bifrust_model::{SessionKey, TenantNumber, TopicFilter};
 use bytes::Bytes;
@@ -13,7 +15,7 @@ use crate::{Config, PartitionKey};
 /// Maximum number of scheduled tasks.
 const WAITING_MAX: usize = 1_000_000;
 
-/// Of these, the most of one tenant, apart from its wills. A task takes about 300 bytes.
+/// Of these, the most of one tenant, apart from its wills. A task takes about 400 bytes.
 const TENANT_WAITING_MAX: usize = 200_000;
 
 /// A tenant with this many tasks gets further ones only if they are due within [`NEAR_MS`]. So its distant tasks leave
@@ -292,6 +294,48 @@ impl Schedule {
         self.urgent.add(at_ms, task);
     }
 
+    /// Drops the expiries of a session's connections before this epoch. Each would otherwise wait for up to two hours.
+    pub(crate) fn cancel_expiries(&mut self, session: &SessionKey, before: u64) {
+        let expire = |epoch| Task::Expire {
+            session: session.clone(),
+            epoch,
+        };
+        self.cancel(expire(0)..expire(before));
+    }
+
+    /// Drops the distant tasks of a session that has ended.
+    pub(crate) fn cancel_session(&mut self, session: &SessionKey, incarnation: u64) {
+        self.cancel_expiries(session, u64::MAX);
+        let purge = Task::Purge {
+            session: session.clone(),
+        };
+        let forget = Task::Forget {
+            session: session.clone(),
+            incarnation,
+        };
+        for task in [purge, forget] {
+            self.cancel(&task..=&task);
+        }
+    }
+
+    /// Drops the distant tasks of a partition that has no rows any more.
+    pub(crate) fn cancel_partition(&mut self, key: &PartitionKey) {
+        for task in [
+            Task::TendGroup(key.clone()),
+            Task::ForgetInGroup(key.clone()),
+        ] {
+            self.cancel(&task..=&task);
+        }
+    }
+
+    fn cancel(&mut self, tasks: impl RangeBounds<Task> + Clone) {
+        for waiting in [&mut self.ordinary, &mut self.urgent] {
+            for task in waiting.cancel(tasks.clone()) {
+                self.failures.remove(&task);
+            }
+        }
+    }
+
     /// Removes the next [`Task::CallRoutes`] that is due. It ends at once, so it needs no room.
     pub(crate) fn next_route_call(&mut self, now_ms: u64) -> Option<Task> {
         self.route_calls.pop(now_ms)
@@ -394,12 +438,36 @@ mod tests {
 
     use super::*;
 
-    fn expire(epoch: u64) -> Task {
-        let session = SessionKey {
+    fn session() -> SessionKey {
+        SessionKey {
             tenant: TenantNumber(1),
             client: ClientId::new("c").unwrap(),
-        };
+        }
+    }
+
+    fn expire(epoch: u64) -> Task {
+        let session = session();
         Task::Expire { session, epoch }
+    }
+
+    #[test]
+    fn what_has_ended_leaves_no_task_behind() {
+        let mut schedule = Schedule::new(&Config::default());
+        (1..=3).for_each(|epoch| schedule.add(0, expire(epoch), 0));
+        assert_eq!(schedule.next(0), Some(expire(1)));
+        schedule.finish(expire(1), Outcome::Failed, 0);
+        schedule.cancel_expiries(&session(), 3);
+        assert!(schedule.failures.is_empty());
+        assert!(schedule.ordinary.len() == 1 && schedule.ordinary.contains(&expire(3)));
+
+        schedule.add(9, Task::Purge { session: session() }, 0);
+        let filter = TopicFilter::new("$share/g/a".into()).unwrap();
+        let key = PartitionKey::first(TenantNumber(1), filter);
+        schedule.add_urgent(9, Task::TendGroup(key.clone()));
+        schedule.add(9, Task::ForgetInGroup(key.clone()), 0);
+        schedule.cancel_session(&session(), 1);
+        schedule.cancel_partition(&key);
+        assert_eq!(schedule.next_at(), None);
     }
 
     #[test]

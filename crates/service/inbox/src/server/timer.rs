@@ -122,6 +122,11 @@ impl Timer {
         self.add(0, task);
     }
 
+    /// Lets the caller drop tasks that have nothing left to do. That makes no task due, so the thread sleeps on.
+    pub(crate) fn cancel(&self, cancel: impl FnOnce(&mut Schedule)) {
+        cancel(&mut self.inner.lock().schedule);
+    }
+
     pub(crate) fn finish(&self, task: Task, outcome: Outcome) {
         let now_ms = self.inner.clock.now_ms();
         self.inner.lock().schedule.finish(task, outcome, now_ms);

@@ -61,6 +61,10 @@ pub(super) fn apply(
                 release.make_due(rows, deadline, effects);
             }
             None if earlier.is_past_cancelling() => earlier.put_back(rows, &prefix),
+            None if earlier.deadline.due.is_some() => effects.push(Effect::WillCancelled {
+                session: session.clone(),
+                epoch: earlier.epoch,
+            }),
             Some(_) | None => {}
         }
     }

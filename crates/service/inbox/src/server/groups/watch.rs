@@ -297,7 +297,10 @@ impl Groups {
                 let mut watched = groups.hub.watched.lock();
                 match watched.get_mut(&key) {
                     Some(watch) if watch.checked_ms.is_none() => watch.checked_ms = Some(0),
-                    _ => groups.hub.end_watch(&mut watched, &key),
+                    _ => {
+                        groups.hub.end_watch(&mut watched, &key);
+                        groups.hub.timer.cancel(|it| it.cancel_partition(&key));
+                    }
                 }
                 drop(watched);
                 go_on(false);

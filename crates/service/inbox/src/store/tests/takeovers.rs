@@ -49,6 +49,16 @@ fn the_will_of_a_connection_whose_node_is_silent_is_due_at_the_next_connect() {
 }
 
 #[test]
+fn the_schedule_learns_of_a_cancelled_will() {
+    let mut bed = Bed::new(Store::default());
+    let epoch = attached(bed.apply(take_over(with_will(10, 100, 50)))).epoch;
+    bed.apply(Command::Detach(Box::new(detach_at(20, epoch))));
+    let (_, effects) = bed.apply(take_over(with_will(30, 100, 50)));
+    let session = session();
+    assert!(effects.contains(&Effect::WillCancelled { session, epoch }));
+}
+
+#[test]
 fn the_released_command_leaves_the_will_of_a_transient_session_alone() {
     let mut bed = Bed::new(Store::default());
     for ms in [10, 20] {
