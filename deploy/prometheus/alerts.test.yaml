@@ -14,6 +14,16 @@ tests:
       - eval_time: 55m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustNodeUnreachable", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
+  # A failing job is reported at the first scrape that has it.
+  - interval: 1m
+    input_series:
+      - {series: 'bifrust_failing_jobs{job="mqtt", instance="a"}', values: 0x10 2x49}
+      - {series: 'bifrust_failing_jobs{job="mqtt", instance="b"}', values: 0x60}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustJobFailing", alertstate="firing"}', exp_samples: []}
+      - eval_time: 11m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustJobFailing", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]
   # One ready node is enough; nodes that are gone have no series.
   - interval: 1m
     input_series:

@@ -53,6 +53,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has restarted at least three times in 30 minutes."
           description: Read the log of its previous run, and check whether it was killed for its memory.
+      # Without `for`, because the node has waited for further failures already.
+      - alert: BifrustJobFailing
+        expr: bifrust_failing_jobs > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A background job of {{ $labels.instance }} keeps failing or hangs."
+          description: Run `bifrust status --check`. It names the job and its error.
       - alert: BifrustNodeUnfit
         expr: bifrust_cluster_unfit == 1
         for: 1m

@@ -21,6 +21,7 @@ pub mod chaos;
 pub mod client;
 pub mod counterpart;
 pub mod devices;
+pub mod health;
 pub mod localhost;
 pub mod network;
 pub mod nodes;

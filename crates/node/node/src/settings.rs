@@ -86,3 +86,27 @@ impl SettingsSource for ProvidedSettings {
         self.provided_version().wrapping_add(self.config.version())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use bifrust_plugin_api::DefaultSettings;
+    use bifrust_threads::Supervisor;
+
+    use super::*;
+
+    #[test]
+    fn the_node_learns_that_the_provided_settings_are_invalid() {
+        let mut invalid = Settings::default();
+        (
+            invalid.min_keep_alive_seconds,
+            invalid.max_keep_alive_seconds,
+        ) = (20, 10);
+        let (node, provider) = (Supervisor::for_node(), DefaultSettings(Arc::new(invalid)));
+        let provided = node.run(|| ProvidedSettings::new(Arc::new(provider), Arc::default()));
+        provided.settings(&TenantName::new("acme").unwrap());
+        let jobs = node.failing_jobs(Instant::now() + Duration::from_secs(60));
+        assert!(jobs[0].why.contains("MinKeepAliveSeconds"), "{jobs:?}");
+    }
+}

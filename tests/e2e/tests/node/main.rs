@@ -18,6 +18,7 @@ mod fairness;
 mod first_steps;
 mod fleets;
 mod import;
+mod jobs;
 mod listeners;
 mod log;
 mod low_memory;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bifrust_dist::{Publication, PublishError};
 use bifrust_model::{ClientId, Message, Qos, Tenant, TenantName, Topic};
 use bifrust_plugin_api::Counter;
-use bifrust_threads::Thread;
+use bifrust_threads::{JobStatus, Thread};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -78,6 +78,7 @@ struct Teller {
     received: [Counter; 3],
     sent: [Counter; 3],
     topics: Vec<Told>,
+    status: JobStatus,
 }
 
 impl Teller {
@@ -98,6 +99,7 @@ impl Teller {
             publisher: ClientId::new("$SYS").expect("it is a client identifier"),
             received,
             sent,
+            status: JobStatus::new("updating $SYS/broker/"),
             expiry_seconds: seconds.saturating_add(1).saturating_mul(ROUNDS_KEPT),
             topics: vec![
                 told("$SYS/broker/version", Box::new(move |_| version.clone())),
@@ -124,6 +126,7 @@ impl Teller {
     /// The tenant, which is created if it has never existed.
     fn tenant(&self) -> Option<Arc<Tenant>> {
         if self.services.registry.was_deleted(&self.name) {
+            self.status.succeed();
             return None;
         }
         let (answer, answered) = sync_channel(1);
@@ -135,6 +138,7 @@ impl Teller {
             Ok(Ok(tenant)) => Some(tenant),
             Ok(Err(error)) => {
                 tracing::warn!(tenant = %self.name, %error, "cannot get the tenant for $SYS topics");
+                self.status.fail(error);
                 None
             }
             Err(_) => None,
@@ -158,7 +162,7 @@ impl Teller {
     /// Stores all values again, so that none expires, and publishes those that have changed.
     fn tell(&self) {
         let Some(figures) = self.figures() else {
-            return;
+            return self.status.succeed();
         };
         let Some(tenant) = self.tenant() else {
             return;
@@ -178,14 +182,15 @@ impl Teller {
                 properties: Default::default(),
                 publisher: self.publisher.clone(),
             };
-            store(&self.services, &tenant, message, told.last.clone());
+            store(self, &tenant, message, told.last.clone());
         }
     }
 }
 
 /// Stores a value as a retained message, then publishes it if it has changed. A failed update is
 /// repeated in the next interval.
-fn store(services: &Services, tenant: &Arc<Tenant>, message: Message, last: Arc<Mutex<String>>) {
+fn store(teller: &Teller, tenant: &Arc<Tenant>, message: Message, last: Arc<Mutex<String>>) {
+    let (services, status) = (&teller.services, teller.status.clone());
     let (dist, tenant) = (services.dist.clone(), tenant.clone());
     let retain = services.retain.clone();
     let publication = Arc::new(Publication {
@@ -195,8 +200,8 @@ fn store(services: &Services, tenant: &Arc<Tenant>, message: Message, last: Arc<
         chain: None,
     });
     let done = move |result: Result<_, _>| {
-        if let Err(error) = result {
-            tracing::debug!(%error, "cannot store a $SYS topic");
+        status.report(&result);
+        if result.is_err() {
             return;
         }
         let value = String::from_utf8_lossy(&publication.message.payload).into_owned();

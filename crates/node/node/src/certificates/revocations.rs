@@ -103,6 +103,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     use super::*;
 
     #[test]
@@ -111,13 +113,20 @@ mod tests {
         let folder = home.path().join("data");
         let one: Arc<Revoked> = Arc::new("1".repeat(32).parse().unwrap());
         let stored = || Revocations::read(&folder).unwrap().all();
-        let kept = Revocations::read(&folder).unwrap();
+        let node = bifrust_threads::Supervisor::for_node();
+        let failing = || {
+            node.failing_jobs(Instant::now() + Duration::from_secs(60))
+                .len()
+        };
+        let kept = node.run(|| Revocations::read(&folder)).unwrap();
         kept.replace(one.clone());
         kept.begin_saving();
+        assert_eq!(failing(), 1);
         fs::create_dir(&folder).unwrap();
         assert!(stored().is_empty());
         kept.save();
         assert_eq!(stored(), one);
+        assert_eq!(failing(), 0);
 
         let without_lock = Revocations::read(&folder).unwrap();
         without_lock.replace(Arc::default());

@@ -41,6 +41,7 @@ struct Reluctant {
     sync: Mutex<mpsc::Receiver<Result<(), StorageError>>>,
     /// Ends the first call of `reclaim` or `stop_compactions`.
     compaction: Mutex<Option<mpsc::Receiver<()>>>,
+    can_reclaim: bool,
 }
 
 impl Read for Reluctant {
@@ -82,11 +83,12 @@ impl Engine for Reluctant {
             // The folder is still locked when the test opens it again.
             std::thread::sleep(Duration::from_millis(100));
         }
-        Ok(())
+        let failure = || StorageError::Engine("no reclaim".to_owned());
+        self.can_reclaim.then_some(()).ok_or_else(failure)
     }
 
     fn stop_compactions(&self) {
-        self.reclaim(0).unwrap();
+        let _ = self.reclaim(0); // Only its wait matters.
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -102,6 +104,7 @@ fn reluctant(unsynced_max: usize, on_fatal: FatalHandler) -> (Store, Permit) {
         inner: Box::new(crate::open_memory(&[ROWS])),
         sync: Mutex::new(sync),
         compaction: Mutex::default(),
+        can_reclaim: true,
     };
     let inner = Inner::new(Box::new(engine), unsynced_max, on_fatal);
     (

@@ -49,6 +49,17 @@ fn dashboard_queries() -> Vec<(String, String)> {
     queries
 }
 
+/// A query for all nodes and tenants of the job `mqtt`.
+fn with_variables(query: String, rate_interval: &str) -> String {
+    let variables = [
+        ("$job", "mqtt"),
+        ("$instance", ".*"),
+        ("$tenant", ".*"),
+        ("$__rate_interval", rate_interval),
+    ];
+    (variables.iter()).fold(query, |query, (name, value)| query.replace(name, value))
+}
+
 /// The expressions of all alerts, each with its summary.
 fn alert_queries() -> Vec<(String, String)> {
     let rules = read("deploy/prometheus/alerts.yaml");
@@ -205,6 +216,51 @@ fn no_dashboard_shows_a_drop_twice() {
 }
 
 #[test]
+fn the_sums_of_tenants_are_true_or_missing() {
+    // The use of each tenant on each node, and the minutes for which the node does not name it. Node c names all its tenants.
+    let parts = [
+        ("a", "everywhere", 1, 0),
+        ("b", "everywhere", 2, 0),
+        ("a", "not_named_on_b", 4, 0),
+        ("a", "named_late_on_b", 8, 0),
+        ("b", "named_late_on_b", 16, 9),
+        ("a", "other", 32, 0),
+        ("b", "other", 64, 0),
+        ("c", "other", 0, 0),
+    ];
+    let sample =
+        |tenant, value| json!({"labels": format!("{{tenant='{tenant}'}}"), "value": value});
+    let queries = dashboard_queries().into_iter().map(|(query, _)| query);
+    let sums = queries.filter(|it| it.starts_with("sum by (tenant) "));
+    let tests = Vec::from_iter(sums.map(|query| {
+        let (metric, is_rate) = (selectors(&query)[0].0, query.contains("rate("));
+        let series = parts.map(|(node, tenant, part, unnamed)| {
+            let value = |minute| match (minute < unnamed, is_rate) {
+                (true, _) => "_".to_owned(),
+                (_, true) => (60 * part * minute).to_string(),
+                (_, false) => part.to_string(),
+            };
+            let labels = format!("job='mqtt', instance='{node}', tenant='{tenant}'");
+            let values = Vec::from_iter((0..=10).map(value)).join(" ");
+            json!({"series": format!("{metric}{{{labels}}}"), "values": values})
+        });
+        let mut expected = vec![sample("everywhere", 3)];
+        expected.extend((!is_rate).then(|| sample("named_late_on_b", 24)));
+        let expr = format!("round({})", with_variables(query.clone(), "5m"));
+        let check = json!({"eval_time": "10m", "expr": expr, "exp_samples": expected});
+        json!({"interval": "1m", "input_series": series, "promql_expr_test": [check]})
+    }));
+    assert!(tests.len() > 10);
+    let place = TempDir::new().expect("a folder");
+    let (file, tests) = (place.path().join("tests"), json!({"tests": tests}));
+    fs::write(&file, tests.to_string()).expect("our own");
+    output_of(
+        tools::command("promtool").args(["test", "rules"]).arg(file),
+        "",
+    );
+}
+
+#[test]
 fn promtool_accepts_the_alerts_and_each_one_fires_in_a_test() {
     for arguments in [
         "check rules alerts.yaml",
@@ -288,20 +344,9 @@ certificate(place.path()), place.path(), bifrust_e2e::s3::new_age_key(&place.pat
         &json!({"scrape_configs": scrapes}).to_string(),
     );
 
-    let variables = [
-        ("$job", "mqtt"),
-        ("$instance", ".*"),
-        ("$tenant", ".*"),
-        ("$__rate_interval", "1m"),
-    ];
-    let fill = |query: String| {
-        variables
-            .iter()
-            .fold(query, |query, (name, value)| query.replace(name, value))
-    };
     let mut queries: Vec<_> = dashboard_queries()
         .into_iter()
-        .map(|(query, _)| fill(query))
+        .map(|(query, _)| with_variables(query, "1m"))
         .collect();
     for (alert, _) in alert_queries() {
         queries.extend(

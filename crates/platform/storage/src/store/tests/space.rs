@@ -137,6 +137,26 @@ fn standard_free_space_limit_is_a_share_with_bounds() {
 }
 
 #[test]
+fn the_node_learns_that_no_space_can_be_freed() {
+    let engine = Reluctant {
+        inner: Box::new(crate::open_memory(&[ROWS])),
+        sync: Mutex::new(mpsc::channel().1),
+        compaction: Mutex::default(),
+        can_reclaim: false,
+    };
+    let inner = Inner::new(Box::new(engine), 1 << 20, no_fatal());
+    let probe = Box::new(|| Ok(Space { total: 1, free: 0 }));
+    let floor = Some(FloorWatch::new(probe, FreeSpaceFloor::Bytes(1)));
+    let node = bifrust_threads::Supervisor::for_node();
+    let start = || Store::start(inner, Manifest::ephemeral(), None, Duration::ZERO, floor);
+    let _store = node.run(start).unwrap();
+    wait_until(|| {
+        let jobs = node.failing_jobs(Instant::now() + Duration::from_secs(20));
+        jobs.iter().any(|it| it.why.contains("no reclaim"))
+    });
+}
+
+#[test]
 fn a_stop_does_not_wait_for_a_long_compaction_but_the_next_start_does() {
     // Space is freed only below the floor. Above it, the compaction is one of the engine's regular ones.
     [0, 1].into_iter().for_each(stop_during_a_compaction);
@@ -149,6 +169,7 @@ fn stop_during_a_compaction(free: u64) {
         inner: Box::new(crate::open_memory(&[ROWS])),
         sync: Mutex::new(mpsc::channel().1),
         compaction: Mutex::new(Some(compaction)),
+        can_reclaim: true,
     };
     let inner = Inner {
         _lock: Some(crate::folder::lock(folder.path()).unwrap()),
