@@ -1,4 +1,4 @@
-//! A real S3 server, SeaweedFS, on loopback, with a proxy before it that can refuse or hold requests.
+//! Real S3 servers on loopback, SeaweedFS and rclone, and a proxy that can refuse or hold requests.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::authority::{Authority, Subject};
 use crate::broker::run_command;
 use crate::web::{Reply, Request, WebServer};
 use crate::{localhost, tools};
@@ -23,22 +24,22 @@ pub const CREDENTIALS: [&str; 2] = ["id-of-the-s3-key", "secret-of-the-s3-key"];
 /// The server; dropping it ends the process.
 pub struct S3Server {
     child: Child,
-    address: SocketAddr,
+    /// The port for HTTPS.
+    secure: SocketAddr,
+    /// Only SeaweedFS also has a port for plain HTTP.
+    plain: Option<SocketAddr>,
     folder: TempDir,
 }
 
 impl S3Server {
-    /// Returns when the server stores objects in its bucket.
+    /// Starts SeaweedFS, and returns when it stores objects in its bucket.
     pub fn start() -> Self {
         let (folder, [id, secret]) = (TempDir::new().expect("a folder"), CREDENTIALS);
         let identity = serde_json::json!({"name": "test", "actions": ["Admin"], "credentials": [{"accessKey": id, "secretKey": secret}]});
         let identities = serde_json::json!({"identities": [identity]});
         fs::write(folder.path().join("s3.json"), identities.to_string()).expect("our own");
-        let file =
-            format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\n");
-        fs::write(folder.path().join("credentials"), file).expect("our own");
-
-        let (mut weed, address) = (tools::command("weed"), localhost::reserve());
+        let mut weed = tools::command("weed");
+        let (plain, secure) = (localhost::reserve(), localhost::reserve());
         weed.args([
             "server",
             "-dir=.",
@@ -48,21 +49,70 @@ impl S3Server {
         ]);
         weed.args(["-master.volumeSizeLimitMB=1024", "-volume.max=100"]);
         weed.args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]);
-        weed.arg(format!("-s3.port={}", address.port()));
+        weed.args([
+            "-s3.cert.file=s3.pem",
+            "-s3.key.file=s3.key",
+            "-s3.domainName=localhost",
+        ]);
+        weed.arg(format!("-s3.port={}", plain.port()));
+        weed.arg(format!("-s3.port.https={}", secure.port()));
         for flag in ["master.port", "volume.port", "filer.port"] {
             weed.arg(format!("-{flag}={}", localhost::reserve().port()));
         }
         for part in ["master", "volume", "filer", "s3"] {
             weed.arg(format!("-{part}.port.grpc={}", localhost::reserve().port()));
         }
-        let log = File::create(folder.path().join("weed.log")).expect("our own");
-        weed.current_dir(&folder)
+        Self::run(weed, folder, secure, Some(plain))
+    }
+
+    /// The same for `rclone serve s3`, which answers a range with 200.
+    pub fn of_rclone() -> Self {
+        let (folder, secure) = (TempDir::new().expect("a folder"), localhost::reserve());
+        fs::create_dir_all(folder.path().join("buckets").join(BUCKET)).expect("our own");
+        let mut rclone = tools::command("rclone");
+        rclone.args([
+            "serve",
+            "s3",
+            "buckets",
+            "--config=/dev/null",
+            "--cache-dir=cache",
+        ]);
+        rclone.args([
+            "--cert=s3.pem",
+            "--key=s3.key",
+            "--auth-key",
+            &CREDENTIALS.join(","),
+        ]);
+        rclone.arg(format!("--addr={secure}"));
+        Self::run(rclone, folder, secure, None)
+    }
+
+    fn run(
+        mut program: Command,
+        folder: TempDir,
+        secure: SocketAddr,
+        plain: Option<SocketAddr>,
+    ) -> Self {
+        let ([id, secret], authority) = (CREDENTIALS, Authority::of_servers());
+        let file =
+            format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\n");
+        fs::write(folder.path().join("credentials"), file).expect("our own");
+        fs::write(folder.path().join("ca.pem"), authority.pem()).expect("our own");
+        let subject = Subject {
+            common_name: "s3",
+            hosts: &["127.0.0.1", &format!("{BUCKET}.localhost")],
+            ..Subject::default()
+        };
+        authority.issue(&subject).write(folder.path(), "s3");
+        let log = File::create(folder.path().join("s3.log")).expect("our own");
+        program
+            .current_dir(&folder)
             .stdout(log.try_clone().expect("our own"))
             .stderr(log);
-        let child = weed.spawn().expect("it starts");
         let server = Self {
-            child,
-            address,
+            child: program.spawn().expect("it starts"),
+            secure,
+            plain,
             folder,
         };
         let deadline = Instant::now() + Duration::from_secs(180);
@@ -99,8 +149,19 @@ impl S3Server {
             &CREDENTIALS.join(":"),
         ]);
         curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
-        curl.arg(format!("http://{}/{BUCKET}{rest}", self.address));
+        curl.arg("--cacert").arg(self.ca_file());
+        curl.arg(format!("{}/{BUCKET}{rest}", self.url()));
         curl
+    }
+
+    /// The endpoint, with HTTPS.
+    pub fn url(&self) -> String {
+        format!("https://{}", self.secure)
+    }
+
+    /// The authority of the server's certificate.
+    pub fn ca_file(&self) -> PathBuf {
+        self.folder.path().join("ca.pem")
     }
 
     /// The number of uploads that are neither completed nor aborted.
@@ -120,7 +181,7 @@ impl S3Server {
         &self,
         fault: impl Fn(&Request) -> Option<Reply> + Send + Sync + 'static,
     ) -> WebServer {
-        let address = self.address;
+        let address = self.plain.expect("a port for plain HTTP");
         WebServer::start(move |request| {
             fault(request)
                 .unwrap_or_else(|| Reply::Raw(pass_on(request, address).unwrap_or_default()))
