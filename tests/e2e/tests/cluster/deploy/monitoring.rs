@@ -218,7 +218,7 @@ fn no_dashboard_shows_a_drop_twice() {
 #[test]
 fn the_sums_of_tenants_are_true_or_missing() {
     // The use of each tenant on each node, and the minutes for which the node does not name it. Node c names all its tenants.
-    let parts = [
+    let parts: [(&str, &str, u32, u32); 8] = [
         ("a", "everywhere", 1, 0),
         ("b", "everywhere", 2, 0),
         ("a", "not_named_on_b", 4, 0),
@@ -235,7 +235,7 @@ fn the_sums_of_tenants_are_true_or_missing() {
     let tests = Vec::from_iter(sums.map(|query| {
         let (metric, is_rate) = (selectors(&query)[0].0, query.contains("rate("));
         let series = parts.map(|(node, tenant, part, unnamed)| {
-            let value = |minute| match (minute < unnamed, is_rate) {
+            let value = |minute: u32| match (minute < unnamed, is_rate) {
                 (true, _) => "_".to_owned(),
                 (_, true) => (60 * part * minute).to_string(),
                 (_, false) => part.to_string(),
