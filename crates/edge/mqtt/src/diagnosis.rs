@@ -9,6 +9,7 @@
 //! This is no event sink, because a sink chooses its kinds of events once: it would make the node create an event for
 //! each connect and each dropped message, also while no trace runs.
 
+mod drop_sums;
 mod entry;
 mod fair_map;
 mod first_drops;
@@ -26,11 +27,13 @@ use std::time::Duration;
 
 use bifrust_inbox::EndedConnection;
 use bifrust_kv::Clock;
-use bifrust_model::{EventKind, TenantName};
+use bifrust_model::{Event, EventKind, TenantName};
+use bifrust_plugin_api::Events;
 use bifrust_registry::Registry;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::metrics::Dropped;
+use drop_sums::DropSums;
 use fair_map::Owner;
 use first_drops::FirstDrops;
 use groups::FormerGroups;
@@ -60,6 +63,7 @@ struct Inner {
     settled_second: AtomicU64,
     last_connections: Mutex<LastConnections>,
     first_drops: Mutex<FirstDrops>,
+    drop_sums: Mutex<DropSums>,
     former_groups: Mutex<FormerGroups>,
     waits: waits::Waits,
 }
@@ -85,6 +89,7 @@ impl Diagnosis {
             repeats: Repeats::default(),
             settled_second: AtomicU64::new(0),
             first_drops: Mutex::default(),
+            drop_sums: Mutex::default(),
             former_groups: Mutex::default(),
             waits: Default::default(),
         }))
@@ -203,6 +208,9 @@ impl Diagnosis {
             if let Some(filed) = repeated.filed {
                 history.repeat(filed, repeated.count, repeated.last_ms);
             }
+            if let Some(cause) = repeated.cause {
+                self.0.drop_sums.lock().add(cause, repeated.count);
+            }
         }
         history
     }
@@ -243,13 +251,27 @@ impl Diagnosis {
         tenant.number().is_some() && self.0.registry.owner_of(tenant).is_none()
     }
 
-    /// Does what is due: adds the repeats to the history, and logs how many first drops the log has left out.
-    pub(crate) fn advance(&self) {
+    /// Does what is due: adds the repeats to the history, reports the sums of drops, and logs how many first drops the log has
+    /// left out.
+    pub(crate) fn advance(&self, events: &Events) {
         let now_ms = self.0.clock.boot_ms();
         if self.0.settled_second.swap(now_ms / 1000, Ordering::Relaxed) != now_ms / 1000 {
             drop(self.settled_history());
         }
         self.0.first_drops.lock().advance(now_ms);
+        let sums = self.0.drop_sums.lock().take_due(now_ms);
+        for ((tenant, reason), messages) in sums {
+            let (kind, tenant) = (
+                EventKind::MessagesDropped,
+                self.0.registry.by_number(tenant),
+            );
+            if let Some(tenant) = tenant {
+                events.emit(kind, || {
+                    let event = Event::new(kind, self.0.clock.event_stamp()).tenant(&tenant.name);
+                    event.detail(format!("{messages} with the reason {reason}"))
+                });
+            }
+        }
     }
 
     /// Adds trouble to the history, and to the traces that want it.
@@ -313,7 +335,13 @@ impl Diagnosis {
         let (tenant, about) = (subject.tenant, subject.client.ok_or(subject.topic));
         let key = (self.0.repeats).key((tenant, tenant.number(), about, group, kind, drop_reason));
         if !self.0.repeats.add(key, count, self.0.clock.wall_ms()) {
-            self.0.repeats.open(key, self.file(tenant, make(), count));
+            let cause = drop_reason.and_then(|it| Some((self.0.registry.owner_of(tenant)?, it)));
+            if let Some(cause) = cause {
+                self.0.drop_sums.lock().add(cause, count);
+            }
+            self.0
+                .repeats
+                .open(key, self.file(tenant, make(), count), cause);
         } else if self.0.traces.any_runs(|| self.0.clock.boot_ms()) {
             let entry = make();
             self.trace(entry.subject(tenant), || entry.clone());

@@ -154,6 +154,8 @@ events! {
     OutOfTenantResource = "OUT_OF_TENANT_RESOURCE",
     /// The clocks of the nodes differ too much.
     ClockDrift = "CLOCK_DRIFT",
+    /// Sums up the messages of a tenant that a node has dropped for one reason within 10 seconds, also those without another event.
+    MessagesDropped = "MESSAGES_DROPPED",
 }
 
 impl fmt::Display for EventKind {

@@ -113,6 +113,37 @@ fn topics_of_events(broker: &Broker, count: usize) -> Vec<String> {
 }
 
 #[test]
+fn drops_without_an_event_of_their_own_are_summed_up() {
+    let broker = (Broker::builder().nodes(1))
+        .config("[[sinks]]\nkind = 'file'\npath = 'events'\ntypes = ['all']\n")
+        .start();
+    leave_session(&broker, "absent", &["t"]);
+    let mut publisher = broker.connect(&Connect::v5("publisher").keep_alive(0));
+    for _ in 0..25 {
+        publisher.send_publish(&Publish::new("t", "x"));
+    }
+    let summed = || -> u64 {
+        let text = fs::read_to_string(broker.home().join("events")).unwrap_or_default();
+        let events = (text.lines()).filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let sum = |event: Value| {
+            let detail = event["detail"].as_str()?;
+            let count = detail.strip_suffix(" with the reason offline_qos0")?;
+            (event["type"] == "MESSAGES_DROPPED").then(|| count.parse::<u64>().expect(detail))
+        };
+        events.filter_map(sum).sum()
+    };
+    let deadline = Instant::now() + START_WITHIN;
+    while summed() != 25 {
+        assert!(
+            Instant::now() < deadline,
+            "the events have {} drops",
+            summed()
+        );
+        thread::sleep(Duration::from_millis(200));
+    }
+}
+
+#[test]
 fn the_event_for_a_dropped_oldest_message_names_its_topic() {
     let broker = (Broker::builder().nodes(1))
         .config("[[sinks]]\nkind = 'file'\npath = 'events'\ntypes = ['drops']\n")

@@ -130,7 +130,7 @@ impl Context {
         (services.diagnosis).remember_end(&client.tenant, client.client.as_str(), ended);
     }
 
-    /// Counts a dropped message in the metrics and in the node's history. Emits no event.
+    /// Counts a dropped message in the metrics and in the node's history. Its only event is the sum of drops.
     pub(crate) fn count_drop(&mut self, client: &ClientInfo, topic: &str, reason: Drop, why: &str) {
         self.metrics.dropped(reason);
         let (subject, dropped) = (subject(client, Some(topic)), Some(reason.of(1)));

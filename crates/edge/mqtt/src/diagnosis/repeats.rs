@@ -9,6 +9,7 @@ use ahash::RandomState;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
+use super::drop_sums::Cause;
 use super::history::Filed;
 
 /// Number of locks, so that threads seldom wait for each other.
@@ -21,6 +22,8 @@ const COUNTERS_MAX: usize = 512;
 pub(super) struct Repeated {
     /// `None` if the history does not keep this trouble.
     pub(super) filed: Option<Filed>,
+    /// Set if the occurrences are dropped messages.
+    pub(super) cause: Option<Cause>,
     pub(super) count: u64,
     /// The time of the latest occurrence, in milliseconds since 1970.
     pub(super) last_ms: u64,
@@ -49,11 +52,12 @@ impl Repeats {
     }
 
     /// Opens a counter, unless another thread has just done so.
-    pub(super) fn open(&self, key: u64, filed: Option<Filed>) {
+    pub(super) fn open(&self, key: u64, filed: Option<Filed>, cause: Option<Cause>) {
         let mut counters = self.parts[key as usize % PARTS].lock();
         if counters.len() < COUNTERS_MAX {
             counters.entry(key).or_insert(Repeated {
                 filed,
+                cause,
                 count: 0,
                 last_ms: 0,
             });

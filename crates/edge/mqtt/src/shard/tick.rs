@@ -45,7 +45,7 @@ impl Shard {
         }
         if cx.shard == 0 {
             cx.edge.refusals.advance(cx.now_ms);
-            cx.edge.services.diagnosis.advance();
+            cx.edge.services.diagnosis.advance(&cx.edge.services.events);
             (cx.edge.services.dist).tidy(cx.now_ms, cx.edge.mailboxes.connections());
         }
     }

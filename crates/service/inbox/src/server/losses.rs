@@ -100,15 +100,15 @@ impl Hub {
         });
     }
 
-    /// Counts messages that expired in a queue. They have no events.
+    /// Counts messages that expired in a queue. They have no events of their own.
     pub(crate) fn expired(&self, session: &SessionKey, messages: u64) {
         self.reporting.metrics.expired.add(messages);
         let why = format_args!("the message expired in the session's queue");
         self.lost(session, dropped("expired", messages), None, None, why);
     }
 
-    /// Counts copies of QoS 0 messages that offline sessions did not get. They have no events. The history gets one entry
-    /// for the whole tenant, because an entry for each sleeping device would push out the refusals and disconnects.
+    /// Counts copies of QoS 0 messages that offline sessions did not get. They have no events of their own. The history gets
+    /// one entry for the whole tenant, because an entry for each sleeping device would push out the refusals and disconnects.
     pub(crate) fn unqueued(&self, tenant: TenantNumber, copies: u64) {
         self.reporting.metrics.unqueued.add(copies);
         if let Some(tenant) = self.tenants.tenant(tenant) {
