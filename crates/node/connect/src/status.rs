@@ -39,10 +39,12 @@ pub(crate) enum Part {
     Consumer,
     /// The session that keeps the dead letters, until the first attempt to renew it has ended.
     LettersSession,
+    /// The route's session at the source, while it would drop messages at a limit.
+    SourceSession,
 }
 
 impl Part {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Source,
         Self::Target,
         Self::Inward,
@@ -55,6 +57,7 @@ impl Part {
         Self::Retained,
         Self::Consumer,
         Self::LettersSession,
+        Self::SourceSession,
     ];
 
     fn name(self) -> &'static str {
@@ -71,6 +74,7 @@ impl Part {
             "retained",
             "consumer",
             "letters_session",
+            "source_session",
         ][self as usize]
     }
 }

@@ -52,6 +52,8 @@ pub struct Opened {
     pub is_untold: bool,
     /// Whether the session is untold because it has lost messages.
     pub is_marked: bool,
+    /// Whether nobody has chosen limits for this persistent session, or what it does at a limit. False before cluster version 8.
+    pub has_tenant_limits: bool,
     /// The connection's number. It increases with each connection of the session.
     pub epoch: u64,
     /// The session's number. Each session of a client has a different one.

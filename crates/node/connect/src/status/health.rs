@@ -11,12 +11,20 @@ use super::{Fate, Part, Route};
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 const NEXT_AFTER: Duration = Duration::from_secs(1);
 
+const LIMITED_AT_SOURCE: &str = "the broker drops the route's messages when its session reaches the tenant's SessionInboxSize \
+    or SessionInboxBytes; run `bifrust-connect sessions`, so that the broker refuses publishers instead, and restart this program";
+
+const LIMITED_AT_TARGET: &str = "the other broker drops the route's messages when its session reaches the tenant's \
+    SessionInboxSize or SessionInboxBytes; run `bifrust client limit ID --refuse-publishers` there";
+
 /// Something that the operator should know, although the route goes on.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
     /// The session expiry is `None` if the broker has not lowered it.
     Subscribing {
         has_origin: bool,
+        /// Whether the session drops messages at a limit that nobody has chosen for it.
+        is_limited: bool,
         expiry_seconds: Option<u32>,
     },
     SessionLost,
@@ -65,6 +73,8 @@ pub(crate) struct Health {
     is_trouble_logged: Cell<bool>,
     /// Whether the last SUBSCRIBE asked for origins.
     subscribed: Cell<Option<bool>>,
+    /// Whether the last CONNACK said that the session drops messages at a limit.
+    is_limited: Cell<bool>,
 }
 
 impl Health {
@@ -76,6 +86,7 @@ impl Health {
             logged: RefCell::default(),
             is_trouble_logged: Cell::new(true),
             subscribed: Cell::new(None),
+            is_limited: Cell::new(false),
         }
     }
 
@@ -147,8 +158,12 @@ impl Health {
         match notice {
             Notice::Subscribing {
                 has_origin,
+                is_limited,
                 expiry_seconds,
-            } => self.subscribing(has_origin, expiry_seconds),
+            } => {
+                self.note_limit(is_limited);
+                self.subscribing(has_origin, expiry_seconds);
+            }
             Notice::RecordsLost { partition, offset } => {
                 self.route.sessions_lost.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%route, partition, offset, "Kafka no longer has this offset, so records may be lost; going on at the oldest one");
@@ -209,6 +224,20 @@ impl Health {
             Notice::StateRefused { topic, why } => {
                 tracing::warn!(%route, topic, "the state of the bridge is not published any more: {why}")
             }
+        }
+    }
+
+    /// The route goes on, because its session would only fill sooner otherwise.
+    fn note_limit(&self, is_limited: bool) {
+        let mut why = LIMITED_AT_TARGET;
+        if self.part == Part::Source {
+            why = LIMITED_AT_SOURCE;
+            let mut troubles = self.route.troubles.lock();
+            troubles.remove(&Part::SourceSession);
+            troubles.extend(is_limited.then(|| (Part::SourceSession, why.to_owned())));
+        }
+        if !self.is_limited.replace(is_limited) && is_limited {
+            tracing::error!(route = %self.route.name, part = %self.part.name(), "{why}");
         }
     }
 

@@ -82,6 +82,31 @@ fn a_dead_letter_waits_for_a_session_and_is_replayed_with_its_origin() {
 }
 
 #[test]
+fn a_session_that_would_drop_at_a_limit_of_its_tenant_names_the_missing_step() {
+    let (broker, (server, ..)) = (source(), service());
+    manage(&broker, "tenant set dev --setting SessionInboxSize=2");
+    let (api, _key) = api_keys(&broker, "dev");
+    let (source, route) = (broker.tcp(), http::route(&server));
+    let config = format!("[source]\nurl = \"mqtt://{source}\"\n{api}{route}");
+    let mut connector = Connector::start(&config, "1");
+    let mut readiness = String::new();
+    until("the route is ready or says why not", || {
+        readiness = connector.get("/readyz");
+        readiness.starts_with("HTTP/1.1 200") || readiness.contains("bifrust-connect sessions")
+    });
+    assert!(readiness.starts_with("HTTP/1.1 503"), "{readiness}");
+
+    assert_eq!(connector.run("sessions").code, 0);
+    assert!(connector.process.terminate().success());
+    let mut device = broker.connect(&Connect::v5("device"));
+    let codes = [(); 3].map(|()| device.publish(&Publish::new("t/a", "x").qos(1)));
+    assert_eq!(codes, [0, 0, 0x97]);
+    connector.process.revive();
+    connector.wait_ready();
+    connector.wait_for("delivered", 2);
+}
+
+#[test]
 fn more_bad_messages_in_a_row_than_the_source_sends_ahead_do_not_block_the_route() {
     let (broker, (server, ..)) = (source(), service());
     let keys = "batch_messages = 5\ndead_letters = \"discard\"\ntopics";

@@ -80,7 +80,7 @@ pub(super) fn apply(
         .map(|head| (Verdict::of(&head.meta, &command), head));
     match &verdict {
         Some((Verdict::Repeated, head)) if head.meta.owner == Some(command.owner) => {
-            return Reply::Attached(attached(head));
+            return Reply::Attached(attached(head, command.begins_untold));
         }
         Some((Verdict::Repeated | Verdict::Stale, _)) => return Reply::Fenced,
         Some((Verdict::OtherUser, _)) => return Reply::OtherUser,
@@ -171,6 +171,7 @@ fn transient(rows: &mut Rows<'_>, prefix: &Prefix, command: Attach) -> Reply {
         session_present: false,
         is_untold: false,
         is_marked: false,
+        has_tenant_limits: false,
         epoch,
         incarnation: epoch,
         is_durable: false,
@@ -315,15 +316,17 @@ fn finish(
     };
     let is_new = !head.meta.was_resumed;
     effects.push(Effect::Attached { ownership, is_new });
-    Reply::Attached(attached(head))
+    Reply::Attached(attached(head, command.begins_untold))
 }
 
-fn attached(head: &Head) -> Attached {
+/// `is_current` if the sender knows cluster version 8, and so can read all flags.
+fn attached(head: &Head, is_current: bool) -> Attached {
     let inbound = head.inbound.iter();
     Attached {
         session_present: head.meta.was_resumed,
         is_untold: head.meta.is_untold,
         is_marked: head.meta.is_untold && head.meta.marked_ms().is_some(),
+        has_tenant_limits: is_current && head.meta.limits == Default::default(),
         epoch: head.meta.epoch,
         incarnation: head.meta.incarnation,
         is_durable: true,

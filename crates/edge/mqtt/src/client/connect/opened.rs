@@ -6,7 +6,7 @@ use bifrust_inbox::{Opened, SessionRef, Settle};
 use bifrust_kv::Clock;
 use bifrust_model::{Event, EventKind, Hlc};
 use bifrust_mqtt_codec::origin::REQUEST;
-use bifrust_mqtt_codec::session::{KEPT, MARKED};
+use bifrust_mqtt_codec::session::{KEPT, LIMITED, MARKED};
 use bifrust_mqtt_codec::{
     Connack, ConnackProperties, Packet, Qos, REMAINING_LENGTH_MAX, ReasonCode, UserProperties,
     Version, encode_within,
@@ -64,7 +64,7 @@ impl Client<'_, Phase> {
             .registry
             .records_origin(accepted.tenant.number);
         if let Some(properties) = &mut connack.properties {
-            properties.user_properties = user_properties(&opened, records_origin);
+            properties.user_properties = user_properties(&opened, &accepted, records_origin);
         }
         let authenticated = Authenticated::new(
             connecting.exchange.take(),
@@ -274,10 +274,15 @@ fn session(
     }
 }
 
-fn user_properties(opened: &Opened, records_origin: bool) -> UserProperties {
+fn user_properties(opened: &Opened, accepted: &Accepted, records_origin: bool) -> UserProperties {
     let is_kept = opened.session_present && opened.is_untold;
     let kept = is_kept.then_some(if opened.is_marked { MARKED } else { KEPT });
-    let pairs = records_origin.then_some(REQUEST).into_iter().chain(kept);
+    let settings = &accepted.settings;
+    let has_limit = settings.session_inbox_size.is_some() || settings.session_inbox_bytes.is_some();
+    let limited = (has_limit && opened.has_tenant_limits).then_some(LIMITED);
+    let pairs = [records_origin.then_some(REQUEST), kept, limited]
+        .into_iter()
+        .flatten();
     UserProperties::from_pairs(pairs).unwrap_or_default()
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bifrust_mqtt_codec::origin::REQUEST;
-use bifrust_mqtt_codec::session::{KEPT, MARKED};
+use bifrust_mqtt_codec::session::{KEPT, LIMITED, MARKED};
 use bifrust_mqtt_codec::{Connack, Packet, Qos, ReasonCode, Version};
 
 use super::{Accepted, Reading, Session};
@@ -54,6 +54,7 @@ impl Session {
         if !self.subscriptions.is_empty() {
             self.notices.push(Notice::Subscribing {
                 has_origin,
+                is_limited: told.user_properties.iter().any(|it| it == LIMITED),
                 expiry_seconds: told.session_expiry,
             });
         }

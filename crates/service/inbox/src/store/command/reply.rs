@@ -96,6 +96,8 @@ pub(crate) struct Attached {
     pub(crate) is_untold: bool,
     /// Whether it does so because it has lost messages.
     pub(crate) is_marked: bool,
+    /// See [`crate::Opened::has_tenant_limits`].
+    pub(crate) has_tenant_limits: bool,
     pub(crate) epoch: u64,
     pub(crate) incarnation: u64,
     pub(crate) is_durable: bool,

@@ -78,6 +78,7 @@ const SESSION_PRESENT: u8 = 1;
 const IS_UNTOLD: u8 = 1 << 1;
 const IS_MARKED: u8 = 1 << 2;
 const HAS_RESERVED: u8 = 1 << 3;
+const HAS_TENANT_LIMITS: u8 = 1 << 4;
 
 /// Before cluster version 8, the flags were the truth value `session_present`.
 impl Field for Attached {
@@ -88,6 +89,7 @@ impl Field for Attached {
             flag(self.session_present, SESSION_PRESENT)
                 | flag(self.is_untold, IS_UNTOLD)
                 | flag(self.is_marked, IS_MARKED)
+                | flag(self.has_tenant_limits, HAS_TENANT_LIMITS)
                 | flag(self.reserved.is_some(), HAS_RESERVED),
         );
         self.epoch.put(out);
@@ -106,13 +108,16 @@ impl Field for Attached {
 
     fn take(from: &mut Reader) -> Result<Self, RecordError> {
         let flags = from.u8()?;
-        if flags & !(SESSION_PRESENT | IS_UNTOLD | IS_MARKED | HAS_RESERVED) != 0 {
+        if flags & !(SESSION_PRESENT | IS_UNTOLD | IS_MARKED | HAS_RESERVED | HAS_TENANT_LIMITS)
+            != 0
+        {
             return Err(RecordError::Invalid("flags"));
         }
         Ok(Self {
             session_present: flags & SESSION_PRESENT != 0,
             is_untold: flags & IS_UNTOLD != 0,
             is_marked: flags & IS_MARKED != 0,
+            has_tenant_limits: flags & HAS_TENANT_LIMITS != 0,
             epoch: Field::take(from)?,
             incarnation: Field::take(from)?,
             is_durable: Field::take(from)?,
@@ -147,6 +152,7 @@ mod tests {
                 session_present: flags[0],
                 is_untold: flags[2],
                 is_marked: flags[3],
+                has_tenant_limits: flags[1],
                 epoch: numbers[0],
                 incarnation: numbers[1],
                 is_durable: flags[1],
