@@ -312,7 +312,7 @@ fn each_reason_for_a_missing_message_is_found() {
     find("zero", "to=away", "problem qos0_offline");
     find("one", "to=away&qos=0", "problem qos0_offline");
     find("one", "to=away", "warning offline");
-    assert!(find("one", "to=away", "ok queue_has_room").contains("is not checked"));
+    find("one", "to=away", "ok queue_has_room");
     for _ in 0..3 {
         live.publish(&Publish::new("one", "x").qos(1));
     }

@@ -5,8 +5,10 @@ use bifrust_model::{SessionKey, TopicFilter};
 
 use super::Inbox;
 use crate::store::group::Action;
-use crate::store::{Command, MarkLoss};
-use crate::{GroupError, InboxError, PartitionKey, SessionRef};
+use crate::store::{Command, Holding, MarkLoss};
+use crate::{
+    GroupError, InboxError, PartitionKey, QueueSize, SessionLimits, SessionRef, StoredSession,
+};
 
 impl Inbox {
     /// Marks the session with this incarnation, so that its next CONNACK has Session Present 0. Its connection stays. Does
@@ -56,7 +58,26 @@ impl Inbox {
         (self.groups()).execute(first, Action::Missed, Box::new(replied));
     }
 
-    /// Whether all nodes know [`SessionLimits::drops_oldest`](crate::SessionLimits::drops_oldest).
+    /// Whether the disk or the tenant's quota leave a session's queue no room. `limits` are its own, or else those of its tenant.
+    /// A marked session counts as one that has to drain below half of its room.
+    pub fn lacks_room(
+        &self,
+        session: &StoredSession,
+        size: QueueSize,
+        limits: SessionLimits,
+    ) -> bool {
+        let doubling = u32::from(session.marked_ms.is_some());
+        let queue = Holding {
+            messages: size.messages << doubling,
+            bytes: size.bytes << doubling,
+            is_connected: session.owner.is_some(),
+            spares_quota: !limits.refuses_publishers && limits.bytes.is_none(),
+            incarnation: session.incarnation,
+        };
+        (self.hub().room(session.key.tenant)).is_some_and(|room| room.is_full(queue))
+    }
+
+    /// Whether all nodes know [`SessionLimits::drops_oldest`].
     pub fn can_drop_oldest(&self) -> bool {
         self.hub().marks_losses()
     }

@@ -53,7 +53,7 @@ const AT_QUOTA: &str = "Raise the tenant's quota, or use less of it.";
 const REFUSED_PUBLISH: &str = "If another entry names a quota or a full queue, that is the cause. Otherwise the broker was \
      overloaded or short of disk space: run `bifrust status`, and let the client try again.";
 
-const REFUSING_QUEUE: &str = "Let the receiver read its messages, and the publisher try again. If the queue is at a limit, \
+pub(super) const REFUSING_QUEUE: &str = "Let the receiver read its messages, and the publisher try again. If the queue is at a limit, \
      raise it with `bifrust client limit` or `bifrust group declare`. Otherwise the disk or the tenant's quota \
      TotalPersistentSessionSpaceBytes is short; `bifrust dashboard` shows the free space.";
 

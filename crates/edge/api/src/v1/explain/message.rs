@@ -497,12 +497,6 @@ impl Way<'_> {
             );
             let advice = "Check that the client reads and acknowledges its messages.";
             self.all.add(Level::Warning, "queue_lags", text, advice);
-        } else if found.stored.is_some() {
-            let text = format!(
-                "The receiver's queue has {size}, and has reached no limit. Whether the disk and the tenant's quota leave \
-                 it room is not checked."
-            );
-            self.all.ok("queue_has_room", text);
         } else {
             self.all.ok(
                 "queue_has_room",

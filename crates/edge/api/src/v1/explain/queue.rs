@@ -1,4 +1,4 @@
-//! Compares the queue of a client with the limits that apply to it.
+//! Compares the queue of a client with its limits, and with the room that the disk and the quota leave it.
 
 use bifrust_management::clients::{Found, Target};
 
@@ -34,6 +34,11 @@ impl Queue {
                 Some(settings.memory_queue_bytes()),
             ),
         };
+        let mut limits = own;
+        limits.bytes = bytes_max;
+        let inbox = &target.broker.services.inbox;
+        let lacks_room = (found.stored.as_ref().zip(details.stored_queue))
+            .is_some_and(|(session, size)| inbox.lacks_room(session, size, limits));
         let messages_max = messages_max.map(u64::from);
         let has_all_messages = messages_max.is_some_and(|max| messages >= max);
         let has_all_bytes = bytes_max.is_some_and(|max| bytes >= max);
@@ -41,9 +46,13 @@ impl Queue {
         let advice = if (has_all_messages && own.messages.is_some())
             || (has_all_bytes && own.bytes.is_some())
         {
-            advice::FULL_AT_OWN_LIMIT
+            Some(advice::FULL_AT_OWN_LIMIT)
+        } else if has_all_messages || has_all_bytes {
+            Some(advice::FULL_QUEUE)
+        } else if own.refuses_publishers {
+            lacks_room.then_some(advice::REFUSING_QUEUE)
         } else {
-            advice::FULL_QUEUE
+            lacks_room.then_some(advice::NO_ROOM)
         };
         Ok(Self {
             size: format!(
@@ -51,7 +60,7 @@ impl Queue {
                 of(messages_max),
                 of(bytes_max)
             ),
-            advice_if_full: (has_all_messages || has_all_bytes).then_some(advice),
+            advice_if_full: advice,
             has_limit: messages_max.is_some() || bytes_max.is_some(),
         })
     }
