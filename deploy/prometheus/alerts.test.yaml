@@ -19,8 +19,12 @@ tests:
     input_series:
       - {series: 'bifrust_failing_jobs{job="mqtt", instance="a"}', values: 0x10 2x49}
       - {series: 'bifrust_failing_jobs{job="mqtt", instance="b"}', values: 0x60}
+      - {series: 'bifrust_log_lines_dropped_total{job="mqtt", instance="b"}', values: 0x10 1+1x49}
     promql_expr_test:
-      - {eval_time: 10m, expr: 'ALERTS{alertname="BifrustJobFailing", alertstate="firing"}', exp_samples: []}
+      - {eval_time: 10m, expr: 'ALERTS{alertname=~"BifrustJobFailing|BifrustLogLinesDropped"}', exp_samples: []}
+      - eval_time: 11m
+        expr: 'sum by (job, instance) (ALERTS{alertname="BifrustLogLinesDropped", alertstate="firing"})'
+        exp_samples: [{labels: '{job="mqtt", instance="b"}', value: 1}]
       - eval_time: 11m
         expr: 'sum by (job, instance) (ALERTS{alertname="BifrustJobFailing", alertstate="firing"})'
         exp_samples: [{labels: '{job="mqtt", instance="a"}', value: 1}]

@@ -60,6 +60,12 @@ groups:
         annotations:
           summary: "A background job of {{ $labels.instance }} keeps failing or hangs."
           description: Run `bifrust status --check`. It names the job and its error.
+      - alert: BifrustLogLinesDropped
+        expr: increase(bifrust_log_lines_dropped_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops lines of its log."
+          description: Check the program that reads the node's stderr.
       - alert: BifrustNodeUnfit
         expr: bifrust_cluster_unfit == 1
         for: 1m
