@@ -12,7 +12,8 @@ use bifrust_model::{TenantNumber, TopicFilter};
 pub(crate) use self::concerns::listed;
 pub use self::concerns::{Concern, IF_FULL, concerns};
 pub use self::declaration::{
-    Ceiling, check_partitions, declaration_of, fields_of, group_filter, takes_more_disk,
+    Ceiling, check_joinable, check_partitions, declaration_of, fields_of, group_filter,
+    takes_more_disk,
 };
 use crate::broker::Broker;
 use crate::error::{Error, ErrorKind};

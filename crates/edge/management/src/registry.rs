@@ -10,7 +10,7 @@ use std::time::Duration;
 use bifrust_formats::fields::Time;
 use bifrust_formats::paging::Paging;
 use bifrust_formats::types::Page;
-use bifrust_model::TenantName;
+use bifrust_model::{DEFAULT_TENANT, TenantName};
 use bifrust_registry::{Author, Change, ChangeError, Item, Kind, Registry, Target};
 use bifrust_text::search::Search;
 use serde::Serialize;
@@ -108,6 +108,12 @@ pub async fn find(registry: &Registry, target: &Target) -> Result<Item, Error> {
 /// The error for an item that does not exist.
 pub fn missing(target: &Target) -> Error {
     let hint = match target.kind {
+        // Commands choose this tenant if they are given none.
+        Kind::Tenant
+            if (target.tenant.as_ref()).is_some_and(|it| it.as_str() == DEFAULT_TENANT) =>
+        {
+            "; name your tenant with --tenant, or run `bifrust tenant create default`"
+        }
         Kind::Tenant => "; `bifrust tenant create` creates it",
         Kind::User => " in the registry",
         Kind::Key if target.tenant.is_none() => {

@@ -81,6 +81,7 @@ pub use bifrust_transport::{
 };
 pub use chain::{AuthChain, ChainAnswer, Denial, Grant, NO_RULE, Permissions, RoleVerdict};
 pub use client::connect::user::{is_id_of_user, user_of_id};
+pub use client::subscribe::add::refusal_of_filter;
 pub use config::{CertificateTenant, Config, Listener, NoTenant, TcpKeepAlive};
 pub use diagnosis::{
     Audience, Cause, Diagnosis, Entry, MemberWait, Remembered, STALLED_MEMBER, Step, TooManyTraces,
@@ -101,7 +102,7 @@ pub use mailbox::Mailboxes;
 pub use metrics::{Durations, SLOW_LOGIN};
 pub use operator::{Kick, SubscriptionChange, SubscriptionOutcome};
 pub use others::{Figures, Handed, LiveSessions, OtherNodes, RoundNeed, take_parcel};
-pub use pressure::{BufferBudget, MemoryPressure, PausedPublishers, Restrictions};
+pub use pressure::{BufferBudget, MemoryPressure, MemoryUse, PausedPublishers, Restrictions};
 pub use runtime::listener::first_reserved;
 pub use runtime::{Bound, Server, start};
 pub use services::{Acls, Bans, Services};

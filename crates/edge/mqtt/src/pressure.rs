@@ -48,6 +48,18 @@ pub enum PausedPublishers {
     All,
 }
 
+/// The memory of the process, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryUse {
+    /// What the process and its sockets take.
+    pub used: u64,
+    /// What they could take at most.
+    pub ceiling: u64,
+}
+
+/// Measures the memory now; `None` without a ceiling. With true, the allocator first returns what it does not use.
+type MemoryMeter = dyn Fn(bool) -> Option<MemoryUse> + Send + Sync;
+
 /// A node's present [`Restrictions`], and counters of their effects. Clones share them.
 #[derive(Clone)]
 pub struct MemoryPressure(Arc<Shared>);
@@ -55,6 +67,8 @@ pub struct MemoryPressure(Arc<Shared>);
 struct Shared {
     restrictions: Mutex<Restrictions>,
     spare: Mutex<Option<i64>>,
+    meter: Mutex<Option<Arc<MemoryMeter>>>,
+    requests: Counter,
     connections: Counter,
     subscriptions: Counter,
     backups: Counter,
@@ -83,6 +97,8 @@ impl MemoryPressure {
         Self(Arc::new(Shared {
             restrictions: Mutex::default(),
             spare: Mutex::default(),
+            meter: Mutex::default(),
+            requests: refusals("api"),
             connections: refusals("connection"),
             subscriptions: refusals("subscription"),
             backups: refusals("backup"),
@@ -133,6 +149,22 @@ impl MemoryPressure {
 
     pub(crate) fn spare(&self) -> Option<i64> {
         *self.0.spare.lock()
+    }
+
+    /// Sets how [`Self::shortage`] measures. With true, the meter first lets the allocator return what it does not use.
+    pub fn set_meter(&self, meter: impl Fn(bool) -> Option<MemoryUse> + Send + Sync + 'static) {
+        *self.0.meter.lock() = Some(Arc::new(meter));
+    }
+
+    /// The present use, if a request to the API would pass this percentage of the ceiling with `bytes` more. Counts the
+    /// refusal. This measures anew, because one request can take hundreds of megabytes between two samples of the guard.
+    pub fn shortage(&self, bytes: u64, percent: u64) -> Option<MemoryUse> {
+        let meter = self.0.meter.lock().clone()?;
+        let is_short = |it: &MemoryUse| it.used.saturating_add(bytes) > it.ceiling / 100 * percent;
+        meter(false).filter(is_short)?;
+        let short = meter(true).filter(is_short)?;
+        self.0.requests.add(1);
+        Some(short)
     }
 
     /// Whether a new backup is refused. Counts the refusal.

@@ -1,7 +1,7 @@
 //! Makes a node refuse work before the kernel kills it for lack of memory.
 //!
 //! ```text
-//! /proc, cgroups -> measure -> policy -> MemoryPressure -> listeners, shards, backups, health
+//! /proc, cgroups -> measure -> policy -> MemoryPressure -> listeners, shards, backups, API, health
 //! ```
 //!
 //! The guard closes no client that reads, moves no leader and leaves the node ready. Each of these would pass the load to
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bifrust_cluster::{Cluster, NodeId};
 use bifrust_config::internal;
-use bifrust_mqtt::{Mailboxes, MemoryPressure, Restrictions, Services};
+use bifrust_mqtt::{Mailboxes, MemoryPressure, MemoryUse, Restrictions, Services};
 use bifrust_plugin_api::{Gauge, Meter};
 use tokio::time::sleep;
 
@@ -111,9 +111,17 @@ impl Guard {
         loop {
             let buffered = sockets.measure(&read, room);
             let connections = self.mailboxes.connections();
-            let take_sample = || measure(&read, &files(), self.configured, connections, buffered);
+            let configured = self.configured;
+            let take_sample = move || measure(&read, &files(), configured, connections, buffered);
             let mut sample = take_sample();
             let Allocator { release, set_tight } = self.allocator;
+            self.pressure.set_meter(move |releases| {
+                if let Some(release) = release.filter(|_| releases) {
+                    release();
+                }
+                let Sample { used, ceiling, .. } = take_sample();
+                ceiling.map(|ceiling| MemoryUse { used, ceiling })
+            });
             if let Some((set_tight, is_tight)) = set_tight.zip(policy.change_of_tightness(sample)) {
                 set_tight(is_tight);
             }

@@ -118,7 +118,7 @@ async fn get_group(
         (status = 201, description = "The group was not declared before", body = Group),
         (status = 200, description = "The group existed, and has the new declaration", body = Group),
         (status = 404, description = "The tenant does not exist"),
-        (status = 409, description = "The order or the partitions cannot change in this way")))]
+        (status = 409, description = "The order or the partitions cannot change in this way, or no client could subscribe to the filter")))]
 async fn declare_group(
     State(api): State<ApiState>,
     Running(broker): Running,
@@ -155,10 +155,8 @@ async fn declare_group(
     if let Some(why) = before.and_then(|it| it.conflict(&new)) {
         return Err(Problem::conflict(format!("{:?}: {why}", filter.as_str())));
     }
-    if before.is_none() && !settings.shared_subscription_enabled {
-        return Err(Problem::conflict(
-            "no client could join the group, because the tenant's setting SharedSubscriptionEnabled is off",
-        ));
+    if before.is_none() {
+        groups::check_joinable(&filter, &settings).map_err(Problem::conflict)?;
     }
     check_partitions(others.iter().map(|it| &it.declaration).chain([&new]))
         .map_err(Problem::conflict)?;

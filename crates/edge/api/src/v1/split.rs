@@ -104,11 +104,7 @@ async fn split_range(
             "this node is in no cluster, so it has one range per service; only a cluster splits ranges",
         ));
     }
-    let tenant = broker.find_tenant(&name).await?.ok_or_else(|| {
-        Problem::not_found(format!(
-            "there is no tenant {name}; create it with `bifrust tenant create`"
-        ))
-    })?;
+    let tenant = broker.existing_tenant(&name).await?;
     let keys = place.keys(tenant.number)?;
     let new_ranges = split_at(&broker, &slot, service, keys).await?;
     Ok(Json(SplitReport { new_ranges }))

@@ -22,6 +22,10 @@ pub use self::values::{Fields, fields_of_json, is_shown, shown_parameter};
 const OF_KIND_MAX: usize = 50;
 const OF_KIND_BYTES_MAX: usize = 8 << 10;
 
+/// The records of all tenants of one request describe changes of at most this size, as JSON, and count further ones. A
+/// document can change a hundred thousand tenants.
+const OF_TENANTS_BYTES_MAX: usize = 4 << 20;
+
 tokio::task_local! {
     static NOTES: RefCell<Notes>;
 }
@@ -35,6 +39,8 @@ pub struct Notes {
     pub changes: ChangeList,
     /// The part of the changes that concerns each tenant.
     pub of_tenants: HashMap<TenantName, ChangeList>,
+    /// The size of the changes that `of_tenants` describes.
+    of_tenants_bytes: usize,
     /// Work that goes on after the response.
     pub background: Option<JoinHandle<Self>>,
 }
@@ -56,23 +62,26 @@ impl ChangeList {
         count < OF_KIND_MAX && bytes < OF_KIND_BYTES_MAX
     }
 
-    fn add(&mut self, change: &Prepared) {
+    /// Returns the size of the description.
+    fn add(&mut self, change: &Prepared, may_describe: bool) -> usize {
         let kind = change.kind.name();
         let Some(difference) = change
             .difference
             .as_ref()
-            .filter(|_| self.has_room(change.kind))
+            .filter(|_| may_describe && self.has_room(change.kind))
         else {
             *self
                 .counted
                 .entry(format!("{} {kind}", change.action))
                 .or_default() += 1;
-            return;
+            return 0;
         };
         let (count, bytes) = self.used.entry(kind).or_default();
         *count += 1;
-        *bytes += serde_json::to_vec(difference).map_or(0, |json| json.len());
+        let size = serde_json::to_vec(difference).map_or(0, |json| json.len());
+        *bytes += size;
         self.described.push(difference.clone());
+        size
     }
 }
 
@@ -136,13 +145,11 @@ pub(crate) fn note_changes(changes: &[Prepared]) {
     let _ = NOTES.try_with(|notes| {
         let notes = &mut *notes.borrow_mut();
         for change in changes {
-            notes.changes.add(change);
+            notes.changes.add(change, true);
             if let Some(tenant) = &change.tenant {
-                notes
-                    .of_tenants
-                    .entry(tenant.clone())
-                    .or_default()
-                    .add(change);
+                let has_room = notes.of_tenants_bytes < OF_TENANTS_BYTES_MAX;
+                let own = notes.of_tenants.entry(tenant.clone()).or_default();
+                notes.of_tenants_bytes += own.add(change, has_room);
             }
         }
     }); // Outside of `collect`, nothing was prepared.

@@ -50,7 +50,7 @@ impl Broker {
     /// Like [`Self::find_tenant`], but a missing tenant is an error.
     pub async fn existing_tenant(&self, name: &TenantName) -> Result<Arc<Tenant>, Error> {
         let tenant = self.find_tenant(name).await?;
-        tenant.ok_or_else(|| Error::not_found(format!("the tenant {name} does not exist")))
+        tenant.ok_or_else(|| crate::registry::missing(&bifrust_registry::Target::tenant(name)))
     }
 
     /// Publishes a message; the result says whether a subscription matched.

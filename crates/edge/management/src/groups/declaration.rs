@@ -88,6 +88,17 @@ pub fn group_filter(text: &str) -> Result<TopicFilter, Error> {
     Ok(filter)
 }
 
+/// Fails for the filter of a new group if the tenant's settings let no client subscribe to it.
+pub fn check_joinable(filter: &TopicFilter, settings: &Settings) -> Result<(), String> {
+    match bifrust_mqtt::refusal_of_filter(filter, settings) {
+        None => Ok(()),
+        Some((_, setting)) => Err(format!(
+            "no client could join the group, because the tenant's setting {setting} does not allow its filter; change the \
+             filter or the setting"
+        )),
+    }
+}
+
 /// The declaration that results if `fields` change `before`. A new group gets defaults within the ceiling, or
 /// what its automatic queue has if that is more.
 pub fn declaration_of(

@@ -254,12 +254,10 @@ fn judge(
     )
 }
 
-/// The reason code and the setting, if the tenant's settings do not allow a subscription.
-pub(crate) fn refusal_of(
+/// The reason code and the setting, if the tenant's settings let no client subscribe to a filter.
+pub fn refusal_of_filter(
     filter: &TopicFilter,
-    options: &SubscriptionOptions,
     settings: &Settings,
-    records_origin: bool,
 ) -> Option<(ReasonCode, &'static str)> {
     let is_group_too_long = matches!(filter.scope(), FilterScope::Share(group) | FilterScope::OrderedShare(group)
         if group.len() > settings.max_topic_length as usize);
@@ -282,6 +280,20 @@ pub(crate) fn refusal_of(
             ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED,
             "WildcardSubscriptionEnabled",
         ))
+    } else {
+        None
+    }
+}
+
+/// The same for a subscription with its options.
+pub(crate) fn refusal_of(
+    filter: &TopicFilter,
+    options: &SubscriptionOptions,
+    settings: &Settings,
+    records_origin: bool,
+) -> Option<(ReasonCode, &'static str)> {
+    if let Some(refusal) = refusal_of_filter(filter, settings) {
+        Some(refusal)
     } else if origin::subscription_id(options).is_some()
         && !settings.subscription_identifier_enabled
     {
