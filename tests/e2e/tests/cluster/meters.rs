@@ -161,6 +161,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "bifrust_kv_log_mismatches_total",
         "tests/e2e/tests/cluster/replicas.rs",
     ),
+    ("bifrust_failing_jobs", "tests/e2e/tests/node/jobs.rs"),
     (
         "bifrust_kv_stuck_replicas",
         "tests/e2e/tests/cluster/links.rs",
