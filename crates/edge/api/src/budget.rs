@@ -3,6 +3,7 @@
 //! A request has a [`Charge`] from its header until its response has been sent, or until its operation has ended if the
 //! caller has gone. The charge grows before the memory is used, so a body that has no room stays in the socket.
 
+pub(crate) mod ceiling;
 mod ledger;
 mod sizes;
 mod turns;

@@ -15,7 +15,7 @@ use bifrust_model::TenantName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::body::{Body, reserve_for_body, with_json};
+pub(crate) use self::body::{Body, reserve_for_body, structure_bytes, with_json};
 use crate::handler::ApiState;
 use crate::problem::Problem;
 

@@ -47,6 +47,8 @@ const REUSE_FOR: Duration = Duration::from_secs(20);
 const REUSE_BYTES_MAX: usize = 256 << 10;
 /// Maximum duration of a connection, so that slow clients do not block others. Each request has at least 60 s of it.
 const LIFETIME: Duration = Duration::from_secs(85);
+/// The further time for a request that is [prolonged](Place::prolong).
+const PROLONGED_BY: Duration = Duration::from_hours(1);
 /// Maximum time without the complete header of a request, from the beginning of the connection or the last response.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Bytes of a response that may wait in the socket. The rest stays in the process, where it is charged to the caller.
@@ -309,7 +311,7 @@ pub(crate) struct Held {
     /// When the connection is closed if no complete request arrives.
     end: Pin<Box<Sleep>>,
     silence: Duration,
-    /// When the connection is closed in any case.
+    /// When the connection is closed, unless its request is prolonged.
     last: Instant,
     written_at: Instant,
     /// Whether the last write has found the socket full.
@@ -333,9 +335,10 @@ impl Held {
         if self.place.poll_lost(context).is_ready() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
+        let last = self.last + PROLONGED_BY * u32::from(self.place.is_prolonged());
         let end = match self.place.idle_since() {
-            Some(since) => self.last.min(since.max(self.written_at) + self.silence),
-            None => self.last,
+            Some(since) => last.min(since.max(self.written_at) + self.silence),
+            None => last,
         };
         if self.end.deadline() != end {
             self.end.as_mut().reset(end);

@@ -1,26 +1,29 @@
 //! The document of the declared state, in TOML or JSON.
 
-use std::collections::BTreeSet;
+mod export;
+mod sections;
+mod source;
 
-use bifrust_model::TenantName;
 use bifrust_objects::fields::{
     AuthorityFields, BanFields, ChainFields, HostFields, JoinRuleFields, MethodFields, SinkFields,
     TopicRoleFields,
 };
-use bifrust_objects::{Fields, is_default_role, shown_fields, stored_fields};
-use bifrust_providers::{decode_text, explain_lookalike};
-use bifrust_registry::{Item, Kind, Placement, Registry, Target};
-use bifrust_text::json;
+use bifrust_objects::{Fields, is_default_role, stored_fields};
+use bifrust_registry::{Item, Kind, Placement, Target};
 use serde::{Deserialize, Serialize};
-use toml::de::{DeTable, DeValue};
 use utoipa::ToSchema;
 
+pub use self::export::export;
+pub use self::source::{Mistake, Source};
 use crate::fields::{
     AclRule, KeyHash, KeyName, Labels, NodeName, NodeRole, PasswordHash, PlanName, Quotas, Rule,
     Scram, Settings, Table, Tenant, Time, UserName, Weight,
 };
-use crate::plans::{self, fields_of};
+use crate::packed::Packed;
 use crate::types::{GroupFields, PlanFields, Role, WrittenLimit};
+
+/// Maximum size of a document in bytes. A million users with short rules take 150 MiB.
+pub const DOCUMENT_BYTES_MAX: usize = 512 << 20;
 
 /// The objects of one kind, by name.
 pub type Objects = Table<String, Fields>;
@@ -74,7 +77,7 @@ pub struct DeclaredState {
     /// Tenants by name.
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, DeclaredTenant>)]
-    pub tenants: Table<Tenant, DeclaredTenant>,
+    pub tenants: Table<Tenant, Box<DeclaredTenant>>,
     /// API keys for all tenants, by name.
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, DeclaredKey>)]
@@ -116,7 +119,7 @@ pub struct DeclaredTenant {
     /// Users by name.
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, DeclaredUser>)]
-    pub users: Table<UserName, DeclaredUser>,
+    pub users: Table<UserName, Packed<DeclaredUser>>,
     /// API keys for only this tenant, by name.
     #[serde(skip_serializing_if = "Table::is_empty")]
     #[schema(value_type = BTreeMap<String, DeclaredKey>)]
@@ -243,245 +246,23 @@ impl PlacementRoles {
 }
 
 impl DeclaredState {
-    /// The users and authorities that have `default_roles_only`.
-    pub fn without_rules(&self) -> BTreeSet<Target> {
-        let mut found = BTreeSet::new();
-        for (Tenant(name), tenant) in &self.tenants.0 {
-            for (user, declared) in &tenant.users.0 {
-                if declared.default_roles_only {
-                    found.insert(Target::user(name, &user.0));
-                }
-            }
-            for (authority, fields) in &tenant.authorities.0 {
-                if fields.get(DEFAULT_ROLES_ONLY).is_some_and(|it| *it == true) {
-                    found.insert(Target::new(Some(name), Kind::Authority, authority));
-                }
-            }
+    fn owner(&self, target: &Target) -> Option<&DeclaredTenant> {
+        let tenant = self.tenants.0.get(&Tenant(target.tenant.clone()?))?;
+        Some(&**tenant)
+    }
+
+    /// The user that the document has for this target.
+    pub fn user(&self, target: &Target) -> Option<DeclaredUser> {
+        let tenant = self.owner(target).filter(|_| target.kind == Kind::User)?;
+        Some((tenant.users.0.get(&UserName(target.name.clone())))?.unpack())
+    }
+
+    /// Whether this user or authority has `default_roles_only`.
+    pub fn has_default_roles_only(&self, target: &Target) -> bool {
+        if target.kind != Kind::Authority {
+            return self.user(target).is_some_and(|it| it.default_roles_only);
         }
-        found
+        let fields = (self.owner(target)).and_then(|it| it.authorities.0.get(&target.name));
+        (fields.and_then(|it| it.get(DEFAULT_ROLES_ONLY))).is_some_and(|it| *it == true)
     }
-
-    /// The users that have `bind_client_id`, whether it is true or false.
-    pub fn with_binding(&self) -> BTreeSet<Target> {
-        let mut found = BTreeSet::new();
-        for (Tenant(name), tenant) in &self.tenants.0 {
-            for (user, declared) in &tenant.users.0 {
-                if declared.bind_client_id.is_some() {
-                    found.insert(Target::user(name, &user.0));
-                }
-            }
-        }
-        found
-    }
-
-    /// Everything in the registry. Groups are not stored there.
-    pub fn of(registry: &Registry) -> Self {
-        let tenants = registry.tenants(None, usize::MAX).into_iter();
-        let tenants = tenants.map(|tenant| {
-            let state = registry.state(tenant.number);
-            let own = |kind| objects(registry, Some(&tenant.name), kind);
-            let chain = registry.get(&Target::new(Some(&tenant.name), Kind::Chain, ""));
-            // Without a default role, `apply` creates a user or an authority without rules only if the document says so.
-            let roles = registry.list(&Target::new(Some(&tenant.name), Kind::Role, ""), usize::MAX);
-            let marks = !roles.iter().any(|(_, item)| allows_by_default(item));
-            let mut authorities = own(Kind::Authority);
-            for fields in authorities.0.values_mut() {
-                if marks && has_no_list(fields) {
-                    fields.insert(DEFAULT_ROLES_ONLY.to_owned(), true.into());
-                }
-            }
-            let declared = DeclaredTenant {
-                suspended: state.is_suspended.then_some(true),
-                weight: Weight::of(&state),
-                settings: Settings::of(&state.settings),
-                quotas: Quotas::of(&state.quotas),
-                plan: state.plan.clone().map(PlanName),
-                labels: Labels::of(&state),
-                chosen_settings: Settings::of(&state.chosen),
-                hosts: own(Kind::Host),
-                authorities,
-                methods: own(Kind::Method),
-                chain: chain.as_ref().and_then(Item::object).map(shown_fields),
-                sinks: own(Kind::Sink),
-                bans: own(Kind::Ban),
-                roles: own(Kind::Role),
-                groups: Table::default(),
-                join_rules: own(Kind::JoinRule),
-                users: users(registry, &tenant.name, marks),
-                keys: keys(registry, Some(&tenant.name)),
-            };
-            (Tenant(tenant.name.clone()), declared)
-        });
-        let rules = registry.list(&Target::new(None, Kind::Placement, ""), usize::MAX);
-        let rules = rules.into_iter().filter_map(|(node, item)| {
-            let Item::Placement(rule) = item else {
-                return None;
-            };
-            let roles = rule.roles.into_iter().map(NodeRole).collect();
-            Some((NodeName(node), PlacementRoles { roles }))
-        });
-        let plans = registry.list(&Target::plan(""), usize::MAX).into_iter();
-        Self {
-            plans: plans
-                .map(|(name, item)| (PlanName(name), fields_of(&plans::stored(Some(&item)))))
-                .collect(),
-            bans: objects(registry, None, Kind::Ban),
-            tenants: tenants.collect(),
-            keys: keys(registry, None),
-            placement: rules.collect(),
-        }
-    }
-}
-
-fn objects(registry: &Registry, owner: Option<&TenantName>, kind: Kind) -> Objects {
-    let all = registry
-        .list(&Target::new(owner, kind, ""), usize::MAX)
-        .into_iter();
-    all.filter_map(|(name, item)| Some((name, shown_fields(item.object()?))))
-        .collect()
-}
-
-fn users(registry: &Registry, tenant: &TenantName, marks: bool) -> Table<UserName, DeclaredUser> {
-    let rules = |texts: Vec<String>| texts.into_iter().map(Rule).collect();
-    let all = registry.list(&Target::user(tenant, ""), usize::MAX);
-    let users = all.into_iter().filter_map(|(name, item)| {
-        let default_roles_only = marks && lacks_rules(&item);
-        let Item::User(user) = item else {
-            return None;
-        };
-        let declared = DeclaredUser {
-            default_roles_only,
-            bind_client_id: crate::binding::shown(&user),
-            password_hash: Some(PasswordHash(user.password_hash)),
-            scram: user.scram.map(Scram),
-            publish: user.publish.map(rules),
-            subscribe: user.subscribe.map(rules),
-            roles: user.roles,
-            acl: user
-                .acl
-                .map(|texts| texts.into_iter().map(AclRule).collect()),
-        };
-        Some((UserName(name), declared))
-    });
-    users.collect()
-}
-
-fn keys(registry: &Registry, tenant: Option<&TenantName>) -> Table<KeyName, DeclaredKey> {
-    let all = registry.list(&Target::key(tenant, ""), usize::MAX);
-    let keys = all.into_iter().filter_map(|(name, item)| {
-        let Item::Key(key) = item else {
-            return None;
-        };
-        let declared = DeclaredKey {
-            role: key.role.into(),
-            secret_sha256: Some(KeyHash::of(&key.hash)),
-            expires_at: key.expires_at.map(Time),
-        };
-        Some((KeyName(name), declared))
-    });
-    keys.collect()
-}
-
-/// A mistake that shows only when the document is compared with the registry.
-#[derive(Debug)]
-pub struct Mistake {
-    /// The keys that lead to the table.
-    pub path: Vec<String>,
-    /// What is wrong.
-    pub message: String,
-}
-
-/// Applies [`json::check`] to the keys of a TOML table, because they too become members of a [`serde_json::Value`].
-fn check_keys(table: &DeTable<'_>) -> serde_json::Result<()> {
-    fn check_value(value: &DeValue<'_>) -> serde_json::Result<()> {
-        match value {
-            DeValue::Table(table) => check_keys(table),
-            DeValue::Array(items) => items.iter().try_for_each(|it| check_value(it.get_ref())),
-            _ => Ok(()),
-        }
-    }
-    table.iter().try_for_each(|(key, value)| {
-        json::check(format!("{}:", serde_json::to_string(key.get_ref())?).as_bytes())?;
-        check_value(value.get_ref())
-    })
-}
-
-/// The text of a document. Its errors have the form `line 7: KEY: MESSAGE`, without the parts that are unknown.
-pub struct Source(String);
-
-impl Source {
-    /// Finds the encoding of a file, and decodes it.
-    pub fn decode(bytes: Vec<u8>) -> Result<Self, String> {
-        let text = decode_text(bytes).map(Self);
-        text.map_err(|error| located(Some(error.line), "", error.message))
-    }
-
-    /// Reads the text as JSON or TOML.
-    pub fn parse(&self) -> Result<DeclaredState, String> {
-        if self.is_json() {
-            self.parse_json()
-        } else {
-            self.parse_toml()
-        }
-    }
-
-    /// No TOML document begins with a brace.
-    fn is_json(&self) -> bool {
-        self.0.trim_start().starts_with('{')
-    }
-
-    fn parse_json(&self) -> Result<DeclaredState, String> {
-        let describe = |key: &str, error: &serde_json::Error| {
-            let message = error.to_string();
-            let message = message
-                .rsplit_once(" at line ")
-                .map_or(&*message, |it| it.0);
-            located(Some(error.line()), key, message)
-        };
-        json::check(self.0.as_bytes()).map_err(|error| error.to_string())?;
-        let mut parser = serde_json::Deserializer::from_str(&self.0);
-        let state = serde_path_to_error::deserialize(&mut parser);
-        let state = state.map_err(|error| describe(&error.path().to_string(), error.inner()))?;
-        parser.end().map_err(|error| describe("", &error))?;
-        Ok(state)
-    }
-
-    fn parse_toml(&self) -> Result<DeclaredState, String> {
-        let describe = |key: &str, error: &toml::de::Error| {
-            let at = error.span().map(|span| span.start);
-            let hint = at.map(|at| explain_lookalike(&self.0, at));
-            let message = error.message().replace('\n', "; ") + &hint.unwrap_or_default();
-            located(at.map(|at| self.line(at)), key, &message)
-        };
-        let document = DeTable::parse(&self.0).map_err(|error| describe("", &error))?;
-        check_keys(document.get_ref()).map_err(|error| error.to_string())?;
-        let state = serde_path_to_error::deserialize(toml::Deserializer::from(document));
-        state.map_err(|error| describe(&error.path().to_string(), error.inner()))
-    }
-
-    /// The message of a mistake, with its line and key.
-    pub fn locate(&self, mistake: &Mistake) -> String {
-        let line = || {
-            let document = DeTable::parse(&self.0).ok()?;
-            let (mut table, mut at) = (document.get_ref(), None);
-            for key in &mistake.path {
-                let (key, value) = table.get_key_value(key.as_str())?;
-                (table, at) = (value.get_ref().as_table()?, Some(key.span().start));
-            }
-            Some(self.line(at?))
-        };
-        located(line(), &mistake.path.join("."), &mistake.message)
-    }
-
-    fn line(&self, at: usize) -> usize {
-        self.0.bytes().take(at).filter(|it| *it == b'\n').count() + 1
-    }
-}
-
-fn located(line: Option<usize>, key: &str, message: &str) -> String {
-    let line = line.map(|line| format!("line {line}: "));
-    // The path has `?` for a key that could not be read, and is `.` at the top.
-    let key = key.trim_end_matches(['?', '.']);
-    let joint = if key.is_empty() { "" } else { ": " };
-    format!("{}{key}{joint}{message}", line.unwrap_or_default())
 }

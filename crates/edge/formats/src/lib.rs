@@ -8,6 +8,7 @@
 //! | [`declared_state`], [`difference`] | the document of `bifrust apply`, and the description of a change |
 //! | [`types`], [`paging`] | the JSON of the management API and of `--json` |
 //! | [`fields`], [`plans`], [`binding`] | the checked names and values that these formats share |
+//! | [`room`], [`packed`], [`lazy`] | what keeps large files within the memory of a node |
 
 mod amounts;
 pub mod binding;
@@ -17,7 +18,10 @@ pub mod fields;
 pub mod foreign_file;
 #[doc(hidden)]
 pub mod fuzz;
+pub mod lazy;
+pub mod packed;
 pub mod paging;
 pub mod plans;
+pub mod room;
 pub mod types;
 pub mod user_table;

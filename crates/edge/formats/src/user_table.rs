@@ -123,6 +123,13 @@ struct Collector<'a> {
     stretches: Option<Vec<parts::Stretch>>,
 }
 
+/// About the memory that [`read`] and the check of its rows take, besides the file.
+pub fn memory_for(file: &[u8]) -> usize {
+    const ROW_BYTES: usize = 512;
+    let rows = file.iter().filter(|it| matches!(it, b'\n' | b'\r' | b'{'));
+    2 * file.len() + rows.take(USERS_MAX).count() * ROW_BYTES
+}
+
 /// Reads a file of either format.
 pub fn read(bytes: Vec<u8>, options: &HashOptions) -> Table {
     let mut collector = Collector::new(options, None);

@@ -1,6 +1,7 @@
 //! How large the request and the response of each operation can be.
 
 use axum::http::Method;
+use bifrust_formats::declared_state::DOCUMENT_BYTES_MAX;
 
 const MIB: usize = 1 << 20;
 
@@ -20,8 +21,8 @@ const BODIES: [(&str, usize); 9] = [
     ("/v1/tenants/{tenant}/restore", 4 * MIB),
     // `bifrust user import` sends a larger file in parts.
     ("/v1/tenants/{tenant}/user-import", 32 * MIB),
-    ("/v1/state/diff", 32 * MIB),
-    ("/v1/state/apply", 32 * MIB),
+    ("/v1/state/diff", DOCUMENT_BYTES_MAX),
+    ("/v1/state/apply", DOCUMENT_BYTES_MAX),
 ];
 
 /// Reads that collect much data from the registry, the stores or all nodes.

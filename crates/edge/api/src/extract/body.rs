@@ -7,6 +7,7 @@ use axum::body::{BodyDataStream, HttpBody as _};
 use axum::extract::{FromRequest, Request};
 use axum::http::{StatusCode, header};
 use bifrust_formats::fields::Time;
+use bifrust_formats::room::Room;
 use bifrust_management::access::caller::Caller;
 use bifrust_management::access::holder::Holder;
 use bifrust_management::audit::notes::{self, Fields};
@@ -15,7 +16,7 @@ use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
 use super::Json;
-use crate::budget::{Charge, Sizes, Turns};
+use crate::budget::{Charge, Sizes, Turns, ceiling};
 use crate::handler::ApiState;
 use crate::problem::Problem;
 
@@ -34,8 +35,14 @@ const VALUE_BYTES: usize = 64;
 /// Maximum of that memory for a request of a tenant. No valid item of the registry needs as much.
 const STRUCTURE_BYTES_MAX: usize = 8 << 20;
 
-/// How long the rest of a refused body is read and discarded, and the buffer that this takes. Many clients do not read a
-/// response before they have sent the whole request.
+/// A larger body, and more memory for JSON values than a tenant gets, have to fit below the node's memory ceiling.
+const BUDGETED_BYTES_MAX: usize = 4 << 20;
+
+/// Maximum time between two pieces of a body.
+const PIECE_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long the rest of a refused body is read and discarded, for each 8 MiB that the operation takes, and the buffer for
+/// that. Many clients do not read a response before they have sent the whole request.
 const DISCARD_FOR: Duration = Duration::from_secs(1);
 const DISCARD_BYTES: usize = 512 << 10;
 
@@ -49,19 +56,26 @@ struct Admitted {
     caller: Caller,
     charge: Arc<Charge>,
     body_max: usize,
+    room: Room,
 }
 
 impl Admitted {
-    fn of(request: &Request) -> Result<Self, Problem> {
+    fn of(request: &Request, room: Room) -> Result<Self, Problem> {
         let extensions = request.extensions();
         let all = || {
             Some(Self {
                 caller: extensions.get::<Caller>()?.clone(),
                 charge: extensions.get::<Arc<Charge>>()?.clone(),
                 body_max: extensions.get::<Sizes>()?.body_max,
+                room,
             })
         };
         all().ok_or_else(|| Problem::forbidden("the request is not authenticated"))
+    }
+
+    fn within_ceiling(request: &Request, api: &ApiState) -> Result<Self, Problem> {
+        let room = (api.broker.get()).map_or_else(Room::unlimited, |it| ceiling::room(&it));
+        Self::of(request, room)
     }
 
     async fn read(&self, request: Request, api: &ApiState) -> Result<Bytes, Problem> {
@@ -72,7 +86,8 @@ impl Admitted {
         if read.is_err() && !waits_for_leave {
             self.charge.set(DISCARD_BYTES);
             let discard = async { while let Some(Ok(_)) = rest.next().await {} };
-            let _ = tokio::time::timeout(DISCARD_FOR, discard).await; // The connection is closed otherwise.
+            let time = DISCARD_FOR * u32::try_from(self.body_max.div_ceil(8 << 20)).unwrap_or(1);
+            let _ = tokio::time::timeout(time, discard).await; // The connection is closed otherwise.
         }
         self.charge.end_transfer();
         let bytes = read?;
@@ -88,10 +103,15 @@ impl Admitted {
         let mut bytes = Vec::new();
         self.make_room(&mut bytes, declared).await?;
         self.charge.begin_transfer();
-        while let Some(piece) = body.next().await {
-            let piece = piece.map_err(|error| {
-                Problem::invalid(format!("the body has not arrived completely: {error}"))
-            })?;
+        let cut_off = |why: &dyn std::fmt::Display| {
+            Problem::invalid(format!("the body has not arrived completely: {why}"))
+        };
+        loop {
+            let next = tokio::time::timeout(PIECE_WITHIN, body.next()).await;
+            let Some(piece) = next.map_err(|_| cut_off(&"its sender has stopped"))? else {
+                break;
+            };
+            let piece = piece.map_err(|error| cut_off(&error))?;
             self.make_room(&mut bytes, piece.len()).await?;
             bytes.extend_from_slice(&piece);
         }
@@ -106,6 +126,9 @@ impl Admitted {
         }
         if needed > bytes.capacity() {
             let capacity = needed.max(2 * bytes.capacity()).min(max);
+            if capacity > BUDGETED_BYTES_MAX {
+                self.room.take(capacity).map_err(Problem::unavailable)?;
+            }
             (self.charge.reserve((capacity - bytes.capacity()) * COPIES)).await?;
             bytes.reserve_exact(capacity - bytes.len());
         }
@@ -115,10 +138,12 @@ impl Admitted {
     /// Also returns the fields for the audit record.
     fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<(T, Fields), Problem> {
         let structure = structure_bytes(bytes);
-        if structure > STRUCTURE_BYTES_MAX && self.caller.tenant.is_some() {
-            let why =
-                "the body has too many JSON values; use fewer rules, properties or other entries";
-            return Err(Problem::fixed(StatusCode::PAYLOAD_TOO_LARGE, why));
+        if structure > STRUCTURE_BYTES_MAX {
+            if self.caller.tenant.is_some() {
+                let why = "the body has too many JSON values; use fewer rules, properties or other entries";
+                return Err(Problem::fixed(StatusCode::PAYLOAD_TOO_LARGE, why));
+            }
+            (self.room.take(structure * COPIES)).map_err(Problem::unavailable)?;
         }
         // Requests that have their bodies must not be refused for a few values, when others have taken the rest.
         if structure >= LARGE_BYTES {
@@ -146,13 +171,13 @@ fn declared_length(request: &Request) -> usize {
 pub(crate) fn reserve_for_body(
     request: &Request,
 ) -> impl Future<Output = Result<(), Problem>> + Send + use<> {
-    let admitted = Admitted::of(request);
+    let admitted = Admitted::of(request, Room::unlimited());
     let bytes = declared_length(request).saturating_mul(COPIES);
     async move { admitted?.charge.reserve(bytes).await }
 }
 
 /// The memory that the values of a JSON text may need besides their texts. `0,` can become 32 bytes or more.
-fn structure_bytes(json: &[u8]) -> usize {
+pub(crate) fn structure_bytes(json: &[u8]) -> usize {
     let (mut bytes, mut is_in_text, mut is_escaped) = (0, false, false);
     for byte in json {
         match byte {
@@ -185,7 +210,7 @@ impl FromRequest<ApiState> for Body {
     type Rejection = Problem;
 
     async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
-        let admitted = Admitted::of(&request)?;
+        let admitted = Admitted::within_ceiling(&request, api)?;
         let bytes = admitted.read(request, api).await?;
         notes::note_body([("body_bytes".to_owned(), bytes.len().into())].into());
         Ok(Self(bytes))
@@ -196,7 +221,7 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<ApiState> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, api: &ApiState) -> Result<Self, Problem> {
-        let admitted = Admitted::of(&request)?;
+        let admitted = Admitted::within_ceiling(&request, api)?;
         let bytes = admitted.read(request, api).await?;
         let (holder, length) = (Holder::of(&admitted.caller), bytes.len());
         let (value, fields) = with_json(holder, length, move || admitted.parse(&bytes)).await??;

@@ -16,6 +16,7 @@ struct Entry {
     share: Share,
     /// Bytes that have arrived since the last response.
     received: usize,
+    is_prolonged: bool,
     /// The task of the connection.
     waker: Option<Waker>,
 }
@@ -80,6 +81,7 @@ impl Places {
                 bytes: 0,
             },
             received: 0,
+            is_prolonged: false,
             waker: None,
         };
         table.entries.insert(id, entry);
@@ -123,9 +125,20 @@ impl Place {
     }
 
     pub(super) fn begin_request(&self, stranger: Holder, now: Instant) {
-        self.change(|Entry { share, .. }| {
+        self.change(|entry| {
+            entry.is_prolonged = false;
+            let share = &mut entry.share;
             (share.holder, share.is_working, share.since) = (stranger, true, now);
         });
+    }
+
+    /// Lets the present request outlast the lifetime of connections. Only for operations that no tenant may call.
+    pub(crate) fn prolong(&self) {
+        self.change(|entry| entry.is_prolonged = true);
+    }
+
+    pub(super) fn is_prolonged(&self) -> bool {
+        (self.all.table().entries.get(&self.id)).is_some_and(|it| it.is_prolonged)
     }
 
     /// Counts a response of this size. Returns the bytes that the connection is charged.

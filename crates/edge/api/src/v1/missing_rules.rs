@@ -2,7 +2,7 @@
 //!
 //! A change of an existing one is never refused, so that nothing keeps an admin from taking rights away.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bifrust_formats::declared_state::{allows_by_default, lacks_rules};
 use bifrust_model::TenantName;
@@ -20,29 +20,14 @@ pub(super) fn creates_without_rules(change: &Change) -> bool {
 
 /// Checks a request that changes one item.
 pub(super) fn check_one(registry: &Registry, change: &Change) -> Result<(), Problem> {
-    match find(registry, std::slice::from_ref(change), &BTreeSet::new()) {
-        Some(target) => Err(Problem::invalid(format!(
-            "the new {target} has no topic rules, so its clients could do nothing; {REMEDY}"
-        ))),
-        None => Ok(()),
+    let target = &change.target;
+    let has_default = |tenant: &TenantName| has_default_role_after(registry, &[], tenant);
+    if !creates_without_rules(change) || target.tenant.as_ref().is_some_and(has_default) {
+        return Ok(());
     }
-}
-
-/// The first new user or authority that has no rules, is not among the `meant` ones, and gets no default role.
-pub(super) fn find<'a>(
-    registry: &Registry,
-    changes: &'a [Change],
-    meant: &BTreeSet<Target>,
-) -> Option<&'a Target> {
-    let mut has_default = BTreeMap::new();
-    let new = changes.iter().filter(|it| creates_without_rules(it));
-    new.map(|it| &it.target).find(|&target| {
-        !meant.contains(target)
-            && !target.tenant.as_ref().is_some_and(|tenant| {
-                *(has_default.entry(tenant))
-                    .or_insert_with(|| has_default_role_after(registry, changes, tenant))
-            })
-    })
+    Err(Problem::invalid(format!(
+        "the new {target} has no topic rules, so its clients could do nothing; {REMEDY}"
+    )))
 }
 
 /// Whether a default role of the tenant allows some topic once the changes are made.
@@ -116,7 +101,7 @@ mod tests {
         let fixture = Fixture::new().await;
         let passes = |changes: &[&Change]| {
             let changes: Vec<Change> = changes.iter().copied().cloned().collect();
-            find(&fixture.registry, &changes, &BTreeSet::new()).is_none()
+            has_default_role_after(&fixture.registry, &changes, &Fixture::tenant())
         };
         let role = |is_default: bool| {
             let fields = json!({"default": is_default, "rules": ["deny all a", "allow all #"]});

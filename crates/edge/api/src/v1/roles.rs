@@ -3,7 +3,8 @@
 //! The node that takes a request checks that, not the registry's range. So a deletion and an assignment at the same moment
 //! can both succeed. That is safe, because a client with a missing role may use no topic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
 
 use bifrust_management::broker::Broker;
 use bifrust_management::rights::{role_warnings, user_warnings};
@@ -93,35 +94,55 @@ impl<'a> Uses<'a> {
 
 /// Checks the changes of one request: no item may get a role that does not exist, and no role in use may be deleted.
 pub(crate) fn check(registry: &Registry, changes: &[Change]) -> Result<(), Objection> {
-    let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
-    for change in changes {
-        if let (Some(tenant), Kind::User | Kind::Authority | Kind::Role | Kind::JoinRule) =
-            (&change.target.tenant, change.target.kind)
-        {
-            by_tenant.entry(tenant).or_default().push(change);
+    check_many(registry, changes, changes)
+}
+
+/// The changes of one tenant's roles.
+#[derive(Default)]
+struct Changed<'a> {
+    roles: BTreeMap<&'a str, &'a Change>,
+    /// How many users and authorities give each of these roles up.
+    released: BTreeMap<String, [u64; 2]>,
+}
+
+/// Like [`check`], for more changes than fit into memory at once. `of_roles` has at least those of roles.
+pub(crate) fn check_many(
+    registry: &Registry,
+    of_roles: &[Change],
+    all: impl IntoIterator<Item: Borrow<Change>>,
+) -> Result<(), Objection> {
+    let mut by_tenant = BTreeMap::<TenantName, Changed<'_>>::new();
+    for change in of_roles {
+        if let (Some(tenant), Kind::Role) = (&change.target.tenant, change.target.kind) {
+            let own = by_tenant.entry(tenant.clone()).or_default();
+            own.roles.insert(&change.target.name, change);
         }
     }
-    for (tenant, changes) in by_tenant {
-        let (roles, holders): (Vec<&Change>, Vec<&Change>) = changes
-            .into_iter()
-            .partition(|it| it.target.kind == Kind::Role);
-        let changed: BTreeMap<_, _> = roles
-            .iter()
-            .map(|it| (it.target.name.as_str(), it.after.is_some()))
-            .collect();
-        let exists = |name: &str| {
-            let stored = || {
-                registry
-                    .get(&Target::new(Some(tenant), Kind::Role, name))
-                    .is_some()
-            };
-            changed.get(name).copied().unwrap_or_else(stored)
+    for change in all {
+        let change: &Change = change.borrow();
+        let (Some(tenant), kind @ (Kind::User | Kind::Authority | Kind::JoinRule)) =
+            (&change.target.tenant, change.target.kind)
+        else {
+            continue;
         };
-        for change in &holders {
-            check_names(change, exists).map_err(|why| (change.target.clone(), why))?;
+        let exists = |name: &str| match by_tenant.get(tenant).and_then(|it| it.roles.get(name)) {
+            Some(role) => role.after.is_some(),
+            None => (registry.get(&Target::new(Some(tenant), Kind::Role, name))).is_some(),
+        };
+        check_names(change, exists).map_err(|why| (change.target.clone(), why))?;
+        if let Some(own) = by_tenant.get_mut(tenant).filter(|_| kind != Kind::JoinRule) {
+            let after = named_by(change.after.as_ref());
+            for role in named_by(change.before.as_ref()) {
+                if !after.contains(&role) && own.roles.contains_key(role.as_str()) {
+                    own.released.entry(role).or_default()[usize::from(kind == Kind::Authority)] +=
+                        1;
+                }
+            }
         }
-        check_deletions(registry, tenant, &roles, &holders)?;
-        check_defaults(registry, tenant, &roles)?;
+    }
+    for (tenant, changed) in &by_tenant {
+        check_deletions(registry, tenant, changed)?;
+        check_defaults(registry, tenant, &changed.roles)?;
     }
     Ok(())
 }
@@ -164,24 +185,11 @@ fn check_names(change: &Change, exists: impl Fn(&str) -> bool) -> Result<(), Str
 fn check_deletions(
     registry: &Registry,
     tenant: &TenantName,
-    roles: &[&Change],
-    holders: &[&Change],
+    Changed { roles, released }: &Changed<'_>,
 ) -> Result<(), Objection> {
-    let mut deleted = roles.iter().filter(|it| it.after.is_none()).peekable();
+    let mut deleted = roles.values().filter(|it| it.after.is_none()).peekable();
     if deleted.peek().is_none() {
         return Ok(());
-    }
-    // How many users and authorities give each role up in this request.
-    let mut released = BTreeMap::<String, [u64; 2]>::new();
-    for change in holders.iter().filter(|it| it.target.kind != Kind::JoinRule) {
-        let after = named_by(change.after.as_ref());
-        for role in named_by(change.before.as_ref())
-            .into_iter()
-            .filter(|it| !after.contains(it))
-        {
-            released.entry(role).or_default()
-                [usize::from(change.target.kind == Kind::Authority)] += 1;
-        }
     }
     let uses = Uses::of(registry, tenant);
     for Change { target, before, .. } in deleted {
@@ -208,21 +216,20 @@ fn check_deletions(
 fn check_defaults(
     registry: &Registry,
     tenant: &TenantName,
-    roles: &[&Change],
+    roles: &BTreeMap<&str, &Change>,
 ) -> Result<(), Objection> {
     let is_default = |item: &Option<Item>| item.as_ref().is_some_and(is_default_role);
     let Some(new) = roles
-        .iter()
+        .values()
         .find(|it| is_default(&it.after) && !is_default(&it.before))
     else {
         return Ok(());
     };
-    let changed: BTreeSet<_> = roles.iter().map(|it| &it.target.name).collect();
     let stored = registry.list(&Target::new(Some(tenant), Kind::Role, ""), usize::MAX);
     let kept = stored
         .iter()
-        .filter(|(name, item)| !changed.contains(name) && is_default_role(item));
-    if kept.count() + roles.iter().filter(|it| is_default(&it.after)).count() > HELD_MAX {
+        .filter(|(name, item)| !roles.contains_key(name.as_str()) && is_default_role(item));
+    if kept.count() + roles.values().filter(|it| is_default(&it.after)).count() > HELD_MAX {
         let why = format!(
             "default: a tenant has at most {HELD_MAX} default roles; put more rules into one of them"
         );

@@ -24,6 +24,9 @@ use crate::escape::printable;
 /// Maximum time for one answer. Reading a large part of a slow disk takes longest.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
+/// The same for an operation on the whole registry. The node ends its connection after about this time.
+const LONG_ANSWER_WITHIN: Duration = Duration::from_hours(1);
+
 /// Maximum size of one answer. A part of a backup is as large as its largest row.
 const ANSWER_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
@@ -142,6 +145,11 @@ impl Client {
             return Self::new(self.target, None);
         }
         Ok(self)
+    }
+
+    /// For `get`, `diff` and `apply`, which take minutes with a million users.
+    pub(super) fn patient(self) -> anyhow::Result<Self> {
+        Self::with_timeout(self.target, self.credential, LONG_ANSWER_WITHIN)
     }
 
     /// For a route that is no operation of the API.

@@ -1,19 +1,25 @@
 //! `bifrust get`, `diff` and `apply`: the registry as a file.
 
+mod export;
+
+use std::fmt::Write as _;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use bifrust_api::types::{Difference, DifferenceList};
+use bifrust_api::types::{Difference, DifferenceList, RightsEffect};
+use bifrust_formats::declared_state::DOCUMENT_BYTES_MAX;
 use bifrust_node::config::{Place, Problem, Problems};
 use clap::Args;
 use hyper::{Method, StatusCode};
+use serde::Deserialize;
 use serde_json::Value;
 
+use self::export::Export;
 use super::confirm::Confirm;
 use super::{Client, Common, Output, Refusal, Remote, preview};
-use crate::escape::{self, printable};
+use crate::escape::printable;
 
 /// The kinds of differences whose deletion no file can undo.
 const DATA_KINDS: [&str; 6] = [
@@ -26,7 +32,7 @@ const DATA_KINDS: [&str; 6] = [
 ];
 
 /// Maximum size of a file, as in the API.
-const FILE_BYTES_MAX: u64 = 32 << 20;
+const FILE_BYTES_MAX: u64 = DOCUMENT_BYTES_MAX as u64;
 
 /// Maximum number of lines about what pruning keeps.
 const KEPT_SHOWN_MAX: usize = 20;
@@ -76,44 +82,120 @@ pub(crate) struct Apply {
     common: Common,
 }
 
-pub(crate) fn get(arguments: &Get) -> anyhow::Result<ExitCode> {
-    // Passed on as it is, so that no member of a newer node is lost.
-    let state: Value = arguments.remote.client()?.get("state", &[])?;
-    if arguments.output == "json" {
-        writeln!(io::stdout(), "{}", escape::json(&format!("{state:#}")))?;
-    } else {
-        io::stdout().write_all(escape::toml(&toml::to_string(&state)?)?.as_bytes())?;
+/// A [`DifferenceList`] as it is printed, which takes a tenth of the memory.
+#[derive(Deserialize)]
+struct Shown {
+    items: Vec<Lines>,
+    #[serde(default)]
+    kept: Vec<Difference>,
+    effect: Option<RightsEffect>,
+}
+
+/// A line for an item, and below it a line for each field.
+#[derive(Deserialize)]
+#[serde(from = "Difference")]
+struct Lines {
+    text: Box<str>,
+    /// The item, if it has warnings or deletes data.
+    notable: Option<Box<Difference>>,
+}
+
+impl From<Difference> for Lines {
+    fn from(item: Difference) -> Self {
+        let sign = match &*item.action {
+            "create" => '+',
+            "delete" => '-',
+            _ => '~',
+        };
+        let mut text = format!("{sign} {}\n", title(&item));
+        for field in &item.fields {
+            let [before, after] = [&field.before, &field.after].map(|value| match value {
+                Value::Null => "(not set)".to_owned(),
+                Value::String(text) => printable(text),
+                value => printable(&value.to_string()),
+            });
+            let before = if sign == '+' {
+                String::new()
+            } else {
+                before + " -> "
+            };
+            let _ = writeln!(text, "    {}: {before}{after}", printable(&field.name)); // a string takes everything
+        }
+        Self {
+            text: text.as_str().into(),
+            notable: (!item.warnings.is_empty() || deletes_data(&item)).then(|| Box::new(item)),
+        }
     }
+}
+
+impl Shown {
+    fn notable(&self) -> impl Iterator<Item = &Difference> {
+        self.items.iter().filter_map(|it| it.notable.as_deref())
+    }
+
+    fn warn(&self) {
+        for item in self.notable() {
+            for warning in &item.warnings {
+                eprintln!("warning: {}: {}", title(item), printable(warning));
+            }
+        }
+    }
+}
+
+fn deletes_data(item: &Difference) -> bool {
+    item.action == "delete" && DATA_KINDS.contains(&&*item.kind)
+}
+
+pub(crate) fn get(arguments: &Get) -> anyhow::Result<ExitCode> {
+    let export: Export = arguments.remote.client()?.patient()?.get("state", &[])?;
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    if arguments.output == "json" {
+        export.write_json(&mut out)?;
+    } else {
+        export.write_toml(&mut out)?;
+    }
+    out.flush()?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn diff(arguments: &Diff) -> anyhow::Result<ExitCode> {
-    let (client, wanted) = (arguments.common.remote.client()?, &arguments.wanted);
-    let differences = wanted.send(&client, "diff", &wanted.read()?)?;
-    print(&arguments.common.output, &differences, "no differences")?;
+    let (client, wanted) = (
+        arguments.common.remote.client()?.patient()?,
+        &arguments.wanted,
+    );
+    let answer = wanted.send(&client, "diff", &wanted.read()?)?;
+    let differences = print(&client, &arguments.common.output, &answer, "no differences")?;
     differences.effect.iter().for_each(preview::show);
     let fails = arguments.exit_code && !differences.items.is_empty();
     Ok(ExitCode::from(u8::from(fails)))
 }
 
 pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
-    let (client, wanted) = (arguments.common.remote.client()?, &arguments.wanted);
+    let (client, wanted) = (
+        arguments.common.remote.client()?.patient()?,
+        &arguments.wanted,
+    );
     let text = wanted.read()?;
     if arguments.confirm.is_needed() {
-        let all = wanted.send(&client, "diff", &text)?;
-        let is_data = |it: &&Difference| it.action == "delete" && DATA_KINDS.contains(&&*it.kind);
-        let deleted = Vec::from_iter(all.items.iter().filter(is_data).map(title));
+        let all: Shown = client.json(&wanted.send(&client, "diff", &text)?)?;
+        let deleted = Vec::from_iter(all.notable().filter(|it| deletes_data(it)).map(title));
         if wanted.delete_data && !deleted.is_empty() {
-            warn(&all.items);
+            all.warn();
             (arguments.confirm).ask(&format!("Delete for good: {}?", deleted.join(", ")))?;
         }
         if let Some(effect) = all.effect.as_ref().filter(|it| it.needs_confirmation) {
-            warn(&all.items);
+            all.warn();
             preview::ask(&arguments.confirm, "Apply the file?", effect)?;
         }
     }
-    let changes = wanted.send(&client, "apply", &text)?;
-    print(&arguments.common.output, &changes, "nothing to change")?;
+    let answer = wanted.send(&client, "apply", &text)?;
+    drop(text);
+    let changes = print(
+        &client,
+        &arguments.common.output,
+        &answer,
+        "nothing to change",
+    )?;
     if let Some(effect) = &changes.effect {
         for warning in &effect.warnings {
             eprintln!("warning: {}", printable(warning));
@@ -158,13 +240,8 @@ impl Wanted {
         Ok(bytes)
     }
 
-    /// Sends the text to an operation, and returns the differences. The node parses the text.
-    fn send(
-        &self,
-        client: &Client,
-        operation: &str,
-        text: &[u8],
-    ) -> anyhow::Result<DifferenceList> {
+    /// Sends the text to an operation, and returns the answer. The node parses the text.
+    fn send(&self, client: &Client, operation: &str, text: &[u8]) -> anyhow::Result<Vec<u8>> {
         // Also if it is false: a node that does not know `delete_data` refuses it, instead of deleting tenants.
         let query = match self.prune {
             true => format!("?prune=true&delete_data={}", self.delete_data),
@@ -172,7 +249,7 @@ impl Wanted {
         };
         let path = format!("state/{operation}{query}");
         let answer = client.bytes(Method::POST, &path, text);
-        client.json(&answer.map_err(|error| self.in_file(error))?)
+        answer.map_err(|error| self.in_file(error))
     }
 
     /// Turns the node's `line 7: ...` into a mistake in the file.
@@ -201,10 +278,10 @@ fn title(item: &Difference) -> String {
     printable(&format!("{} {owner}{}", item.kind, item.name))
 }
 
-/// Prints a line per item, and below it a line per field.
-fn print(output: &Output, list: &DifferenceList, none: &str) -> anyhow::Result<()> {
-    let differences = &list.items;
-    warn(differences);
+/// Prints the differences in the node's answer, and returns them.
+fn print(client: &Client, output: &Output, answer: &[u8], none: &str) -> anyhow::Result<Shown> {
+    let list: Shown = client.json(answer)?;
+    list.warn();
     for item in list.kept.iter().take(KEPT_SHOWN_MAX) {
         eprintln!(
             "note: {}: {}",
@@ -215,38 +292,13 @@ fn print(output: &Output, list: &DifferenceList, none: &str) -> anyhow::Result<(
     if list.kept.len() > KEPT_SHOWN_MAX {
         eprintln!("note: {} more stay", list.kept.len() - KEPT_SHOWN_MAX);
     }
-    if output.is_json() || differences.is_empty() {
-        return output.table::<Difference>(differences, &[], none);
+    if output.is_json() || list.items.is_empty() {
+        let DifferenceList { items, .. } = client.json(answer)?;
+        output.table::<Difference>(&items, &[], none)?;
+        return Ok(list);
     }
     let mut out = io::BufWriter::new(io::stdout().lock());
-    for item in differences {
-        let sign = match &*item.action {
-            "create" => '+',
-            "delete" => '-',
-            _ => '~',
-        };
-        writeln!(out, "{sign} {}", title(item))?;
-        for field in &item.fields {
-            let [before, after] = [&field.before, &field.after].map(|value| match value {
-                Value::Null => "(not set)".to_owned(),
-                Value::String(text) => printable(text),
-                value => printable(&value.to_string()),
-            });
-            let before = if sign == '+' {
-                String::new()
-            } else {
-                before + " -> "
-            };
-            writeln!(out, "    {}: {before}{after}", printable(&field.name))?;
-        }
-    }
-    Ok(out.flush()?)
-}
-
-fn warn(differences: &[Difference]) {
-    for item in differences {
-        for warning in &item.warnings {
-            eprintln!("warning: {}: {}", title(item), printable(warning));
-        }
-    }
+    (list.items.iter()).try_for_each(|it| out.write_all(it.text.as_bytes()))?;
+    out.flush()?;
+    Ok(list)
 }

@@ -11,11 +11,13 @@ use bifrust_formats::declared_state::{
 };
 use bifrust_formats::fields::{KeyName, NodeName, PlanName, Table, UserName, texts};
 use bifrust_formats::plans::{self, changed_plan, check_settings};
-use bifrust_model::TenantName;
+use bifrust_formats::room::Room;
+use bifrust_model::{Settings, TenantName};
 use bifrust_objects::Objects;
 use bifrust_providers::Replaced;
 use bifrust_registry::{
-    ApiKey, Change, DEFAULT_PLAN, Item, Kind, Plan, Quota, Registry, Target, TenantState, User,
+    ApiKey, Change, DEFAULT_PLAN, Item, Kind, PackedChanges, Plan, Registry, Target, TenantState,
+    User,
 };
 
 use super::pruning::{Lacking, Pruning};
@@ -27,37 +29,53 @@ const LISTS_AND_NONE: &str =
 const UNSALTED: &str = "a login has replaced this user's weak hash, and a password_hash without a salt does not show whether \
      it is that one; remove password_hash to keep the password, or give a hash with a salt";
 
-/// The URLs of changed objects. Their addresses have yet to be checked.
-pub(super) type Urls = Vec<(Target, String)>;
+/// The memory for a change that is not packed, besides its texts, or for a note about it.
+const CHANGE_BYTES: usize = 1 << 10;
+
+/// A user takes up to this many times the size of its JSON while it is compared.
+const USER_FACTOR: usize = 40;
+
+/// How a document differs from the registry.
+#[derive(Default)]
+pub(super) struct Compared {
+    pub(super) changes: PackedChanges,
+    /// Copies of the changes that bear on others, ordered by tenant: those of roles, join rules, authorities and their
+    /// revocations, and the deletions of tenants.
+    pub(super) related: Vec<Change>,
+    /// The URLs of changed objects. Their addresses have yet to be checked.
+    pub(super) urls: Vec<(Target, String)>,
+    pub(super) lacking: Lacking,
+    /// The settings that the tenants with groups will have.
+    pub(super) settings: HashMap<TenantName, Settings>,
+}
 
 /// The changes that make the registry as the document says. Tenants are suspended or deleted last, so that a failure on the way
 /// loses no messages.
-pub(super) fn changes(
+pub(super) fn compare(
     state: &DeclaredState,
     registry: &Registry,
     objects: &Objects,
     pruning: Pruning,
-) -> Result<(Vec<Change>, Urls, Lacking), Mistake> {
+    room: &Room,
+) -> Result<Compared, Mistake> {
     let prunes = pruning != Pruning::Off;
     if prunes && state.tenants.is_empty() && registry.tenant_count() > 0 {
         // That is what a command leaves behind that failed to write the file.
         let message = "the document names no tenant, so pruning would suspend or delete all of them; \
                        use `bifrust tenant delete` if that is what you want";
-        return Err(Mistake {
-            path: Vec::new(),
-            message: message.to_owned(),
-        });
+        return Err(message.to_owned().into());
     }
     let mut comparison = Comparison {
         registry,
         prunes,
         keeps_data: pruning != Pruning::DeletesData,
-        lacking: Lacking::default(),
+        room,
+        found: Compared::default(),
+        freed_hosts: PackedChanges::default(),
         changes: Vec::new(),
         secrets: HashSet::new(),
         objects,
         plans: HashMap::new(),
-        urls: Urls::new(),
     };
     comparison.plans(state)?;
     for (name, tenant) in &state.tenants.0 {
@@ -69,16 +87,22 @@ pub(super) fn changes(
         comparison.set(placement::target(&node.0), |_| Ok(roles.item()))?;
     }
     let is_named = |node: &str| state.placement.0.contains_key(&NodeName(node.to_owned()));
-    comparison.prune(&placement::target(""), is_named);
+    comparison.prune(&placement::target(""), is_named)?;
+    room.take(usize::from(prunes) * registry.tenant_count() * CHANGE_BYTES)?;
     let plans_in_use = comparison.plans_of_lacking(state);
     comparison.prune(&Target::plan(""), |name| {
         state.plans.0.contains_key(&PlanName(name.to_owned())) || plans_in_use.contains(name)
-    });
+    })?;
     comparison.lacking_tenants(state);
-    roles::check(registry, &comparison.changes).map_err(|(target, why)| mistake(&target, why))?;
+    comparison.pack()?;
+    let (mut found, mut changes) = (comparison.found, comparison.freed_hosts);
     // A host name is given up before another tenant gets it.
-    (comparison.changes).sort_by_key(|it| it.target.kind != Kind::Host || it.after.is_some());
-    Ok((comparison.changes, comparison.urls, comparison.lacking))
+    changes.append(found.changes);
+    found.changes = changes;
+    (found.related).sort_by(|a, b| a.target.tenant.cmp(&b.target.tenant));
+    roles::check_many(registry, &found.related, found.changes.parts().flatten())
+        .map_err(|(target, why)| mistake(&target, why))?;
+    Ok(found)
 }
 
 struct Comparison<'a> {
@@ -86,17 +110,40 @@ struct Comparison<'a> {
     prunes: bool,
     /// Whether pruning leaves what no document can bring back.
     keeps_data: bool,
-    lacking: Lacking,
+    room: &'a Room,
+    found: Compared,
+    freed_hosts: PackedChanges,
+    /// The latest changes, which are not packed yet.
     changes: Vec<Change>,
     /// The hashes that the document has given to keys so far.
     secrets: HashSet<[u8; 32]>,
     objects: &'a Objects,
     /// The plans as they will be.
     plans: HashMap<String, Plan>,
-    urls: Urls,
 }
 
 impl Comparison<'_> {
+    /// Packs the latest changes, whose order is final.
+    fn pack(&mut self) -> Result<(), Mistake> {
+        for change in self.changes.drain(..) {
+            self.room.take(CHANGE_BYTES + change.bytes())?;
+            match (change.target.kind, &change.after) {
+                (Kind::Host, None) => self.freed_hosts.push(&change),
+                _ => self.found.changes.push(&change),
+            }
+            if matches!(
+                (change.target.kind, &change.after),
+                (
+                    Kind::Role | Kind::JoinRule | Kind::Authority | Kind::Mark,
+                    _
+                ) | (Kind::Tenant, None)
+            ) {
+                self.found.related.push(change);
+            }
+        }
+        Ok(())
+    }
+
     fn plans(&mut self, state: &DeclaredState) -> Result<(), Mistake> {
         let kept = self
             .registry
@@ -119,7 +166,7 @@ impl Comparison<'_> {
     }
 
     fn state(
-        &self,
+        &mut self,
         name: &TenantName,
         tenant: &DeclaredTenant,
         before: Option<&Item>,
@@ -146,7 +193,12 @@ impl Comparison<'_> {
                 .get(state.plan.as_deref().unwrap_or(DEFAULT_PLAN)),
             Plan::default(),
         );
-        check_settings(&state, plan.unwrap_or(&none), name, self.registry)?;
+        let plan = plan.unwrap_or(&none);
+        check_settings(&state, plan, name, self.registry)?;
+        if !tenant.groups.is_empty() {
+            let settings = (plan.settings_of(&state)).over(&self.registry.settings_below(name));
+            self.found.settings.insert(name.clone(), settings);
+        }
         Ok(Item::Tenant(state))
     }
 
@@ -158,23 +210,28 @@ impl Comparison<'_> {
             && matches!(&after, Ok(Item::Tenant(it)) if it.is_suspended)
         {
             let why = "it stays suspended, because no document has suspended it; `bifrust tenant resume` resumes it";
-            self.lacking.keep(Target::tenant(name), why);
+            self.found.lacking.keep(Target::tenant(name), why);
         }
         self.replace(Target::tenant(name), before, after)?;
-        self.remains_of(name, tenant);
+        self.remains_of(name, tenant)?;
         let last_of_roles = self.roles(name, tenant)?;
         // Before the users, so that a new user is never in a group that the document closes to it.
         self.objects(Some(name), Kind::JoinRule, &tenant.join_rules)?;
-        let first = self.changes.len();
+        // First, because it makes room within the quotas.
+        let is_named = |user: &str| tenant.users.0.contains_key(&UserName(user.to_owned()));
+        self.prune(&Target::user(name, ""), is_named)?;
         let mut by_salt = 0_usize;
-        for (user, declared) in &tenant.users.0 {
+        for (user, packed) in &tenant.users.0 {
+            self.pack()?;
+            self.room.take(USER_FACTOR * packed.bytes())?;
+            let declared = packed.unpack();
             self.set(Target::user(name, &user.0), |before| {
                 if let (Some(Item::User(old)), Some(given)) = (before, &declared.password_hash) {
                     by_salt += usize::from(
                         Replaced::of(&old.password_hash, &given.0) == Replaced::Probably,
                     );
                 }
-                user_of(declared, before, prunes)
+                user_of(&declared, before, prunes)
             })?;
         }
         if by_salt > 0 {
@@ -182,20 +239,12 @@ impl Comparison<'_> {
                 "users that keep their password, because a login has replaced a weak hash with the salt of their \
                  password_hash: {by_salt}; a new password needs a new salt"
             );
-            self.lacking.keep(Target::tenant(name), &why);
+            self.found.lacking.keep(Target::tenant(name), &why);
         }
-        let is_named = |user: &str| tenant.users.0.contains_key(&UserName(user.to_owned()));
-        self.prune(&Target::user(name, ""), is_named);
         self.keys(Some(name), &tenant.keys)?;
-        if self.registry.known(name).is_some_and(|it| {
-            let limits = self.registry.limits(it.number);
-            limits.get(Quota::TotalUsers).is_some() || limits.get(Quota::TotalKeys).is_some()
-        }) {
-            self.changes[first..].sort_by_key(|it| it.after.is_some()); // Removals make room.
-        }
         self.objects_of(name, tenant)?;
         self.changes.extend(last_of_roles);
-        Ok(())
+        self.pack()
     }
 
     fn keys(
@@ -203,7 +252,10 @@ impl Comparison<'_> {
         tenant: Option<&TenantName>,
         keys: &Table<KeyName, DeclaredKey>,
     ) -> Result<(), Mistake> {
+        let is_named = |name: &str| keys.0.contains_key(&KeyName(name.to_owned()));
+        self.prune(&Target::key(tenant, ""), is_named)?;
         for (name, declared) in &keys.0 {
+            self.pack()?;
             let (target, prunes) = (Target::key(tenant, &name.0), self.prunes);
             if let Some(hash) = declared.secret_sha256.as_ref().map(|hash| hash.bytes()) {
                 let holder = self.registry.key(&hash);
@@ -214,8 +266,6 @@ impl Comparison<'_> {
             }
             self.set(target, |before| key_of(declared, before, prunes))?;
         }
-        let is_named = |name: &str| keys.0.contains_key(&KeyName(name.to_owned()));
-        self.prune(&Target::key(tenant, ""), is_named);
         Ok(())
     }
 
@@ -243,31 +293,38 @@ impl Comparison<'_> {
         };
         if change.before != change.after {
             (change.check()).map_err(|error| mistake(&change.target, error.to_string()))?;
+            self.room.take(CHANGE_BYTES + 2 * change.bytes())?;
             self.changes.push(change);
         }
         Ok(())
     }
 
     /// Removes the items of the owner and kind of `all` that the document does not name.
-    fn prune(&mut self, all: &Target, is_named: impl Fn(&str) -> bool) {
+    fn prune(&mut self, all: &Target, is_named: impl Fn(&str) -> bool) -> Result<(), Mistake> {
         if !self.prunes {
-            return;
+            return Ok(());
         }
-        let items = self.registry.list(all, usize::MAX).into_iter();
-        let unnamed = items.filter(|(name, _)| !is_named(name));
-        if all.kind == Kind::Ban && self.keeps_data {
-            for (name, _) in unnamed {
+        let registry = self.registry;
+        for (name, item) in registry.each_where(all.clone(), |name| !is_named(name)) {
+            self.room.take(CHANGE_BYTES)?;
+            let target = Target::new(all.tenant.as_ref(), all.kind, &name);
+            if all.kind == Kind::Ban && self.keeps_data {
                 let why =
                     "it stays, although the document does not name it; --delete-data lifts it";
-                (self.lacking).keep(Target::new(all.tenant.as_ref(), all.kind, &name), why);
+                self.found.lacking.keep(target, why);
+                continue;
             }
-            return;
+            self.changes.push(Change {
+                target,
+                before: Some(item),
+                after: None,
+            });
+            // The changes of roles and authorities are reordered afterwards.
+            if matches!(all.kind, Kind::User | Kind::Key) {
+                self.pack()?;
+            }
         }
-        self.changes.extend(unnamed.map(|(name, item)| Change {
-            target: Target::new(all.tenant.as_ref(), all.kind, &name),
-            before: Some(item),
-            after: None,
-        }));
+        Ok(())
     }
 }
 

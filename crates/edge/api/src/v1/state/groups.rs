@@ -1,15 +1,16 @@
 //! The declared groups in a document. They are stored with their queues, and not in the registry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bifrust_formats::declared_state::{DeclaredState, Mistake};
+use bifrust_formats::fields::Table;
 use bifrust_inbox::Declaration;
 use bifrust_management::broker::Broker;
 use bifrust_management::error::ErrorKind;
 use bifrust_management::groups::{
-    self, Ceiling, call, check_partitions, declaration_of, fields_of, group_filter,
+    self, Ceiling, call, check_joinable, check_partitions, declaration_of, fields_of, group_filter,
 };
-use bifrust_model::{TenantName, TenantNumber, TopicFilter};
+use bifrust_model::{Settings, TenantName, TenantNumber, TopicFilter};
 use bifrust_registry::{Change, Kind, Registry, Target};
 use serde_json::{Value, json};
 
@@ -46,23 +47,24 @@ pub(super) async fn read(broker: &Broker) -> Result<Declarations, Problem> {
     Ok(all)
 }
 
-pub(super) fn add_to(state: &mut DeclaredState, all: &Declarations) {
-    for (name, tenant) in &mut state.tenants.0 {
-        let own = all.get(&name.0).into_iter().flatten();
-        for (filter, declaration) in own.filter(|(_, it)| !it.is_automatic) {
-            let rule = tenant.join_rules.0.get(filter.as_str());
-            let has = |list: &str| {
-                rule.and_then(|it| it.get(list))
-                    .is_some_and(Value::is_array)
-            };
-            // Without this field, the document could not create the group in another cluster.
-            let fields = GroupFields {
-                anyone: !has("users") && !has("roles"),
-                ..fields_of(declaration)
-            };
-            tenant.groups.0.insert(filter.to_string(), fields);
-        }
-    }
+/// The declared groups of a tenant, as an export shows them.
+pub(super) fn exported(
+    all: &Declarations,
+    registry: &Registry,
+    tenant: &TenantName,
+) -> Table<String, GroupFields> {
+    let own = all.get(tenant).into_iter().flatten();
+    let declared = own.filter(|(_, it)| !it.is_automatic);
+    let groups = declared.map(|(filter, declaration)| {
+        let rule = Target::new(Some(tenant), Kind::JoinRule, filter.as_str());
+        // Without this field, the document could not create the group in another cluster.
+        let fields = GroupFields {
+            anyone: !names_members(&rule, registry.get(&rule).as_ref()),
+            ..fields_of(declaration)
+        };
+        (filter.to_string(), fields)
+    });
+    groups.collect()
 }
 
 /// Whether the document can change a group. Other documents can be applied while the queues do not answer.
@@ -79,6 +81,7 @@ pub(super) fn are_concerned(state: &DeclaredState, prunes: bool) -> bool {
 pub(super) fn changes(
     state: &DeclaredState,
     mut all: Declarations,
+    settings: &HashMap<TenantName, Settings>,
     prunes: bool,
 ) -> Result<Vec<GroupChange>, Mistake> {
     let mut changes = Vec::new();
@@ -96,6 +99,9 @@ pub(super) fn changes(
             let filter =
                 group_filter(text).map_err(|error| mistake(&[text], error.detail.into_owned()))?;
             let before = unnamed.remove(&filter);
+            if let Some(settings) = settings.get(&name.0).filter(|_| before.is_none()) {
+                check_joinable(&filter, settings).map_err(|why| mistake(&[text], why))?;
+            }
             let after = changed(&filter, fields, before.as_ref(), prunes)
                 .map_err(|why| mistake(&[text], why))?;
             named.push(after);
@@ -131,7 +137,8 @@ pub(super) fn changes(
     Ok(changes)
 }
 
-/// Fails for a new group of which neither the document nor the registry says who may join. `changes` are the document's.
+/// Fails for a new group of which neither the document nor the registry says who may join. `changes` include those of
+/// join rules.
 pub(super) fn check_joining(
     groups: &[GroupChange],
     changes: &[Change],
@@ -208,15 +215,13 @@ pub(super) async fn weigh(
     Ok((made, kept))
 }
 
-/// Describes these groups as kept. Their join rules stay too, or other clients could take their messages.
-pub(super) fn keep(groups: &[GroupChange], changes: &mut Vec<Change>) -> Vec<Difference> {
-    let rules = BTreeSet::from_iter(groups.iter().map(GroupChange::join_rule));
-    changes.retain(|it| it.after.is_some() || !rules.contains(&it.target));
-    let kept = groups.iter().map(|it| Difference {
+/// Describes these groups as kept, and returns their join rules. Those stay too, or other clients could take the messages.
+pub(super) fn keep(groups: &[GroupChange], kept: &mut Vec<Difference>) -> BTreeSet<Target> {
+    kept.extend(groups.iter().map(|it| Difference {
         action: "keep".to_owned(),
         ..it.difference()
-    });
-    kept.collect()
+    }));
+    groups.iter().map(GroupChange::join_rule).collect()
 }
 
 /// Pruning returns the fields that the document leaves out to their defaults.

@@ -10,6 +10,7 @@ use bifrust_registry::{Change, Item, Kind, Mark, Target, User};
 use futures_util::future::join_all;
 
 use crate::types::{CurrentUse, Difference};
+use crate::v1::users::removals::Sessions;
 
 /// Maximum time for the nodes to report what the deleted tenants store.
 const COUNTED_WITHIN: Duration = Duration::from_secs(10);
@@ -25,12 +26,22 @@ pub(super) enum Pruning {
     DeletesData,
 }
 
+impl Pruning {
+    /// What becomes of the persistent sessions of removed users.
+    pub(super) fn sessions(self) -> Sessions {
+        match self {
+            Self::DeletesData => Sessions::End,
+            Self::Off | Self::KeepsData => Sessions::Stay,
+        }
+    }
+}
+
 /// What a pruning document lacks, apart from plain removals.
 #[derive(Default)]
 pub(super) struct Lacking {
     /// What stays as it is.
     pub(super) kept: Vec<Difference>,
-    /// What the changes of lacking tenants mean.
+    /// What the changes of lacking tenants, and those of authorities, mean.
     pub(super) warnings: BTreeMap<Target, String>,
     /// The removals of the marks by which earlier pruning has kept sessions and revocations.
     pub(super) remains: Vec<Change>,
@@ -62,20 +73,16 @@ impl Lacking {
         }
     }
 
-    /// The changes, and a removal for each user whose kept sessions end. That makes a preview count these sessions.
-    pub(super) fn with_earlier_removals(&self, changes: &[Change]) -> Vec<Change> {
-        let earlier = self
-            .remains
-            .iter()
-            .filter_map(|it| match Mark::of(&it.target)? {
-                Mark::KeptSessions(tenant, user) => Some(Change {
-                    target: Target::user(&tenant, &user),
-                    before: Some(Item::User(User::default())),
-                    after: None,
-                }),
-                _ => None,
-            });
-        changes.iter().cloned().chain(earlier).collect()
+    /// A removal for each user whose kept sessions end. That makes a preview count these sessions.
+    pub(super) fn earlier_removals(&self) -> impl Iterator<Item = Change> {
+        (self.remains.iter()).filter_map(|it| match Mark::of(&it.target)? {
+            Mark::KeptSessions(tenant, user) => Some(Change {
+                target: Target::user(&tenant, &user),
+                before: Some(Item::User(User::default())),
+                after: None,
+            }),
+            _ => None,
+        })
     }
 
     pub(super) fn differences_of_remains(&self) -> impl Iterator<Item = Difference> {

@@ -1,10 +1,9 @@
 //! Keeps a document from widening the rights of clients unnoticed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use bifrust_formats::declared_state::Mistake;
+use bifrust_formats::declared_state::{DeclaredState, Mistake};
 use bifrust_management::nodes::Nodes;
-use bifrust_management::rights::{Preview, Users};
 use bifrust_objects::authority_warnings;
 use bifrust_registry::{Change, Item, Kind, Registry, Target, User};
 
@@ -16,14 +15,18 @@ use crate::v1::roles::{doubts, placeholder_warning_of};
 use crate::v1::users::files::{self, FileUser, Key, key_of};
 
 /// The users of the users files that changes hide or remove.
+#[derive(Default)]
 pub(super) struct Namesakes(BTreeMap<Key, FileUser>);
 
 impl Namesakes {
-    pub(super) async fn of(nodes: &Nodes, changes: &[Change]) -> Result<Self, Problem> {
+    /// Adds those of further changes.
+    pub(super) async fn find(&mut self, nodes: &Nodes, changes: &[Change]) -> Result<(), Problem> {
         let users = changes.iter().filter(|it| it.target.kind == Kind::User);
         let keys = users.filter(|it| it.before.is_none() || it.after.is_none());
         let keys = keys.map(|it| key_of(&it.target)).collect();
-        files::find(nodes, keys).await.map(Self)
+        let found = files::find(nodes, keys).await?;
+        self.0.extend(found);
+        Ok(())
     }
 
     fn get(&self, target: &Target) -> Option<&FileUser> {
@@ -36,13 +39,13 @@ impl Namesakes {
     pub(super) fn pass_on_rules(
         &self,
         changes: &mut [Change],
-        without_rules: &BTreeSet<Target>,
+        state: &DeclaredState,
         prunes: bool,
     ) -> Result<(), Mistake> {
         for change in changes {
             if let (Some(hidden), Some(Item::User(user))) =
                 (self.get(&change.target), &mut change.after)
-                && !without_rules.contains(&change.target)
+                && !state.has_default_roles_only(&change.target)
             {
                 keep_rules(user, hidden, prunes).map_err(|why| mistake(&change.target, why))?;
                 (change.check()).map_err(|error| mistake(&change.target, error.to_string()))?;
@@ -55,14 +58,14 @@ impl Namesakes {
     pub(super) fn pass_on_bindings(
         &self,
         changes: &mut [Change],
-        with_binding: &BTreeSet<Target>,
+        state: &DeclaredState,
         prunes: bool,
     ) -> Result<(), Mistake> {
         for change in changes {
             if self
                 .get(&change.target)
                 .is_some_and(FileUser::binds_client_id)
-                && !with_binding.contains(&change.target)
+                && (state.user(&change.target)).is_none_or(|it| it.bind_client_id.is_none())
                 && let Some(Item::User(user)) = &mut change.after
             {
                 // The next run with the same document would remove the binding again.
@@ -77,43 +80,42 @@ impl Namesakes {
         Ok(())
     }
 
-    /// What the changes would do to existing users.
-    pub(super) fn preview(&self, changes: &[Change], users: &Users) -> Preview {
-        let is_new_user = |it: &Change| {
-            it.target.kind == Kind::User && it.before.is_none() && self.get(&it.target).is_none()
-        };
-        let changes = changes.iter().filter(|it| !is_new_user(it)).cloned();
-        Preview::new(users, changes)
+    /// Whether the change creates a user that no users file has either.
+    pub(super) fn is_new_user(&self, change: &Change) -> bool {
+        let target = &change.target;
+        target.kind == Kind::User && change.before.is_none() && self.get(target).is_none()
     }
 
-    /// The warnings for each change.
-    pub(super) fn warnings(&self, changes: &[Change], registry: &Registry) -> Vec<Vec<String>> {
-        let mut takeovers = takeovers(changes, registry);
-        let last = last_deletions(registry, changes);
-        let of_change = |change: &Change| {
-            let namesake = self.get(&change.target).map(|_| match change.after {
-                Some(_) => "it hides the user of the same name in the users file",
-                None => "the user of the same name in the users file stays without effect",
-            });
-            let count = dropped_count(change, &last);
-            let dropped = (count > 0).then(|| {
-                format!(
-                    "the tenant has no other authority, so its revocations end: {count}; if you register it again, \
-                     give all its lists"
-                )
-            });
-            namesake
-                .map(str::to_owned)
-                .into_iter()
-                .chain(dropped)
-                .chain(change.after.as_ref().and_then(placeholder_warning_of))
-                .chain(lifted_limits(change, true))
-                .chain(doubts(change))
-                .chain(takeovers.remove(&change.target))
-                .collect()
-        };
-        changes.iter().map(of_change).collect()
+    /// The warnings that need no other change.
+    pub(super) fn warnings(&self, change: &Change) -> Vec<String> {
+        let namesake = self.get(&change.target).map(|_| match change.after {
+            Some(_) => "it hides the user of the same name in the users file",
+            None => "the user of the same name in the users file stays without effect",
+        });
+        (namesake.map(str::to_owned).into_iter())
+            .chain(change.after.as_ref().and_then(placeholder_warning_of))
+            .chain(lifted_limits(change, true))
+            .chain(doubts(change))
+            .collect()
     }
+}
+
+/// The warnings for the authorities among these changes, which depend on each other.
+pub(super) fn of_authorities(changes: &[Change], registry: &Registry) -> BTreeMap<Target, String> {
+    let (mut warnings, last) = (
+        takeovers(changes, registry),
+        last_deletions(registry, changes),
+    );
+    for change in changes {
+        if let count @ 1.. = dropped_count(change, &last) {
+            let warning = format!(
+                "the tenant has no other authority, so its revocations end: {count}; if you register it again, give all \
+                 its lists"
+            );
+            warnings.insert(change.target.clone(), warning);
+        }
+    }
+    warnings
 }
 
 /// The warnings for authorities that take over devices of others once the changes are made.

@@ -28,7 +28,7 @@ use utoipa::IntoParams;
 use self::job::Job;
 use self::plan::Plan;
 use super::files::{self, FileUser, ReadFile};
-use crate::budget::Turns;
+use crate::budget::{Turns, ceiling};
 use crate::extract::{Body, Json, OfTenant, Query, Running};
 use crate::handler::{ApiState, Routes, routes};
 use crate::problem::Problem;
@@ -104,7 +104,9 @@ async fn import_users(
             bytes: options.earlier_bytes,
         },
     };
+    let room = ceiling::room(&broker);
     let checked = READING.run(Holder::of(&caller), move || {
+        room.take(user_table::memory_for(&file))?;
         let mut table = user_table::read(file.into(), &hashes);
         table.check_tenant(plan.tenant.as_str());
         let secrets = options
@@ -113,9 +115,15 @@ async fn import_users(
         let report = plan.check(&table.rows, table.remarks);
         let has_preview = options.dry_run && report.outcomes.replaced > 0;
         let changes = has_preview.then(|| plan.changes_of_rights(&table.rows));
-        (plan, table.rows, report, changes, secrets)
+        if let Some(growth) = report.growth.as_ref().filter(|_| report.errors.is_empty()) {
+            let users = growth.users.saturating_add(plan.earlier.users);
+            let users = usize::try_from(users).unwrap_or(usize::MAX);
+            room.take(users.saturating_mul(ceiling::ITEM_BYTES))?;
+        }
+        Ok::<_, String>((plan, table.rows, report, changes, secrets))
     });
-    let (plan, rows, mut report, changes, secrets) = checked.await?;
+    let (plan, rows, mut report, changes, secrets) =
+        checked.await?.map_err(Problem::unavailable)?;
     if !report.errors.is_empty() {
         notes::note_result("result", "file rejected".into());
     }

@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 
-use bifrust_formats::declared_state::{DeclaredState, DeclaredTenant};
+use bifrust_formats::declared_state::{DeclaredState, DeclaredTenant, Mistake};
 use bifrust_formats::fields::{Tenant, UserName};
 use bifrust_model::TenantName;
-use bifrust_registry::{Change, Item, Mark, Target, TenantState};
+use bifrust_registry::{Change, Item, Kind, Mark, Target, TenantState};
 
-use super::Comparison;
+use super::{CHANGE_BYTES, Comparison};
 
 const SUSPENDED: &str = "the document does not name it, so it is suspended and keeps its data; --delete-data deletes it";
 
@@ -32,7 +32,7 @@ impl Comparison<'_> {
         for (name, before) in self.unnamed(state) {
             let target = Target::tenant(&name);
             if self.keeps_data && before.is_suspended {
-                self.lacking.keep(target, SUSPENDED);
+                self.found.lacking.keep(target, SUSPENDED);
                 continue;
             }
             let after = self.keeps_data.then(|| TenantState {
@@ -41,7 +41,7 @@ impl Comparison<'_> {
                 ..before.clone()
             });
             if after.is_some() {
-                (self.lacking.warnings).insert(target.clone(), SUSPENDED.to_owned());
+                (self.found.lacking.warnings).insert(target.clone(), SUSPENDED.to_owned());
             }
             self.changes.push(Change {
                 target,
@@ -67,11 +67,17 @@ impl Comparison<'_> {
     }
 
     /// Deletes the sessions and revocations that earlier pruning has kept, unless the document brings back their owner.
-    pub(super) fn remains_of(&mut self, name: &TenantName, tenant: &DeclaredTenant) {
-        if self.keeps_data {
-            return;
-        }
+    pub(super) fn remains_of(
+        &mut self,
+        name: &TenantName,
+        tenant: &DeclaredTenant,
+    ) -> Result<(), Mistake> {
         let registry = self.registry;
+        let Some(known) = registry.known(name).filter(|_| !self.keeps_data) else {
+            return Ok(());
+        };
+        let marks = usize::try_from(registry.count(known.number, Kind::Mark)).unwrap_or(usize::MAX);
+        self.room.take(marks.saturating_mul(CHANGE_BYTES))?;
         let is_left = |mark: &Mark| match mark {
             // The removal of a user that exists removes its mark.
             Mark::KeptSessions(_, user) => {
@@ -82,6 +88,7 @@ impl Comparison<'_> {
             _ => false,
         };
         let left = registry.marks_of(name).into_iter().filter(is_left);
-        (self.lacking.remains).extend(left.filter_map(|mark| registry.clear_mark(&mark)));
+        (self.found.lacking.remains).extend(left.filter_map(|mark| registry.clear_mark(&mark)));
+        Ok(())
     }
 }

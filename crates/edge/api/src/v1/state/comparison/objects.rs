@@ -11,9 +11,13 @@ use bifrust_registry::{Change, Item, Kind, Target};
 use serde_json::Value;
 
 use super::{Comparison, LISTS_AND_NONE, mistake};
+use crate::extract::structure_bytes;
 use crate::v1::objects::changing::{check_chain, convert_expiry};
 use crate::v1::objects::revoking::stored_authorities;
 use crate::v1::roles::ends_default;
+
+/// An object is in memory up to this many times while it is checked.
+const COPIES: usize = 4;
 
 impl Comparison<'_> {
     pub(super) fn objects_of(
@@ -41,7 +45,7 @@ impl Comparison<'_> {
             }));
             return Ok(());
         };
-        self.object(target, chain.clone(), |method| {
+        self.object(target, chain, |method| {
             tenant.methods.0.contains_key(method)
                 || !prunes
                     && registry
@@ -97,19 +101,22 @@ impl Comparison<'_> {
         // First, because it makes room within the quota.
         self.prune(&Target::new(owner, kind, ""), |name| {
             named.contains_key(name)
-        });
+        })?;
         (named.into_iter()).try_for_each(|(name, fields)| {
-            self.object(Target::new(owner, kind, &name), fields.clone(), |_| true)
+            self.object(Target::new(owner, kind, &name), fields, |_| true)
         })
     }
 
     fn object(
         &mut self,
         target: Target,
-        mut fields: Fields,
+        fields: &Fields,
         has_method: impl Fn(&str) -> bool,
     ) -> Result<(), Mistake> {
-        let before = self.registry.get(&target);
+        let json = serde_json::to_vec(fields).map_err(|error| error.to_string())?;
+        self.room
+            .take(COPIES * (json.len() + structure_bytes(&json)))?;
+        let (before, mut fields) = (self.registry.get(&target), fields.clone());
         let after = convert_expiry(&mut fields).and_then(|_| {
             if target.kind == Kind::Authority {
                 resolve_default_roles_only(&mut fields)?;
@@ -121,8 +128,7 @@ impl Comparison<'_> {
                 !self.prunes,
             )?;
             check_chain(&entered.object, has_method)?;
-            self.urls
-                .extend(entered.url.map(|url| (target.clone(), url)));
+            (self.found.urls).extend(entered.url.map(|url| (target.clone(), url)));
             Ok(Item::Object(entered.object))
         });
         self.replace(target, before, after)
