@@ -147,7 +147,11 @@ impl DecodeError {
             && let Ok(range) = reader.block(field)
         {
             let text = reader.bytes(range);
-            let quoted = text[..text.len().min(QUOTE_MAX)].escape_ascii();
+            // A string whose length is wrong runs into the next field, which may be the password. The length of that
+            // field begins with a control character.
+            let control = text.iter().position(u8::is_ascii_control);
+            let len = control.map_or(text.len(), |at| at + 1).min(QUOTE_MAX);
+            let quoted = text[..len].escape_ascii();
             return format!("{self}: {quoted}");
         }
         self.to_string()

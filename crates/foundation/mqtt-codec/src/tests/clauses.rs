@@ -146,6 +146,8 @@ fn an_error_quotes_the_string_that_is_wrong() {
     let words = "it is not well-formed UTF-8";
     let described = error.describe(b"x\0\x03a\xe4\nrest");
     assert_eq!(described, format!(r"{words}: a\xe4\n"));
+    let overrun = error.describe(b"x\0\x09bob\x01\xf4pass");
+    assert_eq!(overrun, format!(r"{words}: bob\x01"));
     assert_eq!(error.describe(&[]), words);
     let long = [&[0, 1, 0][..], &[b'a'; 256]].concat();
     assert_eq!(error.describe(&long).len(), words.len() + 102);
