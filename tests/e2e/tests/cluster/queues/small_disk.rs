@@ -186,6 +186,18 @@ fn a_tenant_without_quotas_gets_no_other_refused(nodes: usize) {
             site.flood(&(number % SESSIONS).to_string(), PAYLOAD);
         }
     }
+    // The logs of a cluster give space back, which the queue then takes.
+    let is_explained = (0..DISK / PAYLOAD).any(|_| {
+        site.flood("0", PAYLOAD);
+        let explained = site
+            .api
+            .get("/v1/tenants/loud/explain/message?topic=0&to=s0")
+            .ok();
+        explained
+            .to_string()
+            .contains("The receiver's queue is full")
+    });
+    assert!(is_explained, "explain does not find the full queue");
     let retained = Publish::new("state", "on").qos(1).retain();
     assert!(site.quiet.publish(&retained) < 0x80);
     site.finish();
