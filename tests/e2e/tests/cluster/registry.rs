@@ -4,6 +4,7 @@ mod cluster;
 mod devices;
 mod imports;
 mod keys;
+mod large_files;
 pub(crate) mod scale;
 mod state;
 mod tenants;

@@ -181,6 +181,47 @@ fn a_mistake_has_its_file_line_and_key_and_nothing_is_applied() {
 }
 
 #[test]
+fn a_group_that_no_client_could_join_is_refused() {
+    let (_broker, api) = start();
+    let tenant = "[tenants.a.settings]\nMaxTopicLevels = 3\nWildcardSubscriptionEnabled = false\n";
+    let group = |tenant: &str, filter: &str| format!("{tenant}[tenants.a.groups.'{filter}']\n");
+    let filters = [
+        ("$share/g/a/b/c/d", "MaxTopicLevels"),
+        ("$share/g/a/#", "WildcardSubscriptionEnabled"),
+    ];
+    for (filter, setting) in filters {
+        fails(&api, "apply -f -", &group(tenant, filter), setting);
+    }
+    run(&api, "apply -f -", &group(tenant, "$share/g/a/b/c"));
+    for (filter, setting) in filters {
+        fails(
+            &api,
+            &format!("group declare --tenant a {filter}"),
+            "",
+            setting,
+        );
+    }
+    // A group that exists can still be changed.
+    run(&api, "apply -f -", "tenants.a.settings.MaxTopicLevels = 2");
+    run(
+        &api,
+        "group declare --tenant a $share/g/a/b/c --max-messages 5",
+        "",
+    );
+}
+
+#[test]
+fn a_command_that_lacks_its_tenant_advises_the_flag_first() {
+    let broker = Broker::builder().nodes(1).strict().start();
+    let api = Api::of(&broker);
+    run(&api, "tenant create acme", "");
+    for command in ["user export", "group declare $share/g/a --anyone"] {
+        let advice = "there is no tenant default; name your tenant with --tenant";
+        fails(&api, command, "", advice);
+    }
+}
+
+#[test]
 fn encodings_and_time_zones_do_not_change_the_meaning() {
     let (_broker, api) = start();
     let text = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
