@@ -34,6 +34,7 @@ mod lost_routes;
 mod manage_clients;
 mod many_sessions;
 mod membership;
+mod memory;
 mod metering;
 mod meters;
 mod minority;

@@ -64,13 +64,12 @@ impl Deletions {
                     Vec::from_iter(some.iter().map(|(step, tenant)| self.take(*step, tenant)));
                 let taken = join_all(taken).await;
                 for ((_, tenant), next) in some.iter().zip(taken) {
-                    let next = next.unwrap_or_else(|error| {
-                    tracing::warn!(tenant = %tenant.name, %error, "could not remove the data of a deleted tenant; trying again");
-                    status.fail(&error);
-                    result = Err(error);
-                    Step::Remove
-                });
-                    steps.insert(tenant.number, next);
+                    steps.insert(tenant.number, *next.as_ref().unwrap_or(&Step::Remove));
+                    if let Err(error) = next {
+                        tracing::warn!(tenant = %tenant.name, %error, "could not remove the data of a deleted tenant; trying again");
+                        status.fail(&error);
+                        result = Err(error);
+                    }
                 }
             }
             status.report(&result);
