@@ -46,6 +46,8 @@ struct Log {
     written_at: Option<Instant>,
     /// The number of items that had found the queue full at the last check.
     overflowed: u64,
+    /// Whether the last request has failed, or was refused.
+    has_failed: bool,
 }
 
 impl Counters {
@@ -89,13 +91,19 @@ impl Counters {
         self.log.lock().retrying = None;
         let (counter, dropped, why) = match result {
             Ok(()) => {
+                self.log.lock().has_failed = false;
                 self.sending.succeed();
                 return self.sent.add(items as u64);
             }
             Err(Failure::Passing(why)) => (&self.failed, items, why),
             Err(Failure::Refused(count, why)) => (&self.refused, count.min(items), why),
         };
-        self.sending.fail(&why);
+        // One failure does not count, because no further event may come to end the warning.
+        if std::mem::replace(&mut self.log.lock().has_failed, true) {
+            self.sending.fail(&why);
+        } else {
+            self.sending.succeed();
+        }
         self.log.lock().error = Some(why);
         counter.add(dropped as u64);
         self.sent.add((items - dropped) as u64);
@@ -103,6 +111,7 @@ impl Counters {
 
     pub(crate) fn count_retry(&self, why: &str) {
         self.log.lock().retrying = Some(why.to_owned());
+        self.log.lock().has_failed = true;
         self.sending.fail(why);
         self.retries.add(1);
     }
@@ -191,7 +200,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_health_learns_of_a_full_queue_and_of_no_trouble_of_a_tenants_sink() {
+    fn the_health_learns_of_a_full_queue_and_repeated_refusals_but_of_no_trouble_of_a_tenants_sink()
+    {
         let (node, meters) = (Supervisor::for_node(), MeterRegistry::default());
         let failing = || node.failing_jobs(Instant::now() + Duration::from_secs(60));
         let own = node.run(|| Counters::new("own", &meters));
@@ -203,5 +213,10 @@ mod tests {
         assert_eq!(names, ["the sink own"]);
         own.check_queue();
         assert!(failing().is_empty());
+        let refusals = [(); 2].map(|()| {
+            own.count(1, Err(Failure::Refused(1, "400".to_owned())));
+            failing().len()
+        });
+        assert_eq!(refusals, [0, 1]);
     }
 }
