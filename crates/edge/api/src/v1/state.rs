@@ -25,7 +25,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
 
 use self::groups::GroupChange;
-use self::planning::{Planned, Wish, aside, count, growth};
+use self::planning::{Planned, Wish, aside, count, growth, is_key_of};
 use self::pruning::Pruning;
 use super::preview::unless_empty;
 use super::users::removals;
@@ -174,9 +174,8 @@ async fn apply_state(
     if wish.pruning == Pruning::DeletesData {
         (planned, effect) = with_effect(&wish, planned).await?;
     }
-    caller.confirm(&broker.services.registry, Time::now())?;
     let mut made = 0;
-    let result = make(&broker, &planned, wish.pruning, &mut made).await;
+    let result = make(&wish, &planned, &mut made).await;
     if let Err(Problem { status, detail }) = result {
         let all = planned.count + planned.groups.len();
         let detail = format!("{detail} ({made} of {all} changes were made before)");
@@ -186,12 +185,12 @@ async fn apply_state(
 }
 
 /// Counts the changes in `made`.
-async fn make(
-    broker: &Broker,
-    planned: &Planned,
-    pruning: Pruning,
-    made: &mut usize,
-) -> Result<(), Problem> {
+async fn make(wish: &Wish<'_>, planned: &Planned, made: &mut usize) -> Result<(), Problem> {
+    let (broker, pruning, registry) = (wish.broker, wish.pruning, &wish.broker.services.registry);
+    // The removal of the caller's key stops the changes. Its expiry does not, because a token may last only minutes.
+    let (began, mut caller) = (Time::now(), wish.applier);
+    let confirm = |caller: Option<&Caller>| caller.map_or(Ok(()), |it| it.confirm(registry, began));
+    confirm(caller)?;
     // Empty groups go before their join rules, which have to stay if such a group has got a message meanwhile.
     let (first, last): (Vec<&GroupChange>, Vec<&GroupChange>) =
         (planned.groups.iter()).partition(|it| it.must_be_empty(pruning));
@@ -204,8 +203,11 @@ async fn make(
         let part = removals::marked(broker, &part, pruning.sessions()).await?;
         room.take(growth(&part)).map_err(Problem::unavailable)?;
         for some in steps(&part) {
-            commit(&broker.services.registry, some.to_vec()).await?;
+            confirm(caller)?;
+            commit(registry, some.to_vec()).await?;
             *made += count(some);
+            // The document itself may replace that key.
+            caller.take_if(|it| some.iter().any(|change| is_key_of(it, change)));
         }
     }
     for group in last {

@@ -283,12 +283,17 @@ impl Checker<'_> {
     }
 }
 
+/// Whether the change concerns the key of a caller who may use all tenants.
+pub(super) fn is_key_of(caller: &Caller, Change { target, .. }: &Change) -> bool {
+    target.kind == Kind::Key && target.tenant.is_none() && target.name == caller.name
+}
+
 /// Fails for a key that would outlast the caller's own, and for the removal of the caller's key.
 fn check_caller(caller: &Caller, changes: &[Change]) -> Result<(), Problem> {
-    let (now, own) = (Time::now(), Target::key(None, &caller.name));
+    let now = Time::now();
     for change in changes {
         caller.check_grant(change, now)?;
-        if change.after.is_none() && change.target == own {
+        if change.after.is_none() && is_key_of(caller, change) {
             return Err(Problem::conflict(format!(
                 "pruning would delete the key {}, which this request uses; name it in the document",
                 caller.name
