@@ -3,7 +3,7 @@
 use std::io;
 
 use bifrust_text::brief::brief;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// Maximum length of a line that stays whole. The longest topics and audit records fit.
 const WHOLE_BYTES_MAX: usize = 256 << 10;
@@ -28,13 +28,18 @@ impl<W: io::Write> io::Write for ShortLines<W> {
 
 /// A line of JSON stays JSON.
 fn shortened(line: &[u8]) -> String {
-    let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(line) else {
+    let Ok(mut fields) = serde_json::from_slice(line) else {
         return brief(&String::from_utf8_lossy(line)).into_owned();
     };
-    for value in fields.values_mut() {
-        if let Value::String(text) = value {
-            *text = brief(text).into_owned();
-        }
+    shorten(&mut fields);
+    format!("{fields}\n")
+}
+
+fn shorten(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = brief(text).into_owned(),
+        Value::Array(items) => items.iter_mut().for_each(shorten),
+        Value::Object(fields) => fields.values_mut().for_each(shorten),
+        _ => {}
     }
-    format!("{}\n", Value::Object(fields))
 }
