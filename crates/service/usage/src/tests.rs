@@ -26,6 +26,11 @@ fn node(tenants: usize) -> (Usage, Ledger) {
 }
 
 fn registry(tenants: usize) -> Registry {
+    running_registry(tenants).1
+}
+
+/// The registry takes changes until its node is dropped.
+fn running_registry(tenants: usize) -> (Node, Registry) {
     let store = Store::memory(&[bifrust_kv::keyspaces(), bifrust_registry::keyspaces()].concat());
     let node = Node::open(store, Default::default(), Clock::new()).unwrap();
     let registry = Registry::open(&node, Arc::new(DefaultSettings::default())).unwrap();
@@ -33,7 +38,7 @@ fn registry(tenants: usize) -> Registry {
         let name = TenantName::new(&format!("t{number}")).unwrap();
         wait(|done| registry.tenant(&name, done)).unwrap();
     }
-    registry
+    (node, registry)
 }
 
 fn connections(count: i64) -> Levels {
@@ -293,7 +298,7 @@ fn each_tenant_has_statistics_which_outlast_its_account_by_an_hour() {
 
 #[test]
 fn a_deleted_tenant_is_forgotten_at_once_and_its_use_is_still_metered() {
-    let registry = registry(1);
+    let (_node, registry) = running_registry(1);
     let usage = Usage::new(registry.clone(), &NoMeters);
     let (ledger, account) = (Ledger::new(usage.clone()), usage.account(ONE));
     account.count(|it| it.failed_logins += 1);
