@@ -57,6 +57,8 @@ pub struct Manner {
     pub wait: Option<Duration>,
     /// Whether its copies of QoS 0 go through the ranges of their sessions, behind the publisher's stored messages.
     pub follows_stored: bool,
+    /// Whether the caller knows that the tenant has no quota on its queues, which saves a lookup.
+    pub lacks_quota: bool,
 }
 
 /// Delivers messages to one kind of sessions: live or persistent.

@@ -44,6 +44,7 @@ pub(crate) struct UsageCounter {
     limits_copies: bool,
     /// Whether each publish has to be charged.
     limits_messages: bool,
+    lacks_queue_quota: bool,
     /// Number of connections that have its index.
     holders: u32,
     /// Bytes that connections hold beyond the estimates: as the account has them, and so far in the present pass.
@@ -90,6 +91,8 @@ impl UsageCounter {
         self.limits_messages = limits
             .as_ref()
             .is_some_and(|it| it.get(Quota::TotalInboundMessagesPerSecond).is_some());
+        let queues = Quota::TotalPersistentSessionSpaceBytes;
+        self.lacks_queue_quota = limits.as_ref().is_none_or(|it| it.get(queues).is_none());
         self.limits = limits;
     }
 
@@ -159,6 +162,12 @@ impl UsageCounters {
     #[inline]
     pub(crate) fn limits_messages(&self, id: CounterId) -> bool {
         self.has_limits() && self.all[id.0 as usize].limits_messages
+    }
+
+    /// Whether this tenant is known to have no quota on the bytes of its stored queues.
+    #[inline]
+    pub(crate) fn lacks_queue_quota(&self, id: CounterId) -> bool {
+        self.all[id.0 as usize].lacks_queue_quota
     }
 
     /// Counts a write to a connection that had `unsent` bytes of MQTT before it.

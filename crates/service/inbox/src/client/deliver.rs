@@ -235,7 +235,10 @@ impl Inbox {
         if expiry_seconds != message.expiry_seconds {
             Arc::make_mut(&mut message).expiry_seconds = expiry_seconds;
         }
-        let room = self.hub().room(publication.tenant.number);
+        let room = match manner.lacks_quota {
+            true => self.hub().room_with(publication.tenant.number, None),
+            false => self.hub().room(publication.tenant.number),
+        };
         let (ack, bounds) = (
             acknowledged(settings.durability),
             self.hub().bounds_with(&settings, room),

@@ -25,13 +25,21 @@ impl Hub {
     }
 
     /// The room of a tenant's queues; `None` while some nodes cannot read it in a command.
-    #[inline]
     pub(crate) fn room(&self, tenant: TenantNumber) -> Option<PackedRoom> {
+        self.room_with(tenant, self.queue_quota(tenant))
+    }
+
+    fn queue_quota(&self, tenant: TenantNumber) -> Option<u64> {
+        self.reporting.usage.as_ref()?.queue_quota(tenant)
+    }
+
+    /// The same room, given the tenant's quota.
+    #[inline]
+    pub(crate) fn room_with(&self, tenant: TenantNumber, quota: Option<u64>) -> Option<PackedRoom> {
         if !self.sends_room() {
             return None;
         }
         let disk = self.fullest_disk.if_crowded();
-        let quota = (self.reporting.usage.as_ref()).and_then(|usage| usage.queue_quota(tenant));
         let room = match (disk, quota) {
             (None, None) => Room::ample(self.standard_queue),
             _ => Room::of(self.standard_queue, disk, self.use_of(tenant, quota)),
@@ -41,11 +49,10 @@ impl Hub {
 
     /// How much the tenant and its queues can still grow.
     pub(crate) fn outlook(&self, tenant: TenantNumber) -> Outlook {
-        let quota = (self.reporting.usage.as_ref()).and_then(|usage| usage.queue_quota(tenant));
         Outlook {
             standard: self.standard_queue,
             disk: self.fullest_disk.get(),
-            tenant: self.use_of(tenant, quota),
+            tenant: self.use_of(tenant, self.queue_quota(tenant)),
         }
     }
 

@@ -343,6 +343,7 @@ impl<P: WithSession> Client<'_, P> {
             let manner = bifrust_dist::Manner {
                 wait: beat,
                 follows_stored,
+                lacks_quota: (self.cx.usage_counters).lacks_queue_quota(self.connection.counter),
             };
             persistent.deliver_in(manner, publication, matched, picks, done);
             if planted(ClusterFault::AcknowledgedBeforeStored) {
