@@ -103,8 +103,6 @@ fn without_ids_a_route_names_the_missing_step_and_its_messages_wait() {
         );
         Connector::start(&config, "1")
     };
-    start("lax", "allow_duplicates = true").wait_ready();
-
     let connector = start("strict", "");
     let mut readiness = String::new();
     until("the route is ready or says why not", || {
@@ -118,6 +116,7 @@ fn without_ids_a_route_names_the_missing_step_and_its_messages_wait() {
         "{sessions:?}"
     );
     assert_eq!(postgres.rows().len(), 0);
+    start("lax", "allow_duplicates = true").wait_ready();
 
     manage(&broker, "tenant set dev --setting MessageOrigin=true");
     connector.wait_for("delivered", 1);
