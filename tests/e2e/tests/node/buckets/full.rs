@@ -104,6 +104,9 @@ fn back_up_and_restore(machine: &Machine) -> String {
         }
         thread::sleep(Duration::from_millis(500));
     };
+    // A node makes one backup at a time.
+    broker.set_env(0, "BIFRUST__BACKUP__SCHEDULE", "off");
+    broker.kill_and_restart(0, |_| {});
     machine.run(&format!(
         "bifrust backup --to s3://backups/manual.age --api {}",
         broker.api()
