@@ -46,7 +46,7 @@ impl StoredSession {
     /// When the client's latest connection began, in milliseconds. A restore keeps that time.
     pub fn connected_ms(&self) -> u64 {
         let ended = self.last_end.filter(|_| self.owner.is_none());
-        ended.map_or(self.connected_at.millis(), |it| it.connected_ms)
+        ended.map_or_else(|| self.connected_at.millis(), |it| it.connected_ms)
     }
 
     /// When the latest connection ended, in milliseconds. Old rows of sessions that never expire do not have this.

@@ -113,7 +113,8 @@ impl Client<'_, Connected> {
             {
                 // The route of a group answers only with a reason code.
                 let is_full = reason == ReasonCode::QUOTA_EXCEEDED;
-                let limit = item.limit.or(is_full.then_some("MaxSharedGroupMembers"));
+                let of_group = is_full.then_some("MaxSharedGroupMembers");
+                let limit = item.limit.or(of_group);
                 self.log_refused_filter(filter.as_str(), reason, explain::filter(reason), limit);
             }
             if item.reason == Some(ReasonCode::TOPIC_FILTER_INVALID) {
