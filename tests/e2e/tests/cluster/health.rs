@@ -58,11 +58,11 @@ fn a_restored_node_that_its_peers_refuse_is_degraded() {
     let api = Api::of(&node);
     wait_until_said(&api, &["only 1 of 3 replicas"]);
     nodes::wait_for(&node, START_WITHIN, "the refusal", |status| {
-        status["refused"].to_string().contains("another cluster")
+        status["refused"].to_string().contains("belongs to cluster")
     });
     let checked = api.cli(&["status", "--check"], "");
     assert_eq!(checked.code, 6, "{checked:?}");
-    wait_until_said(&api, &["another cluster"]);
+    wait_until_said(&api, &["belongs to cluster"]);
 }
 
 mod full {
@@ -80,24 +80,25 @@ mod full {
         connect.user("acme/u").password("x").keep_alive(0)
     }
 
-    /// A node with the registry and the routes, and one with the sessions. Both have the retained messages.
-    fn two_halves() -> [Broker; 2] {
+    /// Three nodes with the registry and the routes, and three with the sessions and the retained messages.
+    fn two_halves() -> [[Broker; 3]; 2] {
         Carrier::none_is_asked_for(); // the health is the same on all transports
-        let at = [(); 2].map(|()| nodes::free_address());
-        let mut halves = [(at[0], "routes"), (at[1], "sessions")].map(|(bind, role)| {
-            let config = nodes::config(bind, &at, Some(2), nodes::KEY);
+        let at = [(); 2].map(|()| [(); 3].map(|()| nodes::free_address()));
+        let begin = |bind, roles: &str| {
+            let config = nodes::config(bind, at.as_flattened(), Some(6), nodes::KEY);
             let more = "[sys]\ntenant = 'sys'\ninterval_seconds = 1\n";
-            let config = format!("{config}roles = ['mqtt', 'retained', '{role}']\n{more}");
+            let config = format!("{config}roles = ['mqtt', {roles}]\n{more}");
             let node = Broker::builder().strict().api(nodes::free_address());
             let node = node.setting("QoS0OfflineQueue", true);
             node.config(config).begin()
+        };
+        let halves = [(at[0], "'routes'"), (at[1], "'sessions', 'retained'")];
+        let mut halves = halves.map(|(at, roles)| at.map(|bind| begin(bind, roles)));
+        halves.iter_mut().flatten().for_each(Broker::wait_ready);
+        nodes::wait_for(&halves[0][0], 3 * START_WITHIN, "the placement", |status| {
+            status["may_fail"] == 1 && (0..6).all(|node| status["nodes"][node]["ranges"] == 2)
         });
-        halves.iter_mut().for_each(Broker::wait_ready);
-        nodes::wait_for(&halves[0], START_WITHIN, "the placement", |status| {
-            let ranges = [0, 1].map(|node| status["nodes"][node]["ranges"].as_u64());
-            matches!(ranges, [Some(2), Some(3)] | [Some(3), Some(2)])
-        });
-        let api = Api::of(&halves[0]);
+        let api = Api::of(&halves[0][0]);
         api.post("/v1/tenants", &json!({"name": "acme"})).ok();
         api.put("/v1/tenants/acme/users/u", &open_user("x")).ok();
         halves
@@ -105,7 +106,7 @@ mod full {
 
     #[test]
     fn the_jobs_that_need_lost_sessions_or_retained_messages_are_warnings() {
-        let [routes, mut sessions] = two_halves();
+        let [[routes, _second, _third], mut sessions] = two_halves();
         let api = Api::of(&routes);
         let mut member = routes.connect(&login(Connect::persistent(Version::V5, "member")));
         member.subscribe("$share/g/jobs", 1);
@@ -117,7 +118,7 @@ mod full {
         assert_eq!(allowed.code, 0, "{allowed:?}");
         api.post("/v1/tenants", &json!({"name": "gone"})).ok();
 
-        sessions.kill();
+        sessions[1..].iter_mut().for_each(Broker::kill);
         for path in ["/v1/tenants/gone", "/v1/tenants/acme/users/u"] {
             api.delete(path); // The answer may report that the other node has not confirmed the change.
         }
@@ -133,12 +134,13 @@ mod full {
 
     #[test]
     fn the_jobs_that_need_the_lost_registry_or_routes_are_warnings() {
-        let [mut routes, sessions] = two_halves();
+        let [mut routes, [sessions, _second, _third]] = two_halves();
         let will = Will::new("wills", "x").qos(1).retain();
         let client = sessions.connect(&login(Connect::v5("c").will(will)));
-        routes.kill();
-        drop(client);
+        routes[1..].iter_mut().for_each(Broker::kill);
         let api = Api::of(&sessions);
+        wait_until_said(&api, &["no_majority"]);
+        drop(client);
         api.post("/v1/tenants", &json!({"name": "late"})); // A failed change has an audit record too.
         let jobs = [
             "metering keeps failing",
@@ -159,8 +161,9 @@ mod full {
             |node: &Broker| ["a", "b"].map(|id| node.connect(&Connect::v5(id).keep_alive(0)));
         let _before = connect(broker.node(2));
         // A refusal makes the node save its history with the next sample.
-        api.post("/v1/tenants", &json!({"name": "acme"})).ok();
-        assert_eq!(api.cli(&["tenant", "suspend", "acme"], "").code, 0);
+        let own = Api::at(broker.api_of(2));
+        own.post("/v1/tenants", &json!({"name": "acme"})).ok();
+        assert_eq!(own.cli(&["tenant", "suspend", "acme"], "").code, 0);
         (broker.node(2)).refuse(&Connect::v5("c").user("acme/u"));
         let history = broker.node(2).data().join("last-hour.json");
         until(&broker, "the history is saved", || {

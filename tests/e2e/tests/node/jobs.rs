@@ -209,13 +209,17 @@ mod full {
             free_address(),
             free_address(),
         );
-        let name = format!("own.test:{}", bind.port());
+        // A node follows only a name that leads elsewhere than its own address, as behind NAT.
+        let (port, outside) = (bind.port(), free_address().ip());
         let config = format!(
             "[listen]\ntcp = '127.0.0.1:0'\nws = 'off'\n[api]\naddress = '{api}'\n\
-             [cluster]\nkey = {KEY:?}\nbind = '{bind}'\nadvertise = '{name}'\nseeds = ['{name}']\nexpect = 1"
+             [cluster]\nkey = {KEY:?}\nbind = '{bind}'\nadvertise = 'outside.test:{port}'\nseeds = ['own.test:{port}']\nexpect = 1"
         );
         let write = |name, text: &str| fs::write(place.path().join(name), text).expect("our own");
-        write("hosts", &format!("{} own.test\n", bind.ip()));
+        write(
+            "hosts",
+            &format!("{} own.test\n{outside} outside.test\n", bind.ip()),
+        );
         write("nsswitch.conf", "hosts: files\n");
         write("b.toml", &config);
         let script = "mount --bind hosts /etc/hosts && mount --bind nsswitch.conf /etc/nsswitch.conf && \

@@ -231,7 +231,7 @@ impl ClusterView<'_> {
 
     fn why_alone(&self) -> String {
         let link = self.cluster.refused.last();
-        let link = link.map(|it| format!(", and its link with {} {}", it.address, it.reason));
+        let link = link.map(|it| format!(" (link with {} {})", it.address, it.reason));
         format!(
             "this node is alone{}; let the other nodes join it, or set cluster.expect = 1",
             link.unwrap_or_default()
