@@ -64,9 +64,9 @@ fn export(users: std::ops::Range<usize>, quota: usize) -> String {
 
 #[test]
 fn an_export_is_compared_below_the_memory_ceiling() {
-    let node = Node::start(112);
-    let shown = run(&node.api, "diff -f -", &export(0..30_000, 30_000));
-    assert_eq!(shown.matches("+ user ").count(), 30_000);
+    let node = Node::start(80);
+    let shown = run(&node.api, "diff -f -", &export(0..20_000, 20_000));
+    assert_eq!(shown.matches("+ user ").count(), 20_000);
     node.assert_within(60, "diff");
 }
 
@@ -83,7 +83,7 @@ fn changes_in_many_parts_are_made_and_exported() {
 
 #[test]
 fn no_shape_of_a_file_takes_the_node_above_its_ceiling() {
-    let node = Node::start(128);
+    let node = Node::start(96);
     let many = |text: &str| text.repeat((2 << 20) / text.len());
     let numbered = |text: &str| {
         let numbers = (0..(2 << 20) / text.len()).map(|it| it.to_string());
@@ -125,7 +125,7 @@ fn no_shape_of_a_file_takes_the_node_above_its_ceiling() {
 
 #[test]
 fn a_file_beyond_a_limit_or_a_quota_changes_nothing() {
-    let config = "[limits]\nmax_tenants = 300\nregistry_bytes = \"1MiB\"\n";
+    let config = "[limits]\nmax_tenants = 300\nregistry_bytes = \"4MiB\"\n";
     let broker = Broker::builder().nodes(1).config(config).start();
     let (api, before) = (Api::of(&broker), Api::of(&broker).get("/v1/state").ok());
     let numbered = |count: usize, text: &str| {
@@ -137,7 +137,10 @@ fn a_file_beyond_a_limit_or_a_quota_changes_nothing() {
         (numbered(301, "[tenants.tN]\n"), "raise limits.max_tenants"),
         (export(0..301, 300), "quota TotalUsers"),
         (plan.to_owned() + &users, "quota TotalUsers"),
-        (export(0..2_000, 2_000), "raise limits.registry_bytes"),
+        (
+            export(0..300, 300).replace("%u/up", &"x".repeat(15_000)),
+            "raise limits.registry_bytes",
+        ),
         (
             numbered(250, "[tenants.aN]\n")
                 + &numbered(101, "[tenants.z.roles.rN]\npublish = []\n"),
