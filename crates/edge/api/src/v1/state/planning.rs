@@ -35,7 +35,7 @@ use crate::v1::users::removals;
 const CHECKED_URLS_MAX: usize = 256;
 
 /// The memory for a tenant in the registry, and for its record in the audit log.
-const TENANT_BYTES: usize = 2 << 10;
+const TENANT_BYTES: usize = 3 << 10;
 
 const NO_RULES: &str = "is new and has no topic rules, so its clients could do nothing; add publish, subscribe or roles, \
      which may be empty, or default_roles_only = true";
