@@ -179,8 +179,8 @@ pub(crate) enum Effect {
         epoch: u64,
         at_ms: u64,
     },
-    /// A client has returned before its will was due.
-    WillCancelled {
+    /// A will is gone: it was sent or discarded, or its client has returned in time.
+    WillDeleted {
         session: SessionKey,
         epoch: u64,
     },
@@ -352,7 +352,7 @@ impl Coprocessor for Store {
             Command::StorePicks(command) => inbound::store_picks(heads, rows, &command),
             Command::Expire(command) => expire::apply(heads, rows, &command, effects),
             Command::Extend(command) => expire::extend(heads, rows, &command, effects),
-            Command::WillSent(command) => will::sent(rows, &command),
+            Command::WillSent(command) => will::sent(rows, command, effects),
             Command::ClaimWill(command) => will::claim(rows, &command),
             Command::ReleaseWill(command) => {
                 will::release(&mut self.heads, rows, &command, effects)

@@ -234,7 +234,9 @@ impl Hub {
                     self.look_at_will((session, epoch), at_ms);
                 }
                 // The task finds the will gone, and need not wait for that until the end of the delay.
-                Effect::WillCancelled { session, epoch } => self.look_at_will((session, epoch), 0),
+                Effect::WillDeleted { session, epoch } => {
+                    self.timer.hasten(Task::SendWill { session, epoch })
+                }
                 Effect::SweepDue {
                     session,
                     incarnation,

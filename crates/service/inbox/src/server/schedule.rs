@@ -294,6 +294,11 @@ impl Schedule {
         self.urgent.add(at_ms, task);
     }
 
+    /// Whether the task waits among those that are not urgent.
+    pub(crate) fn is_waiting(&self, task: &Task) -> bool {
+        self.ordinary.contains(task)
+    }
+
     /// Drops the expiries of a session's connections before this epoch. Each would otherwise wait for up to two hours.
     pub(crate) fn cancel_expiries(&mut self, session: &SessionKey, before: u64) {
         let expire = |epoch| Task::Expire {

@@ -122,6 +122,14 @@ impl Timer {
         self.add(0, task);
     }
 
+    /// Moves a task to now, if it is waiting.
+    pub(crate) fn hasten(&self, task: Task) {
+        let is_waiting = self.inner.lock().schedule.is_waiting(&task);
+        if is_waiting {
+            self.add_now(task);
+        }
+    }
+
     /// Lets the caller drop tasks that have nothing left to do. That makes no task due, so the thread sleeps on.
     pub(crate) fn cancel(&self, cancel: impl FnOnce(&mut Schedule)) {
         cancel(&mut self.inner.lock().schedule);

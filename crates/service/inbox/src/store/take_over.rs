@@ -61,7 +61,7 @@ pub(super) fn apply(
                 release.make_due(rows, deadline, effects);
             }
             None if earlier.is_past_cancelling() => earlier.put_back(rows, &prefix),
-            None if earlier.deadline.due.is_some() => effects.push(Effect::WillCancelled {
+            None if earlier.deadline.due.is_some() => effects.push(Effect::WillDeleted {
                 session: session.clone(),
                 epoch: earlier.epoch,
             }),

@@ -125,9 +125,11 @@ pub(super) fn release(
     Reply::Done
 }
 
-/// Deletes a will that was sent.
-pub(super) fn sent(rows: &mut Rows<'_>, command: &WillSent) -> Reply {
-    delete(rows, &Prefix::new(&command.session), command.epoch);
+/// Deletes a will that was sent, or whose tenant is deleted.
+pub(super) fn sent(rows: &mut Rows<'_>, command: WillSent, effects: &mut Vec<Effect>) -> Reply {
+    let WillSent { session, epoch } = command;
+    delete(rows, &Prefix::new(&session), epoch);
+    effects.push(Effect::WillDeleted { session, epoch });
     Reply::Done
 }
 

@@ -55,7 +55,7 @@ fn the_schedule_learns_of_a_cancelled_will() {
     bed.apply(Command::Detach(Box::new(detach_at(20, epoch))));
     let (_, effects) = bed.apply(take_over(with_will(30, 100, 50)));
     let session = session();
-    assert!(effects.contains(&Effect::WillCancelled { session, epoch }));
+    assert!(effects.contains(&Effect::WillDeleted { session, epoch }));
 }
 
 #[test]

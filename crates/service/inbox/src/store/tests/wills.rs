@@ -73,10 +73,12 @@ fn wills_wait_go_or_are_stopped() {
         });
         assert_eq!(told, due);
         let epoch = opened.epoch;
-        bed.apply_twice(Command::WillSent(WillSent {
+        let ((_, effects), _) = bed.apply_twice(Command::WillSent(WillSent {
             session: session(),
             epoch,
         }));
+        let session = session();
+        assert!(effects.contains(&Effect::WillDeleted { session, epoch }));
         assert_eq!(will_times(&bed), []);
     }
 }
