@@ -24,7 +24,7 @@ jobs:
           # The step "upgrade" builds the previous release from the history.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
-      - run: tests/install
+      - run: tests/install full
       - run: ./verify full
         env:
           # A fresh machine builds everything once, so state for the next build would only fill its disk.
