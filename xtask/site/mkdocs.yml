@@ -40,14 +40,17 @@ nav:
       - docs/getting-started/from-mosquitto.md
       - docs/getting-started/from-emqx.md
       - docs/getting-started/from-bifromq.md
+      - docs/getting-started/from-cloud.md
   - Operating:
       - docs/operating/sizing.md
       - docs/operating/scaling.md
       - docs/operating/cluster.md
+      - docs/operating/load-balancer.md
       - docs/operating/kubernetes.md
       - docs/operating/sub-clusters.md
       - docs/operating/zones.md
       - docs/operating/transports.md
+      - docs/operating/certificates.md
       - docs/operating/outgoing.md
       - docs/operating/health.md
       - docs/operating/console.md
@@ -68,6 +71,7 @@ nav:
   - Tenants and security:
       - docs/tenants-and-security/users.md
       - docs/tenants-and-security/topic-rules.md
+      - docs/tenants-and-security/auth-certificates.md
       - docs/tenants-and-security/auth-http.md
       - docs/tenants-and-security/auth-jwt.md
       - docs/tenants-and-security/auth-ldap.md
@@ -75,9 +79,7 @@ nav:
       - docs/tenants-and-security/tenants.md
       - docs/tenants-and-security/plans.md
       - docs/tenants-and-security/quotas.md
-      - docs/tenants-and-security/tenant-use.md
       - docs/tenants-and-security/metering.md
-      - docs/tenants-and-security/tenant-metrics.md
       - docs/tenants-and-security/provider.md
       - docs/tenants-and-security/objects.md
       - docs/tenants-and-security/authorities.md
@@ -87,6 +89,7 @@ nav:
       - docs/tenants-and-security/cluster-key.md
   - Integrating:
       - docs/integrating/sessions.md
+      - docs/integrating/client-libraries.md
       - docs/integrating/shared-subscriptions.md
       - docs/integrating/declared-groups.md
       - docs/integrating/group-failures.md
@@ -99,7 +102,6 @@ nav:
       - docs/integrating/bridges.md
       - docs/integrating/dead-letters.md
       - docs/integrating/event-sinks.md
-      - docs/integrating/delivery-events.md
       - docs/integrating/otlp.md
       - docs/integrating/api.md
       - docs/integrating/embedding.md
@@ -130,6 +132,7 @@ nav:
           - docs/internals/design/fjall.md
           - docs/internals/design/cluster.md
           - docs/internals/design/rollbacks.md
+          - docs/internals/design/edge-cases.md
           - docs/internals/design/tenants.md
           - docs/internals/design/management.md
           - docs/internals/design/connect.md

@@ -33,7 +33,7 @@ fn a_node_and_a_cluster_start_from_the_backups_of_another_node() {
 
 #[test]
 fn a_certificate_lets_its_device_in_until_it_is_revoked() {
-    let output = Page::read("docs/operating/transports.md").run("127.0.3.");
+    let output = Page::read("docs/tenants-and-security/auth-certificates.md").run("127.0.3.");
     assert_eq!(
         output.stdout, "added acme/pump-7\nbifrust.toml: ok\non\n",
         "{output:?}"

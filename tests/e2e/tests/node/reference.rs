@@ -78,7 +78,7 @@ this key. Other tenants find nothing there.
 Metrics with the label `tenant` show this node's part, and are up to a second old; add up all nodes. They name at most 20 tenants: those with the
 largest shares of the node's connections, traffic and stored bytes, chosen anew each minute. All others are added up as `other`. Usage is counted in the
 series that shows the tenant at that moment, so `other` never falls. [Metering](../tenants-and-security/metering.md) has exact figures of every tenant,
-and [each tenant has its own metrics endpoint](../tenants-and-security/tenant-metrics.md).
+and [each tenant has its own metrics endpoint](../tenants-and-security/metering.md#metrics-of-a-tenant).
 
 Histograms have buckets from 0.1 ms to 3 s, and round each value up to 0.1 ms. Each connection shard times its first message of each QoS every 250 ms,
 and then one in 1,024. The delivery time includes the wait for a client that is away, and the difference between the clocks of two nodes.
@@ -182,7 +182,7 @@ A tenant can exceed a total in these cases, so leave some margin if you rely on 
 | `TotalSessionMemoryBytes` | the growth of connected sessions, which `SessionInboxBytes` bounds. The broker [estimates this memory](../reference/limits.md#memory-of-sessions), and a part of the estimate is up to 2 s old |
 
 The limits of retained topics and bytes also hold for wills. [Messages of the API](../operating/managing-messages.md) count like those of clients. Where a client
-would pause or get 0x97, the API answers 429. [What a tenant can use](tenant-use.md) lists the limits of all operations and objects.
+would pause or get 0x97, the API answers 429. [What a tenant can use](plans.md#what-a-tenant-can-use) lists the limits of all operations and objects.
 ";
 
 const EVENTS_HEAD: &str = "\
@@ -195,7 +195,7 @@ A node reports what happens to its clients and their messages as events. They ha
 | Where | What it has |
 |---|---|
 | `bifrust_events_total{type=\"...\"}` in the [metrics](metrics.md) | the number of each type |
-| [event sinks](../integrating/event-sinks.md) | the chosen types as JSON: in a file, on standard output, by webhook or below `$events/`. Sinks add four types that sum up the others, such as `CLIENT_DISCONNECTED`, and on request six [delivery events](../integrating/delivery-events.md) |
+| [event sinks](../integrating/event-sinks.md) | the chosen types as JSON: in a file, on standard output, by webhook or below `$events/`. Sinks add four types that sum up the others, such as `CLIENT_DISCONNECTED`, and on request six [delivery events](../integrating/event-sinks.md#delivery-events) |
 | the log, with `log.connections = true` | each event with tenant, client, topic and reason code |
 | [`bifrust explain` and `bifrust trace`](../operating/troubleshooting.md) | the events of one client or topic, from all nodes |
 
