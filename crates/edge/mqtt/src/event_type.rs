@@ -33,7 +33,7 @@ const DEFAULT: [EventType; 6] = [
 ];
 
 /// The kinds that say that a message did not reach a receiver.
-pub const DROPS: [EventKind; 12] = [
+pub const DROPS: [EventKind; 13] = [
     EventKind::Qos0Dropped,
     EventKind::Qos1Dropped,
     EventKind::Qos2Dropped,
@@ -46,6 +46,7 @@ pub const DROPS: [EventKind; 12] = [
     EventKind::GroupFanoutThrottled,
     EventKind::PersistentFanoutThrottled,
     EventKind::PersistentFanoutBytesThrottled,
+    EventKind::MessagesDropped,
 ];
 
 impl EventType {

@@ -95,6 +95,7 @@ pub struct Skipped {
     /// Number of entries.
     pub count: usize,
     /// Two bits for each packet identifier: whether an entry with QoS 1 has it, and whether one with QoS 2 has it.
+    /// Only nodes of 0.5.0 tell the two apart.
     pub(crate) ids: Vec<u64>,
 }
 
@@ -130,14 +131,10 @@ impl Skipped {
         self.count = self.count.saturating_add(other.count);
     }
 
-    /// The highest QoS of the entries that have the packet identifier of this position. QoS 0 has no identifier.
-    pub fn qos_with_id_of(&self, seq: u64) -> Option<Qos> {
+    /// Whether an entry has the packet identifier of this position. QoS 0 has no identifier.
+    pub fn has_id_of(&self, seq: u64) -> bool {
         let (word, bit) = Self::place(seq);
-        match (self.ids.get(word)? >> bit) & 3 {
-            0 => None,
-            1 => Some(Qos::AtLeastOnce),
-            _ => Some(Qos::ExactlyOnce),
-        }
+        self.ids.get(word).is_some_and(|it| (it >> bit) & 3 != 0)
     }
 
     /// Memory in bytes.

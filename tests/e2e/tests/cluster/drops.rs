@@ -103,7 +103,8 @@ fn topics_of_events(broker: &Broker, count: usize) -> Vec<String> {
         let text = fs::read_to_string(broker.home().join("events")).unwrap_or_default();
         let events = (text.lines()).filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let topic = |event: Value| event["topic"].as_str().unwrap_or_default().to_owned();
-        let topics: Vec<String> = events.map(topic).collect();
+        let single = events.filter(|event| event["type"] != "MESSAGES_DROPPED");
+        let topics: Vec<String> = single.map(topic).collect();
         if topics.len() >= count {
             return topics;
         }
@@ -115,7 +116,7 @@ fn topics_of_events(broker: &Broker, count: usize) -> Vec<String> {
 #[test]
 fn drops_without_an_event_of_their_own_are_summed_up() {
     let broker = (Broker::builder().nodes(1))
-        .config("[[sinks]]\nkind = 'file'\npath = 'events'\ntypes = ['all']\n")
+        .config("[[sinks]]\nkind = 'file'\npath = 'events'\ntypes = ['drops']\n")
         .start();
     leave_session(&broker, "absent", &["t"]);
     let mut publisher = broker.connect(&Connect::v5("publisher").keep_alive(0));

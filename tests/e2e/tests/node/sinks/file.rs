@@ -173,7 +173,8 @@ fn each_sink_gets_its_own_types_and_tenants() {
         .post(path, &json!({"filter": "by/api", "qos": 1}))
         .ok();
     broker.terminate();
-    let events = read(&broker, "events");
+    let mut events = read(&broker, "events");
+    events.retain(|event| event["type"] != "MESSAGES_DROPPED");
     assert_eq!(events.len(), 3, "{events:#?}");
     let expected = json!({"type": "OVERFLOWED", "tenant": "acme", "client": "away", "topic": "t", "protocol": null});
     assert_has(&events[1], &expected);

@@ -48,7 +48,7 @@ impl Passing {
             return Some(true);
         }
         // Skipped entries are held, so they were never sent.
-        let skipped = self.skipped.qos_with_id_of(number).map(|_| false);
+        let skipped = self.skipped.has_id_of(number).then_some(false);
         self.ids.get(&id).copied().or(skipped)
     }
 }

@@ -348,8 +348,7 @@ fn a_read_skips_only_entries_that_are_still_dormant() {
         };
         assert_eq!(payloads(&deliveries).concat(), expected, "{change}");
         assert_eq!(skipped.count + deliveries.len(), 78);
-        let used = [1, 2, 72, 79, 80].map(|seq| skipped.qos_with_id_of(seq + 65_535));
-        let qos = Some(Qos::ExactlyOnce);
-        assert_eq!(used, [None, qos, None, qos, None]);
+        let used = [1, 2, 72, 79, 80].map(|seq| skipped.has_id_of(seq + 65_535));
+        assert_eq!(used, [false, true, false, true, false]);
     }
 }
