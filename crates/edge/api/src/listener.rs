@@ -49,6 +49,8 @@ const REUSE_BYTES_MAX: usize = 256 << 10;
 const LIFETIME: Duration = Duration::from_secs(85);
 /// The further time for a request that is [prolonged](Place::prolong).
 const PROLONGED_BY: Duration = Duration::from_hours(1);
+/// [`SILENCE`] for such a request, whose answer is made while it is sent.
+const PROLONGED_SILENCE: Duration = Duration::from_secs(60);
 /// Maximum time without the complete header of a request, from the beginning of the connection or the last response.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Bytes of a response that may wait in the socket. The rest stays in the process, where it is charged to the caller.
@@ -335,9 +337,12 @@ impl Held {
         if self.place.poll_lost(context).is_ready() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        let last = self.last + PROLONGED_BY * u32::from(self.place.is_prolonged());
+        let (last, silence) = match self.place.is_prolonged() {
+            true => (self.last + PROLONGED_BY, PROLONGED_SILENCE),
+            false => (self.last, self.silence),
+        };
         let end = match self.place.idle_since() {
-            Some(since) => last.min(since.max(self.written_at) + self.silence),
+            Some(since) => last.min(since.max(self.written_at) + silence),
             None => last,
         };
         if self.end.deadline() != end {

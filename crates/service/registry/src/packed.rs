@@ -37,11 +37,6 @@ impl PackedChanges {
         self.parts.extend(later.parts);
     }
 
-    /// The number of changes.
-    pub fn count(&self) -> usize {
-        self.parts.iter().map(|(count, _)| count).sum()
-    }
-
     /// The changes, in parts that are small enough to be unpacked.
     pub fn parts(&self) -> impl Iterator<Item = Vec<Change>> {
         self.parts.iter().map(unpack)
@@ -71,7 +66,6 @@ mod tests {
         let all = Vec::from_iter((0..=PART_CHANGES).map(|it| Change::new_tenant(&name(it))));
         let mut packed = PackedChanges::default();
         all.iter().for_each(|it| packed.push(it));
-        assert_eq!(packed.count(), all.len());
         let lengths = Vec::from_iter(packed.parts().map(|it| it.len()));
         assert_eq!(lengths, [PART_CHANGES, 1]);
         assert_eq!(Vec::from_iter(packed.into_parts().flatten()), all);

@@ -58,12 +58,13 @@ pub(super) fn of_toml<'a>(text: &'a str, room: &Room) -> Result<Vec<Sections<'a>
         range: 0..text.len(),
         bytes: 0,
     };
-    let (mut depth, mut begins_line, mut has_inline_tenants) = (0_usize, true, false);
+    let (mut depth, mut begins_line, mut is_indivisible) = (0_usize, true, false);
     let mut tokens = toml_parser::Source::new(text).lex();
     while let Some(token) = tokens.next() {
         let (kind, at) = (token.kind(), token.span().start());
         if kind == TokenKind::LeftSquareBracket && depth == 0 && begins_line {
             let bytes = read_header(text, &mut tokens, &mut header)?;
+            is_indivisible |= header.iter().take(3).any(|key| key.contains('\\'));
             let subject = match header[..] {
                 ["tenants", tenant, "users", _] => Subject::Users(tenant),
                 ["tenants", tenant, ..] => Subject::Tenant(tenant),
@@ -93,17 +94,25 @@ pub(super) fn of_toml<'a>(text: &'a str, room: &Room) -> Result<Vec<Sections<'a>
                 depth = depth.saturating_sub(1);
             }
             TokenKind::Dot => open.bytes += TABLE_BYTES,
-            TokenKind::Equals => has_inline_tenants |= matches!(header[..], [] | ["tenants"]),
+            TokenKind::Atom | TokenKind::BasicString | TokenKind::LiteralString
+                if begins_line && depth == 0 =>
+            {
+                let key = key_of(text, token);
+                is_indivisible |= (key.contains('\\') && header.len() < 3)
+                    || matches!(
+                        (&header[..], key),
+                        ([], "tenants") | (["tenants"], _) | (["tenants", _], "users")
+                    );
+            }
             _ => {}
         }
         begins_line = kind == TokenKind::Newline || (begins_line && kind == TokenKind::Whitespace);
     }
     all.push(open);
-    // A line such as `tenants.a.weight = 2` and the sections of that tenant have to be parsed together.
-    for sections in all.iter_mut().filter(|_| has_inline_tenants) {
-        if let Subject::Tenant(_) = sections.subject {
-            sections.subject = Subject::Cluster;
-        }
+    // Tenants or their users are also declared without a header, or spelled with escapes. Only the whole text shows how
+    // such lines and the headers fit together.
+    for sections in all.iter_mut().filter(|_| is_indivisible) {
+        sections.subject = Subject::Cluster;
     }
     all.sort_by_key(|it| it.subject);
     Ok(all)
@@ -123,8 +132,7 @@ fn read_header<'a>(
             TokenKind::Atom | TokenKind::BasicString | TokenKind::LiteralString
                 if keys.len() < 4 =>
             {
-                let key = &text[token.span().start()..token.span().end()];
-                keys.push(key.trim_matches(['"', '\'']));
+                keys.push(key_of(text, token));
             }
             TokenKind::Dot if keys.len() == 4 => bytes += TABLE_BYTES,
             _ => {}
@@ -132,6 +140,11 @@ fn read_header<'a>(
     }
     let existing = std::iter::zip(&previous, &*keys).take_while(|(a, b)| a == b);
     Ok(bytes + TABLE_BYTES * (keys.len() - existing.count()).max(1))
+}
+
+/// A key without its quotes.
+fn key_of(text: &str, token: Token) -> &str {
+    text[token.span().start()..token.span().end()].trim_matches(['"', '\''])
 }
 
 fn bytes_of(token: Token) -> Result<usize, Refusal> {

@@ -105,35 +105,34 @@ impl Source {
         let all = sections::of_toml(&self.text, &self.room).map_err(|it| self.describe(it))?;
         let mut state = DeclaredState::default();
         for piece in sections::pieces(&all) {
-            let (read, subject) = (self.parse_piece(piece)?, piece[0].subject);
-            if subject == Subject::Cluster {
-                state = read;
-                continue;
-            }
-            let repeated = |path: &[&str]| {
-                let line = self.line_in(piece, path);
-                located(
-                    line,
-                    &path.join("."),
-                    "appears a second time; keep only one",
-                )
-            };
-            for (name, tenant) in read.tenants.0 {
-                if let Subject::Tenant(_) = subject {
-                    if state.tenants.0.insert(name.clone(), tenant).is_some() {
-                        return Err(repeated(&["tenants", name.0.as_str()]));
-                    }
-                    continue;
-                }
-                let users = &mut state.tenants.0.entry(name.clone()).or_default().users.0;
-                for (user, declared) in tenant.users.0 {
-                    if users.insert(user.clone(), declared).is_some() {
-                        return Err(repeated(&["tenants", name.0.as_str(), "users", &user.0]));
-                    }
-                }
+            let read = self.parse_piece(piece)?;
+            match piece[0].subject {
+                Subject::Cluster => state = read,
+                Subject::Tenant(_) => state.tenants.0.extend(read.tenants.0),
+                Subject::Users(_) => self.add_users(piece, read, &mut state)?,
             }
         }
         Ok(state)
+    }
+
+    /// Adds the users that were read from a piece.
+    fn add_users(
+        &self,
+        piece: &[Sections<'_>],
+        read: DeclaredState,
+        state: &mut DeclaredState,
+    ) -> Result<(), String> {
+        for (name, tenant) in read.tenants.0 {
+            let users = &mut state.tenants.0.entry(name.clone()).or_default().users.0;
+            for (user, declared) in tenant.users.0 {
+                if users.insert(user.clone(), declared).is_some() {
+                    let path = ["tenants", name.0.as_str(), "users", user.0.as_str()];
+                    let why = "appears a second time; keep only one";
+                    return Err(located(self.line_in(piece, &path), &path.join("."), why));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The text of a piece. Fails if the node lacks the memory for parsing it.
@@ -255,6 +254,7 @@ mod tests {
             scattered.as_str(),
             "tenants.a.weight = 2\n[tenants.a.labels]\nx = 'y'\n[tenants.a.users.u]",
             "[tenants]\na.weight = 2\nb = {}\n[tenants.a.labels]\nx = 'y'",
+            "[tenants.a]\n[tenants.\"\\u0061\".labels]\nx = 'y'",
             "",
         ] {
             let whole: DeclaredState = toml::from_str(text).unwrap();
@@ -275,10 +275,8 @@ mod tests {
                 "line 1804: tenants.a.users.v.role: ",
             ),
             ("[tenants.a]", "line 1803: duplicate key"),
-            (
-                "[tenants.\"\\u0061\"]",
-                "line 1: tenants.a: appears a second",
-            ),
+            ("[tenants.\"\\u0061\"]", "line 1803: duplicate key"),
+            ("users = {}\n[tenants.b.users.u]", "line 1804: "),
         ] {
             let error = source(&(text.clone() + rest)).parse().unwrap_err();
             assert!(error.starts_with(expected), "{error}");

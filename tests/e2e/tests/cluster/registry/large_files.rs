@@ -16,7 +16,7 @@ struct Node {
     broker: Broker,
     api: Api,
     ceiling_mib: usize,
-    /// The pages of the program, which count towards no ceiling.
+    /// The pages of the program at the start. They count towards no ceiling, and the kernel may drop some later.
     program_mib: usize,
 }
 
@@ -43,7 +43,8 @@ impl Node {
     /// Checks the most memory that the node has had, and all its processor time.
     #[track_caller]
     fn assert_within(&self, seconds: u64, what: &str) {
-        let peak = status_mib(&self.broker, "VmHWM:") - self.program_mib;
+        let program = status_mib(&self.broker, "RssFile:").max(self.program_mib);
+        let peak = status_mib(&self.broker, "VmHWM:").saturating_sub(program);
         let time = self.broker.processor_time();
         println!("{what}: {peak} of {} MiB, {time:?}", self.ceiling_mib);
         assert!(peak < self.ceiling_mib, "{what}: {peak} MiB");
