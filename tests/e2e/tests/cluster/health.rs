@@ -69,8 +69,7 @@ mod full {
     use std::time::SystemTime;
 
     use bifrust_e2e::rules::open_user;
-    use bifrust_e2e::wire::{Property, Will};
-    use bifrust_e2e::{Connect, Publish, Version};
+    use bifrust_e2e::{Connect, Version, Will};
     use serde_json::json;
 
     use super::*;
@@ -100,7 +99,11 @@ mod full {
         });
         let api = Api::of(&halves[0][0]);
         api.post("/v1/tenants", &json!({"name": "acme"})).ok();
-        api.put("/v1/tenants/acme/users/u", &open_user("x")).ok();
+        // The node that answers a change has applied it, and the tests connect to these two nodes.
+        for half in &halves {
+            let api = Api::of(&half[0]);
+            api.put("/v1/tenants/acme/users/u", &open_user("x")).ok();
+        }
         halves
     }
 
@@ -110,8 +113,6 @@ mod full {
         let api = Api::of(&routes);
         let mut member = routes.connect(&login(Connect::persistent(Version::V5, "member")));
         member.subscribe("$share/g/jobs", 1);
-        let expiring = Publish::new("state", "x").property(Property::MessageExpiry(3600));
-        member.publish(&expiring.qos(1).retain());
         member.disconnect();
         let allow = "group allow $share/g/jobs --user u --tenant acme";
         let allowed = api.cli(&Vec::from_iter(allow.split(' ')), "");
@@ -126,7 +127,6 @@ mod full {
             "removing the data of deleted tenants",
             "ending the sessions of removed users",
             "applying join rules to absent members",
-            "deleting expired retained messages",
             "updating $SYS/broker/",
         ];
         wait_until_said(&api, &jobs);

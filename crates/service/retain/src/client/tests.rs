@@ -190,6 +190,21 @@ fn a_scan_removes_what_has_expired() {
 }
 
 #[test]
+fn the_node_learns_of_a_sweep_that_fails() {
+    let supervisor = bifrust_threads::Supervisor::for_node();
+    let bed = supervisor.run(Bed::new);
+    let expiring = Message {
+        expiry_seconds: Some(3600),
+        ..message("a", "x", Hlc(1))
+    };
+    wait(|done| bed.retain.store(&bed.tenant, &expiring, done)).unwrap();
+    bed.node.stop();
+    wait(|done| bed.retain.sweep(1_000, done));
+    let jobs = supervisor.failing_jobs(std::time::Instant::now() + Duration::from_secs(20));
+    assert_eq!(jobs[0].name, "deleting expired retained messages");
+}
+
+#[test]
 fn a_sweep_deletes_old_records_of_cleared_topics() {
     let bed = Bed::new();
     bed.store("a", "", Hlc::from_millis(1_000));
