@@ -14,7 +14,6 @@ use bifrust_formats::difference::difference_of;
 use bifrust_formats::fields::Time;
 use bifrust_formats::lazy;
 use bifrust_management::access::caller::Caller;
-use bifrust_management::broker::Broker;
 use bifrust_management::registry;
 use bifrust_management::rights::{Preview, Users, may_change_rights};
 use bifrust_providers::Replaced;

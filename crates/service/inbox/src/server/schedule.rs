@@ -335,9 +335,9 @@ impl Schedule {
 
     fn cancel(&mut self, tasks: impl RangeBounds<Task> + Clone) {
         for waiting in [&mut self.ordinary, &mut self.urgent] {
-            for task in waiting.cancel(tasks.clone()) {
-                self.failures.remove(&task);
-            }
+            waiting.cancel(tasks.clone(), |task| {
+                self.failures.remove(task);
+            });
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tasks that wait for their time. Among those that are due, tenants take turns, so that the expiry or deletion of a
 //! whole fleet does not delay the wills of another tenant (guarantee C11).
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeBounds;
 
@@ -18,12 +19,19 @@ pub(super) struct Waiting {
     due: BTreeMap<Task, u64>,
     /// The same tasks, in the order in which each owner's tasks start.
     by_time: BTreeSet<(Owner, u64, Task)>,
-    /// The number of tasks of each owner that has any.
-    counts: BTreeMap<Owner, usize>,
+    /// The owners that have tasks.
+    owners: BTreeMap<Owner, Summary>,
     /// The owners that had a due task at the last [`Self::pop`], in the order of their turns.
     ready: VecDeque<Owner>,
     /// All other owners, each with the time of its first task.
     sleeping: BTreeSet<(u64, Owner)>,
+}
+
+/// The tasks of one owner. Each connect and disconnect of a persistent session needs these figures, so they are not looked up.
+#[derive(Debug)]
+struct Summary {
+    count: usize,
+    first_ms: u64,
 }
 
 impl Waiting {
@@ -33,7 +41,7 @@ impl Waiting {
 
     /// The number of tasks of this task's tenant.
     pub(super) fn len_beside(&self, task: &Task) -> usize {
-        self.counts.get(&task.tenant()).copied().unwrap_or(0)
+        self.owners.get(&task.tenant()).map_or(0, |it| it.count)
     }
 
     pub(super) fn contains(&self, task: &Task) -> bool {
@@ -42,40 +50,40 @@ impl Waiting {
 
     /// A task that already waits keeps the earlier of both times.
     pub(super) fn add(&mut self, at_ms: u64, task: Task) {
-        if self.due.get(&task).is_some_and(|due_ms| *due_ms <= at_ms) {
-            return;
-        }
         let owner = task.tenant();
-        let is_first = match self.first_at(owner) {
-            Some(first_ms) => at_ms < first_ms && self.sleeping.remove(&(first_ms, owner)),
-            None => true,
+        let is_new = match self.due.entry(task.clone()) {
+            Entry::Occupied(due) if *due.get() <= at_ms => return,
+            Entry::Occupied(mut due) => {
+                let later_ms = due.insert(at_ms);
+                self.by_time.remove(&(owner, later_ms, task.clone()));
+                false
+            }
+            Entry::Vacant(due) => {
+                due.insert(at_ms);
+                true
+            }
         };
-        if is_first {
-            self.sleeping.insert((at_ms, owner));
-        }
-        if let Some(later_ms) = self.due.insert(task.clone(), at_ms) {
-            self.by_time.remove(&(owner, later_ms, task.clone()));
-        } else {
-            *self.counts.entry(owner).or_default() += 1;
-        }
         self.by_time.insert((owner, at_ms, task));
+        let summary = self.owners.entry(owner).or_insert_with(|| {
+            self.sleeping.insert((at_ms, owner));
+            Summary {
+                count: 0,
+                first_ms: at_ms,
+            }
+        });
+        summary.count += usize::from(is_new);
+        if at_ms < summary.first_ms {
+            self.set_first(owner, at_ms);
+        }
     }
 
-    /// Removes these tasks, and returns those of them that were waiting.
-    pub(super) fn cancel(&mut self, tasks: impl RangeBounds<Task>) -> Vec<Task> {
-        let found = Vec::from_iter(self.due.range(tasks).map(|(task, _)| task.clone()));
-        for task in &found {
-            let owner = task.tenant();
-            let first_ms = self.first_at(owner).unwrap_or_default();
-            let was_sleeping = self.sleeping.remove(&(first_ms, owner));
-            self.remove(task);
-            match self.first_at(owner) {
-                Some(at_ms) if was_sleeping => drop(self.sleeping.insert((at_ms, owner))),
-                None if !was_sleeping => self.ready.retain(|it| *it != owner),
-                Some(_) | None => {}
-            }
+    /// Removes these tasks, and passes on each of them that was waiting.
+    pub(super) fn cancel(&mut self, tasks: impl RangeBounds<Task>, mut found: impl FnMut(&Task)) {
+        let cancelled = Vec::from_iter(self.due.extract_if(tasks, |_, _| true));
+        for (task, at_ms) in cancelled {
+            found(&task);
+            self.forget(at_ms, task);
         }
-        found
     }
 
     /// Removes the next task that is due.
@@ -87,20 +95,24 @@ impl Waiting {
             self.ready.push_back(owner);
         }
         loop {
-            let owner = self.ready.pop_front()?;
+            let owner = *self.ready.front()?;
             // The task that made the owner ready may have been cancelled.
             let first = self.first(owner).filter(|(at_ms, _)| *at_ms <= now_ms);
-            let found = first.map(|(_, task)| task.clone());
-            if let Some(task) = &found {
-                self.remove(task);
+            let found = first.map(|(at_ms, task)| (at_ms, task.clone()));
+            if let Some((at_ms, task)) = &found {
+                self.due.remove(task);
+                self.forget(*at_ms, task.clone());
             }
-            match self.first_at(owner) {
-                Some(at_ms) if at_ms <= now_ms => self.ready.push_back(owner),
-                Some(at_ms) => drop(self.sleeping.insert((at_ms, owner))),
-                None => {}
+            if let Some(&Summary { first_ms, .. }) = self.owners.get(&owner) {
+                self.ready.pop_front();
+                if first_ms <= now_ms {
+                    self.ready.push_back(owner);
+                } else {
+                    self.sleeping.insert((first_ms, owner));
+                }
             }
-            if found.is_some() {
-                return found;
+            if let Some((_, task)) = found {
+                return Some(task);
             }
         }
     }
@@ -117,19 +129,35 @@ impl Waiting {
         (*of == owner).then_some((*at_ms, task))
     }
 
-    fn first_at(&self, owner: Owner) -> Option<u64> {
-        self.first(owner).map(|(at_ms, _)| at_ms)
-    }
-
-    /// The caller has to update `ready` or `sleeping`.
-    fn remove(&mut self, task: &Task) {
-        let Some((task, at_ms)) = self.due.remove_entry(task) else {
-            return;
-        };
+    /// Updates all but `due`, which the task has left. An owner without tasks is forgotten too.
+    fn forget(&mut self, at_ms: u64, task: Task) {
         let owner = task.tenant();
         self.by_time.remove(&(owner, at_ms, task));
-        if let Some(count @ 2..) = self.counts.remove(&owner) {
-            self.counts.insert(owner, count - 1);
+        let Entry::Occupied(mut summary) = self.owners.entry(owner) else {
+            return;
+        };
+        summary.get_mut().count -= 1;
+        if summary.get().count == 0 {
+            summary.remove();
+            if !self.sleeping.remove(&(at_ms, owner))
+                && let Some(turn) = self.ready.iter().position(|it| *it == owner)
+            {
+                self.ready.remove(turn);
+            }
+        } else if at_ms == summary.get().first_ms
+            && let Some((next_ms, _)) = self.first(owner)
+            && next_ms != at_ms
+        {
+            self.set_first(owner, next_ms);
+        }
+    }
+
+    fn set_first(&mut self, owner: Owner, at_ms: u64) {
+        if let Some(summary) = self.owners.get_mut(&owner) {
+            let before_ms = std::mem::replace(&mut summary.first_ms, at_ms);
+            if self.sleeping.remove(&(before_ms, owner)) {
+                self.sleeping.insert((at_ms, owner));
+            }
         }
     }
 }
@@ -152,8 +180,9 @@ mod tests {
                 let task = if tenant == 0 { Task::SCAN } else { Task::Expire { session, epoch } };
                 match step {
                     0 => {
-                        let cancelled = waiting.cancel(&task..=&task);
-                        prop_assert_eq!(cancelled.len(), usize::from(model.remove(&task).is_some()));
+                        let mut cancelled = 0;
+                        waiting.cancel(&task..=&task, |_| cancelled += 1);
+                        prop_assert_eq!(cancelled, usize::from(model.remove(&task).is_some()));
                     }
                     1 => match waiting.pop(ms) {
                         Some(task) => prop_assert!(model.remove(&task).unwrap() <= ms),
@@ -167,8 +196,8 @@ mod tests {
                 }
                 prop_assert_eq!(&waiting.due, &model);
                 prop_assert_eq!(waiting.by_time.len(), model.len());
-                prop_assert_eq!(waiting.counts.values().sum::<usize>(), model.len());
-                prop_assert_eq!(waiting.ready.len() + waiting.sleeping.len(), waiting.counts.len());
+                prop_assert_eq!(waiting.owners.values().map(|it| it.count).sum::<usize>(), model.len());
+                prop_assert_eq!(waiting.ready.len() + waiting.sleeping.len(), waiting.owners.len());
             }
         }
     }
