@@ -19,6 +19,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Minimum time between two log lines about one sink.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
+/// A sink with nothing to send stops counting as failing after this time, because its receiver may have been mended.
+const FAILING_FOR: Duration = Duration::from_secs(60);
+
 /// The metrics of one sink.
 pub(crate) struct Counters {
     pub(crate) name: String,
@@ -46,8 +49,8 @@ struct Log {
     written_at: Option<Instant>,
     /// The number of items that had found the queue full at the last check.
     overflowed: u64,
-    /// Whether the last request has failed, or was refused.
-    has_failed: bool,
+    /// When the last request failed or was refused; `None` if it has succeeded.
+    failed_at: Option<Instant>,
 }
 
 impl Counters {
@@ -91,7 +94,7 @@ impl Counters {
         self.log.lock().retrying = None;
         let (counter, dropped, why) = match result {
             Ok(()) => {
-                self.log.lock().has_failed = false;
+                self.log.lock().failed_at = None;
                 self.sending.succeed();
                 return self.sent.add(items as u64);
             }
@@ -99,7 +102,8 @@ impl Counters {
             Err(Failure::Refused(count, why)) => (&self.refused, count.min(items), why),
         };
         // One failure does not count, because no further event may come to end the warning.
-        if std::mem::replace(&mut self.log.lock().has_failed, true) {
+        let earlier = self.log.lock().failed_at.replace(Instant::now());
+        if earlier.is_some() {
             self.sending.fail(&why);
         } else {
             self.sending.succeed();
@@ -111,13 +115,16 @@ impl Counters {
 
     pub(crate) fn count_retry(&self, why: &str) {
         self.log.lock().retrying = Some(why.to_owned());
-        self.log.lock().has_failed = true;
+        self.log.lock().failed_at = Some(Instant::now());
         self.sending.fail(why);
         self.retries.add(1);
     }
 
-    fn check_queue(&self) {
+    fn check_queue(&self, now: Instant) {
         let (mut log, full) = (self.log.lock(), self.full.value());
+        if self.queued.value() == 0 && log.failed_at.is_some_and(|at| now >= at + FAILING_FOR) {
+            self.sending.succeed();
+        }
         if std::mem::replace(&mut log.overflowed, full) < full && log.retrying.is_none() {
             self.queueing.fail("it is too slow, so its queue is full");
         } else {
@@ -184,7 +191,7 @@ pub(crate) fn watch(sinks: Vec<Arc<Counters>>) -> io::Result<Thread> {
     let thread = Thread::service("sinks-watch", move |stop| {
         while stop.sleep(CHECK_EVERY) {
             for counters in &sinks {
-                counters.check_queue();
+                counters.check_queue(Instant::now());
                 counters.log_trouble(LOG_EVERY);
             }
         }
@@ -208,15 +215,17 @@ mod tests {
         let of_tenants = node.run(|| Counters::of_tenants("tenants", &meters));
         of_tenants.count_retry("no answer");
         own.full.add(1);
-        own.check_queue();
+        own.check_queue(Instant::now());
         let names = Vec::from_iter(failing().into_iter().map(|it| it.name));
         assert_eq!(names, ["the sink own"]);
-        own.check_queue();
+        own.check_queue(Instant::now());
         assert!(failing().is_empty());
         let refusals = [(); 2].map(|()| {
             own.count(1, Err(Failure::Refused(1, "400".to_owned())));
             failing().len()
         });
         assert_eq!(refusals, [0, 1]);
+        own.check_queue(Instant::now() + FAILING_FOR);
+        assert!(failing().is_empty(), "nothing has waited for a minute");
     }
 }
