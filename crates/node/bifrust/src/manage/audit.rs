@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use bifrust_api::types::{AuditDetails, AuditRecord, CallerInfo, ClusterPage, Difference};
+use bifrust_api::types::{AuditRecord, CallerInfo, ClusterPage, Difference};
 use bifrust_model::TenantName;
 use clap::Args;
 use serde_json::Value;
@@ -39,7 +39,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let columns = columns!(|it: AuditRecord|
         "TIME" => it.time, "CALLER" => it.caller, "FROM" => it.from,
         "STATUS" => it.status, "METHOD" => it.method, "PATH" => it.path,
-        "SUBJECT" => it.what.subject, "DETAILS" => details(&it.what),
+        "SUBJECT" => it.what.subject, "DETAILS" => details(it),
     );
     let none = if page.missing_nodes.is_empty() {
         "there are no records"
@@ -51,8 +51,9 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The changes of a request, or else its fields.
-fn details(what: &AuditDetails) -> Option<String> {
+/// Why a request was denied, and its changes or else its fields.
+fn details(record: &AuditRecord) -> Option<String> {
+    let what = &record.what;
     let fields = what.fields.iter();
     let fields = fields.map(|(name, value)| format!("{name}={}", text(value)));
     let fields = fields.collect::<Vec<_>>().join(", ");
@@ -61,7 +62,8 @@ fn details(what: &AuditDetails) -> Option<String> {
         + what.more_changes.values().sum::<u64>();
     let more = (more > 0).then(|| format!("and {more} more"));
     let details = shown.chain(more).collect::<Vec<_>>().join("; ") + &fields;
-    Some(details).filter(|details| !details.is_empty())
+    let details = Some(details).filter(|details| !details.is_empty());
+    (record.error.clone().into_iter().chain(details)).reduce(|why, what| format!("{why}; {what}"))
 }
 
 fn change(change: &Difference) -> String {

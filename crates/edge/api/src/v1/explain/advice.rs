@@ -79,6 +79,9 @@ pub(super) fn sentence(whose: &str, trouble: &Trouble) -> String {
         "refused" => "was refused".to_owned(),
         "disconnected" => "was disconnected".to_owned(),
         "session_ended" => "lost its persistent session".to_owned(),
+        "denied" if last.event.as_deref() == Some(EventKind::SubActionDisallow.name()) => {
+            "was not allowed a subscription".to_owned()
+        }
         "denied" => "had a request refused".to_owned(),
         "hint" => "met a behaviour that differs from Mosquitto".to_owned(),
         _ => "had a problem".to_owned(),
@@ -395,6 +398,18 @@ mod tests {
             let told = for_client(&serde_json::from_value(entry).unwrap()).unwrap();
             assert!(told.starts_with(words), "{told}");
         }
+    }
+
+    #[test]
+    fn a_forbidden_subscription_is_named() {
+        let trouble = serde_json::json!({
+            "count": 1, "first_at": "noon", "at": "noon", "node": "", "step": "denied",
+            "event": EventKind::SubActionDisallow.name(), "detail": "#",
+        });
+        assert_eq!(
+            sentence("The client", &serde_json::from_value(trouble).unwrap()),
+            "The client was not allowed a subscription at noon: #."
+        );
     }
 
     #[test]
